@@ -21,11 +21,6 @@
 //!   that earlier leaders have acknowledged.
 //! - A partition whose files are damaged stops on this node, and gets a new copy from its leader.
 //!   Its other replicas and all other groups, with the control group, go on.
-//!
-//! # What is left out
-//!
-//! All groups of a node share one write-ahead log, also with the control group. Replicas are not
-//! moved to other brokers.
 
 mod broker;
 mod command;

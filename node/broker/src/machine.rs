@@ -15,7 +15,7 @@ use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::ConfState;
 use replica::state_machine::{
-    Applied, AppliedEntry, Committed, Position, SnapshotTarget, StateMachine,
+    Applied, AppliedEntry, Committed, NotLoaded, Position, SnapshotTarget, StateMachine,
 };
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -324,15 +324,24 @@ impl StateMachine for Machine {
 
     const SAVES_STATE: bool = true;
 
-    fn load_saved(&mut self) -> Result<Option<Position>, String> {
-        let broken = |failure: Failure| failure.to_string();
+    fn load_saved(&mut self, is_log_whole: bool) -> Result<Option<Position>, NotLoaded> {
+        let broken = |failure: Failure| match failure {
+            Failure::Full(reason) => NotLoaded::Shortage(reason),
+            Failure::Broken(reason) => NotLoaded::Lost(reason),
+        };
         let reading = "reading the state of a partition";
         files::create(&self.dir).map_err(|error| broken(Failure::io(reading)(error)))?;
         let saved: Option<Saved> =
             files::load(&self.dir).map_err(|error| broken(Failure::io(reading)(error)))?;
         let durable = match &saved {
             Some(saved) => saved.partition.start..saved.partition.end,
-            None => 0..0,
+            None if is_log_whole => 0..0,
+            None => {
+                let dir = self.dir.display();
+                return Err(NotLoaded::Lost(format!(
+                    "the file `state` is missing in {dir}"
+                )));
+            }
         };
         let log = StreamLog::open(&self.dir, self.options(), durable);
         let log = log.map_err(|error| broken(error.into()))?;

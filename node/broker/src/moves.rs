@@ -77,7 +77,14 @@ impl Reconciler {
 
 /// Whether the members of the group are not the replicas of the partition.
 fn is_moved(partition: &Partition) -> bool {
-    !is_same(&partition.replicas, &partition.voters)
+    !is_same(&partition.replicas, &partition.voters) || !partition.cancelled.is_empty()
+}
+
+/// Targets of cancelled moves that are no members of the group.
+fn absent(status: &GroupStatus, partition: &Partition) -> Vec<NodeId> {
+    let is_member = |node: &NodeId| status.voters.contains(node) || status.peers.contains_key(node);
+    let cancelled = partition.cancelled.iter().copied();
+    cancelled.filter(|node| !is_member(node)).collect()
 }
 
 /// Whether both have the same nodes, in any order.
@@ -94,6 +101,9 @@ async fn move_on(
     brokers: &BTreeSet<NodeId>,
     me: NodeId,
 ) -> Result<(), Error> {
+    if !partition.cancelled.is_empty() && shared.led(group).is_err() {
+        return Ok(()); // This node may not have applied the changes of the previous leader yet.
+    }
     let status = shared.groups.status(group).await?;
     let step = next_step(&status, partition, brokers, me);
     tracing::debug!(%group, ?step, "moving a replica");
@@ -104,11 +114,11 @@ async fn move_on(
         Step::Transfer(to) => return shared.groups.transfer(group, to).await,
         Step::Wait => return Ok(()),
         Step::Report => {
-            let voters = status.voters;
             let command = Command::PartitionVoters {
                 group,
                 term,
-                voters,
+                absent: absent(&status, partition),
+                voters: status.voters,
             };
             return shared.handle.command(&command, None).await.map(drop);
         }
@@ -131,7 +141,7 @@ fn next_step(
     let (voters, peers) = (&status.voters, &status.peers);
     let replicas = &partition.replicas;
     // Clients, and the removal of managers, go by the reported voters.
-    if !is_same(voters, &partition.voters) {
+    if !is_same(voters, &partition.voters) || !absent(status, partition).is_empty() {
         return match status.is_confirmed {
             true => Step::Report,
             false => Step::Wait,
@@ -306,6 +316,22 @@ mod tests {
         assert_eq!(next_step(&status, &partition, &brokers, ME), Step::Report);
         status.is_confirmed = false;
         assert_eq!(next_step(&status, &partition, &brokers, ME), Step::Wait);
+    }
+
+    #[test]
+    fn the_target_of_a_cancelled_move_is_removed_and_then_reported() {
+        let partition = Partition {
+            replicas: vec![ME],
+            voters: vec![ME],
+            cancelled: nodes([2]),
+            ..Partition::default()
+        };
+        assert!(is_moved(&partition));
+        let step = |learners: &[NodeId]| {
+            next_step(&group(&[ME], learners, &[]), &partition, &[ME].into(), ME)
+        };
+        assert_eq!(step(&nodes([2])), Step::Remove(NodeId(2)));
+        assert_eq!(step(&[]), Step::Report);
     }
 
     #[test]

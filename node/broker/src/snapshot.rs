@@ -191,7 +191,7 @@ mod tests {
         let founded = (replica::BOOTSTRAP_POSITION, ConfState::default());
         let local = Arc::new(LocalPartition::default());
         let mut machine = Machine::new(ClusterId(7), dir, sizes, founded, local, Arc::default());
-        machine.load_saved().unwrap();
+        machine.load_saved(true).unwrap();
         machine
     }
 

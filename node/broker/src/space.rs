@@ -22,6 +22,7 @@ pub(crate) async fn run(shared: Arc<Shared>, thread: IoThread, knobs: Knobs) {
         // The cluster learns of each change, so there must not be many.
         let was_full = shared.is_full.load(Ordering::Relaxed);
         let least = if was_full { least + least / 8 } else { least };
+        let least = least + shared.groups.reserved_bytes();
         // If the space is not known, the log of the groups reports a full disk.
         let is_full = space.is_ok_and(|space| space.free < least);
         if shared.is_full.swap(is_full, Ordering::Relaxed) != is_full {

@@ -191,7 +191,8 @@ impl Fleet {
                 group,
                 term,
                 voters,
-            } => Ok(self.set_voters(*group, *term, voters)),
+                absent,
+            } => Ok(self.set_voters(*group, *term, voters, absent)),
             Command::PartitionsBehind { node, partitions } => {
                 Ok(self.set_behind(*node, partitions))
             }

@@ -295,6 +295,9 @@ pub enum Command {
         group: GroupId,
         term: Term,
         voters: Vec<NodeId>,
+        /// Targets of cancelled moves that are no members of the group.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        absent: Vec<NodeId>,
     },
     /// The leader of these groups says which of their replicas are not up to date. Returns
     /// [`CommandResult::Nothing`].

@@ -69,6 +69,10 @@ pub struct Partition {
     pub voters: Vec<NodeId>,
     /// The voters with which the group began. All of them open it with this list.
     pub founders: Vec<NodeId>,
+    /// Brokers to which a move was cancelled. They may already vote, so they keep their replica
+    /// until the leader reports that they are no members.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cancelled: Vec<NodeId>,
     /// Brokers that had a replica. They never get one again, because a group that was removed from
     /// a node cannot come back.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -104,7 +108,11 @@ impl Partition {
 
     /// Whether the node has, or should get, a replica.
     pub fn has_replica(&self, node: NodeId) -> bool {
-        self.replicas.contains(&node) || self.voters.contains(&node)
+        self.replicas.contains(&node) || self.may_vote(node)
+    }
+
+    fn may_vote(&self, node: NodeId) -> bool {
+        self.voters.contains(&node) || self.cancelled.contains(&node)
     }
 }
 
@@ -248,7 +256,12 @@ impl Streams {
                 continue;
             }
             while (replicas.len() as u32) < self.wanted_replicas(partition) {
-                let used = [&replicas, &partition.former, &partition.voters];
+                let used = [
+                    &replicas,
+                    &partition.former,
+                    &partition.voters,
+                    &partition.cancelled,
+                ];
                 let is_free = |node: &&NodeId| !used.iter().any(|nodes| nodes.contains(node));
                 let free = self.brokers.keys().filter(|node| stays(node));
                 let free = free.filter(is_free);
@@ -272,10 +285,10 @@ impl Streams {
         changed
     }
 
-    /// Partitions of which the broker has a replica that votes.
+    /// Partitions of which the broker has a replica that may vote.
     pub fn with_voter(&self, node: NodeId) -> impl Iterator<Item = &Partition> {
         let partitions = self.partitions.values();
-        partitions.filter(move |partition| partition.voters.contains(&node))
+        partitions.filter(move |partition| partition.may_vote(node))
     }
 
     /// Replicas that a partition should have.
@@ -460,6 +473,30 @@ mod tests {
     }
 
     #[test]
+    fn the_target_of_a_cancelled_move_keeps_its_replica_until_the_leader_reports() {
+        let mut fleet = with_brokers(3);
+        run(&mut fleet, &create("a", 1, 1)).unwrap();
+        let group = GroupId(2);
+        let partition = |fleet: &Fleet| fleet.streams.partitions.get(&group).unwrap().clone();
+        let [first, target] = [(); 2].map(|()| {
+            let (node, is_leaving) = (partition(&fleet).replicas[0], true);
+            run(&mut fleet, &Command::BrokerLeave { node, is_leaving }).unwrap();
+            node
+        });
+        for (absent, has_replica) in [(vec![], true), (vec![target], false)] {
+            let report = Command::PartitionVoters {
+                group,
+                term: Term(2),
+                voters: vec![first],
+                absent,
+            };
+            run(&mut fleet, &report).unwrap();
+            assert_eq!(partition(&fleet).has_replica(target), has_replica);
+        }
+        assert_eq!(partition(&fleet).former, [target]);
+    }
+
+    #[test]
     fn a_refused_command_about_topics_changes_nothing() {
         let mut fleet = with_brokers(3);
         run(&mut fleet, &create("a", 2, 3)).unwrap();
@@ -541,6 +578,7 @@ mod tests {
             group,
             term: Term(term),
             voters: [1, 2, 4].map(NodeId).to_vec(),
+            absent: Vec::new(),
         };
         run(&mut fleet, &lead(group, 1, 7)).unwrap();
         run(&mut fleet, &report(6)).unwrap();

@@ -38,7 +38,7 @@ impl Dirs {
             store: root.join("store"),
             groups: root.join("groups"),
             groups_log: root.join("groups/log"),
-            groups_log_owner: root.join("groups/member"),
+            groups_log_owner: root.join("groups-member"),
             identity: root.join("identity.json"),
             root: root.to_owned(),
         }
@@ -114,7 +114,13 @@ fn quarantine(dirs: &Dirs, incarnation: Incarnation) -> Result<(), String> {
     let words = |error: std::io::Error| format!("moving damaged data aside: {error}");
     let aside = dirs.root.join(format!("{QUARANTINE_PREFIX}{incarnation}"));
     std::fs::create_dir_all(&aside).map_err(words)?;
-    for part in [&dirs.groups, &dirs.snapshots, &dirs.store, &dirs.wal] {
+    for part in [
+        &dirs.groups,
+        &dirs.groups_log_owner,
+        &dirs.snapshots,
+        &dirs.store,
+        &dirs.wal,
+    ] {
         let to = aside.join(part.file_name().expect("the parts have names"));
         if part.exists() && !to.exists() {
             std::fs::rename(part, to).map_err(words)?;
@@ -152,6 +158,8 @@ fn is_own_file(name: &str) -> bool {
         "snapshots",
         "store",
         "groups",
+        "groups-member",
+        "groups-member.new",
         "identity.json",
         "identity.json.new",
         "lock",

@@ -162,6 +162,7 @@ pub struct Groups {
     requests: mpsc::Sender<GroupRequest>,
     roles: watch::Receiver<GroupRoles>,
     live_peers: watch::Receiver<BTreeSet<NodeId>>,
+    reserved_bytes: watch::Receiver<u64>,
     data_dir: Arc<Path>,
     clock: Clock,
     timeout: Duration,
@@ -172,6 +173,7 @@ impl Groups {
         requests: mpsc::Sender<GroupRequest>,
         roles: watch::Receiver<GroupRoles>,
         live_peers: watch::Receiver<BTreeSet<NodeId>>,
+        reserved_bytes: watch::Receiver<u64>,
         data_dir: &Path,
         clock: Clock,
         knobs: &Knobs,
@@ -180,6 +182,7 @@ impl Groups {
             requests,
             roles,
             live_peers,
+            reserved_bytes,
             data_dir: Arc::from(data_dir),
             clock,
             timeout: knobs.request_timeout,
@@ -261,6 +264,11 @@ impl Groups {
     /// The other managers whose heartbeats arrive at this one. Empty while it runs no groups.
     pub fn live_peers(&self) -> BTreeSet<NodeId> {
         self.live_peers.borrow().clone()
+    }
+
+    /// Free disk space that the control group needs for copies of its state, bytes.
+    pub fn reserved_bytes(&self) -> u64 {
+        *self.reserved_bytes.borrow()
     }
 
     /// All groups whose log this node has, open or not. After a start, remove those that exist no

@@ -129,6 +129,8 @@ struct Shared {
     roles: Arc<watch::Sender<GroupRoles>>,
     /// Publishes the managers whose heartbeats arrive, without this one.
     live_peers: watch::Sender<BTreeSet<NodeId>>,
+    /// Publishes the free disk space that the control group needs for copies of its state, bytes.
+    reserved_bytes: watch::Sender<u64>,
 }
 
 impl Shared {
@@ -207,10 +209,12 @@ pub fn prepare(setup: Setup) -> Prepared {
     let (inbound, inbox) = mpsc::channel(knobs.inbox_len_max);
     let (roles, role_receiver) = watch::channel(GroupRoles::new());
     let (live_peers, live_peers_receiver) = watch::channel(BTreeSet::new());
+    let reserved_bytes = watch::Sender::new(0);
     let groups = Groups::new(
         group_requests,
         role_receiver,
         live_peers_receiver,
+        reserved_bytes.subscribe(),
         &config.data_dir,
         env.clock.clone(),
         &knobs,
@@ -261,6 +265,7 @@ pub fn prepare(setup: Setup) -> Prepared {
         manager,
         roles: Arc::new(roles),
         live_peers,
+        reserved_bytes,
     };
     let replica = Unstarted {
         shared,

@@ -31,8 +31,9 @@ pub trait StateMachine: Sized + Send + 'static {
     const SAVES_STATE: bool = false;
 
     /// Loads what the machine has saved itself, and returns its position; none if there is nothing.
-    /// Called once, before everything else.
-    fn load_saved(&mut self) -> Result<Option<Position>, String> {
+    /// Called once, before everything else. Unless the log has all entries of the group, a missing
+    /// state cannot be rebuilt: then the machine must leave its other files as they are.
+    fn load_saved(&mut self, _is_log_whole: bool) -> Result<Option<Position>, NotLoaded> {
         Ok(None)
     }
 
@@ -53,6 +54,15 @@ pub trait StateMachine: Sized + Send + 'static {
 
     /// Writes a view to a snapshot file, in parallel with later entries.
     fn write(view: &Self::View, target: &SnapshotTarget) -> Result<SnapshotInfo, snapshot::Error>;
+}
+
+/// Why a machine cannot load what it has saved.
+#[derive(Debug)]
+pub enum NotLoaded {
+    /// No disk space, memory or file descriptor: try again later.
+    Shortage(String),
+    /// The state is damaged or missing.
+    Lost(String),
 }
 
 /// Where and how to write a snapshot file.

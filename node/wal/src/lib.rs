@@ -408,7 +408,7 @@ impl Wal {
     }
 
     /// Marks the group's entries up to `through` as no longer needed. Entries that no snapshot mark
-    /// covers are kept anyway. Not persisted: call it again after opening.
+    /// covers are kept until one does. Not persisted: call it again after opening.
     pub fn release(&mut self, group: GroupId, through: Index) {
         self.retention.release(group, through);
     }

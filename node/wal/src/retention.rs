@@ -40,6 +40,8 @@ pub(super) struct Group {
     mark: Option<(SnapshotMark, u64)>,
     /// Entries up to this index are no longer needed.
     released: u64,
+    /// Entries up to this index are released as soon as a mark covers them.
+    to_release: u64,
 }
 
 /// What a record did to the group's entries, for callers that keep the data.
@@ -139,6 +141,7 @@ impl Group {
     fn set_mark(&mut self, mark: SnapshotMark, segment: u64) -> Effect {
         self.mark = Some((mark, segment));
         let at = mark.index.0;
+        self.released = self.released.max(self.to_release.min(at));
         let stays = match (self.first(), self.last()) {
             (None, _) => true,
             (Some(first), _) if first > at => true,
@@ -256,6 +259,7 @@ impl Retention {
     /// covers.
     pub(super) fn release(&mut self, group: GroupId, through: Index) {
         if let Some(group) = self.groups.get_mut(&group) {
+            group.to_release = through.0;
             group.released = group.released.max(through.0.min(group.snapshot_index()));
         }
     }

@@ -86,8 +86,8 @@ impl Fleet {
         CommandResult::Nothing
     }
 
-    /// Begins the committed offsets anew if most of their replicas were removed. Otherwise no
-    /// consumer group could work any more.
+    /// Creates an empty group for committed offsets if most of their replicas were removed.
+    /// Otherwise no consumer group could work any more.
     fn replace_lost_offsets(&mut self, at: EntryContext) {
         let brokers = &self.streams.brokers;
         let lost = self.streams.offsets().filter(|(_, partition)| {
@@ -113,7 +113,11 @@ impl Fleet {
         self.emit("partitions.moved", EventSubject::default(), message, at);
         for (group, replicas) in changes {
             if let Some(partition) = self.streams.partitions.get_mut(&group) {
-                partition.replicas = replicas;
+                for node in std::mem::replace(&mut partition.replicas, replicas) {
+                    if !partition.has_replica(node) {
+                        partition.cancelled.push(node);
+                    }
+                }
                 self.mark_dirty(Key::Partition(group));
             }
         }
@@ -125,13 +129,18 @@ impl Fleet {
         group: GroupId,
         term: Term,
         voters: &[NodeId],
+        absent: &[NodeId],
     ) -> CommandResult {
         if let Some(partition) = self.streams.partitions.get_mut(&group)
             && term >= partition.term
-            && partition.voters != voters
+            && (partition.voters != voters || !absent.is_empty())
         {
             let old = std::mem::replace(&mut partition.voters, voters.to_vec());
             let gone = old.into_iter().filter(|node| !voters.contains(node));
+            partition.former.extend(gone);
+            let cancelled = &mut partition.cancelled;
+            cancelled.retain(|node| !voters.contains(node));
+            let gone = cancelled.extract_if(.., |node| absent.contains(node));
             partition.former.extend(gone);
             self.mark_dirty(Key::Partition(group));
         }

@@ -500,8 +500,19 @@ fn prepare_forward(level: &FeatureLevel, ask: &mut PeerRequest) -> Result<(), Er
 }
 
 /// Commands that a leader accepts although its disk is nearly full: they free space, or keep the
-/// leases of active clients.
+/// leases of active clients. Partitions need leaders to be read, and to remove old records.
 fn is_allowed_when_full(command: &Command) -> bool {
+    use fleet::Command::{BrokerRegister, PartitionsBehind, PartitionsLead, TopicRemove, TopicSet};
+    if let Some(Op::Fleet(command)) = &command.op {
+        return matches!(
+            fleet::Command::from_json(&command.json),
+            Ok(TopicRemove { .. }
+                | TopicSet { .. }
+                | BrokerRegister { .. }
+                | PartitionsLead { .. }
+                | PartitionsBehind { .. })
+        );
+    }
     matches!(
         command.op,
         Some(Op::Compact(_) | Op::Delete(_) | Op::LeaseRevoke(_) | Op::LeaseKeepAlive(_))

@@ -171,6 +171,7 @@ impl Host {
         self.disk.is_checking = false;
         let Some(found) = found else { return false };
         self.disk.free = Some(found.free);
+        self.shared.reserved_bytes.send_replace(found.reserved());
         let low = self.shared.knobs.disk_low_bytes;
         let (spare, enough) = (found.spare(), low + low / 4);
         self.disk.missing = (found.reserved() + enough).saturating_sub(found.free);
@@ -265,7 +266,7 @@ impl Host {
     /// records below twice `disk_low_bytes`, and a follower no entries below this.
     pub(super) fn control_reserve(&self) -> u64 {
         let low = self.shared.knobs.disk_low_bytes;
-        low + low / 2
+        low + low / 2 + *self.shared.reserved_bytes.borrow()
     }
 
     /// Whether there is space for entries of groups besides the control group.

@@ -6,8 +6,8 @@
 //!
 //! If the log fails, all its groups stop on this node. After a pause it is opened again, as after a
 //! restart, and the owner of the groups opens them again. If it has lost something that this node
-//! has promised, it must never be used again: the groups stay closed on this node. A file next to
-//! the log says which member has one, so a missing log is noticed, too.
+//! has promised, it must never be used again: the groups stay closed on this node. A file outside
+//! their directory says which member has a log, so a missing one is noticed, too.
 
 use super::Host;
 use super::event_loop::TaskResult;
@@ -312,14 +312,18 @@ fn open(place: &Place, earlier: &BTreeMap<GroupId, GroupLog>) -> Result<OpenedLo
     create_dir_durably(&dirs.groups).map_err(failed)?;
     let owner = read_owner(dirs).map_err(failed)?;
     let is_own = owner.as_ref() == Some(&incarnation);
-    if owner.is_some() && !is_own {
-        // This node is another member now. Nobody needs the old log.
+    // The file has no checksum, so it never decides against an intact log.
+    let is_number = |text: &String| u128::from_str_radix(text, 16).is_ok();
+    let is_former = !is_own && owner.as_ref().is_some_and(is_number);
+    let mut opened = Wal::open(path, *options);
+    if is_former && matches!(opened, Err(wal::Error::Damaged(_))) {
         remove_log(dirs).map_err(failed)?;
+        opened = Wal::open(path, *options);
     }
-    let (mut wal, mut recovered) = Wal::open(path, *options).map_err(unusable)?;
+    let (mut wal, mut recovered) = opened.map_err(unusable)?;
     let found = recovered.genesis.as_ref().map(|one| one.incarnation);
     if found != Some(me.incarnation) {
-        if is_own {
+        if owner.is_some() && !is_former {
             return Err(NotOpened::Lost("it is missing".to_owned()));
         }
         if found.is_some() || !recovered.groups.is_empty() {
@@ -385,8 +389,8 @@ fn copy(group: GroupId, log: &GroupLog) -> Vec<Record> {
 
 /// The incarnation of the member that has a log here.
 fn read_owner(dirs: &Dirs) -> std::io::Result<Option<String>> {
-    match std::fs::read_to_string(&dirs.groups_log_owner) {
-        Ok(text) => Ok(Some(text)),
+    match std::fs::read(&dirs.groups_log_owner) {
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
@@ -457,6 +461,22 @@ mod tests {
         // The control group's log may still have them after a crash.
         let again = open(&place, &earlier).unwrap_or_else(|fault| panic!("{fault:?}"));
         assert_eq!((again.groups, again.moved.len()), (earlier, 3));
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "damages files on purpose")]
+    fn a_damaged_owner_file_costs_no_log_and_a_missing_directory_is_noticed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (place, none) = (place(dir.path(), 5), BTreeMap::new());
+        let groups = BTreeMap::from([(GroupId(1), log(2..=9, 1))]);
+        assert!(open(&place, &groups).is_ok());
+        for damaged in [&b"5\n"[..], b"", b"4", b"\xff"] {
+            std::fs::write(&place.dirs.groups_log_owner, damaged).unwrap();
+            assert!(open(&place, &none).is_ok_and(|opened| opened.groups == groups));
+        }
+        std::fs::remove_dir_all(&place.dirs.groups).unwrap();
+        assert!(is_used(&place.dirs));
+        assert!(matches!(open(&place, &none), Err(NotOpened::Lost(_))));
     }
 
     #[test]

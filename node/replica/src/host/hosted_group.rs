@@ -291,6 +291,16 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         self.step(host, input);
     }
 
+    /// A member without state applies nothing, so its entries stay in memory. It refuses more than a
+    /// bound, except the first ones of a leader: it needs those to request the state.
+    fn has_memory_for(&self, message: &Message, host: &Host) -> bool {
+        let raft = self.group.replica.raft();
+        raft.has_state()
+            || message.entries.is_empty()
+            || raft.log().last().1.0 != message.term
+            || self.group.backlog().log_bytes <= host.shared.knobs.snapshot_log_bytes
+    }
+
     /// Lets the state machine save its state, unless that is lost.
     fn save(&mut self) {
         if self.group.replica.raft().has_state() {
@@ -484,9 +494,10 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> HostedGroup 
             GroupEvent::SendCommit => self.step(host, Input::SendCommit),
             GroupEvent::Messages {
                 from,
-                messages,
+                mut messages,
                 read_only,
             } => {
+                messages.retain(|message| self.has_memory_for(message, host));
                 let input = Input::Messages {
                     from,
                     messages,
@@ -512,8 +523,12 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> HostedGroup 
             },
             GroupEvent::Call(call) => self.on_call(host, call),
             GroupEvent::ReleaseMemory => self.step(host, Input::ReleaseMemory),
-            GroupEvent::LogHeld { .. } if M::SAVES_STATE => self.save(),
-            GroupEvent::LogHeld { log_bytes } => self.step(host, Input::LogHeld { log_bytes }),
+            GroupEvent::LogHeld { log_bytes } => {
+                if M::SAVES_STATE {
+                    self.save();
+                }
+                self.step(host, Input::LogHeld { log_bytes });
+            }
             GroupEvent::Fail(error) => self.fail_all(&error),
         }
     }

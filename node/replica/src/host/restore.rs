@@ -14,7 +14,7 @@ use crate::datadir::create_dir_durably;
 use crate::raft::Log;
 use crate::recovered_log::{build_log, continues_snapshot, last_index, term_at};
 use crate::startup::BOOTSTRAP_POSITION;
-use crate::state_machine::{Position, StateMachine};
+use crate::state_machine::{NotLoaded, Position, StateMachine};
 use base::types::{ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::ConfState;
 use std::path::{Path, PathBuf};
@@ -63,17 +63,21 @@ pub(crate) fn restore<M: StateMachine>(
         None if is_new => new_log(),
         None => GroupLog::default(),
     };
+    let first = first_position(&log, founders);
     // A crash while a snapshot was installed leaves a damaged state, but also the snapshot.
-    let (saved, unreadable) = match lock(machine).load_saved() {
+    let (saved, unreadable) = match lock(machine).load_saved(first.is_ok()) {
         Ok(saved) => (saved, None),
-        Err(reason) => (None, Some(reason)),
+        Err(NotLoaded::Lost(reason)) => (None, Some(reason)),
+        Err(NotLoaded::Shortage(reason)) => return Err(reason),
     };
     let is_saved = saved.is_some();
-    // Then the disk has lost entries that this node had acknowledged.
-    let is_behind = |saved: Index| saved > last_index(&log);
-    let has_lost = saved
-        .as_ref()
-        .is_some_and(|((index, _), _)| is_behind(*index));
+    if let Some(((index, _), _)) = saved
+        && index > last_index(&log)
+    {
+        return Err(format!(
+            "the log has lost entry {index}, which the saved state contains"
+        ));
+    }
     let usable = saved.filter(|((index, _), _)| continues(&log, *index));
     let restored = match usable {
         Some(position) => Some(position),
@@ -83,11 +87,11 @@ pub(crate) fn restore<M: StateMachine>(
         (Some(position), _) => Ok(position),
         (None, Some(reason)) => Err(reason),
         (None, None) if is_saved => Err("the log does not continue the saved state".to_owned()),
-        (None, None) => first_position(&log, founders),
+        (None, None) => first,
     };
     let (applied, conf) = match position {
         Ok(position) => position,
-        Err(reason) if founders.len() == 1 || is_new || has_lost => return Err(reason),
+        Err(reason) if founders.len() == 1 || is_new => return Err(reason),
         Err(reason) => {
             let group = stored.id;
             tracing::warn!(%group, %reason, "this node has lost the state of a group; it votes, and gets the state from the leader");
@@ -155,7 +159,9 @@ fn install_newest<M: StateMachine>(
         let path = dir.join(snapshot::file_name(meta.index.0, meta.term.0));
         match snapshot::verify(&path) {
             Ok(_) => {
-                lock(machine).install(&path)?;
+                if let Some(shortage) = lock(machine).install(&path)?.shortage {
+                    return Err(shortage);
+                }
                 return Ok(Some(((meta.index, meta.term), meta.conf.clone())));
             }
             Err(error) if error.is_file_damaged() => {

@@ -275,6 +275,11 @@ impl Core {
             // learns of the new leader.
             return;
         }
+        if message.get_msg_type() == MessageType::MsgSnapshot
+            && message.get_snapshot().get_metadata().index < self.raw.raft.pending_request_snapshot
+        {
+            return; // A late offer. raft-rs would drop the acknowledged entries after it.
+        }
         if message.get_msg_type() == MessageType::MsgTimeoutNow && !self.may_campaign() {
             return; // The leader stays, and selects another target.
         }

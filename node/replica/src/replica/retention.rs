@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// Factor by which a log may exceed `Knobs::snapshot_log_bytes` for a large state or a slow
 /// follower.
-const LOG_GROWTH_MAX: u64 = 4;
+pub(super) const LOG_GROWTH_MAX: u64 = 4;
 
 /// The margin below a snapshot has at most this fraction of `Knobs::snapshot_log_bytes`: one in so
 /// many.
@@ -32,8 +32,9 @@ pub(super) struct LogGrowth {
     pub(super) snapshot_bytes: u64,
 }
 
-/// Whether the next snapshot is due: by entries or by log bytes, but never while the log is small
-/// compared to the snapshot that would be written again, which bounds write amplification.
+/// Whether the next snapshot is due: by entries or by log bytes, but not while the log is small
+/// compared to the snapshot that would be written again. The log has a bound all the same, because
+/// a node reads all of it when it starts.
 pub(super) fn is_due(since: LogGrowth, knobs: &Knobs) -> bool {
     let worth = since.snapshot_bytes * knobs.snapshot_ratio_percent / 100;
     let bytes = knobs.snapshot_log_bytes;

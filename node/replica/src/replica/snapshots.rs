@@ -11,8 +11,8 @@
 
 use super::io::NotTaken;
 use super::retention::{
-    LogGrowth, PendingInstalls, SnapshotClass, Transfers, classify_snapshot, compactable_index,
-    is_due,
+    LOG_GROWTH_MAX, LogGrowth, PendingInstalls, SnapshotClass, Transfers, classify_snapshot,
+    compactable_index, is_due,
 };
 use super::{Effect, Failure, Replica};
 use crate::raft::core::Progress;
@@ -218,6 +218,9 @@ impl<M: StateMachine> Replica<M> {
     /// `log_bytes`. Without commands, a group would take no snapshot, and the log would grow until
     /// the disk is full.
     pub(super) fn on_log_held(&mut self, log_bytes: u64, now: Instant) {
+        if M::SAVES_STATE {
+            return self.release_margin(log_bytes, now);
+        }
         let Snapshots {
             newest, previous, ..
         } = self.snapshots;
@@ -244,6 +247,28 @@ impl<M: StateMachine> Replica<M> {
             if self.releasable(through) > self.snapshots.released {
                 self.trim_log(newest, now);
             }
+        }
+    }
+
+    /// Removes saved entries that were kept for followers. Those that respond keep what they need,
+    /// unless the node's log exceeds its bound with `log_bytes`.
+    fn release_margin(&mut self, log_bytes: u64, now: Instant) {
+        let saved = self.durable.unwrap_or_default();
+        let Ok(term) = self.core.log().term(saved.0) else {
+            return;
+        };
+        if self.snapshots.taking || !self.core.has_state() {
+            return;
+        }
+        let mut needed = self.active_transfers(now);
+        if self.leads() && log_bytes <= self.knobs.snapshot_log_bytes * LOG_GROWTH_MAX {
+            let active = self.progress(now).into_values().filter(|one| one.active);
+            needed.extend(active.map(|one| one.matched));
+        }
+        let through = needed.into_iter().fold(saved, Index::min);
+        self.snapshots.withheld = self.snapshots.withheld.max(through);
+        if self.releasable(through) > self.snapshots.released {
+            self.trim_to_saved((saved, Term(term)), now);
         }
     }
 
@@ -284,10 +309,13 @@ impl<M: StateMachine> Replica<M> {
         if saved <= self.snapshots.marked || self.snapshots.taking {
             return;
         }
-        let Ok(term) = self.core.log().term(saved.0) else {
-            return;
-        };
-        self.mark_snapshot(saved, Term(term));
+        if let Ok(term) = self.core.log().term(saved.0) {
+            self.trim_to_saved((saved, Term(term)), now);
+        }
+    }
+
+    fn trim_to_saved(&mut self, (saved, term): (Index, Term), now: Instant) {
+        self.mark_snapshot(saved, term);
         self.trim_log(saved, now);
         let newest = self.snapshots.newest;
         if newest.0 > 0 && newest < self.core.log().base().0 {
