@@ -27,8 +27,9 @@ impl FileHandle {
     /// are filled with 0xff, which is never a valid sector.
     pub(super) fn read_all(&self, into: &mut Vec<u8>) -> io::Result<()> {
         let len = usize::try_from(self.len()?).map_err(io::Error::other)?;
-        into.clear();
-        into.resize(len, 0);
+        if into.len() != len {
+            *into = vec![0; len];
+        }
         read_by_pages(into, |piece, offset| self.0.read_exact_at(piece, offset))
     }
 

@@ -52,10 +52,12 @@ pub(super) fn sectors_for(bytes: usize) -> usize {
 /// Classifies exactly one sector.
 pub(super) fn classify(bytes: &[u8]) -> Sector<'_> {
     assert_eq!(bytes.len(), SECTOR, "a sector has 512 bytes");
+    if bytes == [0; SECTOR] {
+        return Sector::Blank;
+    }
     let crc = u32_at(bytes, 0);
     if crc != crc32c::crc32c(&bytes[4..]) {
-        let blank = bytes.iter().all(|byte| *byte == 0);
-        return if blank { Sector::Blank } else { Sector::Bad };
+        return Sector::Bad;
     }
     if bytes[4] > VERSION {
         return Sector::Newer(bytes[4]);
