@@ -75,9 +75,16 @@ use args::{Cli, Command, Debug, Output};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use context::CommandOutput;
+use rt::net::BoxFuture;
 
 /// Runs the command line `args` (the program's name first) in `context` and returns the exit code.
-pub async fn run(args: Vec<String>, context: &Context) -> u8 {
+///
+/// The future is boxed, so that the commands are compiled here and not in each calling crate.
+pub fn run(args: Vec<String>, context: &Context) -> BoxFuture<'_, u8> {
+    Box::pin(parse_and_run(args, context))
+}
+
+async fn parse_and_run(args: Vec<String>, context: &Context) -> u8 {
     let args = alias::expand(args);
     let parsed = daemon_args::parse(&args).map_or_else(|| Cli::try_parse_from(&args), Ok);
     let cli = match parsed {

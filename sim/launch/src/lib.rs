@@ -29,8 +29,9 @@ const SEPARATOR: &str = "\u{1f}";
 const PROGRAM: [&str; 6] = ["-p", "seaworthy", "--bin", "storm", "--profile", "sim"];
 
 /// Variables of cargo that users set themselves; all others come from an outer cargo.
-const KEPT_VARIABLES: [&str; 6] = [
+const KEPT_VARIABLES: [&str; 7] = [
     "CARGO_HOME",
+    "CARGO_PROFILE_",
     "CARGO_NET_",
     "CARGO_HTTP_",
     "CARGO_REGISTR",
