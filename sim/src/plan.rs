@@ -94,6 +94,8 @@ impl Plan {
     /// The plan of `seed`, with a planted bug if one is given.
     pub fn of(scenario: &Scenario, seed: u64, planted_bug: Option<PlantedBug>) -> Plan {
         let mut rng = ChaCha8Rng::from_seed(root_seed(seed));
+        // A sweep runs the same few seeds of every scenario. Each must get other settings.
+        rng.set_stream(xxhash_rust::xxh3::xxh3_64(scenario.name.as_bytes()));
         let drawn = Plan::draw(scenario, seed, &mut rng);
         Plan {
             // Other bugs rewrite a log with the control group alone.
@@ -185,7 +187,7 @@ impl Plan {
         // From their own streams, so that these choices change nothing else in the plan.
         let draw_apart = |name: &str, share| {
             Rngs::from_seed(root_seed(seed))
-                .stream(name)
+                .stream(&format!("{name} {}", scenario.name))
                 .random_bool(share)
         };
         let streams = scenario.workload.streams
