@@ -388,6 +388,10 @@ fn copy(group: GroupId, log: &GroupLog) -> Vec<Record> {
 }
 
 /// The incarnation of the member that has a log here.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "runs on an I/O thread, inside the data directory"
+)]
 fn read_owner(dirs: &Dirs) -> std::io::Result<Option<String>> {
     match std::fs::read(&dirs.groups_log_owner) {
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
