@@ -37,7 +37,8 @@ impl Batch<'_> {
         let lease = Lease {
             ttl_ms: grant.ttl_ms,
             granted_revision: self.meta.revision,
-            renewals: 0,
+            // A chosen id can be used again. A late expiry of its last lease must not match.
+            renewals: if grant.id == 0 { 0 } else { context.index },
             ending: false,
         };
         let id = self.new_lease_id(context, grant.id)?;

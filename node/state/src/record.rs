@@ -95,7 +95,7 @@ pub struct Lease {
     /// Latest revision when the lease was granted.
     #[prost(uint64, tag = "2")]
     pub granted_revision: u64,
-    /// Number of renewals.
+    /// Number of renewals. With a chosen id, it begins at the index of the grant.
     #[prost(uint64, tag = "3")]
     pub renewals: u64,
     /// True if the lease has ended but had too many keys for one entry. It cannot be renewed, and

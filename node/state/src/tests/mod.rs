@@ -344,6 +344,18 @@ fn a_lease_ends_with_its_keys_at_one_revision() {
 }
 
 #[test]
+fn a_late_expiry_does_not_end_a_new_lease_with_the_same_id() {
+    let (mut m, id) = (TestState::new(), 77);
+    m.op(Op::LeaseGrant(LeaseGrant { ttl_ms: 5000, id }));
+    let renewals = lease(&m.0, LeaseId(id)).unwrap().unwrap().renewals;
+    m.op(Op::LeaseRevoke(LeaseRevoke { id }));
+    m.op(Op::LeaseGrant(LeaseGrant { ttl_ms: 5000, id }));
+    let leases = vec![ExpiredLease { id, renewals }];
+    m.op(Op::LeaseExpire(LeaseExpire { leases }));
+    assert!(lease(&m.0, LeaseId(id)).unwrap().is_some());
+}
+
+#[test]
 fn a_renewal_cancels_a_pending_expiry() {
     let mut m = TestState::new();
     let id = grant(&mut m);
