@@ -151,6 +151,12 @@ impl Reconciler {
             self.remove_former_brokers(streams, status).await?;
         }
         self.remove_groups(streams, me).await?;
+        let full = streams
+            .partitions
+            .iter()
+            .filter(|(_, one)| streams.is_full(one));
+        let full = full.map(|(group, _)| *group).collect();
+        self.shared.groups.set_full(full).await?;
         // After a failure of their log, all partitions are closed.
         let running = self.shared.groups.running().await?;
         lock(&self.shared.locals).retain(|group, _| running.contains(group));

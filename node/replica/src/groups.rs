@@ -38,6 +38,8 @@ pub(crate) enum GroupRequest {
     List(Reply<Vec<GroupId>>),
     /// Returns the groups that run.
     Running(Reply<BTreeSet<GroupId>>),
+    /// Names the groups whose leaders accept no more data.
+    SetFull(BTreeSet<GroupId>, Reply<()>),
     /// Runs a restored group.
     Start(StartingGroup, Reply<()>),
     Remove(GroupId, Reply<()>),
@@ -281,6 +283,12 @@ impl Groups {
     /// again.
     pub async fn running(&self) -> Result<BTreeSet<GroupId>, Error> {
         self.ask(GroupRequest::Running).await
+    }
+
+    /// Names the groups whose leaders accept no more data, because most of their disks are nearly
+    /// full. Their remaining commands may use the reserve of this disk.
+    pub async fn set_full(&self, groups: BTreeSet<GroupId>) -> Result<(), Error> {
+        self.ask(|reply| GroupRequest::SetFull(groups, reply)).await
     }
 
     /// Removes `group` from this node, with its log and its files. It never comes back. Can be

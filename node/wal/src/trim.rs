@@ -65,9 +65,9 @@ impl SlowGroups {
             // If they cannot be read, the group holds the log until its next snapshot.
             let entries = job.run().unwrap_or_default();
             let bytes = entries.iter().map(entry_bytes).sum::<u64>();
-            if entries.last().map(|entry| entry.index) != Some(last) || bytes > self.bytes_max {
+            if entries.last().map(|entry| entry.index) != Some(last) || bytes > budget {
                 found.held_by.push(group);
-            } else if bytes <= budget {
+            } else {
                 budget -= bytes;
                 found.entries.push((group, entries));
             }

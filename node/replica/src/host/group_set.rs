@@ -36,6 +36,8 @@ pub(crate) struct GroupSet {
     /// Groups that were removed since the start of the node. Their ids must not be used again:
     /// messages of the old group may still arrive.
     removed: BTreeSet<GroupId>,
+    /// Groups whose leaders accept no more data.
+    full: BTreeSet<GroupId>,
     /// Groups that may have work.
     busy: BTreeSet<GroupId>,
     /// Groups that are not quiet.
@@ -58,6 +60,7 @@ impl GroupSet {
             opening: BTreeSet::new(),
             removing: BTreeMap::new(),
             removed: BTreeSet::new(),
+            full: BTreeSet::new(),
             busy: BTreeSet::new(),
             awake: BTreeSet::new(),
             heartbeats: NodeHeartbeats::new(start),
@@ -112,6 +115,10 @@ impl GroupSet {
             }
             GroupRequest::Running(reply) => {
                 drop(reply.send(Ok(self.running.keys().copied().collect())));
+            }
+            GroupRequest::SetFull(groups, reply) => {
+                self.full = groups;
+                drop(reply.send(Ok(())));
             }
             GroupRequest::Start(starting, reply) => {
                 let started = self.start(host, starting);
@@ -268,10 +275,15 @@ impl GroupSet {
         }
         let (backlog, knobs) = (self.backlogs.total(), &host.shared.knobs);
         let has_space = host.accepts_entries();
+        // A full group must still commit, to elect leaders and to remove data. The reserve is not
+        // for a member that only catches up.
+        let has_reserve = self.full.contains(&group) && host.has_reserve_space();
         messages.retain(|message| {
             let is_append = message.get_msg_type() == MessageType::MsgAppend;
-            let has_entries = is_append && !message.entries.is_empty();
-            backlog.accepts_message(knobs, message) && (has_space || !has_entries)
+            let last = message.entries.last().filter(|_| is_append);
+            let fits =
+                last.is_none_or(|last| has_space || has_reserve && last.index > message.commit);
+            backlog.accepts_message(knobs, message) && fits
         });
         let event = GroupEvent::Messages {
             from,

@@ -379,9 +379,11 @@ impl<M: StateMachine> Replica<M> {
 
     /// The last entry that can be removed on disk if followers need none up to `through`.
     fn releasable(&self, through: Index) -> Index {
+        if M::SAVES_STATE {
+            return through.min(self.durable.unwrap_or(through));
+        }
         // Keeps the entry of the snapshot itself, which contains its term.
         let spare = match self.knobs.snapshots_kept {
-            _ if M::SAVES_STATE => through,
             0 | 1 => through,
             _ => Index(self.snapshots.previous.0.saturating_sub(1)),
         };

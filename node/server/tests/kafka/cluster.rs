@@ -632,6 +632,24 @@ async fn a_damaged_copy_is_replaced() {
     cluster.stop_all().await;
 }
 
+#[tokio::test]
+async fn a_partition_gets_a_leader_although_all_disks_are_nearly_full() {
+    let home = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(home.path(), Knobs::default()).await;
+    cluster.create("a", 1).await;
+    cluster.produce("a", "first", NONE).await;
+    for at in 0..3 {
+        cluster.stop(at).await;
+    }
+    cluster.knobs.disk_low_bytes = 2 * store::disk_space(home.path()).unwrap().free;
+    for at in 0..3 {
+        cluster.nodes[at] = Some(cluster.start_node(at).await);
+    }
+    cluster.any().wait_for_brokers(3).await;
+    assert_eq!(cluster.read("a").await, ["first"]);
+    cluster.stop_all().await;
+}
+
 /// The space that is left belongs to the control group.
 #[tokio::test]
 async fn a_follower_with_a_nearly_full_disk_gets_no_records() {
