@@ -24,7 +24,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::snapshot;
 use tokio::sync::{mpsc, oneshot, watch};
-use transport::Identity;
+use transport::wire::{GroupCommand, PeerRequest, PeerResponse};
+use transport::{Identity, Transport};
 
 /// One group may have this fraction of the log that all groups may hold in memory together: one in
 /// so many.
@@ -162,6 +163,7 @@ pub struct Groups {
     requests: mpsc::Sender<GroupRequest>,
     roles: watch::Receiver<GroupRoles>,
     live_peers: watch::Receiver<BTreeSet<NodeId>>,
+    transport: Transport,
     data_dir: Arc<Path>,
     clock: Clock,
     timeout: Duration,
@@ -172,6 +174,7 @@ impl Groups {
         requests: mpsc::Sender<GroupRequest>,
         roles: watch::Receiver<GroupRoles>,
         live_peers: watch::Receiver<BTreeSet<NodeId>>,
+        transport: Transport,
         data_dir: &Path,
         clock: Clock,
         knobs: &Knobs,
@@ -180,6 +183,7 @@ impl Groups {
             requests,
             roles,
             live_peers,
+            transport,
             data_dir: Arc::from(data_dir),
             clock,
             timeout: knobs.request_timeout,
@@ -290,6 +294,23 @@ impl Groups {
             reply,
         })
         .await
+    }
+
+    /// Like [`Groups::propose`], on the other node `leader`.
+    pub async fn forward(
+        &self,
+        leader: NodeId,
+        GroupId(group): GroupId,
+        command: Vec<u8>,
+    ) -> Result<Bytes, Error> {
+        let ask = PeerRequest::Group(GroupCommand { group, command });
+        match self.transport.forward(leader, ask, self.deadline()).await? {
+            PeerResponse::Group(result) => Ok(result.into()),
+            _ => {
+                let error = Error::new(Code::Internal, "the leader sent an unexpected response");
+                Err(error.with_unknown_outcome())
+            }
+        }
     }
 
     /// Like [`Groups::propose`], for callers whose order counts: the order of the calls is the

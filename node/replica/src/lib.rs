@@ -207,14 +207,6 @@ pub fn prepare(setup: Setup) -> Prepared {
     let (inbound, inbox) = mpsc::channel(knobs.inbox_len_max);
     let (roles, role_receiver) = watch::channel(GroupRoles::new());
     let (live_peers, live_peers_receiver) = watch::channel(BTreeSet::new());
-    let groups = Groups::new(
-        group_requests,
-        role_receiver,
-        live_peers_receiver,
-        &config.data_dir,
-        env.clock.clone(),
-        &knobs,
-    );
     let text = metrics.clone();
     let applied = fleet_receiver.fleet.clone();
     let handle = Handle::new(
@@ -246,6 +238,15 @@ pub fn prepare(setup: Setup) -> Prepared {
         inbound,
         advertise: advertised_addresses(&config),
     });
+    let groups = Groups::new(
+        group_requests,
+        role_receiver,
+        live_peers_receiver,
+        transport.clone(),
+        &config.data_dir,
+        env.clock.clone(),
+        &knobs,
+    );
     let (manager, calls) = mpsc::channel(knobs.request_queue_len_max);
     let shared = Shared {
         env,

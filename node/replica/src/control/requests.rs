@@ -324,6 +324,10 @@ impl Control {
                 self.propose_member_change(host, change, responder, deadline)
             }
             PeerRequest::Dispatch(call) => self.call_manager(host, *call, responder),
+            PeerRequest::Group(_) => {
+                let error = Error::new(Code::InvalidArgument, "this is the control group");
+                respond_with_error(responder, error);
+            }
         }
     }
 

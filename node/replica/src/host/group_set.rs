@@ -19,8 +19,9 @@ use handle::Reply;
 use raft::eraftpb::{Message, MessageType};
 use rt::{Instant, IoThread};
 use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::oneshot;
 use transport::SnapshotSource;
-use transport::wire::SnapshotRequest;
+use transport::wire::{GroupCommand, PeerResponse, SnapshotRequest};
 use wal::GroupLog;
 
 pub(crate) struct GroupSet {
@@ -225,6 +226,28 @@ impl GroupSet {
             };
             for reply in waiting {
                 drop(reply.send(result.clone()));
+            }
+        });
+    }
+
+    /// Proposes a command that a peer has sent.
+    pub(super) fn on_forward(
+        &mut self,
+        host: &mut Host,
+        GroupCommand { group, command }: GroupCommand,
+        deadline: Instant,
+        peer: Reply<PeerResponse>,
+    ) {
+        let (reply, result) = oneshot::channel();
+        let call = GroupCall::Propose {
+            command,
+            deadline,
+            reply,
+        };
+        self.call(host, GroupId(group), call);
+        host.shared.tasks.spawn(async move {
+            if let Ok(result) = result.await {
+                drop(peer.send(result.map(|bytes| PeerResponse::Group(bytes.to_vec()))));
             }
         });
     }

@@ -109,6 +109,12 @@ impl EventLoop {
             } if request.group != CONTROL_GROUP.0 => {
                 return self.groups.on_snapshot_request(host, from, request, reply);
             }
+            Inbound::Forward {
+                ask: PeerRequest::Group(command),
+                deadline,
+                reply,
+                ..
+            } => return self.groups.on_forward(host, command, deadline, reply),
             other => other,
         };
         if let Inbound::Unreachable { peer } = &inbound {

@@ -21,5 +21,5 @@ pub use handshake::{
 };
 pub use raft::{Invalid, RaftMessage, SnapshotFile};
 pub use request::{
-    Forward, ForwardReply, PeerRequest, PeerResponse, SnapshotChunk, SnapshotRequest,
+    Forward, ForwardReply, GroupCommand, PeerRequest, PeerResponse, SnapshotChunk, SnapshotRequest,
 };

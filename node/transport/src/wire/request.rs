@@ -24,6 +24,8 @@ pub enum PeerRequest {
     Change(MemberChange),
     /// Pass a worker's request to the manager task.
     Dispatch(Box<worker_protocol::Call>),
+    /// Commit and apply a command in another group than the control group.
+    Group(GroupCommand),
 }
 
 /// The response to a [`PeerRequest`].
@@ -35,6 +37,17 @@ pub enum PeerResponse {
     Member(NodeId),
     /// The reply to a worker's request.
     Dispatch(worker_protocol::Reply),
+    /// The result of a [`GroupCommand`].
+    Group(Vec<u8>),
+}
+
+/// A command for the leader of a group.
+#[derive(Clone, PartialEq, Message)]
+pub struct GroupCommand {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    pub command: Vec<u8>,
 }
 
 /// The wire format of a forwarded request.
@@ -50,7 +63,7 @@ pub struct Forward {
     /// shorter command.
     #[prost(uint64, tag = "3")]
     pub command_len: u64,
-    #[prost(oneof = "WireAsk", tags = "10, 12, 13")]
+    #[prost(oneof = "WireAsk", tags = "10, 12, 13, 14")]
     pub ask: Option<WireAsk>,
 }
 
@@ -66,6 +79,9 @@ pub enum WireAsk {
     /// [`PeerRequest::Dispatch`] as JSON.
     #[prost(string, tag = "13")]
     Dispatch(String),
+    /// [`PeerRequest::Group`].
+    #[prost(message, tag = "14")]
+    Group(GroupCommand),
 }
 
 /// The wire format of a [`MemberChange`].
@@ -131,12 +147,13 @@ impl Forward {
     pub fn new(id: u64, left_ms: u64, ask: PeerRequest) -> Self {
         let command_len = match &ask {
             PeerRequest::Propose(command) => command.encoded_len() as u64,
-            PeerRequest::Change(_) | PeerRequest::Dispatch(_) => 0,
+            PeerRequest::Change(_) | PeerRequest::Dispatch(_) | PeerRequest::Group(_) => 0,
         };
         let ask = match ask {
             PeerRequest::Propose(command) => WireAsk::Propose(command),
             PeerRequest::Change(change) => WireAsk::Change(change.into()),
             PeerRequest::Dispatch(call) => WireAsk::Dispatch(to_json(&*call)),
+            PeerRequest::Group(command) => WireAsk::Group(command),
         };
         Forward {
             id,
@@ -157,6 +174,7 @@ impl Forward {
             Some(WireAsk::Dispatch(json)) => {
                 serde_json::from_str(&json).ok().map(PeerRequest::Dispatch)
             }
+            Some(WireAsk::Group(command)) => Some(PeerRequest::Group(command)),
             None => None,
         };
         ask.ok_or_else(|| {
@@ -175,7 +193,7 @@ pub struct ForwardReply {
     /// Number of the request.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    #[prost(oneof = "WireAnswer", tags = "10, 12, 13, 14")]
+    #[prost(oneof = "WireAnswer", tags = "10, 12, 13, 14, 15")]
     pub answer: Option<WireAnswer>,
 }
 
@@ -195,6 +213,9 @@ pub enum WireAnswer {
     /// [`PeerResponse::Dispatch`] as JSON.
     #[prost(string, tag = "14")]
     Dispatch(String),
+    /// [`PeerResponse::Group`].
+    #[prost(bytes = "vec", tag = "15")]
+    Group(Vec<u8>),
 }
 
 impl ForwardReply {
@@ -203,6 +224,7 @@ impl ForwardReply {
             Ok(PeerResponse::Outcome(outcome)) => WireAnswer::Outcome(outcome),
             Ok(PeerResponse::Member(id)) => WireAnswer::Member(id.0),
             Ok(PeerResponse::Dispatch(reply)) => WireAnswer::Dispatch(to_json(&reply)),
+            Ok(PeerResponse::Group(result)) => WireAnswer::Group(result),
             Err(error) => WireAnswer::Error(error_to_json(&error)),
         };
         ForwardReply {
@@ -216,6 +238,7 @@ impl ForwardReply {
         match self.answer {
             Some(WireAnswer::Outcome(outcome)) => Ok(PeerResponse::Outcome(outcome)),
             Some(WireAnswer::Member(id)) => Ok(PeerResponse::Member(NodeId(id))),
+            Some(WireAnswer::Group(result)) => Ok(PeerResponse::Group(result)),
             Some(WireAnswer::Error(json)) => Err(error_from_json(&json)),
             Some(WireAnswer::Dispatch(json)) => match serde_json::from_str(&json) {
                 Ok(reply) => Ok(PeerResponse::Dispatch(reply)),
