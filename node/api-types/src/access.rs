@@ -29,6 +29,9 @@ pub struct AuthAnswer {
     /// has created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<String>,
+    /// The certificates of the authority as PEM, for Kafka clients and other programs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<String>,
     /// Nodes that may still need the previous authority after `RotateKeys`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rotation_waits_for: Vec<String>,

@@ -30,6 +30,7 @@ pub mod nodes;
 pub mod operation;
 pub mod operations;
 pub mod params;
+pub mod quotas;
 pub mod secrets;
 pub mod services;
 pub mod streams;

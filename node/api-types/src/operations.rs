@@ -44,6 +44,7 @@ use crate::operation::{
     Request, Response, Role, Route, Stored,
 };
 use crate::params::*;
+use crate::quotas::{QuotaRequest, QuotasAnswer};
 use crate::secrets::{SecretAnswer, SecretRequest, SecretValue, SecretWritten, SecretsAnswer};
 use crate::services::{
     ScaleRequest, ServiceAnswer, ServiceWritten, ServicesAnswer, TaskAnswer, TasksAnswer,
@@ -378,6 +379,12 @@ operations! {
         PartitionRead, Read(Topic),
         [TOPIC, PARTITION, RECORD_OFFSET, AT_TIME, RECORDS_LIMIT, RECORDS_WAIT_MS],
         [NotFound, Conflict, Compacted, FutureRevision];
+    /// Returns the quotas of Kafka clients.
+    ShowQuotas: GET "/v1/quotas" -> Json<QuotasAnswer>,
+        Read, Read, [], [];
+    /// Sets or removes a quota of Kafka clients.
+    SetQuota: PUT "/v1/quotas" (Json<QuotaRequest>) -> Json<WriteHeader>,
+        Write, Admin, [], [NotFound, Conflict];
     /// Lists consumer groups, by name.
     ListGroups: GET "/v1/groups" -> Json<GroupsAnswer>,
         PartitionRead, Read(Group), [LIMIT, CONTINUE, NAME_PREFIX], [Conflict];

@@ -294,7 +294,8 @@ pub struct RecordsAnswer {
     pub next_offset: i64,
     /// Offset of the first record of the partition.
     pub start_offset: i64,
-    /// Offset after the last committed record of the partition.
+    /// Offset after the last record that can be read: an open transaction begins here, or the
+    /// partition ends.
     pub end_offset: i64,
 }
 

@@ -272,6 +272,8 @@ fn object(fleet: &Fleet, call: &ApiRequest) -> Result<Option<(Kind, Bytes)>, Err
         Kind::Volume => Some(Bytes::from(name(call, &VOLUME)?)),
         Kind::Topic => Some(Bytes::from(name(call, &TOPIC)?)),
         Kind::Group => Some(Bytes::from(name(call, &GROUP)?)),
+        // Only the Kafka protocol has transactions.
+        Kind::Transaction => None,
     };
     Ok(name.map(|name| (kind, name)))
 }

@@ -33,6 +33,7 @@ pub(super) async fn show_auth(call: ApiRequest) -> Result<Reply<AuthAnswer>, Err
     reply(AuthAnswer {
         mode: handle.auth_mode(),
         authority: authority.map(|authority| authority.root.fingerprint().to_string()),
+        certificate: handle.trust().map(|trust| trust.roots_to_pem()),
         rotation_waits_for: handle.nodes_before_rotation(call.timeout()).await?,
         fresh,
     })

@@ -5,8 +5,8 @@ use super::reply::Answer;
 use super::request::ApiRequest;
 use super::{
     api_keys, backup, cluster, events, explain, fleet_watch, groups, health, kv, leases, logs,
-    managers, nodes, plan, read_only, records, secrets, services, slow_requests, tokens, topics,
-    traffic, upgrade, volumes, watch, workers,
+    managers, nodes, plan, quotas, read_only, records, secrets, services, slow_requests, tokens,
+    topics, traffic, upgrade, volumes, watch, workers,
 };
 use api_types::Operation;
 use api_types::operation::Request;
@@ -169,6 +169,8 @@ handlers! {
     ProduceRecords => records::produce,
     ShowPartition => topics::show_partition,
     ReadRecords => records::read,
+    ShowQuotas => quotas::show,
+    SetQuota => quotas::set,
     ListGroups => groups::list,
     ShowGroup => groups::show,
     ResetGroup => groups::reset,

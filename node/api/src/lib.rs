@@ -51,6 +51,7 @@ mod managers;
 mod nodes;
 mod openapi;
 mod plan;
+mod quotas;
 mod read_only;
 mod records;
 mod reply;

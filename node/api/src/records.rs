@@ -1,4 +1,5 @@
-//! Writing records to a partition, and reading them.
+//! Writing records to a partition, and reading them. Readers get no records of open or aborted
+//! transactions.
 
 use super::reply::{Reply, reply};
 use super::request::{ApiRequest, invalid, reserve_body_memory};
@@ -14,9 +15,10 @@ use api_types::text::to_text;
 use base::error::{Code, Error};
 use bytes::Bytes;
 use kafka::Broker;
-use kafka::broker::{At, Position, TopicInfo};
+use kafka::broker::{At, Fetched, Position, TopicInfo};
 use std::time::Duration;
 use stream::ErrorCode;
+use stream::isolation::{Aborted, Isolation::ReadCommitted};
 use stream::offsets::TopicPartition;
 use stream_log::batch::Header;
 use stream_log::records::{OPENED_BYTES_MAX, ProducerStamp, Record, decode, encode};
@@ -123,8 +125,11 @@ pub(super) async fn read(call: ApiRequest) -> Result<Reply<RecordsAnswer>, Error
     // Opened records need more memory than the bytes that were read.
     let patience = Duration::from_millis(call.api.options.limits.slow_client_ms);
     let _memory = reserve_body_memory(&call.api, OPENED_BYTES_MAX, patience).await?;
-    let reading = broker.read(&place, offset, READ_BYTES_MAX);
-    let mut batches = reading.await.map_err(failed)?;
+    let reading = broker.read(&place, offset, READ_BYTES_MAX, ReadCommitted);
+    let Fetched {
+        mut batches,
+        aborted,
+    } = reading.await.map_err(failed)?;
     let limit = call.get(&RECORDS_LIMIT).map_or(RECORDS_MAX, |n| n.get());
     let limit = usize::try_from(limit.min(RECORDS_MAX)).unwrap_or(usize::MAX);
     let (mut records, mut next_offset) = (Vec::new(), offset);
@@ -132,6 +137,10 @@ pub(super) async fn read(call: ApiRequest) -> Result<Reply<RecordsAnswer>, Error
     while records.len() < limit && bytes < READ_BYTES_MAX && !batches.is_empty() {
         let header = Header::parse(&batches).map_err(|_| failed(ErrorCode::CorruptMessage))?;
         let batch = batches.split_to(header.bytes.min(batches.len()));
+        if header.is_control() || is_aborted(&header, &aborted) {
+            next_offset = header.next_offset();
+            continue;
+        }
         let is_wanted = |(at, record): &(i64, Record)| {
             *at >= offset && since_ms.is_none_or(|since_ms| record.timestamp >= since_ms)
         };
@@ -153,15 +162,22 @@ pub(super) async fn read(call: ApiRequest) -> Result<Reply<RecordsAnswer>, Error
             None => header.next_offset(),
         };
     }
-    let Position { start, end, .. } = broker.position(&place).map_err(failed)?;
+    let Position { start, stable, .. } = broker.position(&place).map_err(failed)?;
     reply(RecordsAnswer {
         topic: place.topic.clone(),
         partition: place.partition.cast_unsigned(),
         records,
         next_offset,
         start_offset: start,
-        end_offset: end,
+        end_offset: stable,
     })
+}
+
+fn is_aborted(batch: &Header, aborted: &[Aborted]) -> bool {
+    let mut own = aborted
+        .iter()
+        .filter(|one| one.producer_id == batch.producer_id);
+    own.any(|one| (one.first_offset..one.marker_offset).contains(&batch.base_offset))
 }
 
 fn size(record: &Record) -> usize {
@@ -198,7 +214,7 @@ async fn first_offset(
     };
     let offset = match offset {
         RecordOffset::Start => position.start,
-        RecordOffset::End => position.end,
+        RecordOffset::End => position.stable,
         RecordOffset::At(offset) => i64::try_from(offset).unwrap_or(i64::MAX),
     };
     let TopicPartition { topic, partition } = place;
@@ -231,7 +247,7 @@ async fn wait(
     let waiting = call
         .api
         .clock
-        .timeout(limit, broker.wait_for_records(&places));
+        .timeout(limit, broker.wait_for_records(&places, ReadCommitted));
     tokio::select! {
         biased; // A stopping node answers at once.
         () = call.api.closing.cancelled() => {

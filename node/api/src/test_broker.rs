@@ -11,6 +11,7 @@ use std::future::ready;
 use std::sync::{Mutex, MutexGuard};
 use stream::ErrorCode;
 use stream::group::{Answer, GroupInfo, Join, Sender};
+use stream::isolation::Isolation;
 use stream::offsets::{Commit, Committed, Offsets, TopicPartition};
 use stream::topics::{Refusal, Settings, check_name};
 use stream_log::batch::{self, Header};
@@ -133,6 +134,7 @@ impl Broker for FakeBroker {
         self.with(place, |batches| Position {
             start: 0,
             end: end(batches),
+            stable: end(batches),
             leader_epoch: 0,
         })
     }
@@ -163,7 +165,8 @@ impl Broker for FakeBroker {
         place: &'a TopicPartition,
         offset: i64,
         bytes_max: usize,
-    ) -> Pending<'a, Bytes> {
+        _: Isolation,
+    ) -> Pending<'a, Fetched> {
         let read = self.with(place, |batches| {
             let mut read = Vec::new();
             let is_later = |batch: &&Bytes| Header::parse(batch).unwrap().next_offset() > offset;
@@ -172,12 +175,19 @@ impl Broker for FakeBroker {
                     read.extend(batch);
                 }
             }
-            read.into()
+            Fetched {
+                batches: read.into(),
+                aborted: Vec::new(),
+            }
         });
         Box::pin(ready(read))
     }
 
-    fn wait_for_records<'a>(&'a self, places: &'a [(TopicPartition, i64)]) -> BoxFuture<'a, ()> {
+    fn wait_for_records<'a>(
+        &'a self,
+        places: &'a [(TopicPartition, i64)],
+        _: Isolation,
+    ) -> BoxFuture<'a, ()> {
         let mut written = self.written.subscribe();
         let has_more = |(place, offset): &(TopicPartition, i64)| {
             let position = self.position(place);

@@ -5,6 +5,7 @@ use crate::command::{Commits, Op, Outcome};
 use crate::coordinator::Coordinator;
 use crate::local::lock;
 use crate::machine::Sizes;
+use crate::markers::{self, Markers};
 use crate::reconcile::Reconciler;
 use crate::shared::{Led, Shared, broker_id, find_group, leader_of};
 use crate::topics::info;
@@ -26,6 +27,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use stream::ErrorCode;
 use stream::group::{Answer, GroupInfo, Join, Sender};
+use stream::isolation::Isolation;
 use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::partition::{self, AdvanceStart, Append};
 use stream::topics::{Refusal, Settings};
@@ -63,7 +65,8 @@ pub struct ClusterBroker {
     pub(crate) shared: Arc<Shared>,
     metrics: Metrics,
     reads: IoThread,
-    coordinator: Coordinator,
+    pub(crate) coordinator: Coordinator,
+    pub(crate) markers: Arc<Markers>,
     /// Reserved ids of producers.
     producers: tokio::sync::Mutex<Range<i64>>,
 }
@@ -122,12 +125,19 @@ impl ClusterBroker {
             returns: BTreeMap::new(),
         };
         tasks.spawn(reconciler.run());
+        let markers = Arc::new(Markers::default());
+        tasks.spawn(markers::run(
+            Arc::clone(&shared),
+            Arc::clone(&markers),
+            tasks.clone(),
+        ));
         ClusterBroker {
             options,
             shared,
             metrics,
             reads,
             coordinator,
+            markers,
             producers: tokio::sync::Mutex::new(0..0),
         }
     }
@@ -154,6 +164,18 @@ impl ClusterBroker {
             drop(reported.await);
         }
         Err(ErrorCode::KafkaStorageError)
+    }
+
+    /// Gives offsets their time and the id of their topic.
+    pub(crate) fn stamp(&self, commits: &mut [Commit]) -> Result<(), ErrorCode> {
+        let (time_ms, fleet) = (self.shared.wall_ms(), self.shared.handle.fleet());
+        for commit in commits {
+            let topic = fleet.streams.topics.get(&commit.topic);
+            let topic = topic.ok_or(ErrorCode::UnknownTopicOrPartition)?;
+            commit.committed.time_ms = time_ms;
+            commit.committed.topic_id = topic.id;
+        }
+        Ok(())
     }
 
     /// Confirms that this node still leads a partition.
@@ -294,7 +316,8 @@ impl Broker for ClusterBroker {
         place: &'a TopicPartition,
         offset: i64,
         bytes_max: usize,
-    ) -> Pending<'a, Bytes> {
+        isolation: Isolation,
+    ) -> Pending<'a, Fetched> {
         Box::pin(async move {
             let led = self.shared.find(place)?;
             let end = lock(&led.local.state).position().map_or(0, |one| one.end);
@@ -305,13 +328,29 @@ impl Broker for ClusterBroker {
             }
             let reading = self.with_log(place, move |log| log.read(offset, bytes_max));
             let batches = reading.await?;
-            let (records, bytes) = (batch::count_records(&batches), batches.len());
+            // The topic may have been created again, or the replica opened again.
+            if !Arc::ptr_eq(&led.local, &self.shared.find(place)?.local) {
+                return Err(ErrorCode::NotLeaderOrFollower);
+            }
+            let fetched = match isolation {
+                Isolation::ReadCommitted => lock(&led.local.state).committed(offset, batches)?,
+                Isolation::ReadUncommitted => Fetched {
+                    batches,
+                    aborted: Vec::new(),
+                },
+            };
+            let batches = &fetched.batches;
+            let (records, bytes) = (batch::count_records(batches), batches.len());
             self.metrics.count_records_out(&place.topic, records, bytes);
-            Ok(batches)
+            Ok(fetched)
         })
     }
 
-    fn wait_for_records<'a>(&'a self, places: &'a [(TopicPartition, i64)]) -> BoxFuture<'a, ()> {
+    fn wait_for_records<'a>(
+        &'a self,
+        places: &'a [(TopicPartition, i64)],
+        isolation: Isolation,
+    ) -> BoxFuture<'a, ()> {
         let mut changes = self.shared.changes.subscribe();
         let mut roles = self.shared.groups.subscribe_roles();
         Box::pin(async move {
@@ -320,7 +359,7 @@ impl Broker for ClusterBroker {
                 roles.mark_unchanged();
                 let is_over = |(place, offset): &(TopicPartition, i64)| {
                     let position = self.position(place);
-                    position.map_or(true, |position| position.end > *offset)
+                    position.map_or(true, |position| position.end_for(isolation) > *offset)
                 };
                 if places.iter().any(is_over) {
                     return;
@@ -344,6 +383,7 @@ impl Broker for ClusterBroker {
             let found = match at {
                 At::Start => Some((position.start, -1)),
                 At::End => Some((position.end, -1)),
+                At::Stable => Some((position.stable, -1)),
                 At::Time(time) => self.with_log(place, move |log| log.find_time(time)).await?,
                 At::LatestTime => {
                     let latest = |log: &mut stream_log::StreamLog| match log.latest_time() {
@@ -458,13 +498,7 @@ impl Broker for ClusterBroker {
     ) -> Pending<'a, ()> {
         let propose = || {
             let led = self.shared.offsets()?;
-            let (time_ms, fleet) = (self.shared.wall_ms(), self.shared.handle.fleet());
-            for commit in &mut commits {
-                let topic = fleet.streams.topics.get(&commit.topic);
-                let topic = topic.ok_or(ErrorCode::UnknownTopicOrPartition)?;
-                commit.committed.time_ms = time_ms;
-                commit.committed.topic_id = topic.id;
-            }
+            self.stamp(&mut commits)?;
             let op = Op::CommitOffsets(to_commits(&sender.group, commits));
             // Checked and proposed in one step. Otherwise the next owner of a partition could
             // commit in between, and this older offset would replace the newer one.

@@ -5,11 +5,12 @@ use prost::Message;
 use stream::ErrorCode;
 use stream::offsets::{Commit, Expire};
 use stream::partition;
+use stream::transactions::{self, ProducerEpoch};
 
 /// Payload of a log entry.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Command {
-    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14, 15, 16")]
     pub(crate) op: Option<Op>,
 }
 
@@ -32,6 +33,8 @@ pub(crate) enum Op {
     /// Removes the offsets of groups that nobody uses any more.
     #[prost(message, tag = "15")]
     ExpireOffsets(Expire),
+    #[prost(message, tag = "16")]
+    Transaction(transactions::Command),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -55,7 +58,7 @@ impl Op {
     }
 }
 
-/// Result of a command, from the state machine to the requester on the same node.
+/// Result of a command, from the state machine to the requester.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Done,
@@ -63,6 +66,10 @@ pub(crate) enum Outcome {
     Appended(i64),
     /// With the number of an error code.
     Refused(i16),
+    /// A transactional producer has begun this epoch.
+    Producer(ProducerEpoch),
+    /// The number of an open transaction.
+    Transaction(u64),
 }
 
 impl From<ErrorCode> for Outcome {
@@ -84,12 +91,29 @@ impl From<partition::Outcome> for Outcome {
     }
 }
 
+impl From<transactions::Outcome> for Outcome {
+    fn from(outcome: transactions::Outcome) -> Outcome {
+        match outcome {
+            transactions::Outcome::Done => Outcome::Done,
+            transactions::Outcome::Producer(producer) => Outcome::Producer(producer),
+            transactions::Outcome::Open(number) => Outcome::Transaction(number),
+        }
+    }
+}
+
+/// Kind of the only outcome that is a message instead of a number.
+const PRODUCER: u8 = 4;
+
 impl Outcome {
     pub(crate) fn encode(self) -> Bytes {
         let (kind, number) = match self {
             Outcome::Done => (0, 0),
             Outcome::Appended(offset) => (1, offset),
             Outcome::Refused(code) => (2, i64::from(code)),
+            Outcome::Transaction(number) => (3, number.cast_signed()),
+            Outcome::Producer(producer) => {
+                return [vec![PRODUCER], producer.encode_to_vec()].concat().into();
+            }
         };
         let mut bytes = [kind; 9];
         bytes[1..].copy_from_slice(&number.to_be_bytes());
@@ -97,12 +121,16 @@ impl Outcome {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Outcome> {
-        let (kind, number) = bytes.split_first()?;
-        let number = i64::from_be_bytes(number.try_into().ok()?);
+        let (kind, rest) = bytes.split_first()?;
+        if *kind == PRODUCER {
+            return ProducerEpoch::decode(rest).ok().map(Outcome::Producer);
+        }
+        let number = i64::from_be_bytes(rest.try_into().ok()?);
         match kind {
             0 => Some(Outcome::Done),
             1 => Some(Outcome::Appended(number)),
             2 => Some(Outcome::Refused(i16::try_from(number).ok()?)),
+            3 => Some(Outcome::Transaction(number.cast_unsigned())),
             _ => None,
         }
     }

@@ -12,7 +12,8 @@
 //!
 //! Reading order: `command`, the entries of a group; `local`, a partition on this node; `machine`
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention` and `space`, the
-//! disk; `coordinator`, consumer groups; `broker`, the implementation of the trait, with `topics`.
+//! disk; `coordinator`, consumer groups; `broker`, the implementation of the trait, with `topics`;
+//! `transactions` with `markers`.
 //!
 //! # Safety
 //!
@@ -33,6 +34,7 @@ mod coordinator;
 mod files;
 mod local;
 mod machine;
+mod markers;
 mod moves;
 mod reconcile;
 mod retention;
@@ -40,5 +42,6 @@ mod shared;
 mod snapshot;
 mod space;
 mod topics;
+mod transactions;
 
 pub use broker::{ClusterBroker, Options};

@@ -1,11 +1,14 @@
 //! A partition on this node, as its state machine and the requests share it.
 
-use kafka::broker::Position;
+use bytes::Bytes;
+use kafka::broker::{Fetched, Position};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use stream::ErrorCode;
 use stream::offsets::Offsets;
 use stream::partition::Partition;
-use stream_log::StreamLog;
+use stream::transactions::Transactions;
+use stream_log::{StreamLog, batch};
 
 #[derive(Debug, Default)]
 pub(crate) struct LocalPartition {
@@ -25,6 +28,8 @@ pub(crate) struct State {
     pub(crate) partition: Partition,
     /// The committed offsets of consumer groups; empty except in the partition for them.
     pub(crate) offsets: Offsets,
+    /// The state of the transaction coordinator; in the same partition.
+    pub(crate) transactions: Transactions,
     /// What readers see: `partition` after the records were written.
     visible: Option<Position>,
 }
@@ -35,8 +40,27 @@ impl State {
         self.visible = Some(Position {
             start: self.partition.start,
             end: self.partition.end,
+            stable: self.partition.stable(),
             leader_epoch: self.partition.leader_epoch,
         });
+    }
+
+    /// What a reader of committed records gets of `batches`, which were read at `offset`.
+    pub(crate) fn committed(&self, offset: i64, batches: Bytes) -> Result<Fetched, ErrorCode> {
+        // The start has passed them since, so nobody knows which were aborted.
+        if offset < self.partition.start {
+            return Err(ErrorCode::OffsetOutOfRange);
+        }
+        let stable = self.visible.map_or(0, |position| position.stable);
+        // The start, and so the stable offset, can be inside the batch of an open transaction.
+        let Some((length, next)) = batch::before(&batches, stable).filter(|_| offset < stable)
+        else {
+            return Ok(Fetched::default());
+        };
+        Ok(Fetched {
+            batches: batches.slice(..length),
+            aborted: self.partition.transactions.aborted(offset..next),
+        })
     }
 
     pub(crate) fn position(&self) -> Option<Position> {

@@ -23,7 +23,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use store::snapshot::{self, SnapshotInfo};
 use stream::offsets::{Offsets, SavedOffsets, TopicPartition};
 use stream::partition::{self, BatchInfo, Partition};
+use stream::transactions::Transactions;
 use stream_log::batch::{self, Header};
+use stream_log::records::encode_marker;
 use stream_log::{Error, StreamLog};
 use tokio::sync::watch;
 use xxhash_rust::xxh3;
@@ -49,6 +51,8 @@ pub(crate) struct Saved {
     pub(crate) partition: Partition,
     #[prost(message, required, tag = "6")]
     pub(crate) offsets: SavedOffsets,
+    #[prost(message, required, tag = "7")]
+    pub(crate) transactions: Transactions,
 }
 
 /// A command that has changed the state, while its batch is not written yet.
@@ -149,7 +153,10 @@ impl Machine {
         let unknown = || stream::UnknownOperation.to_string();
         let mut state = lock(&self.local.state);
         let State {
-            partition, offsets, ..
+            partition,
+            offsets,
+            transactions,
+            ..
         } = &mut *state;
         let mut batch = None;
         let outcome = match command.op.ok_or_else(unknown)? {
@@ -157,15 +164,12 @@ impl Machine {
                 let outcome = partition
                     .apply(&command, read_info)
                     .map_err(|error| error.to_string())?;
-                if let (
-                    partition::Outcome::Appended {
-                        base_offset,
-                        leader_epoch,
-                    },
-                    Some(partition::Op::Append(append)),
-                ) = (outcome, command.op)
+                if let partition::Outcome::Appended {
+                    base_offset,
+                    leader_epoch,
+                } = outcome
                 {
-                    let mut records = append.batch.to_vec();
+                    let mut records = batch_of(command);
                     batch::stamp(&mut records, base_offset, leader_epoch);
                     batch = Some(records);
                 }
@@ -192,6 +196,12 @@ impl Machine {
             Op::ForgetTopics(topics) => {
                 offsets.remove_topics(&topics.ids);
                 Outcome::Done
+            }
+            Op::Transaction(command) => {
+                let result = transactions
+                    .apply(command, offsets)
+                    .map_err(|error| error.to_string())?;
+                result.map_or_else(Outcome::from, Outcome::from)
             }
             Op::ExpireOffsets(expire) => {
                 offsets.expire(&expire);
@@ -242,6 +252,7 @@ impl Machine {
             hash: self.hash,
             partition: state.partition.clone(),
             offsets: state.offsets.save(),
+            transactions: state.transactions.clone(),
         }
     }
 
@@ -300,6 +311,7 @@ impl Machine {
         let mut state = lock(&self.local.state);
         state.partition = saved.partition;
         state.offsets = Offsets::load(&saved.offsets);
+        state.transactions = saved.transactions;
         state.publish();
     }
 
@@ -459,6 +471,18 @@ impl From<&str> for Failure {
     }
 }
 
+/// The batch of a command that has got an offset.
+fn batch_of(command: partition::Command) -> Vec<u8> {
+    match command.op {
+        Some(partition::Op::Append(append)) => append.batch.to_vec(),
+        Some(partition::Op::End(end)) => {
+            let epoch = i16::try_from(end.producer.epoch).unwrap_or(i16::MAX);
+            encode_marker(end.producer.id, epoch, end.commit, command.time_ms)
+        }
+        _ => unreachable!("only batches and markers get offsets"),
+    }
+}
+
 fn read_info(batch: &Bytes) -> Option<BatchInfo> {
     let header = Header::parse(batch).ok()?;
     Some(BatchInfo {
@@ -466,5 +490,6 @@ fn read_info(batch: &Bytes) -> Option<BatchInfo> {
         producer_id: header.producer_id,
         producer_epoch: header.producer_epoch,
         first_sequence: header.base_sequence,
+        is_transactional: header.is_transactional(),
     })
 }

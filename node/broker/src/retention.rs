@@ -53,6 +53,7 @@ pub(crate) async fn run(shared: Arc<Shared>, coordinator: Coordinator, thread: I
             }
         }
         forget_topics(&shared).await;
+        crate::markers::abort_orphans(&shared).await;
         expire_offsets(&shared, &coordinator, &mut coordinates).await;
     }
 }

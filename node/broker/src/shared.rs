@@ -111,16 +111,7 @@ impl Shared {
         op: Op,
     ) -> impl Future<Output = Result<Outcome, ErrorCode>> + Send + use<> {
         let proposed = self.groups.propose_now(group, op.into_command());
-        async move {
-            let outcome = proposed.await.map_err(|error| code_of(&error))?;
-            match Outcome::decode(&outcome) {
-                Some(Outcome::Refused(number)) => {
-                    Err(ErrorCode::from_number(number).unwrap_or(ErrorCode::UnknownServerError))
-                }
-                Some(outcome) => Ok(outcome),
-                None => Err(ErrorCode::UnknownServerError),
-            }
-        }
+        async move { outcome_of(proposed.await) }
     }
 
     /// Proposes a command for the records of a partition.
@@ -129,11 +120,36 @@ impl Shared {
         group: GroupId,
         op: partition::Op,
     ) -> impl Future<Output = Result<Outcome, ErrorCode>> + Send + use<> {
-        let command = partition::Command {
+        self.propose(group, self.with_time(op))
+    }
+
+    /// As [`Shared::propose_to`], on whichever node leads the partition. `UnknownTopicOrPartition`
+    /// means that it was removed.
+    pub(crate) async fn propose_on_leader(
+        &self,
+        group: GroupId,
+        op: partition::Op,
+    ) -> Result<Outcome, ErrorCode> {
+        let fleet = self.handle.fleet();
+        let Some(partition) = fleet.streams.partitions.get(&group) else {
+            // This node may not know the newest topics yet.
+            return Err(match group.0 <= fleet.streams.counters.groups {
+                true => ErrorCode::UnknownTopicOrPartition,
+                false => ErrorCode::LeaderNotAvailable,
+            });
+        };
+        if self.leads(group).is_some() {
+            return self.propose_to(group, op).await;
+        }
+        let command = self.with_time(op).into_command();
+        outcome_of(self.groups.forward(partition.leader, group, command).await)
+    }
+
+    fn with_time(&self, op: partition::Op) -> Op {
+        Op::Partition(partition::Command {
             time_ms: self.wall_ms(),
             op: Some(op),
-        };
-        self.propose(group, Op::Partition(command))
+        })
     }
 
     /// Milliseconds since the Unix epoch.
@@ -159,6 +175,16 @@ pub(crate) fn broker_id(node: NodeId) -> i32 {
 /// The last leader that has reported itself.
 pub(crate) fn leader_of(partition: &Partition) -> Option<i32> {
     (partition.leader.0 != 0).then(|| broker_id(partition.leader))
+}
+
+fn outcome_of(result: Result<bytes::Bytes, Error>) -> Result<Outcome, ErrorCode> {
+    match Outcome::decode(&result.map_err(|error| code_of(&error))?) {
+        Some(Outcome::Refused(number)) => {
+            Err(ErrorCode::from_number(number).unwrap_or(ErrorCode::UnknownServerError))
+        }
+        Some(outcome) => Ok(outcome),
+        None => Err(ErrorCode::UnknownServerError),
+    }
 }
 
 /// What a client learns of a command that a group did not execute, or perhaps did.

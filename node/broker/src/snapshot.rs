@@ -200,10 +200,14 @@ mod tests {
             time_ms: 5,
             op: Some(op),
         };
+        apply_op(machine, index, Op::Partition(command));
+    }
+
+    fn apply_op(machine: &mut Machine, index: u64, op: Op) {
         let entry = Entry {
             index,
             term: 1,
-            data: Op::Partition(command).into_command().into(),
+            data: op.into_command().into(),
             ..Entry::default()
         };
         let applied = machine.apply(vec![Committed { entry, conf: None }]);
@@ -217,6 +221,50 @@ mod tests {
             time_ms: 0,
             spare: 0,
         }
+    }
+
+    #[test]
+    fn open_transactions_are_in_snapshots_and_saved_states() {
+        use stream::isolation::{Begin, Serial};
+        use stream::transactions::{Add, Command, Init, Op as Step, ProducerEpoch};
+        let [from, to, files] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let (mut leader, producer) = (machine(from.path()), ProducerEpoch::default());
+        for (index, op) in (2..).zip([Step::Init(Init::default()), Step::Add(Add::default())]) {
+            let command = Command {
+                id: "t".to_owned(),
+                producer: Some(producer),
+                op: Some(op),
+            };
+            apply_op(&mut leader, index, Op::Transaction(command));
+        }
+        let serial = Serial {
+            coordinator: 1,
+            number: 2,
+        };
+        apply(
+            &mut leader,
+            4,
+            partition::Op::Begin(Begin { serial, producer }),
+        );
+        let view = leader.freeze().unwrap().view.unwrap();
+        let written = Machine::write(&view, &target(files.path())).unwrap();
+        machine(to.path())
+            .install(
+                &files
+                    .path()
+                    .join(Path::new(&written.file).file_name().unwrap()),
+            )
+            .unwrap();
+        let restarted = machine(to.path())
+            .freeze()
+            .unwrap()
+            .view
+            .unwrap()
+            .state
+            .unwrap();
+        assert_eq!(restarted.transactions.open.len(), 1);
+        assert_eq!(restarted.partition.transactions.open().count(), 1);
+        assert_eq!(Some(restarted), view.state);
     }
 
     /// It would end the replica: retention and clients remove records at any time.

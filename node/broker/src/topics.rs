@@ -144,7 +144,7 @@ impl ClusterBroker {
     }
 
     /// Waits until the cluster has as many brokers as managers, or for a while.
-    async fn wait_for_brokers(&self) {
+    pub(crate) async fn wait_for_brokers(&self) {
         let managers = self.shared.handle.status().members.len();
         let mut fleets = self.shared.handle.subscribe_fleet();
         let is_complete = |fleet: &Arc<Fleet>| fleet.streams.brokers.len() >= managers;

@@ -119,6 +119,9 @@ Signals:
     /// Manage consumer groups, and show their lag
     #[command(subcommand)]
     Group(super::args_stream::Group),
+    /// Manage quotas of Kafka clients
+    #[command(subcommand)]
+    Quota(super::args_stream::Quota),
     /// Manage API keys
     #[command(subcommand)]
     Key(args_fleet::Key),
@@ -511,6 +514,8 @@ Examples:
         #[arg(value_parser = ["off", "warn", "required"], hide_possible_values = true)]
         mode: Option<String>,
     },
+    /// Print the certificate of the cluster's authority, for clients that use TLS
+    Ca,
     /// Show or set whether the cluster is read-only
     #[command(after_help = "\
 Examples:

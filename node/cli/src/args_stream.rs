@@ -2,6 +2,7 @@
 
 use super::args::duration;
 use clap::{ArgGroup, Args, Subcommand};
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 #[derive(Clone, Debug, Subcommand)]
@@ -185,4 +186,51 @@ pub struct ResetOffsets {
     /// Only show what would change
     #[arg(long)]
     pub dry_run: bool,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum Quota {
+    /// List quotas
+    #[command(visible_alias = "list")]
+    Ls,
+    /// Set a quota; replaces all rates of an existing one
+    #[command(after_help = "\
+Examples:
+  seaworthy quota set --produce 10MiB --fetch 20MiB
+  seaworthy quota set --user shop --produce 50MiB
+  seaworthy quota set --user shop --client import --requests 100
+
+The rates apply on each manager. Clients that exceed them are slowed down.")]
+    #[command(group = ArgGroup::new("rates").multiple(true).required(true))]
+    Set {
+        #[command(flatten)]
+        subject: QuotaSubject,
+        /// Written bytes per second, such as 10MiB
+        #[arg(long, value_name = "SIZE", value_parser = byte_rate, group = "rates")]
+        produce: Option<NonZeroU64>,
+        /// Read bytes per second
+        #[arg(long, value_name = "SIZE", value_parser = byte_rate, group = "rates")]
+        fetch: Option<NonZeroU64>,
+        /// Requests per second
+        #[arg(long, value_name = "N", group = "rates")]
+        requests: Option<NonZeroU64>,
+    },
+    /// Remove a quota
+    #[command(visible_alias = "delete")]
+    Rm(QuotaSubject),
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct QuotaSubject {
+    /// The user of the API keys [default: each user]
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
+    /// Only clients with this client.id [default: all clients of the user together]
+    #[arg(long, value_name = "ID")]
+    pub client: Option<String>,
+}
+
+fn byte_rate(text: &str) -> Result<NonZeroU64, String> {
+    let rate = NonZeroU64::new(::service::units::bytes(text)?);
+    rate.ok_or_else(|| "a rate must be at least 1; leave it out for no limit".to_owned())
 }

@@ -41,6 +41,7 @@ pub async fn run(
         Cluster::Snapshot => snapshot(remote).await?,
         Cluster::Token { verb } => super::token::run(verb, remote, context).await?,
         Cluster::Auth { mode } => super::key::auth(mode, remote).await?,
+        Cluster::Ca => super::key::authority(remote).await?,
         Cluster::ReadOnly { mode, ttl } => super::key::read_only(mode, ttl, remote).await?,
         Cluster::RotateKeys { finish } => super::key::rotate_keys(finish, remote).await?,
         Cluster::Recover(options) => {

@@ -198,6 +198,18 @@ pub(super) async fn auth(mode: Option<String>, remote: &Remote) -> Result<Comman
     Ok(CommandOutput { json, text })
 }
 
+/// Runs `cluster ca`.
+pub(super) async fn authority(remote: &Remote) -> Result<CommandOutput, Error> {
+    let (answer, json) = remote.call(Call::<ShowAuth>::new()).await?;
+    let text = answer.certificate.ok_or_else(|| {
+        Error::local(
+            "the cluster has no certificate authority",
+            "it gets one after `seaworthy cluster auth warn`",
+        )
+    })?;
+    Ok(CommandOutput { json, text })
+}
+
 /// Runs `cluster read-only`.
 pub(super) async fn read_only(
     mode: Option<String>,

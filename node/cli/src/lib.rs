@@ -39,6 +39,7 @@ mod logs;
 mod man;
 pub mod node;
 mod produce;
+mod quota;
 pub mod remote;
 mod restart_lock;
 pub mod secret;
@@ -145,6 +146,7 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         Command::Secret(command) => secret::run(command, &remote()?, output, context).await,
         Command::Topic(command) => topic::run(command, &remote()?, output, context).await,
         Command::Group(command) => group::run(command, &remote()?, output, context).await,
+        Command::Quota(command) => quota::run(command, &remote()?, output, context).await,
         Command::Key(command) => key::run(command, remote, output, context).await,
         Command::Context(command) => contexts::run(command, &cli.global, output, context).await,
         Command::Backup(command) => backup::run(command, remote, output, context).await,

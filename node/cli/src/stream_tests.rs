@@ -39,6 +39,26 @@ fn squeezed(text: &str) -> String {
 }
 
 #[tokio::test]
+async fn quotas_are_set_listed_and_removed() {
+    let server = TestServer::with_streams().await;
+    let terminal = terminal(&server).await;
+    ok(&terminal, "quota set --user ann --client x --requests 5").await;
+    ok(&terminal, "quota set --produce 1KiB --fetch 2KiB").await;
+    let listed = squeezed(&ok(&terminal, "quota ls").await);
+    assert!(
+        listed.ends_with("(default) (all) 1024 2048 -\nann x - - 5\n"),
+        "{listed}"
+    );
+    assert_eq!(
+        ok(&terminal, "quota rm").await,
+        "quota of each user removed\n"
+    );
+    fails(&terminal, 3, "quota rm").await;
+    fails(&terminal, 2, "quota set --user ann").await;
+    fails(&terminal, 2, "quota set --produce 0").await;
+}
+
+#[tokio::test]
 async fn topics_are_managed() {
     let server = TestServer::with_streams().await;
     let terminal = terminal(&server).await;

@@ -2,6 +2,7 @@
 //! certificates. Users' grants and API keys are values of the crate `identity`.
 
 use super::Fleet;
+use crate::quota::Quota;
 use identity::{AuthorityRecord, Peer, Subject};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,9 @@ pub struct Access {
     /// accept no manager without one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub requires_certificates: bool,
+    /// Sorted by [`Quota::key`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub quotas: Vec<Quota>,
     /// None until a manager has created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<StoredAuthority>,

@@ -195,6 +195,8 @@ impl Fleet {
             Command::PartitionsBehind { node, partitions } => {
                 Ok(self.set_behind(*node, partitions))
             }
+            Command::OffsetsCreate => Ok(self.create_offsets()),
+            Command::QuotaSet { quota } => self.set_quota(quota, at),
             Command::ProducerIds { count } => Ok(self.give_producer_ids(*count)),
         }
     }

@@ -302,6 +302,11 @@ pub enum Command {
         node: NodeId,
         partitions: Vec<(GroupId, Vec<NodeId>)>,
     },
+    /// Creates the partition for committed offsets and transactions, unless it exists. Returns
+    /// [`CommandResult::Nothing`].
+    OffsetsCreate,
+    /// Replaces a quota, or removes it if it has no rates. Returns [`CommandResult::Nothing`].
+    QuotaSet { quota: crate::quota::Quota },
     /// Reserves ids for idempotent producers. Returns [`CommandResult::ProducerIds`].
     ProducerIds { count: u32 },
 }

@@ -27,6 +27,7 @@ pub mod command;
 pub mod event;
 pub mod keys;
 pub mod publisher;
+pub mod quota;
 pub mod recent;
 pub mod records;
 pub mod report;

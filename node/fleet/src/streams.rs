@@ -143,7 +143,7 @@ impl Streams {
         }
     }
 
-    /// The group with the committed offsets; none before the first topic was created.
+    /// The group with the committed offsets; none before the first topic or transaction.
     pub fn offsets(&self) -> Option<(GroupId, &Partition)> {
         let mut partitions = self.partitions.iter();
         let found = partitions.find(|(_, one)| one.topic == OFFSETS);

@@ -186,9 +186,15 @@ impl CertificateKeeper {
         };
         let trust = record.trust(status.cluster_id);
         let now_ms = self.handle.clock().wall_ms();
+        let mut names = hosts(&own.name, &own.http);
+        let broker = fleet.streams.brokers.get(&status.id);
+        let kafka = broker.and_then(|broker| host_of(&broker.address).parse::<Host>().ok());
+        let kafka = kafka.filter(|host| !names.contains(host));
+        names.extend(kafka.clone());
         let is_current = |issued: &Issued| {
-            let from_ms = issued.credentials.certificate().valid_from_ms();
-            (from_ms..issued.renewal_ms).contains(&now_ms)
+            let certificate = issued.credentials.certificate();
+            (certificate.valid_from_ms()..issued.renewal_ms).contains(&now_ms)
+                && kafka.iter().all(|host| host.is_named_in(certificate))
                 && *issued.credentials.identity() == identity
                 && *issued.credentials.trust() == trust
         };
@@ -205,13 +211,7 @@ impl CertificateKeeper {
             authority.ok_or_else(|| broken("the authority cannot be decrypted".to_owned()))?;
         let issued = self
             .vault
-            .issue_certificate(
-                &authority,
-                trust,
-                &identity,
-                &hosts(&own.name, &own.http),
-                now_ms,
-            )
+            .issue_certificate(&authority, trust, &identity, &names, now_ms)
             .map_err(|error| broken(error.to_string()))?;
         self.tls
             .install(&issued.credentials)
@@ -281,11 +281,15 @@ pub(crate) fn is_rotating(fleet: &Fleet) -> bool {
 /// Host names under which clients reach the manager `name` at the address `http`, for those that
 /// check nothing else, such as browsers and `curl`.
 pub fn hosts(name: &str, http: &str) -> Vec<Host> {
-    let address = http.rsplit_once(':').map_or("", |(host, _)| host);
-    let address = address.trim_start_matches('[').trim_end_matches(']');
-    let mut names = vec![address, name];
+    let mut names = vec![host_of(http), name];
     names.dedup();
     names.iter().filter_map(|name| name.parse().ok()).collect()
+}
+
+/// The host in `host:port`.
+fn host_of(address: &str) -> &str {
+    let host = address.rsplit_once(':').map_or("", |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 #[cfg(test)]

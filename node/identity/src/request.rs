@@ -203,6 +203,13 @@ impl FromStr for Host {
 }
 
 impl Host {
+    /// Whether a client that connects to this host accepts the names in `certificate`.
+    pub fn is_named_in(&self, certificate: &crate::Certificate) -> bool {
+        let der = certificate.der().into();
+        let parsed = webpki::EndEntityCert::try_from(&der);
+        parsed.is_ok_and(|parsed| parsed.verify_is_valid_for_subject_name(&self.0).is_ok())
+    }
+
     pub(super) fn to_general_name(&self) -> Option<GeneralName> {
         match &self.0 {
             ServerName::DnsName(name) => {

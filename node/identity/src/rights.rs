@@ -41,6 +41,8 @@ pub enum Kind {
     Topic,
     /// Consumer group.
     Group,
+    /// Transactional id of a Kafka producer.
+    Transaction,
     Volume,
 }
 
@@ -114,12 +116,13 @@ const ROLES: [(Role, &str); 3] = [
     (Role::Operate, "operate"),
     (Role::Admin, "admin"),
 ];
-const KINDS: [(Kind, &str); 6] = [
+const KINDS: [(Kind, &str); 7] = [
     (Kind::Key, "key"),
     (Kind::Service, "service"),
     (Kind::Secret, "secret"),
     (Kind::Topic, "topic"),
     (Kind::Group, "group"),
+    (Kind::Transaction, "transaction"),
     (Kind::Volume, "volume"),
 ];
 const RIGHTS: [(Right, &str); 5] = [

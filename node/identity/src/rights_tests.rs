@@ -66,7 +66,7 @@ fn invalid_grants_are_explained() {
         ("read:web", "`read:KIND/PREFIX`"),
         (
             "read:tasks/web",
-            "key, service, secret, topic, group, volume",
+            "key, service, secret, topic, group, transaction, volume",
         ),
         ("tokens:x", "cannot be limited"),
         ("host-paths:srv", "absolute"),

@@ -189,6 +189,16 @@ impl Tls {
         self.accept_protocols(stream, policy, &[]).await
     }
 
+    /// As [`Tls::accept`], for a listener whose clients may connect long before they send. The
+    /// caller limits the time.
+    pub async fn accept_without_timeout(
+        &self,
+        stream: Stream,
+        policy: AcceptPolicy,
+    ) -> Result<Accepted, Error> {
+        self.accept_in_time(stream, policy, &[]).await
+    }
+
     /// As [`Tls::accept`], for a listener that speaks HTTP/2: clients of gRPC insist that the
     /// server says so.
     pub async fn accept_http2(

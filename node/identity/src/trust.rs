@@ -157,6 +157,12 @@ impl TrustBundle {
             .collect()
     }
 
+    /// The roots alone, as the CA file of a client that uses OpenSSL.
+    pub fn roots_to_pem(&self) -> String {
+        let roots = self.roots();
+        roots.map(|one| pem("CERTIFICATE", one.der())).collect()
+    }
+
     /// What a server or client sends after its own certificate: whatever a peer with an older or
     /// newer bundle needs, and the roots for nodes that know only a fingerprint. The cross-signed
     /// certificate comes before the root with the same name, because OpenSSL tries only the first.

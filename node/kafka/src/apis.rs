@@ -58,14 +58,36 @@ apis! {
     DELETE_RECORDS = 21 "DeleteRecords", 0..=2, flexible 2;
     INIT_PRODUCER_ID = 22 "InitProducerId", 0..=4, flexible 2;
     OFFSET_FOR_LEADER_EPOCH = 23 "OffsetForLeaderEpoch", 2..=4, flexible 4;
+    ADD_PARTITIONS_TO_TXN = 24 "AddPartitionsToTxn", 0..=3, flexible 3;
+    ADD_OFFSETS_TO_TXN = 25 "AddOffsetsToTxn", 0..=3, flexible 3;
+    END_TXN = 26 "EndTxn", 0..=3, flexible 3;
+    TXN_OFFSET_COMMIT = 28 "TxnOffsetCommit", 0..=3, flexible 3;
     DESCRIBE_CONFIGS = 32 "DescribeConfigs", 1..=4, flexible 4;
     ALTER_CONFIGS = 33 "AlterConfigs", 0..=2, flexible 2;
+    SASL_AUTHENTICATE = 36 "SaslAuthenticate", 0..=2, flexible 2;
     CREATE_PARTITIONS = 37 "CreatePartitions", 0..=3, flexible 2;
     DELETE_GROUPS = 42 "DeleteGroups", 0..=2, flexible 2;
     INCREMENTAL_ALTER_CONFIGS = 44 "IncrementalAlterConfigs", 0..=1, flexible 1;
     OFFSET_DELETE = 47 "OffsetDelete", 0..=0, flexible 1;
     DESCRIBE_CLUSTER = 60 "DescribeCluster", 0..=1, flexible 0;
 }
+
+/// Requests that are answered without a confirmation that the caller's rights are current.
+/// `Metadata` gets one before it creates a topic.
+pub(crate) const READS: &[i16] = &[
+    FETCH,
+    LIST_OFFSETS,
+    METADATA,
+    OFFSET_FETCH,
+    FIND_COORDINATOR,
+    HEARTBEAT,
+    DESCRIBE_GROUPS,
+    LIST_GROUPS,
+    API_VERSIONS,
+    OFFSET_FOR_LEADER_EPOCH,
+    DESCRIBE_CONFIGS,
+    DESCRIBE_CLUSTER,
+];
 
 impl Api {
     pub fn find(key: i16) -> Option<&'static Api> {

@@ -6,11 +6,13 @@
 
 use bytes::Bytes;
 use rt::net::BoxFuture;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
 use stream::group::{Answer, GroupInfo, Join, Sender};
+use stream::isolation::{Aborted, Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::topics::{Refusal, SETTINGS};
+use stream::transactions::ProducerEpoch;
 
 /// A result that takes time.
 pub type Pending<'a, T, E = ErrorCode> = BoxFuture<'a, Result<T, E>>;
@@ -61,7 +63,27 @@ pub struct Position {
     pub start: i64,
     /// The high watermark: the offset after the last committed record.
     pub end: i64,
+    /// The last stable offset: where the first open transaction begins, or the end.
+    pub stable: i64,
     pub leader_epoch: i32,
+}
+
+impl Position {
+    /// Where the records for a reader end.
+    pub fn end_for(&self, isolation: Isolation) -> i64 {
+        match isolation {
+            Isolation::ReadUncommitted => self.end,
+            Isolation::ReadCommitted => self.stable,
+        }
+    }
+}
+
+/// Records of a partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Fetched {
+    pub batches: Bytes,
+    /// The transactions among them that a reader of committed records must skip.
+    pub aborted: Vec<Aborted>,
 }
 
 /// An appended batch. It is durable on a majority.
@@ -79,6 +101,8 @@ pub struct Produced {
 pub enum At {
     Start,
     End,
+    /// See [`Position::stable`].
+    Stable,
     /// The first record that is not older.
     Time(i64),
     /// The record with the latest timestamp.
@@ -153,10 +177,15 @@ pub trait Broker: Send + Sync {
         place: &'a TopicPartition,
         offset: i64,
         bytes_max: usize,
-    ) -> Pending<'a, Bytes>;
+        isolation: Isolation,
+    ) -> Pending<'a, Fetched>;
     /// Completes when one of the partitions has records at or after its offset, or cannot be read
     /// any more.
-    fn wait_for_records<'a>(&'a self, places: &'a [(TopicPartition, i64)]) -> BoxFuture<'a, ()>;
+    fn wait_for_records<'a>(
+        &'a self,
+        places: &'a [(TopicPartition, i64)],
+        isolation: Isolation,
+    ) -> BoxFuture<'a, ()>;
     /// `None` if there is no such record.
     fn find<'a>(&'a self, place: &'a TopicPartition, at: At) -> Pending<'a, Option<Found>>;
     /// See [`stream::partition::Partition::end_of_epoch`].
@@ -218,6 +247,47 @@ pub trait Broker: Send + Sync {
         settings: BTreeMap<String, String>,
         check_only: bool,
     ) -> Pending<'a, (), Refusal>;
+}
+
+/// A producer with a transactional id.
+#[derive(Clone, Copy, Debug)]
+pub struct Transactional<'a> {
+    pub id: &'a str,
+    /// Its id is negative if it has none yet.
+    pub producer: ProducerEpoch,
+}
+
+/// The coordinator of transactions. It is the broker that coordinates the groups.
+pub trait TransactionCoordinator: Send + Sync {
+    /// Gives a cluster without topics a coordinator.
+    fn prepare(&self) -> Pending<'_, ()>;
+    /// No later transaction has begun, as far as this node knows.
+    fn newest(&self) -> Serial;
+    /// Fences the earlier epochs of a producer, and ends their transaction.
+    fn init<'a>(&'a self, sender: Transactional<'a>, timeout_ms: u32)
+    -> Pending<'a, ProducerEpoch>;
+    /// Begins a transaction unless one is open, and lets these partitions accept its batches.
+    fn add<'a>(
+        &'a self,
+        sender: Transactional<'a>,
+        places: &'a [TopicPartition],
+    ) -> Pending<'a, ()>;
+    /// Adds offsets of a consumer group to the open transaction.
+    fn stage<'a>(
+        &'a self,
+        sender: Transactional<'a>,
+        member: &'a Sender,
+        commits: Vec<Commit>,
+    ) -> Pending<'a, ()>;
+    /// Commits or aborts the open transaction. `NetworkException` if it is later than `newest`.
+    fn end<'a>(
+        &'a self,
+        sender: Transactional<'a>,
+        commit: bool,
+        newest: Serial,
+    ) -> Pending<'a, ()>;
+    /// The partitions whose offsets of `group` an open transaction may change.
+    fn unstable(&self, group: &str) -> Result<BTreeSet<TopicPartition>, ErrorCode>;
 }
 
 /// Number of partitions and replicas; `None` for the cluster's default.

@@ -8,6 +8,7 @@
 //! 3. [`request`]: the header of a request, and the way to its handler. `handlers`: one function
 //!    for each kind of request.
 //! 4. [`server`]: connections, their order and their limits.
+//! 5. `login` with `sasl`: how a connection begins. [`access`]: what it may do. `quotas`: how fast.
 //!
 //! # Rules
 //!
@@ -24,13 +25,17 @@
 //!
 //! # What is left out
 //!
-//! Transactions, TLS and SASL, quotas, fetch sessions, topic ids.
+//! Fetch sessions, topic ids.
 
+pub mod access;
 pub mod apis;
 pub mod broker;
 mod handlers;
+mod login;
 pub mod messages;
+mod quotas;
 pub mod request;
+mod sasl;
 pub mod server;
 #[cfg(test)]
 mod tests;
@@ -38,3 +43,9 @@ pub mod wire;
 
 pub use broker::Broker;
 pub use server::{Limits, Server};
+
+fn lock<T>(state: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    state
+        .lock()
+        .expect("no code panics while it holds this lock")
+}

@@ -1,14 +1,20 @@
 //! From the bytes of a request to the bytes of its answer.
 
+use crate::access::{Caller, Credential};
 use crate::apis::{self, Api};
-use crate::handlers::{admin, cluster, groups, produce, read};
+use crate::handlers::{admin, cluster, groups, produce, read, transactions};
 use crate::messages::cluster::ApiVersionsResponse;
 use crate::server::Context;
 use crate::wire::{ANSWER_BYTES_MAX, Malformed, Reader, Wire, Writer};
 use bytes::{Buf, Bytes};
 use rt::net::BoxFuture;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use stream::ErrorCode;
+use stream::isolation::Serial;
+
+/// Longest throttle time in an answer. A client that comes back notices a raised quota.
+const THROTTLE_MAX: Duration = Duration::from_secs(30);
 
 /// What happens after a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,18 +27,56 @@ pub enum Reply {
     Close(String),
 }
 
-/// The header of a request.
-#[derive(Clone, Debug)]
+/// What the requests of a connection share.
+pub(crate) struct Session {
+    /// Address of the client.
+    pub(crate) peer: String,
+    pub(crate) credential: Option<Credential>,
+    /// Empty without a login.
+    pub(crate) user: String,
+    /// The newest transaction that an `EndTxn` on this connection can mean: it began before the
+    /// connection did, or before the connection last added to one. The request itself names no
+    /// transaction, so one that was delayed could otherwise end the producer's next one.
+    pub(crate) newest: Mutex<Serial>,
+}
+
+impl Session {
+    pub(crate) fn new(context: &Context, peer: &str) -> Session {
+        Session {
+            peer: peer.to_owned(),
+            credential: None,
+            user: String::new(),
+            newest: Mutex::new(context.transactions.newest()),
+        }
+    }
+}
+
+/// What a handler knows of a request besides its message.
 pub(crate) struct Header {
+    pub(crate) envelope: Envelope,
+    pub(crate) session: Arc<Session>,
+    pub(crate) caller: Caller,
+    /// How long the client should send nothing, because it exceeds a quota.
+    throttle: Duration,
+}
+
+impl Header {
+    /// Encodes the answer to this request, with the throttle time.
+    pub(crate) fn answer(&self, mut message: impl Wire) -> Reply {
+        message.set_throttle_time(self.throttle.min(THROTTLE_MAX).as_millis() as i32);
+        self.envelope.answer(&message)
+    }
+}
+
+/// The fields in front of a request's message.
+pub(crate) struct Envelope {
     pub(crate) api: &'static Api,
     pub(crate) version: i16,
     correlation_id: i32,
     pub(crate) client_id: String,
-    /// Address of the client.
-    pub(crate) peer: Arc<str>,
 }
 
-impl Header {
+impl Envelope {
     /// Encodes the answer to this request.
     pub(crate) fn answer(&self, message: &impl Wire) -> Reply {
         self.answer_as(message, self.version)
@@ -61,31 +105,47 @@ impl Header {
 
 /// Answers a request, given without its length. `Produce` begins now; every other request begins
 /// when the result is polled.
-pub fn handle(
+pub(crate) fn handle(
     context: &Arc<Context>,
-    peer: &Arc<str>,
+    session: &Arc<Session>,
+    caller: Caller,
+    throttle: Duration,
     request: Bytes,
 ) -> BoxFuture<'static, Reply> {
-    let (header, body) = match read_header(request, peer) {
+    let (envelope, body) = match read_envelope(request) {
         Ok(read) => read,
         Err(reply) => return Box::pin(std::future::ready(reply)),
     };
+    let mut header = Header {
+        envelope,
+        session: Arc::clone(session),
+        caller,
+        throttle,
+    };
     let context = Arc::clone(context);
-    if header.api.key == apis::PRODUCE {
+    if header.envelope.api.key == apis::PRODUCE {
         return produce::begin(&context, header, body);
     }
     Box::pin(async move {
-        let reply = dispatch(&context, &header, body).await;
-        reply.unwrap_or_else(|error| closed(&header, &error))
+        let reply = dispatch(&context, &mut header, body).await;
+        reply.unwrap_or_else(|error| closed(&header.envelope, &error))
     })
 }
 
-pub(crate) fn closed(header: &Header, error: &Malformed) -> Reply {
+pub(crate) fn closed(header: &Envelope, error: &Malformed) -> Reply {
     let (name, version) = (header.api.name, header.version);
     Reply::Close(format!("{name} version {version}: {error}"))
 }
 
-fn read_header(mut request: Bytes, peer: &Arc<str>) -> Result<(Header, Reader), Reply> {
+/// The key and the client id of a request; none if `start` is too little of it.
+pub(crate) fn peek(start: &[u8]) -> Option<(i16, &str)> {
+    let key = start.get(..2)?.get_i16();
+    let length = usize::try_from(start.get(8..10)?.get_i16()).unwrap_or(0);
+    let client_id = std::str::from_utf8(start.get(10..10 + length)?);
+    Some((key, client_id.unwrap_or_default()))
+}
+
+pub(crate) fn read_envelope(mut request: Bytes) -> Result<(Envelope, Reader), Reply> {
     if request.len() < 8 {
         return Err(Reply::Close(
             "a request is shorter than its header".to_owned(),
@@ -98,12 +158,11 @@ fn read_header(mut request: Bytes, peer: &Arc<str>) -> Result<(Header, Reader), 
             "requests with key {key} are not supported"
         )));
     };
-    let mut header = Header {
+    let mut header = Envelope {
         api,
         version,
         correlation_id,
         client_id: String::new(),
-        peer: Arc::clone(peer),
     };
     if !api.accepts(version) {
         return Err(match key {
@@ -143,21 +202,24 @@ pub(crate) fn versions(error_code: i16) -> ApiVersionsResponse {
 
 async fn dispatch(
     context: &Context,
-    header: &Header,
+    header: &mut Header,
     mut body: Reader,
 ) -> Result<Reply, Malformed> {
     macro_rules! answer {
         ($handler:path) => {{
             let request = Wire::read(&mut body)?;
-            header.answer(&$handler(context, header, request).await)
+            header.answer($handler(context, header, request).await)
         }};
     }
-    Ok(match header.api.key {
+    Ok(match header.envelope.api.key {
         apis::FETCH => {
             let request = Wire::read(&mut body)?;
             // The answer counts as memory in use until it is encoded.
-            let (response, _memory) = read::fetch(context, request).await;
-            header.answer(&response)
+            let (response, _memory) = read::fetch(context, header, request).await;
+            header.throttle = header
+                .throttle
+                .max(read::charge(context, header, &response));
+            header.answer(response)
         }
         apis::LIST_OFFSETS => answer!(read::list_offsets),
         apis::OFFSET_FOR_LEADER_EPOCH => answer!(read::ends_of_epochs),
@@ -166,7 +228,12 @@ async fn dispatch(
         apis::DESCRIBE_CLUSTER => answer!(cluster::describe),
         apis::FIND_COORDINATOR => answer!(cluster::find_coordinator),
         apis::SASL_HANDSHAKE => answer!(cluster::sasl_handshake),
-        apis::INIT_PRODUCER_ID => answer!(produce::init_producer_id),
+        apis::SASL_AUTHENTICATE => answer!(cluster::sasl_authenticate),
+        apis::INIT_PRODUCER_ID => answer!(transactions::init_producer_id),
+        apis::ADD_PARTITIONS_TO_TXN => answer!(transactions::add_partitions),
+        apis::ADD_OFFSETS_TO_TXN => answer!(transactions::add_offsets),
+        apis::TXN_OFFSET_COMMIT => answer!(transactions::commit_offsets),
+        apis::END_TXN => transactions::end(context, header, Wire::read(&mut body)?).await,
         apis::JOIN_GROUP => answer!(groups::join),
         apis::SYNC_GROUP => answer!(groups::sync),
         apis::HEARTBEAT => answer!(groups::heartbeat),

@@ -1,18 +1,24 @@
 //! Connections: they are accepted, their requests are read and answered in order, and their memory
 //! is limited.
 
-use crate::Broker;
-use crate::apis::PRODUCE;
-use crate::request::{Reply, handle};
+use crate::access::{Accounts, Caller, RefusalLog};
+use crate::apis::{FETCH, PRODUCE, READS};
+use crate::broker::TransactionCoordinator;
+use crate::login::{self, Failure, Logins, Opened};
+use crate::quotas::{Buckets, Client, Resource};
+use crate::request::{Reply, Session, handle, peek};
+use crate::{Broker, lock};
 use bytes::{Buf, Bytes, BytesMut};
+use fleet::access::AuthMode;
+use rand_core::RngCore;
 use rt::net::{Accepted, BoxFuture, LimitedListener, Listener, Stream};
-use rt::{Clock, Instant, TaskGroup};
+use rt::{Clock, Env, Instant, TaskGroup};
 use std::collections::VecDeque;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// Requests of one connection that wait for their answers. Producers send up to five.
 const PENDING_LEN_MAX: usize = 8;
@@ -30,10 +36,16 @@ const FIRST_BYTES: usize = 64 << 10;
 const ADVANCE: usize = 16;
 /// First allocation for the requests of a connection, bytes.
 const BUFFER_BYTES: usize = 4 << 10;
+/// A request that waits for its quota looks again after this time: the quota may have changed.
+const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub connections_max: usize,
+    /// Connections that must still log in. A further one replaces an older one.
+    pub logins_max: usize,
+    /// Time for a login that is required.
+    pub login_max: Duration,
     /// Longest request, bytes.
     pub request_bytes_max: usize,
     /// Longest answer to `Fetch`, bytes, if more than one batch is returned.
@@ -54,6 +66,8 @@ impl Default for Limits {
     fn default() -> Self {
         Limits {
             connections_max: 2_000,
+            logins_max: 500,
+            login_max: Duration::from_secs(10),
             request_bytes_max: 16 << 20,
             fetch_bytes_max: 8 << 20,
             requests_bytes_max: 256 << 20,
@@ -64,8 +78,6 @@ impl Default for Limits {
     }
 }
 
-type Gate = Box<dyn Fn() -> Result<(), &'static str> + Send + Sync>;
-
 /// What requests are answered with.
 pub struct Context {
     pub(crate) broker: Arc<dyn Broker>,
@@ -73,8 +85,12 @@ pub struct Context {
     /// Name of the listener.
     pub(crate) listener: String,
     pub(crate) limits: Limits,
-    /// Says why no client is served at the moment.
-    gate: Gate,
+    pub(crate) transactions: Arc<dyn TransactionCoordinator>,
+    pub(crate) accounts: Arc<dyn Accounts>,
+    pub(crate) buckets: Mutex<Buckets>,
+    /// For SCRAM.
+    pub(crate) nonces: Mutex<Box<dyn RngCore + Send>>,
+    refusals: Arc<RefusalLog>,
     /// In units of [`UNIT_BYTES`].
     requests_memory: Arc<Semaphore>,
     answers_memory: Arc<Semaphore>,
@@ -82,30 +98,42 @@ pub struct Context {
 
 impl Context {
     pub fn new(
-        broker: Arc<dyn Broker>,
-        clock: Clock,
+        broker: Arc<impl Broker + TransactionCoordinator + 'static>,
+        accounts: Arc<dyn Accounts>,
+        env: &Env,
         listener: impl Into<String>,
         limits: Limits,
     ) -> Context {
         let memory = |bytes: usize| Arc::new(Semaphore::new(bytes / UNIT_BYTES));
         Context {
+            transactions: Arc::clone(&broker) as _,
             broker,
-            clock,
+            accounts,
+            clock: env.clock.clone(),
             listener: listener.into(),
             limits,
-            gate: Box::new(|| Ok(())),
+            buckets: Mutex::default(),
+            nonces: Mutex::new(Box::new(env.rngs.stream("kafka nonces"))),
+            refusals: Arc::new(RefusalLog {
+                clock: env.clock.clone(),
+                last: Mutex::default(),
+            }),
             requests_memory: memory(limits.requests_bytes_max),
             answers_memory: memory(limits.answers_bytes_max),
         }
     }
 
-    /// Serves clients only while `gate` allows it. It is asked before each request.
-    pub fn with_gate(
-        mut self,
-        gate: impl Fn() -> Result<(), &'static str> + Send + Sync + 'static,
-    ) -> Context {
-        self.gate = Box::new(gate);
-        self
+    /// The rights of a connection now. An error says why it must be closed.
+    pub(crate) fn caller(&self, session: &Session) -> Result<Caller, String> {
+        Caller::new(&*self.accounts, session.credential.as_ref(), &self.refusals)
+    }
+
+    /// The rights for a change. This node may have missed a revocation.
+    pub(crate) async fn confirmed_caller(&self, session: &Session) -> Result<Caller, String> {
+        if self.accounts.mode() == AuthMode::Required {
+            self.accounts.confirm().await?;
+        }
+        self.caller(session)
     }
 
     /// Memory for an answer with `bytes` of records, or `None` if there is too little.
@@ -138,6 +166,7 @@ impl Server {
     pub async fn run(self, listener: Box<dyn Listener>) {
         let places = Arc::new(Semaphore::new(self.context.limits.connections_max));
         let mut listener = LimitedListener::new(listener, places, self.context.clock.clone());
+        let mut logins = Logins::default();
         loop {
             let accepted = match listener.accept().await {
                 Ok(accepted) => accepted,
@@ -152,8 +181,14 @@ impl Server {
                 place,
             } = accepted;
             let context = Arc::clone(&self.context);
+            let limits = &context.limits;
+            let (patience, most) = match context.accounts.mode() {
+                AuthMode::Required => (limits.login_max, limits.logins_max),
+                AuthMode::Off | AuthMode::Warn => (limits.idle_max, limits.connections_max),
+            };
+            let replaced = logins.add(&peer, most);
             self.tasks.spawn(async move {
-                let ended = Connection::new(stream, &peer, context).run().await;
+                let ended = serve(context, stream, &peer, patience, replaced).await;
                 if let Err(reason) = ended {
                     tracing::info!("closed the connection of the Kafka client {peer}: {reason}");
                 }
@@ -163,15 +198,56 @@ impl Server {
     }
 }
 
+/// Serves a connection. Its login ends after `patience`, or when the sender of `replaced` is
+/// dropped.
+async fn serve(
+    context: Arc<Context>,
+    stream: Stream,
+    peer: &str,
+    patience: Duration,
+    replaced: oneshot::Receiver<()>,
+) -> Result<(), String> {
+    let opening = Box::pin(login::open(&context, stream, peer));
+    let opened = tokio::select! {
+        biased; // A login that has just succeeded counts.
+        opened = opening => opened,
+        _ = replaced => return Err("too many clients have not logged in yet".to_owned()),
+        () = context.clock.sleep(patience) => return Err("no login or request in time".to_owned()),
+    };
+    match opened {
+        Ok(opened) => Connection::new(opened, context).run().await,
+        Err(Failure::Gone) => Ok(()),
+        Err(Failure::Closed(reason) | Failure::Refused(reason)) => Err(reason),
+    }
+}
+
+/// What the quotas say about the request that is being received.
+#[derive(Clone, Copy)]
+enum Admission {
+    Unknown,
+    /// The rest of it is not read yet.
+    Held {
+        since: Instant,
+        until: Instant,
+    },
+    Admitted {
+        key: i16,
+        throttle: Duration,
+    },
+}
+
 /// A request in progress, with the memory that it uses.
 struct Pending {
     reply: BoxFuture<'static, Reply>,
+    /// It came while no rights were needed, and may read or change something later.
+    is_unchecked: bool,
     _memory: Option<OwnedSemaphorePermit>,
 }
 
 struct Connection {
     stream: Stream,
-    peer: Arc<str>,
+    session: Arc<Session>,
+    admission: Admission,
     context: Arc<Context>,
     /// Received bytes that are not a whole request yet.
     received: BytesMut,
@@ -185,12 +261,13 @@ struct Connection {
 }
 
 impl Connection {
-    fn new(stream: Stream, peer: &str, context: Arc<Context>) -> Connection {
+    fn new(opened: Opened, context: Arc<Context>) -> Connection {
         Connection {
-            stream,
-            peer: Arc::from(peer),
+            stream: opened.stream,
+            session: Arc::new(opened.session),
+            admission: Admission::Unknown,
             context,
-            received: BytesMut::new(),
+            received: opened.received,
             memory: None,
             until: None,
             pending: VecDeque::new(),
@@ -201,23 +278,23 @@ impl Connection {
     /// it.
     async fn run(mut self) -> Result<(), String> {
         loop {
-            while self.pending.len() < PENDING_LEN_MAX {
-                let Some(request) = self.next_request()? else {
-                    break;
-                };
-                (self.context.gate)()?;
-                let reply = handle(&self.context, &self.peer, request);
-                let _memory = self.memory.take();
-                self.until = None;
-                self.pending.push_back(Pending { reply, _memory });
-            }
+            while self.pending.len() < PENDING_LEN_MAX && self.begin_request().await? {}
+            let held = match self.admission {
+                Admission::Held { until, .. } => Some(until),
+                _ => None,
+            };
             if self.pending.is_empty() {
+                if let Some(until) = held {
+                    self.context.clock.sleep_until(until).await;
+                    continue;
+                }
                 match self.receive().await? {
                     0 => return Ok(()),
                     _ => continue,
                 }
             }
-            let may_read = self.pending.len() < PENDING_LEN_MAX && self.has_memory();
+            let may_read =
+                held.is_none() && self.pending.len() < PENDING_LEN_MAX && self.has_memory();
             self.until = self.deadline().filter(|_| may_read);
             let late = passed(&self.context.clock, self.until);
             let first = self.pending.front_mut().expect("a request is in progress");
@@ -225,12 +302,14 @@ impl Connection {
             tokio::select! {
                 biased;
                 reply = &mut first.reply => {
+                    self.check_first()?;
                     self.pending.pop_front();
                     match reply {
                         Reply::Answer(bytes) => self.send(&bytes).await?,
                         Reply::None => {}
                         Reply::Close(reason) => return Err(reason),
                     }
+                    self.check_first()?;
                 }
                 received = receive(&mut self.stream, &mut self.received), if may_read => {
                     if received.map_err(|error| error.to_string())? == 0 {
@@ -238,12 +317,87 @@ impl Connection {
                     }
                 }
                 () = late => return Err(LATE.to_owned()),
+                () = passed(&self.context.clock, held) => {}
             }
         }
     }
 
-    /// The next whole request, without its length.
-    fn next_request(&mut self) -> Result<Option<Bytes>, String> {
+    /// Begins the next request if it has arrived. Returns whether it has.
+    async fn begin_request(&mut self) -> Result<bool, String> {
+        let Some(length) = self.next_length()? else {
+            return Ok(false);
+        };
+        self.admit(length)?;
+        let Admission::Admitted { key, throttle } = self.admission else {
+            return Ok(false);
+        };
+        let Some(request) = self.take_request(length)? else {
+            return Ok(false);
+        };
+        let (context, session) = (&self.context, &self.session);
+        let caller = match READS.contains(&key) {
+            true => context.caller(session)?,
+            false => context.confirmed_caller(session).await?,
+        };
+        self.pending.push_back(Pending {
+            is_unchecked: !caller.is_checked() && key != PRODUCE,
+            reply: handle(context, session, caller, throttle, request),
+            _memory: self.memory.take(),
+        });
+        (self.until, self.admission) = (None, Admission::Unknown);
+        Ok(true)
+    }
+
+    /// Checks that the rights of the oldest request still hold.
+    fn check_first(&self) -> Result<(), String> {
+        let Some(first) = self.pending.front() else {
+            return Ok(());
+        };
+        match self.context.caller(&self.session)?.is_checked() && first.is_unchecked {
+            true => Err("the cluster requires rights now".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    /// Charges the next request to the quotas as soon as its header is here. So a request that has
+    /// to wait takes no memory.
+    fn admit(&mut self, length: usize) -> Result<(), String> {
+        let now = self.context.clock.now();
+        let since = match self.admission {
+            Admission::Admitted { .. } => return Ok(()),
+            Admission::Held { since, .. } => since,
+            Admission::Unknown => now,
+        };
+        let start = &self.received[4..self.received.len().min(4 + length)];
+        let (key, id) = match peek(start) {
+            Some(fields) => fields,
+            None if start.len() < length => return Ok(()),
+            None => return Err("a request is shorter than its header".to_owned()),
+        };
+        let amounts: &[_] = match key {
+            PRODUCE => &[(Resource::Requests, 1), (Resource::ProducedBytes, length)],
+            FETCH => &[(Resource::Requests, 1), (Resource::FetchedBytes, 0)],
+            _ => &[(Resource::Requests, 1)],
+        };
+        let (quotas, user) = (&self.context.accounts.access().quotas, &self.session.user);
+        let admitted = lock(&self.context.buckets).admit(Client { quotas, user, id }, amounts, now);
+        self.admission = match admitted {
+            Ok(throttle) => Admission::Admitted { key, throttle },
+            // The server does not read, so it would not notice that the client is gone.
+            Err(_) if now.since(since) > self.context.limits.transfer_max => {
+                return Err("a request has waited too long for its quota".to_owned());
+            }
+            Err(wait) => {
+                self.until = None;
+                let until = now.plus(wait.min(QUOTA_PAUSE_MAX));
+                Admission::Held { since, until }
+            }
+        };
+        Ok(())
+    }
+
+    /// The length of the next request.
+    fn next_length(&self) -> Result<Option<usize>, String> {
         let Some(length) = self.received.first_chunk::<4>() else {
             return Ok(None);
         };
@@ -256,6 +410,11 @@ impl Connection {
         if length > OTHER_REQUEST_BYTES_MAX && key.is_some_and(|key| key != PRODUCE.to_be_bytes()) {
             return Err("a request that is not Produce is longer than 2 MiB".to_owned());
         }
+        Ok(Some(length))
+    }
+
+    /// The next request without its length, if all of it is here.
+    fn take_request(&mut self, length: usize) -> Result<Option<Bytes>, String> {
         if self.received.len() < 4 + length {
             let is_late = self
                 .until
@@ -342,13 +501,18 @@ impl Connection {
             let sending = self.stream.write_all(piece);
             match self.context.clock.timeout(time, sending).await {
                 Ok(sent) => sent.map_err(|error| error.to_string())?,
-                Err(_) => return Err("the client does not read its answers".to_owned()),
+                Err(_) => return Err(UNREAD.to_owned()),
             }
         }
-        self.stream.flush().await.map_err(|error| error.to_string())
+        // TLS holds back the last bytes until now.
+        let flushed = self.context.clock.timeout(time, self.stream.flush()).await;
+        flushed
+            .map_err(|_| UNREAD)?
+            .map_err(|error| error.to_string())
     }
 }
 
+const UNREAD: &str = "the client does not read its answers";
 const LATE: &str = "a request did not arrive in time";
 
 /// Waits for a moment; for ever if there is none.
@@ -362,5 +526,9 @@ async fn passed(clock: &Clock, until: Option<Instant>) {
 /// Reads what has arrived; 0 at the end. Loses nothing if it is cancelled.
 async fn receive(stream: &mut Stream, into: &mut BytesMut) -> io::Result<usize> {
     into.reserve(BUFFER_BYTES);
-    stream.read_buf(into).await
+    match stream.read_buf(into).await {
+        // Many clients close a connection without ending TLS.
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(0),
+        received => received,
+    }
 }

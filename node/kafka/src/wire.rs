@@ -145,6 +145,9 @@ pub trait Wire: Sized {
     fn read(from: &mut Reader) -> Result<Self, Malformed>;
     fn write(&self, to: &mut Writer);
 
+    /// Sets the field `throttle_time_ms`, if there is one.
+    fn set_throttle_time(&mut self, _ms: i32) {}
+
     /// Writes the value as one of an array, unless the message is too long already. Nobody gets
     /// such a message.
     fn write_element(&self, to: &mut Writer) {
@@ -319,6 +322,10 @@ macro_rules! messages {
                 })*
                 to.no_tags();
             }
+
+            fn set_throttle_time(&mut self, _ms: i32) {
+                $($crate::wire::messages!(@throttle $field, self.$field, _ms);)*
+            }
         }
 
         #[cfg(test)]
@@ -330,6 +337,8 @@ macro_rules! messages {
             }
         }
     )*};
+    (@throttle throttle_time_ms, $place:expr, $ms:expr) => { $place = $ms };
+    (@throttle $other:ident, $place:expr, $ms:expr) => {};
     (@default $default:expr) => { $default };
     (@default) => { Default::default() };
     (@exists $version:expr, $versions:expr) => { ($versions).contains(&$version) };

@@ -5,13 +5,13 @@
 //! [`handle::certificates::run`], [`broker::ClusterBroker`] with [`kafka::Server`], and
 //! [`etcd::serve`].
 
+mod kafka_accounts;
 #[cfg(test)]
 mod tests;
 
 use base::config::{Config, Level};
 use base::knobs::Knobs;
 use broker::ClusterBroker;
-use fleet::access::AuthMode;
 use handle::backup::SnapshotReader;
 use handle::metrics::Metrics;
 use handle::{Condition, Consistency, Handle, Status};
@@ -193,17 +193,13 @@ fn serve_kafka(
     broker: Arc<ClusterBroker>,
     handle: Handle,
 ) {
-    let context = Context::new(broker, env.clock.clone(), "default", Limits::default());
+    let accounts = Arc::new(kafka_accounts::ClusterAccounts(handle.clone()));
+    let context = Context::new(broker, accounts, env, "default", Limits::default());
     let (mut status, reader, clock) =
         (handle.subscribe_status(), handle.clone(), env.clock.clone());
-    // Clients cannot show who they are yet.
-    let context = context.with_gate(move || match handle.auth_mode() {
-        AuthMode::Required => Err("the cluster requires authentication"),
-        AuthMode::Off | AuthMode::Warn => Ok(()),
-    });
     let server = kafka::Server::new(context, tasks.clone());
     tasks.spawn(async move {
-        // Before the node runs, it knows neither the topics nor that mode. It may also have missed
+        // Before the node runs, it knows neither the topics nor the auth mode. It may have missed
         // a change of the mode while it was down. Clients wait.
         let is_running = |status: &Status| status.condition == Condition::Running;
         if status.wait_for(is_running).await.is_err() {

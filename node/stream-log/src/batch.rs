@@ -164,6 +164,19 @@ pub fn count_records(mut batches: &[u8]) -> u64 {
     count
 }
 
+/// The length of the batches that begin before `end`, and the offset after them. `None` if there
+/// are none.
+pub fn before(batches: &[u8], end: i64) -> Option<(usize, i64)> {
+    let (mut length, mut next) = (0, None);
+    while let Some(Ok(header)) = batches.get(length..).map(Header::parse)
+        && header.base_offset < end
+    {
+        length += header.bytes;
+        next = Some(header.next_offset());
+    }
+    Some((length, next?))
+}
+
 /// Writes offset and leader epoch into a batch. Its checksum stays valid.
 pub fn stamp(batch: &mut [u8], base_offset: i64, leader_epoch: i32) {
     batch[..8].copy_from_slice(&base_offset.to_be_bytes());
@@ -172,9 +185,22 @@ pub fn stamp(batch: &mut [u8], base_offset: i64, leader_epoch: i32) {
 
 /// Replaces the timestamps of the client by the time of the append, and updates the checksum.
 pub fn set_append_time(batch: &mut [u8], time_ms: i64) {
-    let attributes = i16_at(batch, ATTRIBUTES_AT) | APPEND_TIME_BIT;
-    batch[ATTRIBUTES_AT..ATTRIBUTES_AT + 2].copy_from_slice(&attributes.to_be_bytes());
     batch[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&time_ms.to_be_bytes());
+    add_attributes(batch, APPEND_TIME_BIT);
+}
+
+/// Makes a batch part of its producer's transaction, and updates the checksum.
+pub fn set_transactional(batch: &mut [u8]) {
+    add_attributes(batch, TRANSACTIONAL_BIT);
+}
+
+pub(crate) fn set_control(batch: &mut [u8]) {
+    add_attributes(batch, TRANSACTIONAL_BIT | CONTROL_BIT);
+}
+
+fn add_attributes(batch: &mut [u8], bits: i16) {
+    let attributes = i16_at(batch, ATTRIBUTES_AT) | bits;
+    batch[ATTRIBUTES_AT..ATTRIBUTES_AT + 2].copy_from_slice(&attributes.to_be_bytes());
     let checksum = crc32c::crc32c(&batch[CHECKED_FROM..]);
     batch[CHECKSUM_AT..CHECKED_FROM].copy_from_slice(&checksum.to_be_bytes());
 }

@@ -86,6 +86,29 @@ pub fn encode(records: &[Record], producer: ProducerStamp) -> Vec<u8> {
     out
 }
 
+/// The control batch that ends a transaction, with base offset 0.
+pub fn encode_marker(id: i64, epoch: i16, commit: bool, timestamp: i64) -> Vec<u8> {
+    let record = Record {
+        timestamp,
+        // Version 0, and the type of the marker.
+        key: Some(vec![0, 0, 0, u8::from(commit)].into()),
+        // Version 0, and an epoch of the coordinator, which clients do not use.
+        value: Some(Bytes::from_static(&[0; 6])),
+        headers: Vec::new(),
+    };
+    let sequence = -1;
+    let mut batch = encode(
+        &[record],
+        ProducerStamp {
+            id,
+            epoch,
+            sequence,
+        },
+    );
+    crate::batch::set_control(&mut batch);
+    batch
+}
+
 /// The records of a batch with their offsets. Compressed ones are opened.
 pub fn decode(batch: &Bytes) -> Result<Vec<(i64, Record)>, RecordsError> {
     let header = Header::parse(batch).map_err(|_| RecordsError::Invalid)?;

@@ -2,7 +2,8 @@
 //!
 //! Replicated state, changed only by commands in a log:
 //! - [`partition`]: offsets, leader epochs and producers of one partition;
-//! - [`offsets`]: the offsets that consumer groups have committed.
+//! - [`offsets`]: the offsets that consumer groups have committed;
+//! - [`transactions`]: the transaction coordinator; [`isolation`]: transactions in a partition.
 //!
 //! State of a leader, rebuilt after a change of leader:
 //! - [`group`]: the members of consumer groups, and who reads which partitions.
@@ -21,9 +22,11 @@
 
 pub mod error;
 pub mod group;
+pub mod isolation;
 pub mod offsets;
 pub mod partition;
 pub mod topics;
+pub mod transactions;
 
 pub use error::ErrorCode;
 

@@ -93,14 +93,19 @@ impl Offsets {
         if commits.is_empty() {
             return Ok(()); // A group without offsets would stay for ever.
         }
-        if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(group) {
-            return Err(ErrorCode::InvalidCommitOffsetSize);
-        }
+        self.check_room(group)?;
         self.insert(group, commits);
         Ok(())
     }
 
-    fn insert(&mut self, group: &str, commits: &[Commit]) {
+    pub(crate) fn check_room(&self, group: &str) -> Result<(), ErrorCode> {
+        match self.groups.len() < GROUPS_MAX || self.groups.contains_key(group) {
+            true => Ok(()),
+            false => Err(ErrorCode::InvalidCommitOffsetSize),
+        }
+    }
+
+    pub(crate) fn insert(&mut self, group: &str, commits: &[Commit]) {
         let group = self.groups.entry(group.to_owned()).or_default();
         for commit in commits {
             group.used_ms = group.used_ms.max(commit.committed.time_ms);

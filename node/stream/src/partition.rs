@@ -3,6 +3,7 @@
 //! The log of commands holds only committed entries when it gets here, so the end of the partition
 //! is its high watermark.
 
+use crate::isolation::{Begin, End, PartitionTransactions};
 use crate::{ErrorCode, UnknownOperation};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -21,7 +22,7 @@ pub struct Command {
     /// The leader's wall clock, milliseconds since the Unix epoch.
     #[prost(int64, tag = "1")]
     pub time_ms: i64,
-    #[prost(oneof = "Op", tags = "10, 11, 12")]
+    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14")]
     pub op: Option<Op>,
 }
 
@@ -33,6 +34,10 @@ pub enum Op {
     Lead(Lead),
     #[prost(message, tag = "12")]
     AdvanceStart(AdvanceStart),
+    #[prost(message, tag = "13")]
+    Begin(Begin),
+    #[prost(message, tag = "14")]
+    End(End),
 }
 
 /// Appends a batch. The leader has checked its format.
@@ -71,12 +76,13 @@ pub struct BatchInfo {
     pub producer_id: i64,
     pub producer_epoch: i16,
     pub first_sequence: i32,
+    pub is_transactional: bool,
 }
 
 /// Result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The batch gets this offset and epoch. The owner now writes it.
+    /// The batch or marker gets this offset and epoch. The owner now writes it.
     Appended {
         base_offset: i64,
         leader_epoch: i32,
@@ -86,7 +92,7 @@ pub enum Outcome {
         base_offset: Option<i64>,
     },
     Refused(ErrorCode),
-    /// The leader epoch or the start of the partition has changed.
+    /// There is nothing to write.
     Done,
 }
 
@@ -114,6 +120,8 @@ pub struct Partition {
     /// before.
     #[prost(uint64, tag = "7")]
     pub leader_term: u64,
+    #[prost(message, required, tag = "8")]
+    pub transactions: PartitionTransactions,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -162,11 +170,25 @@ impl Partition {
             },
             Op::Lead(lead) => self.lead(lead),
             Op::AdvanceStart(advance) => self.advance_start(advance.offset),
+            Op::Begin(begin) => match self.transactions.begin(*begin) {
+                Ok(()) => Outcome::Done,
+                Err(code) => Outcome::Refused(code),
+            },
+            Op::End(end) => match self.transactions.end(*end, self.end) {
+                true => self.take_offsets(1),
+                false => Outcome::Done,
+            },
         };
         let after = (self.start, self.end, self.leader_epoch);
         assert!(before.0 <= after.0 && before.1 <= after.1 && before.2 <= after.2);
         assert!(self.start <= self.end);
         Ok(outcome)
+    }
+
+    /// The last stable offset: no record before it is in an open transaction.
+    pub fn stable(&self) -> i64 {
+        let first = self.transactions.first_open();
+        first.map_or(self.end, |first| first.max(self.start))
     }
 
     /// The end of the records of the greatest epoch up to `epoch`, and that epoch. `None` if the
@@ -190,6 +212,9 @@ impl Partition {
     }
 
     fn append(&mut self, batch: BatchInfo, time_ms: i64) -> Outcome {
+        if let Err(code) = self.transactions.check(batch) {
+            return Outcome::Refused(code);
+        }
         let base_offset = self.end;
         if batch.producer_id >= 0 {
             match self.check_sequence(batch) {
@@ -197,7 +222,13 @@ impl Partition {
                 Err(outcome) => return outcome,
             }
         }
-        self.end += i64::from(batch.records);
+        self.transactions.on_append(batch.producer_id, base_offset);
+        self.take_offsets(batch.records)
+    }
+
+    fn take_offsets(&mut self, count: i32) -> Outcome {
+        let base_offset = self.end;
+        self.end += i64::from(count);
         Outcome::Appended {
             base_offset,
             leader_epoch: self.leader_epoch,
@@ -274,6 +305,7 @@ impl Partition {
         let mut ages: Vec<(i64, i64)> = self
             .producers
             .iter()
+            .filter(|(id, _)| !self.transactions.is_open(**id))
             .map(|(id, producer)| (producer.time_ms, *id))
             .collect();
         ages.sort_unstable();
@@ -310,6 +342,7 @@ impl Partition {
             .partition_point(|one| one.offset <= self.start)
             .saturating_sub(1);
         self.epochs.drain(..gone);
+        self.transactions.advance_start(self.start);
         Outcome::Done
     }
 }
@@ -355,6 +388,7 @@ mod tests {
             producer_id: 7,
             producer_epoch: epoch,
             first_sequence,
+            is_transactional: false,
         }
     }
 
@@ -364,6 +398,7 @@ mod tests {
             producer_id: -1,
             producer_epoch: -1,
             first_sequence: -1,
+            is_transactional: false,
         }
     }
 

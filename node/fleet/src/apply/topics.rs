@@ -1,14 +1,16 @@
 //! Commands about brokers, topics and their partitions.
 
 use super::events::EventSubject;
-use super::{EntryContext, Refused};
+use super::{EntryContext, Refused, refuse};
 use crate::Fleet;
 use crate::command::CommandResult;
+use crate::quota::{QUOTAS_MAX, Quota};
 use crate::records::Key;
 use crate::streams::{Broker, OFFSETS, Partition, Topic};
 use base::error::Refusal;
 use base::types::{GroupId, NodeId, Term};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use stream::ErrorCode;
 
 /// Leader epochs that a restored cluster skips: the old cluster may have used them after the
@@ -86,6 +88,42 @@ impl Fleet {
         CommandResult::Nothing
     }
 
+    pub(super) fn set_quota(
+        &mut self,
+        quota: &Quota,
+        at: EntryContext,
+    ) -> Result<CommandResult, Refused> {
+        quota.check().or_else(|why| refuse(Refusal::Invalid, why))?;
+        let (mut quotas, subject) = (self.access.quotas.clone(), quota.subject());
+        let place = quotas.binary_search_by_key(&quota.key(), Quota::key);
+        match (place, quota.has_rates()) {
+            (Ok(place), true) => quotas[place] = quota.clone(),
+            (Ok(place), false) => drop(quotas.remove(place)),
+            (Err(place), true) if quotas.len() < QUOTAS_MAX => quotas.insert(place, quota.clone()),
+            (Err(_), true) => {
+                let message = format!("there are {QUOTAS_MAX} quotas already: remove one first");
+                return refuse(Refusal::Conflict, message);
+            }
+            (Err(_), false) => {
+                return refuse(Refusal::NotFound, format!("there is no quota of {subject}"));
+            }
+        }
+        Arc::make_mut(&mut self.access).quotas = quotas;
+        self.mark_dirty(Key::Access);
+        let done = if quota.has_rates() { "set" } else { "removed" };
+        let message = format!("quota of {subject} {done}");
+        self.emit("cluster.updated", EventSubject::default(), message, at);
+        Ok(CommandResult::Nothing)
+    }
+
+    pub(super) fn create_offsets(&mut self) -> CommandResult {
+        if self.streams.offsets().is_none() && !self.streams.brokers.is_empty() {
+            let replicas = self.streams.default_replicas();
+            self.add_partition(OFFSETS, 0, replicas);
+        }
+        CommandResult::Nothing
+    }
+
     /// Begins the committed offsets anew if most of their replicas were removed. Otherwise no
     /// consumer group could work any more.
     fn replace_lost_offsets(&mut self, at: EntryContext) {
@@ -147,10 +185,7 @@ impl Fleet {
     ) -> Result<CommandResult, Refused> {
         let streams = &self.streams;
         streams.check_create(name, partitions, replicas, settings)?;
-        if streams.offsets().is_none() {
-            let replicas = streams.default_replicas();
-            self.add_partition(OFFSETS, 0, replicas);
-        }
+        self.create_offsets();
         let numbers = 0..partitions;
         let groups = numbers.map(|number| self.add_partition(name, number, replicas));
         let topic = Topic {

@@ -5,6 +5,7 @@ use crate::broker::{Setting, Shape};
 use crate::messages::admin::*;
 use crate::request::Header;
 use crate::server::Context;
+use identity::rights::{Kind, Role};
 use std::collections::BTreeMap;
 use stream::ErrorCode;
 use stream::topics::Refusal;
@@ -28,6 +29,15 @@ fn refuse<T>(code: ErrorCode, message: &str) -> Result<T, Refusal> {
     })
 }
 
+fn may_change(header: &Header, topic: &str) -> Result<(), Refusal> {
+    header.caller.check(Role::Operate, Kind::Topic, topic)
+}
+
+fn settings(context: &Context, header: &Header, topic: &str) -> Result<Vec<Setting>, Refusal> {
+    header.caller.check(Role::Read, Kind::Topic, topic)?;
+    context.broker.settings(topic)
+}
+
 /// Code and message of a result.
 fn outcome<T>(result: &Result<T, Refusal>) -> (i16, Option<String>) {
     match result {
@@ -38,13 +48,13 @@ fn outcome<T>(result: &Result<T, Refusal>) -> (i16, Option<String>) {
 
 pub(crate) async fn create_topics(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
     let mut response = CreateTopicsResponse::default();
     for topic in request.topics {
         let name = topic.name.clone();
-        let created = create_topic(context, topic, request.validate_only).await;
+        let created = create_topic(context, header, topic, request.validate_only).await;
         let (error_code, error_message) = outcome(&created);
         let mut answer = CreatedTopic {
             name,
@@ -70,9 +80,11 @@ pub(crate) async fn create_topics(
 
 async fn create_topic(
     context: &Context,
+    header: &Header,
     topic: NewTopic,
     check_only: bool,
 ) -> Result<(usize, usize, Vec<Setting>), Refusal> {
+    may_change(header, &topic.name)?;
     if !topic.assignments.is_empty() {
         let why = "the cluster places the replicas; give their number instead";
         return refuse(ErrorCode::InvalidReplicaAssignment, why);
@@ -117,12 +129,15 @@ fn settings_of(configs: Vec<ConfigValue>) -> BTreeMap<String, String> {
 
 pub(crate) async fn delete_topics(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
     let mut response = DeleteTopicsResponse::default();
     for name in request.topic_names {
-        let deleted = context.broker.delete_topic(&name).await;
+        let deleted = match may_change(header, &name) {
+            Ok(()) => context.broker.delete_topic(&name).await,
+            refused => refused,
+        };
         let (error_code, error_message) = outcome(&deleted);
         response.responses.push(DeletedTopic {
             name,
@@ -135,14 +150,15 @@ pub(crate) async fn delete_topics(
 
 pub(crate) async fn create_partitions(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
     let mut response = CreatePartitionsResponse::default();
     for topic in request.topics {
         let total = usize::try_from(topic.count).unwrap_or(0);
-        let grown = match topic.assignments {
-            Some(assignments) if !assignments.is_empty() => refuse(
+        let grown = match (may_change(header, &topic.name), topic.assignments) {
+            (Err(refusal), _) => Err(refusal),
+            (_, Some(assignments)) if !assignments.is_empty() => refuse(
                 ErrorCode::InvalidReplicaAssignment,
                 "the cluster places the replicas",
             ),
@@ -165,17 +181,19 @@ pub(crate) async fn create_partitions(
 
 pub(crate) async fn delete_records(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: DeleteRecordsRequest,
 ) -> DeleteRecordsResponse {
     let mut response = DeleteRecordsResponse::default();
     for topic in request.topics {
+        let allowed = header.caller.may_operate(Kind::Topic, &topic.name);
         let mut partitions = Vec::new();
         for one in topic.partitions {
             let place = place(&topic.name, one.partition_index);
-            let start = match one.offset {
-                -1 => context.broker.delete_records(&place, None).await,
-                offset => context.broker.delete_records(&place, Some(offset)).await,
+            let offset = Some(one.offset).filter(|offset| *offset != -1);
+            let start = match allowed {
+                Ok(()) => context.broker.delete_records(&place, offset).await,
+                Err(code) => Err(code),
             };
             partitions.push(DeletedRecords {
                 partition_index: one.partition_index,
@@ -193,7 +211,7 @@ pub(crate) async fn delete_records(
 
 pub(crate) async fn describe_configs(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
     let (synonyms, texts) = (request.include_synonyms, request.include_documentation);
@@ -201,7 +219,7 @@ pub(crate) async fn describe_configs(
     let resources = distinct(request.resources, key);
     let results = resources.into_iter().map(|resource| {
         let settings = match resource.resource_type {
-            TOPIC => context.broker.settings(&resource.resource_name),
+            TOPIC => settings(context, header, &resource.resource_name),
             // A broker has no settings that clients of this protocol can see.
             BROKER => Ok(Vec::new()),
             _ => refuse(ErrorCode::InvalidRequest, "only topics have settings"),
@@ -261,7 +279,7 @@ fn described(setting: Setting, with_synonyms: bool, with_text: bool) -> Describe
 /// Replaces all settings of topics.
 pub(crate) async fn alter_configs(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
     let mut response = AlterConfigsResponse::default();
@@ -270,6 +288,7 @@ pub(crate) async fn alter_configs(
         let settings = settings_of(resource.configs);
         let altered = alter(
             context,
+            header,
             resource.resource_type,
             &name,
             settings,
@@ -285,6 +304,7 @@ pub(crate) async fn alter_configs(
 
 async fn alter(
     context: &Context,
+    header: &Header,
     resource_type: i8,
     name: &str,
     settings: BTreeMap<String, String>,
@@ -296,6 +316,7 @@ async fn alter(
             "only the settings of topics can be changed",
         );
     }
+    may_change(header, name)?;
     context
         .broker
         .set_settings(name, settings, check_only)
@@ -315,16 +336,30 @@ fn answer(resource_type: i8, name: String, altered: &Result<(), Refusal>) -> Alt
 /// Changes single settings of topics.
 pub(crate) async fn change_configs(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: IncrementalAlterConfigsRequest,
 ) -> AlterConfigsResponse {
     let mut response = AlterConfigsResponse::default();
     for resource in request.resources {
         let name = resource.resource_name;
-        let altered = match changed(context, resource.resource_type, &name, resource.configs) {
+        let altered = match changed(
+            context,
+            header,
+            resource.resource_type,
+            &name,
+            resource.configs,
+        ) {
             Ok(settings) => {
                 let kind = resource.resource_type;
-                alter(context, kind, &name, settings, request.validate_only).await
+                alter(
+                    context,
+                    header,
+                    kind,
+                    &name,
+                    settings,
+                    request.validate_only,
+                )
+                .await
             }
             Err(refusal) => Err(refusal),
         };
@@ -338,6 +373,7 @@ pub(crate) async fn change_configs(
 /// The settings of a topic after the changes.
 fn changed(
     context: &Context,
+    header: &Header,
     resource_type: i8,
     name: &str,
     changes: Vec<ConfigChange>,
@@ -346,6 +382,7 @@ fn changed(
         // `alter` says why.
         return Ok(BTreeMap::new());
     }
+    may_change(header, name)?;
     let now = context.broker.settings(name)?.into_iter();
     let own = now.filter(|setting| !setting.is_default);
     let mut settings: BTreeMap<String, String> = own

@@ -6,6 +6,7 @@ use crate::messages::NO_OPERATIONS;
 use crate::messages::cluster::*;
 use crate::request::{Header, versions};
 use crate::server::Context;
+use identity::rights::Kind;
 use std::collections::BTreeSet;
 use stream::ErrorCode;
 
@@ -30,21 +31,17 @@ pub(crate) async fn metadata(
         distinct(names.collect(), String::clone)
     });
     // Version 0 has no null, and asks for all topics by none.
-    let names = names.filter(|names| header.version > 0 || !names.is_empty());
+    let names = names.filter(|names| header.envelope.version > 0 || !names.is_empty());
     let mut topics = context.broker.topics(names.as_deref());
+    topics.retain(|topic| header.caller.sees(Kind::Topic, &topic.name));
     let found: BTreeSet<String> = topics.iter().map(|topic| topic.name.clone()).collect();
     let mut failed = Vec::new();
     for name in names.iter().flatten().filter(|name| !found.contains(*name)) {
-        let mut code = ErrorCode::UnknownTopicOrPartition;
-        if request.allow_auto_topic_creation {
-            match context.broker.create_on_demand(name).await {
-                Ok(()) => {
-                    topics.extend(context.broker.topics(Some(std::slice::from_ref(name))));
-                    continue;
-                }
-                Err(refusal) => code = refusal.code,
-            }
-        }
+        let created = create(context, header, name, request.allow_auto_topic_creation);
+        let Err(code) = created.await else {
+            topics.extend(context.broker.topics(Some(std::slice::from_ref(name))));
+            continue;
+        };
         failed.push(MetadataTopic {
             error_code: code.number(),
             name: name.clone(),
@@ -65,6 +62,25 @@ pub(crate) async fn metadata(
         topics: topics.iter().map(topic).chain(failed).collect(),
         ..MetadataResponse::default()
     }
+}
+
+/// Creates a topic that the caller does not see. Without the right to read it, the answer is the
+/// same whether it exists or not.
+async fn create(
+    context: &Context,
+    header: &Header,
+    name: &str,
+    is_wanted: bool,
+) -> Result<(), ErrorCode> {
+    header.caller.may_read(Kind::Topic, name)?;
+    // A consumer may wait for a topic that it may not create.
+    if !is_wanted || header.caller.may_operate(Kind::Topic, name).is_err() {
+        return Err(ErrorCode::UnknownTopicOrPartition);
+    }
+    let confirmed = context.confirmed_caller(&header.session).await;
+    confirmed.map_err(|_| ErrorCode::LeaderNotAvailable)?;
+    let created = context.broker.create_on_demand(name).await;
+    created.map_err(|refusal| refusal.code)
 }
 
 fn topic(topic: &TopicInfo) -> MetadataTopic {
@@ -114,11 +130,24 @@ pub(crate) async fn find_coordinator(
     header: &Header,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
+    let check = |key: &str| match request.key_type {
+        TRANSACTION => header.caller.may_operate(Kind::Transaction, key),
+        _ => header.caller.may_read(Kind::Group, key),
+    };
+    let keys = match header.envelope.version {
+        4.. => &request.coordinator_keys[..],
+        _ => std::slice::from_ref(&request.key),
+    };
+    let prepared = match request.key_type {
+        TRANSACTION if keys.iter().any(|key| check(key).is_ok()) => {
+            context.transactions.prepare().await
+        }
+        _ => Ok(()),
+    };
     let find = |key: String| {
-        let found = match request.key_type {
-            TRANSACTION => Err(ErrorCode::CoordinatorNotAvailable),
-            _ => context.broker.coordinator(&key),
-        };
+        let found = check(&key)
+            .and(prepared)
+            .and_then(|()| context.broker.coordinator(&key));
         let brokers = context.broker.cluster(&context.listener).brokers;
         let broker = |id| brokers.into_iter().find(|broker| broker.id == id);
         let found = found.and_then(|id| broker(id).ok_or(ErrorCode::CoordinatorNotAvailable));
@@ -139,7 +168,7 @@ pub(crate) async fn find_coordinator(
             },
         }
     };
-    if header.version >= 4 {
+    if header.envelope.version >= 4 {
         return FindCoordinatorResponse {
             coordinators: distinct(request.coordinator_keys, String::clone)
                 .into_iter()
@@ -158,14 +187,26 @@ pub(crate) async fn find_coordinator(
     }
 }
 
-/// Old versions of librdkafka use groups only if this request is announced.
+/// A login is possible only at the beginning of a connection.
 pub(crate) async fn sasl_handshake(
     _: &Context,
     _: &Header,
     _: SaslHandshakeRequest,
 ) -> SaslHandshakeResponse {
     SaslHandshakeResponse {
-        error_code: ErrorCode::UnsupportedSaslMechanism.number(),
+        error_code: ErrorCode::IllegalSaslState.number(),
         mechanisms: Vec::new(),
+    }
+}
+
+pub(crate) async fn sasl_authenticate(
+    _: &Context,
+    _: &Header,
+    _: SaslAuthenticateRequest,
+) -> SaslAuthenticateResponse {
+    SaslAuthenticateResponse {
+        error_code: ErrorCode::IllegalSaslState.number(),
+        error_message: Some("a login needs a new connection".to_owned()),
+        ..SaslAuthenticateResponse::default()
     }
 }

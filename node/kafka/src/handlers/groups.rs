@@ -1,13 +1,13 @@
 //! Consumer groups and their offsets.
 
-use super::{code, distinct, distinct_partitions, place};
+use super::{code, distinct, distinct_partitions, partition_counts, place};
 use crate::messages::NO_OPERATIONS;
 use crate::messages::groups::*;
 use crate::request::Header;
 use crate::server::Context;
 use bytes::Bytes;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use identity::rights::Kind::{Group, Topic};
+use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
 use stream::group::{Answer, Join, Sender};
 use stream::offsets::{Commit, Committed, METADATA_BYTES_MAX, TopicPartition};
@@ -17,6 +17,12 @@ pub(crate) async fn join(
     header: &Header,
     request: JoinGroupRequest,
 ) -> JoinGroupResponse {
+    if let Err(code) = header.caller.may_operate(Group, &request.group_id) {
+        return JoinGroupResponse {
+            error_code: code.number(),
+            ..JoinGroupResponse::default()
+        };
+    }
     let positive = |number: i32| u64::try_from(number).unwrap_or(0);
     let session_ms = positive(request.session_timeout_ms);
     let protocols = request.protocols.into_iter();
@@ -24,8 +30,8 @@ pub(crate) async fn join(
         group: request.group_id,
         member_id: request.member_id.clone(),
         instance_id: request.group_instance_id,
-        client_id: header.client_id.clone(),
-        client_host: format!("/{}", host(&header.peer)),
+        client_id: header.envelope.client_id.clone(),
+        client_host: format!("/{}", host(&header.session.peer)),
         session_ms,
         rebalance_ms: match request.rebalance_timeout_ms {
             -1 => session_ms,
@@ -35,7 +41,7 @@ pub(crate) async fn join(
         protocols: protocols
             .map(|one| (one.name, copy(&one.metadata)))
             .collect(),
-        knows_id_first: header.version >= 4,
+        knows_id_first: header.envelope.version >= 4,
     });
     let refused = |code: ErrorCode, member_id| JoinGroupResponse {
         error_code: code.number(),
@@ -78,9 +84,15 @@ fn host(address: &str) -> &str {
 
 pub(crate) async fn sync(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: SyncGroupRequest,
 ) -> SyncGroupResponse {
+    if let Err(code) = header.caller.may_operate(Group, &request.group_id) {
+        return SyncGroupResponse {
+            error_code: code.number(),
+            ..SyncGroupResponse::default()
+        };
+    }
     let sender = Sender {
         group: request.group_id,
         member_id: request.member_id,
@@ -109,9 +121,15 @@ pub(crate) async fn sync(
 
 pub(crate) async fn heartbeat(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: HeartbeatRequest,
 ) -> HeartbeatResponse {
+    if let Err(code) = header.caller.may_operate(Group, &request.group_id) {
+        return HeartbeatResponse {
+            error_code: code.number(),
+            ..HeartbeatResponse::default()
+        };
+    }
     let sender = Sender {
         group: request.group_id,
         member_id: request.member_id,
@@ -129,6 +147,12 @@ pub(crate) async fn leave(
     header: &Header,
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
+    if let Err(code) = header.caller.may_operate(Group, &request.group_id) {
+        return LeaveGroupResponse {
+            error_code: code.number(),
+            ..LeaveGroupResponse::default()
+        };
+    }
     let leave = |member_id: String, instance_id: Option<String>| {
         let sender = Sender {
             group: request.group_id.clone(),
@@ -143,7 +167,7 @@ pub(crate) async fn leave(
             error_code,
         }
     };
-    if header.version < 3 {
+    if header.envelope.version < 3 {
         return LeaveGroupResponse {
             error_code: leave(request.member_id.clone(), None).error_code,
             ..LeaveGroupResponse::default()
@@ -159,7 +183,7 @@ pub(crate) async fn leave(
 
 pub(crate) async fn commit(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
     let sender = Sender {
@@ -168,67 +192,82 @@ pub(crate) async fn commit(
         instance_id: request.group_instance_id,
         generation: request.generation_id_or_member_epoch,
     };
-    let mut commits = Vec::new();
-    let mut refused = BTreeMap::new();
-    let mut partitions: BTreeMap<&str, usize> = BTreeMap::new();
-    for topic in &request.topics {
-        let known = match partitions.entry(&topic.name) {
-            Entry::Occupied(known) => *known.get(),
-            Entry::Vacant(new) => {
-                let known = context
-                    .broker
-                    .topics(Some(std::slice::from_ref(&topic.name)));
-                *new.insert(known.first().map_or(0, |topic| topic.partitions.len()))
-            }
-        };
-        for one in &topic.partitions {
-            if let Err(code) = check_commit(known, one) {
-                refused.insert((topic.name.as_str(), one.partition_index), code);
-                continue;
-            }
-            commits.push(Commit {
+    let commits = Commits::new(context, header, &request.topics);
+    let result = match header.caller.may_operate(Group, &sender.group) {
+        Ok(()) => {
+            context
+                .broker
+                .commit_offsets(&sender, commits.valid())
+                .await
+        }
+        refused => refused,
+    };
+    OffsetCommitResponse {
+        topics: commits.answer(result),
+        ..OffsetCommitResponse::default()
+    }
+}
+
+/// The offsets in a request.
+pub(super) struct Commits<'a> {
+    topics: &'a [CommitTopic],
+    counts: BTreeMap<&'a String, Result<i32, ErrorCode>>,
+}
+
+impl<'a> Commits<'a> {
+    pub(super) fn new(context: &Context, header: &Header, topics: &'a [CommitTopic]) -> Self {
+        let names = topics.iter().map(|topic| &topic.name);
+        let counts = partition_counts(context, names, |name| header.caller.may_read(Topic, name));
+        Commits { topics, counts }
+    }
+
+    /// Those that may be stored.
+    pub(super) fn valid(&self) -> Vec<Commit> {
+        let commits = self.topics.iter().flat_map(|topic| {
+            let count = self.counts[&topic.name].unwrap_or(0);
+            let valid = topic
+                .partitions
+                .iter()
+                .filter(move |one| check_commit(count, one).is_ok());
+            valid.map(|one| Commit {
                 topic: topic.name.clone(),
                 partition: one.partition_index,
                 committed: Committed {
                     offset: one.committed_offset,
                     leader_epoch: one.committed_leader_epoch,
                     metadata: one.committed_metadata.clone().unwrap_or_default(),
-                    time_ms: 0,
                     ..Committed::default()
                 },
-            });
-        }
+            })
+        });
+        commits.collect()
     }
-    let result = context.broker.commit_offsets(&sender, commits).await;
-    let partition = |topic: &str, index: i32| {
-        let refused = refused.get(&(topic, index));
-        ResultPartition {
-            partition_index: index,
-            error_code: refused.map_or_else(|| code(&result), |code| code.number()),
-        }
-    };
-    let topics = request.topics.iter().map(|topic| ResultTopic {
-        name: topic.name.clone(),
-        partitions: topic
-            .partitions
-            .iter()
-            .map(|one| partition(&topic.name, one.partition_index))
-            .collect(),
-    });
-    OffsetCommitResponse {
-        topics: topics.collect(),
-        ..OffsetCommitResponse::default()
+
+    /// `result` is that of the valid ones.
+    pub(super) fn answer(&self, result: Result<(), ErrorCode>) -> Vec<ResultTopic> {
+        let topics = self.topics.iter().map(|topic| {
+            let count = self.counts[&topic.name];
+            let partitions = topic.partitions.iter().map(|one| ResultPartition {
+                partition_index: one.partition_index,
+                error_code: code(&count.and_then(|count| check_commit(count, one)).and(result)),
+            });
+            ResultTopic {
+                name: topic.name.clone(),
+                partitions: partitions.collect(),
+            }
+        });
+        topics.collect()
     }
 }
 
 /// Checks an offset for a topic with so many partitions. Those of unknown partitions would stay for
 /// ever.
-fn check_commit(partitions: usize, commit: &CommitPartition) -> Result<(), ErrorCode> {
+fn check_commit(partitions: i32, commit: &CommitPartition) -> Result<(), ErrorCode> {
     let metadata = commit.committed_metadata.as_ref();
     if metadata.is_some_and(|text| text.len() > METADATA_BYTES_MAX) {
         return Err(ErrorCode::OffsetMetadataTooLarge);
     }
-    match usize::try_from(commit.partition_index).is_ok_and(|index| index < partitions) {
+    match (0..partitions).contains(&commit.partition_index) {
         true => Ok(()),
         false => Err(ErrorCode::UnknownTopicOrPartition),
     }
@@ -241,14 +280,29 @@ pub(crate) async fn committed(
 ) -> OffsetFetchResponse {
     // A former coordinator does not know the newest offsets.
     let confirmed = context.broker.confirm_coordinator().await;
-    let find = |group: &str| confirmed.and_then(|()| context.broker.committed(group));
-    if header.version >= 8 {
+    let find = |group: &str| {
+        header.caller.may_read(Group, group).and(confirmed)?;
+        // In this order: a transaction may commit in between.
+        let unstable = match request.require_stable {
+            true => context.transactions.unstable(group)?,
+            false => BTreeSet::new(),
+        };
+        let committed = context.broker.committed(group)?;
+        Ok(GroupOffsets {
+            committed,
+            unstable,
+        })
+    };
+    if header.envelope.version >= 8 {
         let groups = distinct(request.groups, |group| group.group_id.clone());
         let groups = groups.into_iter().map(|group| {
             let found = find(&group.group_id);
             CommittedGroup {
                 error_code: code(&found),
-                topics: found.map_or_else(|_| Vec::new(), |found| select(&found, group.topics)),
+                topics: found.map_or_else(
+                    |_| Vec::new(),
+                    |found| select(header, Ok(&found), group.topics),
+                ),
                 group_id: group.group_id,
             }
         });
@@ -260,19 +314,34 @@ pub(crate) async fn committed(
     let found = find(&request.group_id);
     OffsetFetchResponse {
         error_code: code(&found),
-        topics: found.map_or_else(|_| Vec::new(), |found| select(&found, request.topics)),
+        topics: match &found {
+            Ok(found) => select(header, Ok(found), request.topics),
+            // Version 1 has codes only for partitions.
+            Err(code) if header.envelope.version < 2 => select(header, Err(*code), request.topics),
+            Err(_) => Vec::new(),
+        },
         ..OffsetFetchResponse::default()
     }
 }
 
+struct GroupOffsets {
+    committed: BTreeMap<TopicPartition, Committed>,
+    /// An open transaction may change these.
+    unstable: BTreeSet<TopicPartition>,
+}
+
 /// The offsets of the wanted partitions, or all of them. A partition without offset has -1.
 fn select(
-    found: &BTreeMap<TopicPartition, Committed>,
+    header: &Header,
+    found: Result<&GroupOffsets, ErrorCode>,
     wanted: Option<Vec<OffsetFetchTopic>>,
 ) -> Vec<CommittedTopic> {
     let mut wanted = wanted.unwrap_or_else(|| {
         let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-        for place in found.keys() {
+        let places = found
+            .iter()
+            .flat_map(|found| found.committed.keys().chain(&found.unstable));
+        for place in places.filter(|place| header.caller.sees(Topic, &place.topic)) {
             topics
                 .entry(&place.topic)
                 .or_default()
@@ -291,15 +360,24 @@ fn select(
         |topic| (&topic.name, &mut topic.partition_indexes),
         |index| *index,
     );
-    let partition = |topic: &str, index: i32| match found.get(&place(topic, index)) {
-        Some(committed) => CommittedPartition {
+    let find = |place: TopicPartition| {
+        let found = found?;
+        header.caller.may_read(Topic, &place.topic)?;
+        match found.unstable.contains(&place) {
+            true => Err(ErrorCode::UnstableOffsetCommit),
+            false => Ok(found.committed.get(&place)),
+        }
+    };
+    let partition = |topic: &str, index: i32| match find(place(topic, index)) {
+        Ok(Some(committed)) => CommittedPartition {
             partition_index: index,
             committed_offset: committed.offset,
             committed_leader_epoch: committed.leader_epoch,
             metadata: Some(committed.metadata.clone()),
             error_code: 0,
         },
-        None => CommittedPartition {
+        other => CommittedPartition {
+            error_code: code(&other),
             partition_index: index,
             ..CommittedPartition::default()
         },
@@ -317,10 +395,20 @@ fn select(
 
 pub(crate) async fn delete_offsets(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: OffsetDeleteRequest,
 ) -> OffsetDeleteResponse {
-    let topics = request.topics.iter();
+    if let Err(code) = header.caller.may_operate(Group, &request.group_id) {
+        return OffsetDeleteResponse {
+            error_code: code.number(),
+            ..OffsetDeleteResponse::default()
+        };
+    }
+    let may_read = |topic: &str| header.caller.may_read(Topic, topic);
+    let topics = request
+        .topics
+        .iter()
+        .filter(|topic| may_read(&topic.name).is_ok());
     let places = topics.flat_map(|topic| {
         let partitions = topic.partitions.iter();
         partitions.map(|one| place(&topic.name, one.partition_index))
@@ -335,13 +423,13 @@ pub(crate) async fn delete_offsets(
         .delete_offsets(&request.group_id, places)
         .await;
     let topics = request.topics.into_iter().map(|topic| ResultTopic {
-        name: topic.name,
+        name: topic.name.clone(),
         partitions: topic
             .partitions
             .into_iter()
             .map(|one| ResultPartition {
                 partition_index: one.partition_index,
-                error_code: code(&deleted),
+                error_code: code(&may_read(&topic.name).and(deleted)),
             })
             .collect(),
     });
@@ -358,12 +446,13 @@ pub(crate) async fn delete_offsets(
 
 pub(crate) async fn describe(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
     let names = distinct(request.groups, String::clone);
     let groups = names.into_iter().map(|group_id| {
-        let described = context.broker.describe_group(&group_id);
+        let allowed = header.caller.may_read(Group, &group_id);
+        let described = allowed.and_then(|()| context.broker.describe_group(&group_id));
         let error_code = code(&described);
         let Some(group) = described.ok().flatten() else {
             return DescribedGroup {
@@ -399,10 +488,12 @@ pub(crate) async fn describe(
 
 pub(crate) async fn list(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
-    let groups = context.broker.groups().into_iter().filter_map(|group_id| {
+    let mut names = context.broker.groups();
+    names.retain(|name| header.caller.sees(Group, name));
+    let groups = names.into_iter().filter_map(|group_id| {
         let group = context.broker.describe_group(&group_id).ok().flatten()?;
         let states = &request.states_filter;
         let is_wanted = states.is_empty() || states.iter().any(|state| state == group.state);
@@ -420,12 +511,15 @@ pub(crate) async fn list(
 
 pub(crate) async fn delete(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: DeleteGroupsRequest,
 ) -> DeleteGroupsResponse {
     let mut response = DeleteGroupsResponse::default();
     for group_id in request.groups_names {
-        let error_code = code(&context.broker.delete_group(&group_id).await);
+        let error_code = match header.caller.may_operate(Group, &group_id) {
+            Ok(()) => code(&context.broker.delete_group(&group_id).await),
+            Err(code) => code.number(),
+        };
         response.results.push(DeletedGroup {
             group_id,
             error_code,

@@ -5,7 +5,9 @@ pub(crate) mod cluster;
 pub(crate) mod groups;
 pub(crate) mod produce;
 pub(crate) mod read;
+pub(crate) mod transactions;
 
+use crate::server::Context;
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
 use stream::offsets::TopicPartition;
@@ -42,4 +44,20 @@ pub(crate) fn place(topic: &str, partition: i32) -> TopicPartition {
         topic: topic.to_owned(),
         partition,
     }
+}
+
+/// The number of partitions of each topic, or why the caller may not use it; 0 for an unknown one.
+pub(crate) fn partition_counts<'a>(
+    context: &Context,
+    names: impl Iterator<Item = &'a String>,
+    check: impl Fn(&str) -> Result<(), ErrorCode>,
+) -> BTreeMap<&'a String, Result<i32, ErrorCode>> {
+    let count = |name: &String| {
+        check(name)?;
+        let known = context.broker.topics(Some(std::slice::from_ref(name)));
+        let count = known.first().map_or(0, |topic| topic.partitions.len());
+        Ok(i32::try_from(count).unwrap_or(i32::MAX))
+    };
+    let names = BTreeSet::from_iter(names).into_iter();
+    names.map(|name| (name, count(name))).collect()
 }

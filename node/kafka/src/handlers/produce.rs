@@ -7,6 +7,7 @@ use crate::request::{Header, Reply, closed};
 use crate::server::Context;
 use crate::wire::{Reader, Wire};
 use bytes::Bytes;
+use identity::rights::Kind;
 use rt::net::BoxFuture;
 use stream::ErrorCode;
 use stream_log::batch::{BatchError, check_new};
@@ -29,17 +30,18 @@ pub(crate) fn begin(
 ) -> BoxFuture<'static, Reply> {
     let request = match ProduceRequest::read(&mut body) {
         Ok(request) => request,
-        Err(error) => return Box::pin(std::future::ready(closed(&header, &error))),
+        Err(error) => return Box::pin(std::future::ready(closed(&header.envelope, &error))),
     };
     let refusal = match (request.acks, &request.transactional_id) {
         (-1..=1, None) => None,
-        (-1..=1, Some(_)) => Some(ErrorCode::TransactionalIdAuthorizationFailed),
+        (-1..=1, Some(id)) => header.caller.may_operate(Kind::Transaction, id).err(),
         _ => Some(ErrorCode::InvalidRequiredAcks),
     };
-    let append = |topic: &str, partition: ProducePartition| -> (i32, Appending) {
+    let has_id = request.transactional_id.is_some();
+    let append = |topic: &str, refusal, partition: ProducePartition| -> (i32, Appending) {
         let appending = match refusal {
             Some(code) => Err((code, None)),
-            None => check(partition.records).map(|batch| {
+            None => check(partition.records, has_id).map(|batch| {
                 context
                     .broker
                     .produce(&place(topic, partition.index), batch)
@@ -48,8 +50,11 @@ pub(crate) fn begin(
         (partition.index, appending)
     };
     let topics = request.topic_data.into_iter().map(|topic| {
+        let refusal = refusal.or_else(|| header.caller.may_operate(Kind::Topic, &topic.name).err());
         let partitions = topic.partition_data.into_iter();
-        let appending: Vec<_> = partitions.map(|one| append(&topic.name, one)).collect();
+        let appending: Vec<_> = partitions
+            .map(|one| append(&topic.name, refusal, one))
+            .collect();
         (topic.name, appending)
     });
     let topics: Vec<(String, Vec<(i32, Appending)>)> = topics.collect();
@@ -70,7 +75,7 @@ pub(crate) fn begin(
             });
         }
         if request.acks != 0 {
-            return header.answer(&response);
+            return header.answer(response);
         }
         let mut answers = response
             .responses
@@ -84,7 +89,7 @@ pub(crate) fn begin(
     })
 }
 
-fn check(records: Option<Bytes>) -> Result<Bytes, Failure> {
+fn check(records: Option<Bytes>, has_transactional_id: bool) -> Result<Bytes, Failure> {
     let failure = |code, text: &str| Err((code, Some(text.to_owned())));
     let batch = records.unwrap_or_default();
     let header = match check_new(&batch) {
@@ -101,8 +106,11 @@ fn check(records: Option<Bytes>) -> Result<Bytes, Failure> {
     if header.codec() > CODEC_MAX {
         return failure(ErrorCode::UnsupportedCompressionType, "unknown compression");
     }
-    if header.is_transactional() {
-        return failure(ErrorCode::InvalidRecord, "transactions are not supported");
+    if header.is_transactional() && !has_transactional_id {
+        return failure(
+            ErrorCode::InvalidRecord,
+            "the request has no transactional id",
+        );
     }
     Ok(batch)
 }
@@ -122,21 +130,5 @@ fn answer(index: i32, result: Result<Produced, Failure>) -> ProducedPartition {
             error_message,
             ..ProducedPartition::default()
         },
-    }
-}
-
-pub(crate) async fn init_producer_id(
-    context: &Context,
-    _: &Header,
-    request: InitProducerIdRequest,
-) -> InitProducerIdResponse {
-    let id = match request.transactional_id {
-        Some(_) => Err(ErrorCode::TransactionalIdAuthorizationFailed),
-        None => context.broker.new_producer_id().await,
-    };
-    InitProducerIdResponse {
-        error_code: super::code(&id),
-        producer_id: id.unwrap_or(-1),
-        ..InitProducerIdResponse::default()
     }
 }

@@ -1,13 +1,17 @@
 //! Reading records, and finding offsets.
 
 use super::{distinct_partitions, place};
-use crate::broker::{At, Found, Position};
+use crate::broker::{At, Fetched, Found, Position};
 use crate::messages::records::*;
+use crate::quotas::{Client, Resource::FetchedBytes};
 use crate::request::Header;
 use crate::server::{Context, units};
 use bytes::Bytes;
+use fleet::quota::Quota;
+use identity::rights::Kind::Topic;
 use std::time::Duration;
 use stream::ErrorCode;
+use stream::isolation::Isolation;
 use stream::offsets::TopicPartition;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -18,6 +22,7 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 /// comes with the memory that it uses.
 pub(crate) async fn fetch(
     context: &Context,
+    header: &Header,
     mut request: FetchRequest,
 ) -> (FetchResponse, Option<OwnedSemaphorePermit>) {
     if request.session_id != 0 {
@@ -35,6 +40,13 @@ pub(crate) async fn fetch(
     );
     let positive = |number: i32| usize::try_from(number).unwrap_or(0);
     let wanted = positive(request.max_bytes).min(context.limits.fetch_bytes_max);
+    // Longer answers would mean long pauses.
+    let access = context.accounts.access();
+    let rates = client(header, &access.quotas).rates(FetchedBytes);
+    let wanted = rates
+        .filter_map(|(_, rate)| usize::try_from(rate.get()).ok())
+        .fold(wanted, usize::min);
+    let isolation = isolation(request.isolation_level);
     let wait = Duration::from_millis(positive(request.max_wait_ms) as u64).min(WAIT_MAX);
     let until = context.clock.now().plus(wait);
     let mut is_last = wait.is_zero();
@@ -45,7 +57,7 @@ pub(crate) async fn fetch(
             Some(_) => (wanted, positive(request.min_bytes)),
             None => (1, 1),
         };
-        let round = read_all(context, &request.topics, bytes_max).await;
+        let round = read_all(context, header, &request.topics, bytes_max, isolation).await;
         if round.has_error || round.bytes >= bytes_min || is_last {
             let response = FetchResponse {
                 responses: round.topics,
@@ -59,8 +71,31 @@ pub(crate) async fn fetch(
         }
         drop(memory);
         let left = until.since(context.clock.now());
-        let more = context.broker.wait_for_records(&round.ends);
+        let more = context.broker.wait_for_records(&round.ends, isolation);
         is_last = context.clock.timeout(left, more).await.is_err();
+    }
+}
+
+/// Charges an answer to the quotas. Returns the throttle time.
+pub(crate) fn charge(context: &Context, header: &Header, response: &FetchResponse) -> Duration {
+    let partitions = response.responses.iter().flat_map(|one| &one.partitions);
+    let bytes = partitions
+        .flat_map(|one| &one.records)
+        .map(Bytes::len)
+        .sum();
+    let (access, now) = (context.accounts.access(), context.clock.now());
+    crate::lock(&context.buckets).charge(client(header, &access.quotas), FetchedBytes, bytes, now)
+}
+
+fn client<'a>(header: &'a Header, quotas: &'a [Quota]) -> Client<'a> {
+    let (user, id) = (&header.session.user, &header.envelope.client_id);
+    Client { quotas, user, id }
+}
+
+fn isolation(level: i8) -> Isolation {
+    match level {
+        0 => Isolation::ReadUncommitted,
+        _ => Isolation::ReadCommitted,
     }
 }
 
@@ -74,27 +109,51 @@ struct Round {
     ends: Vec<(TopicPartition, i64)>,
 }
 
-async fn read_all(context: &Context, topics: &[FetchTopic], bytes_max: usize) -> Round {
+async fn read_all(
+    context: &Context,
+    header: &Header,
+    topics: &[FetchTopic],
+    bytes_max: usize,
+    isolation: Isolation,
+) -> Round {
     let mut round = Round::default();
     for topic in topics {
+        let allowed = header.caller.may_read(Topic, &topic.topic);
         let mut partitions = Vec::new();
         for wanted in &topic.partitions {
             let place = place(&topic.topic, wanted.partition);
             let left = bytes_max.saturating_sub(round.bytes);
             let limit = usize::try_from(wanted.partition_max_bytes).unwrap_or(0);
             let is_first = round.bytes == 0;
-            let read = read_one(context, &place, wanted, limit.min(left), is_first).await;
+            let read = match allowed {
+                Ok(()) => {
+                    read_one(
+                        context,
+                        &place,
+                        wanted,
+                        limit.min(left),
+                        is_first,
+                        isolation,
+                    )
+                    .await
+                }
+                Err(code) => Err(code),
+            };
             let fetched = match read {
-                Ok((position, records)) => {
-                    round.bytes += records.len();
-                    round
-                        .ends
-                        .push((place, position.end.max(wanted.fetch_offset)));
+                Ok((position, Fetched { batches, aborted })) => {
+                    round.bytes += batches.len();
+                    let aborted = aborted.iter().map(|one| AbortedTransaction {
+                        producer_id: one.producer_id,
+                        first_offset: one.first_offset,
+                    });
+                    let end = position.end_for(isolation);
+                    round.ends.push((place, end.max(wanted.fetch_offset)));
                     FetchedPartition {
                         high_watermark: position.end,
-                        last_stable_offset: position.end,
+                        last_stable_offset: position.stable,
                         log_start_offset: position.start,
-                        records: Some(records),
+                        aborted_transactions: Some(aborted.collect()),
+                        records: Some(batches),
                         ..FetchedPartition::default()
                     }
                 }
@@ -127,21 +186,25 @@ async fn read_one(
     wanted: &FetchPartition,
     bytes_max: usize,
     is_first: bool,
-) -> Result<(Position, Bytes), ErrorCode> {
+    isolation: Isolation,
+) -> Result<(Position, Fetched), ErrorCode> {
     let position = context.broker.position(place)?;
     check_epoch(position, wanted.current_leader_epoch)?;
     let is_known = (position.start..=position.end).contains(&wanted.fetch_offset);
-    let is_empty = wanted.fetch_offset == position.end || (bytes_max == 0 && !is_first);
+    let is_empty =
+        wanted.fetch_offset >= position.end_for(isolation) || (bytes_max == 0 && !is_first);
     if is_known && is_empty {
-        return Ok((position, Bytes::new()));
+        return Ok((position, Fetched::default()));
     }
-    let reading = context.broker.read(place, wanted.fetch_offset, bytes_max);
+    let reading = context
+        .broker
+        .read(place, wanted.fetch_offset, bytes_max, isolation);
     let records = reading.await?;
     // Records may have been committed meanwhile. No client may see them behind the end.
     let position = context.broker.position(place)?;
-    match is_first || records.len() <= bytes_max {
+    match is_first || records.batches.len() <= bytes_max {
         true => Ok((position, records)),
-        false => Ok((position, Bytes::new())),
+        false => Ok((position, Fetched::default())),
     }
 }
 
@@ -157,7 +220,7 @@ fn check_epoch(position: Position, known: i32) -> Result<(), ErrorCode> {
 
 pub(crate) async fn list_offsets(
     context: &Context,
-    _: &Header,
+    header: &Header,
     mut request: ListOffsetsRequest,
 ) -> ListOffsetsResponse {
     distinct_partitions(
@@ -171,8 +234,10 @@ pub(crate) async fn list_offsets(
         for wanted in topic.partitions {
             let found = find(
                 context,
+                header,
                 &place(&topic.name, wanted.partition_index),
                 &wanted,
+                isolation(request.isolation_level),
             )
             .await;
             let mut listed = ListedPartition {
@@ -197,27 +262,35 @@ pub(crate) async fn list_offsets(
 
 async fn find(
     context: &Context,
+    header: &Header,
     place: &TopicPartition,
     wanted: &ListOffsetsPartition,
+    isolation: Isolation,
 ) -> Result<Option<Found>, ErrorCode> {
+    header.caller.may_read(Topic, &place.topic)?;
     let position = context.broker.position(place)?;
     check_epoch(position, wanted.current_leader_epoch)?;
     let at = match wanted.timestamp {
+        -1 if isolation == Isolation::ReadCommitted => At::Stable,
         -1 => At::End,
         -2 => At::Start,
         -3 => At::LatestTime,
         time if time >= 0 => At::Time(time),
         _ => return Err(ErrorCode::InvalidRequest),
     };
-    context.broker.find(place, at).await
+    let found = context.broker.find(place, at).await?;
+    let end = context.broker.position(place)?.end_for(isolation);
+    let is_record = matches!(at, At::Time(_) | At::LatestTime);
+    Ok(found.filter(|found| !is_record || found.offset < end))
 }
 
 pub(crate) async fn ends_of_epochs(
     context: &Context,
-    _: &Header,
+    header: &Header,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
     let end = |topic: &str, wanted: &EpochPartition| {
+        header.caller.may_read(Topic, topic)?;
         let place = place(topic, wanted.partition);
         let position = context.broker.position(&place)?;
         check_epoch(position, wanted.current_leader_epoch)?;

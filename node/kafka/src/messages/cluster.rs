@@ -2,6 +2,7 @@
 
 use super::NO_OPERATIONS;
 use crate::wire::messages;
+use bytes::Bytes;
 
 messages! {
     ApiVersionsRequest {
@@ -123,5 +124,16 @@ messages! {
     SaslHandshakeResponse {
         error_code: i16,
         mechanisms: Vec<String>,
+    }
+
+    SaslAuthenticateRequest {
+        auth_bytes: Bytes,
+    }
+
+    SaslAuthenticateResponse {
+        error_code: i16,
+        error_message: Option<String>,
+        auth_bytes: Bytes,
+        session_lifetime_ms: i64 [1..],
     }
 }

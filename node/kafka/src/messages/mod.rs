@@ -7,6 +7,7 @@ pub mod admin;
 pub mod cluster;
 pub mod groups;
 pub mod records;
+pub mod transactions;
 
 /// Authorized operations that were not asked for, or are not known.
 pub const NO_OPERATIONS: i32 = i32::MIN;

@@ -5,11 +5,11 @@
     reason = "each test builds the runtime it runs on"
 )]
 
-use super::broker::{OneTopic, PARTITIONS, TOPIC};
+use super::broker::{OneKey, OneTopic, PARTITIONS, TOPIC};
 use crate::apis::*;
 use crate::messages::cluster::*;
 use crate::messages::groups::*;
-use crate::request::{Reply, handle};
+use crate::request::{Reply, Session, handle};
 use crate::server::{Context, Limits, Server};
 use crate::wire::{Reader, Wire, Writer};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// A request without its length.
-fn encode(key: i16, version: i16, request: &impl Wire) -> Bytes {
+pub(super) fn encode(key: i16, version: i16, request: &impl Wire) -> Bytes {
     let mut out = Writer::new(version, false);
     key.write(&mut out);
     version.write(&mut out);
@@ -34,19 +34,35 @@ fn encode(key: i16, version: i16, request: &impl Wire) -> Bytes {
 }
 
 fn context(broker: &Arc<OneTopic>, env: &Env, limits: Limits) -> Context {
-    Context::new(Arc::clone(broker) as _, env.clock.clone(), "test", limits)
+    Context::new(
+        Arc::clone(broker),
+        Arc::new(OneKey::default()),
+        env,
+        "test",
+        limits,
+    )
 }
 
 /// The answer of a broker to one request.
 async fn ask<A: Wire>(broker: &Arc<OneTopic>, key: i16, version: i16, request: &impl Wire) -> A {
     let env = real::env("n1").unwrap();
     let context = Arc::new(context(broker, &env, Limits::default()));
-    let peer = Arc::from("127.0.0.1:1");
-    let Reply::Answer(bytes) = handle(&context, &peer, encode(key, version, request)).await else {
+    let session = Arc::new(Session::new(&context, "127.0.0.1:1"));
+    let (caller, request) = (
+        context.caller(&session).unwrap(),
+        encode(key, version, request),
+    );
+    let Reply::Answer(bytes) = handle(&context, &session, caller, Duration::ZERO, request).await
+    else {
         panic!("the request is answered");
     };
+    decode(key, version, bytes.slice(4..))
+}
+
+/// Reads an answer without its length.
+pub(super) fn decode<A: Wire>(key: i16, version: i16, bytes: Bytes) -> A {
     let is_flexible = Api::find(key).unwrap().is_flexible(version);
-    let mut reader = Reader::new(bytes.slice(8..), version, is_flexible);
+    let mut reader = Reader::new(bytes.slice(4..), version, is_flexible);
     reader.skip_tags().unwrap();
     A::read(&mut reader).unwrap()
 }
@@ -123,7 +139,7 @@ async fn serve(env: &Env, limits: Limits) -> (TaskGroup, String) {
     (tasks, address)
 }
 
-async fn send(stream: &mut Stream, announced: usize, bytes: &[u8]) {
+pub(super) async fn send(stream: &mut Stream, announced: usize, bytes: &[u8]) {
     let length = i32::try_from(announced).unwrap();
     stream.write_all(&length.to_be_bytes()).await.unwrap();
     stream.write_all(bytes).await.unwrap();

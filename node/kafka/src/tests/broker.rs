@@ -1,15 +1,21 @@
 //! A broker with one topic, for requests that try to use much memory or time.
 
+use crate::access::Accounts;
 use crate::broker::*;
 use bytes::Bytes;
+use fleet::access::{Access, AuthMode};
+use identity::{ApiKey, Tls};
 use rt::net::BoxFuture;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use stream::ErrorCode;
 use stream::group::{Answer, GroupInfo, Join, Sender};
+use stream::isolation::{Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::topics::Refusal;
+use stream::transactions::ProducerEpoch;
 
 pub(crate) const TOPIC: &str = "a";
 pub(crate) const PARTITIONS: usize = 100;
@@ -59,7 +65,12 @@ impl Broker for OneTopic {
     }
 
     fn describe_group(&self, _: &str) -> Result<Option<GroupInfo>, ErrorCode> {
-        Ok(None)
+        Ok(Some(GroupInfo {
+            state: "Empty",
+            protocol_type: String::new(),
+            protocol: String::new(),
+            members: Vec::new(),
+        }))
     }
 
     fn create_on_demand<'a>(&'a self, _: &'a str) -> Pending<'a, (), Refusal> {
@@ -78,11 +89,21 @@ impl Broker for OneTopic {
         unreachable!()
     }
 
-    fn read<'a>(&'a self, _: &'a TopicPartition, _: i64, _: usize) -> Pending<'a, Bytes> {
+    fn read<'a>(
+        &'a self,
+        _: &'a TopicPartition,
+        _: i64,
+        _: usize,
+        _: Isolation,
+    ) -> Pending<'a, Fetched> {
         unreachable!()
     }
 
-    fn wait_for_records<'a>(&'a self, _: &'a [(TopicPartition, i64)]) -> BoxFuture<'a, ()> {
+    fn wait_for_records<'a>(
+        &'a self,
+        _: &'a [(TopicPartition, i64)],
+        _: Isolation,
+    ) -> BoxFuture<'a, ()> {
         unreachable!()
     }
 
@@ -123,7 +144,7 @@ impl Broker for OneTopic {
     }
 
     fn groups(&self) -> Vec<String> {
-        unreachable!()
+        vec!["g".to_owned(), "other".to_owned()]
     }
 
     fn delete_group<'a>(&'a self, _: &'a str) -> Pending<'a, ()> {
@@ -163,5 +184,80 @@ impl Broker for OneTopic {
         _: bool,
     ) -> Pending<'a, (), Refusal> {
         unreachable!()
+    }
+}
+
+impl TransactionCoordinator for OneTopic {
+    fn newest(&self) -> Serial {
+        Serial::default()
+    }
+
+    fn unstable(&self, _: &str) -> Result<BTreeSet<TopicPartition>, ErrorCode> {
+        Ok(BTreeSet::new())
+    }
+
+    fn prepare(&self) -> Pending<'_, ()> {
+        unreachable!()
+    }
+
+    fn init<'a>(&'a self, _: Transactional<'a>, _: u32) -> Pending<'a, ProducerEpoch> {
+        unreachable!()
+    }
+
+    fn add<'a>(&'a self, _: Transactional<'a>, _: &'a [TopicPartition]) -> Pending<'a, ()> {
+        unreachable!()
+    }
+
+    fn stage<'a>(&'a self, _: Transactional<'a>, _: &'a Sender, _: Vec<Commit>) -> Pending<'a, ()> {
+        unreachable!()
+    }
+
+    fn end<'a>(&'a self, _: Transactional<'a>, _: bool, _: Serial) -> Pending<'a, ()> {
+        unreachable!()
+    }
+}
+
+/// A cluster with at most one API key.
+#[derive(Default)]
+pub(crate) struct OneKey {
+    pub(crate) access: Mutex<Access>,
+    pub(crate) key: Mutex<Option<ApiKey>>,
+    pub(crate) is_cut_off: AtomicBool,
+}
+
+impl Accounts for OneKey {
+    fn tls(&self) -> Option<Tls> {
+        None
+    }
+
+    fn mode(&self) -> AuthMode {
+        self.access().mode
+    }
+
+    fn access(&self) -> Arc<Access> {
+        Arc::new(self.access.lock().unwrap().clone())
+    }
+
+    fn key(&self, id: &str) -> Option<ApiKey> {
+        self.key.lock().unwrap().clone().filter(|key| key.id == id)
+    }
+
+    fn is_admin_key(&self, _: &str) -> bool {
+        false
+    }
+
+    fn now_ms(&self) -> u64 {
+        1
+    }
+
+    fn catch_up(&self) -> BoxFuture<'_, Result<(), String>> {
+        self.confirm()
+    }
+
+    fn confirm(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(ready(match self.is_cut_off.load(Ordering::Relaxed) {
+            true => Err("no leader".to_owned()),
+            false => Ok(()),
+        }))
     }
 }

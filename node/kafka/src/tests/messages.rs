@@ -3,7 +3,7 @@
 
 use super::sample::{Numbers, Sample};
 use crate::apis::*;
-use crate::messages::{admin, cluster, groups, records};
+use crate::messages::{admin, cluster, groups, records, transactions};
 use crate::wire::{Reader, Wire, Writer};
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages as theirs;
@@ -93,6 +93,11 @@ fn messages_have_the_format_of_kafka() {
         DESCRIBE_CLUSTER: cluster DescribeClusterRequest DescribeClusterResponse;
         FIND_COORDINATOR: cluster FindCoordinatorRequest FindCoordinatorResponse;
         SASL_HANDSHAKE: cluster SaslHandshakeRequest SaslHandshakeResponse;
+        SASL_AUTHENTICATE: cluster SaslAuthenticateRequest SaslAuthenticateResponse;
+        ADD_PARTITIONS_TO_TXN: transactions AddPartitionsToTxnRequest AddPartitionsToTxnResponse;
+        ADD_OFFSETS_TO_TXN: transactions AddOffsetsToTxnRequest AddOffsetsToTxnResponse;
+        END_TXN: transactions EndTxnRequest EndTxnResponse;
+        TXN_OFFSET_COMMIT: transactions TxnOffsetCommitRequest TxnOffsetCommitResponse;
         JOIN_GROUP: groups JoinGroupRequest JoinGroupResponse;
         SYNC_GROUP: groups SyncGroupRequest SyncGroupResponse;
         HEARTBEAT: groups HeartbeatRequest HeartbeatResponse;

@@ -17,7 +17,7 @@ use stream_log::records::{ProducerStamp, Record, encode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Longer than any step here takes.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Listens on a port that the system gives to no outgoing connection, and that no other test of
 /// this process gets: a manager that was stopped must find it free again.

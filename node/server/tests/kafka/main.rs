@@ -9,6 +9,7 @@
 mod client;
 mod cluster;
 mod http;
+mod transactions;
 
 use crate::client::*;
 use base::config::Config;

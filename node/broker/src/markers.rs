@@ -1,0 +1,154 @@
+//! Ends transactions: writes the markers of decided ones, and aborts those that take too long.
+//!
+//! What is left to do follows from the coordinator's replicated state, and every step can be
+//! repeated. So a new leader continues where the previous one stopped.
+
+use crate::local::lock;
+use crate::shared::{Led, Shared};
+use crate::transactions::propose;
+use base::types::GroupId;
+use futures::StreamExt;
+use rt::{Instant, TaskGroup};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use stream::isolation::{End, Serial};
+use stream::transactions::{Op, Transaction};
+use stream::{ErrorCode, partition};
+use tokio::sync::{Notify, watch};
+
+/// How often the coordinator looks for transactions that have timed out.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause before markers are sent again.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Partitions that get a command of one transaction at once.
+const PARALLEL_MAX: usize = 16;
+
+#[derive(Default)]
+pub(crate) struct Markers {
+    /// Tells [`run`] of a decision.
+    pub(crate) decided: Notify,
+    /// Changes when a transaction is complete.
+    pub(crate) completed: watch::Sender<()>,
+    /// The transactions that a task is ending.
+    ending: Mutex<BTreeSet<Serial>>,
+}
+
+/// Runs as long as the broker.
+pub(crate) async fn run(shared: Arc<Shared>, markers: Arc<Markers>, tasks: TaskGroup) {
+    // Time-outs begin again with each leader, so they depend on no wall clock.
+    let mut first_seen: BTreeMap<Serial, Instant> = BTreeMap::new();
+    loop {
+        shared
+            .clock
+            .timeout(CHECK_INTERVAL, markers.decided.notified())
+            .await
+            .ok();
+        let Ok(led) = shared.offsets() else {
+            continue;
+        };
+        let (known, now) = (std::mem::take(&mut first_seen), shared.clock.now());
+        for (id, open) in &lock(&led.local.state).transactions.open {
+            let serial = Serial {
+                coordinator: led.group.0,
+                number: open.number,
+            };
+            let since = known.get(&serial).copied().unwrap_or(now);
+            first_seen.insert(serial, since);
+            let is_late = now.since(since) >= Duration::from_millis(open.timeout_ms.into());
+            if (is_late || open.is_committed.is_some()) && lock(&markers.ending).insert(serial) {
+                let (shared, markers) = (Arc::clone(&shared), Arc::clone(&markers));
+                let (led, id) = (led.clone(), id.clone());
+                tasks.spawn(async move {
+                    end(&shared, &led, &id, serial).await;
+                    lock(&markers.ending).remove(&serial);
+                    markers.completed.send_replace(());
+                });
+            }
+        }
+    }
+}
+
+/// Ends a transaction. `None` if it has to be tried again, perhaps by another leader.
+async fn end(shared: &Shared, led: &Led, id: &str, serial: Serial) -> Option<()> {
+    let current = || -> Option<Transaction> {
+        let state = lock(&led.local.state);
+        let open = state.transactions.open.get(id);
+        open.filter(|open| open.number == serial.number).cloned()
+    };
+    if current()?.is_committed.is_none() {
+        tracing::info!(?id, "a transaction has timed out");
+        propose(shared, led, (id, None), Op::TimeOut(serial.number))
+            .await
+            .ok()?;
+    }
+    let decided = current()?;
+    let end = partition::Op::End(End {
+        serial,
+        producer: decided.producer,
+        commit: decided.is_committed?,
+    });
+    let mut left = decided.partitions;
+    while shared.leads(led.group) == Some(led.term) {
+        let failed = send_all(shared, left, &end).await.into_iter();
+        // The partitions of a deleted topic need no marker.
+        let failed = failed.filter(|(_, code)| *code != ErrorCode::UnknownTopicOrPartition);
+        left = failed.map(|(group, _)| group).collect();
+        if left.is_empty() {
+            return propose(shared, led, (id, None), Op::Complete(serial.number))
+                .await
+                .ok()
+                .map(drop);
+        }
+        shared.clock.sleep(RETRY_PAUSE).await;
+    }
+    None
+}
+
+/// Executes a command in several partitions. Returns those in which it has failed.
+pub(crate) async fn send_all(
+    shared: &Shared,
+    groups: Vec<u64>,
+    op: &partition::Op,
+) -> Vec<(u64, ErrorCode)> {
+    let sending = futures::stream::iter(groups).map(|group| async move {
+        let sent = shared.propose_on_leader(GroupId(group), op.clone()).await;
+        sent.err().map(|code| (group, code))
+    });
+    let results: Vec<_> = sending.buffer_unordered(PARALLEL_MAX).collect().await;
+    results.into_iter().flatten().collect()
+}
+
+/// Aborts transactions whose coordinator's state was lost with its managers. Nobody knows their
+/// decision any more, and they would stop consumers for ever.
+pub(crate) async fn abort_orphans(shared: &Shared) {
+    let fleet = shared.handle.fleet();
+    let Some((GroupId(coordinator), _)) = fleet.streams.offsets() else {
+        return;
+    };
+    let groups: Vec<GroupId> = lock(&shared.locals).keys().copied().collect();
+    for group in groups {
+        let Ok(led) = shared.led(group) else { continue };
+        let mut open: Vec<_> = lock(&led.local.state)
+            .partition
+            .transactions
+            .open()
+            .collect();
+        open.retain(|begin| begin.serial.coordinator < coordinator);
+        for begin in open {
+            tracing::warn!(%group, "aborting a transaction whose coordinator was lost");
+            let end = End {
+                serial: begin.serial,
+                producer: begin.producer,
+                commit: false,
+            };
+            if shared
+                .propose_to(group, partition::Op::End(end))
+                .await
+                .is_err()
+            {
+                break;
+            }
+        }
+    }
+}

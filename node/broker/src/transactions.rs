@@ -1,0 +1,245 @@
+//! The transaction coordinator: answers the requests of producers on the leader of the partition of
+//! the committed offsets. Its state is [`stream::transactions`]; `markers` completes what it
+//! decides.
+
+use crate::ClusterBroker;
+use crate::command::{Op, Outcome};
+use crate::local::lock;
+use crate::markers::send_all;
+use crate::shared::{Led, Shared, find_group};
+use kafka::Broker;
+use kafka::broker::{Pending, TransactionCoordinator, Transactional};
+use prost::Message;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use stream::group::Sender;
+use stream::isolation::{Begin, Serial};
+use stream::offsets::{Commit, TopicPartition};
+use stream::transactions::{
+    self, Add, Command, Decide, Init, ProducerEpoch, STAGED_BYTES_MAX, Stage,
+};
+use stream::{ErrorCode, partition};
+
+/// How long an answer waits for the markers of a decided transaction.
+const MARKERS_WAIT: Duration = Duration::from_secs(1);
+
+/// Executes a command of the coordinator.
+pub(crate) async fn propose(
+    shared: &Shared,
+    led: &Led,
+    (id, producer): (&str, Option<ProducerEpoch>),
+    op: transactions::Op,
+) -> Result<Outcome, ErrorCode> {
+    let (id, op) = (id.to_owned(), Some(op));
+    let proposed = shared.propose(led.group, Op::Transaction(Command { id, producer, op }));
+    // Clients repeat their request after these codes, and give up after most others.
+    proposed.await.map_err(|code| match code {
+        ErrorCode::NotLeaderOrFollower => ErrorCode::NotCoordinator,
+        ErrorCode::RequestTimedOut | ErrorCode::KafkaStorageError => {
+            ErrorCode::CoordinatorNotAvailable
+        }
+        code => code,
+    })
+}
+
+impl ClusterBroker {
+    async fn execute(
+        &self,
+        led: &Led,
+        sender: Transactional<'_>,
+        op: transactions::Op,
+    ) -> Result<Outcome, ErrorCode> {
+        let producer = Some(sender.producer).filter(|producer| producer.id >= 0);
+        propose(&self.shared, led, (sender.id, producer), op).await
+    }
+
+    /// Waits for a while until `id` has no decided transaction. Returns whether that is so.
+    async fn wait_for_markers(&self, led: &Led, id: &str) -> bool {
+        let is_complete = |_: &()| {
+            let state = lock(&led.local.state);
+            let open = state.transactions.open.get(id);
+            open.is_none_or(|open| open.is_committed.is_none())
+        };
+        if is_complete(&()) {
+            return true;
+        }
+        self.markers.decided.notify_one();
+        let mut completed = self.markers.completed.subscribe();
+        let waiting = async { completed.wait_for(is_complete).await.is_ok() };
+        self.shared
+            .clock
+            .timeout(MARKERS_WAIT, waiting)
+            .await
+            .unwrap_or(false)
+    }
+
+    /// Refuses a member of a consumer group whose partitions may have another owner.
+    fn check_member(&self, led: &Led, member: &Sender) -> Result<(), ErrorCode> {
+        if self.shared.leads(led.group) != Some(led.term) {
+            return Err(ErrorCode::NotCoordinator);
+        }
+        // Older clients do not name the member.
+        if member.generation < 0 && member.member_id.is_empty() {
+            return Ok(());
+        }
+        match self
+            .coordinator
+            .tell(|groups, now| (groups.check_commit(member, now), Vec::new()))
+        {
+            // The member has the current generation.
+            Err(ErrorCode::RebalanceInProgress) => Ok(()),
+            checked => checked,
+        }
+    }
+}
+
+impl TransactionCoordinator for ClusterBroker {
+    fn prepare(&self) -> Pending<'_, ()> {
+        Box::pin(async {
+            if self.shared.handle.fleet().streams.offsets().is_some() {
+                return Ok(());
+            }
+            self.wait_for_brokers().await;
+            let created = self.administrate(fleet::Command::OffsetsCreate).await;
+            created.map_err(|_| ErrorCode::CoordinatorNotAvailable)
+        })
+    }
+
+    fn newest(&self) -> Serial {
+        let fleet = self.shared.handle.fleet();
+        let newest = fleet.streams.offsets().and_then(|(group, _)| {
+            let local = lock(&self.shared.locals).get(&group).cloned()?;
+            let number = lock(&local.state).transactions.last_number;
+            Some(Serial {
+                coordinator: group.0,
+                number,
+            })
+        });
+        newest.unwrap_or_default()
+    }
+
+    fn init<'a>(
+        &'a self,
+        sender: Transactional<'a>,
+        timeout_ms: u32,
+    ) -> Pending<'a, ProducerEpoch> {
+        Box::pin(async move {
+            let led = self.shared.offsets()?;
+            let unused_id = self.new_producer_id().await?;
+            let op = transactions::Op::Init(Init {
+                unused_id,
+                timeout_ms,
+            });
+            let Outcome::Producer(producer) = self.execute(&led, sender, op).await? else {
+                return Err(ErrorCode::UnknownServerError);
+            };
+            // A producer relies on it that the transactions of earlier epochs are complete.
+            match self.wait_for_markers(&led, sender.id).await {
+                true => Ok(producer),
+                false => Err(ErrorCode::ConcurrentTransactions),
+            }
+        })
+    }
+
+    fn add<'a>(
+        &'a self,
+        sender: Transactional<'a>,
+        places: &'a [TopicPartition],
+    ) -> Pending<'a, ()> {
+        Box::pin(async move {
+            let (led, fleet) = (self.shared.offsets()?, self.shared.handle.fleet());
+            let groups = places
+                .iter()
+                .map(|place| Ok(find_group(&fleet.streams, place)?.0));
+            let groups: Vec<u64> = groups.collect::<Result<_, ErrorCode>>()?;
+            if !self.wait_for_markers(&led, sender.id).await {
+                return Err(ErrorCode::ConcurrentTransactions);
+            }
+            // First the coordinator, then the partitions: each one that begins gets an end.
+            let op = transactions::Op::Add(Add {
+                partitions: groups.clone(),
+            });
+            let Outcome::Transaction(number) = self.execute(&led, sender, op).await? else {
+                return Err(ErrorCode::UnknownServerError);
+            };
+            let serial = Serial {
+                coordinator: led.group.0,
+                number,
+            };
+            let begin = partition::Op::Begin(Begin {
+                serial,
+                producer: sender.producer,
+            });
+            match send_all(&self.shared, groups, &begin).await.first() {
+                None => Ok(()),
+                Some((group, ErrorCode::PolicyViolation)) => {
+                    tracing::warn!(
+                        group,
+                        "a partition has too many aborted transactions: shorten its retention"
+                    );
+                    Err(ErrorCode::PolicyViolation)
+                }
+                Some((
+                    _,
+                    code @ (ErrorCode::InvalidProducerEpoch | ErrorCode::InvalidTxnState),
+                )) => Err(*code),
+                // The client sends the request again.
+                Some(_) => Err(ErrorCode::ConcurrentTransactions),
+            }
+        })
+    }
+
+    fn stage<'a>(
+        &'a self,
+        sender: Transactional<'a>,
+        member: &'a Sender,
+        mut commits: Vec<Commit>,
+    ) -> Pending<'a, ()> {
+        Box::pin(async move {
+            let led = self.shared.offsets()?;
+            self.stamp(&mut commits)?;
+            let stage = Stage {
+                group: member.group.clone(),
+                commits,
+            };
+            if stage.encoded_len() as u64 > STAGED_BYTES_MAX {
+                return Err(ErrorCode::InvalidCommitOffsetSize);
+            }
+            self.check_member(&led, member)?;
+            self.execute(&led, sender, transactions::Op::Stage(stage))
+                .await?;
+            // After a rebalance in between, the next owner may have missed these offsets.
+            self.check_member(&led, member)
+        })
+    }
+
+    fn end<'a>(
+        &'a self,
+        sender: Transactional<'a>,
+        commit: bool,
+        newest: Serial,
+    ) -> Pending<'a, ()> {
+        Box::pin(async move {
+            let led = self.shared.offsets()?;
+            let number_max = if newest.coordinator == led.group.0 {
+                newest.number
+            } else {
+                0
+            };
+            self.execute(
+                &led,
+                sender,
+                transactions::Op::Decide(Decide { commit, number_max }),
+            )
+            .await?;
+            // The decision is final. Waiting only lets consumers see it when the producer does.
+            self.wait_for_markers(&led, sender.id).await;
+            Ok(())
+        })
+    }
+
+    fn unstable(&self, group: &str) -> Result<BTreeSet<TopicPartition>, ErrorCode> {
+        let led = self.shared.offsets()?;
+        Ok(lock(&led.local.state).transactions.unstable(group))
+    }
+}

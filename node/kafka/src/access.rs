@@ -1,0 +1,197 @@
+//! Who a client is, and what it may do. The rights are those of the HTTP API.
+//!
+//! A connection keeps the credential of its login. It is checked again before each request and each
+//! answer. So a key that is revoked, expires or is rotated ends on open connections, too.
+
+use fleet::access::{Access, AuthMode};
+use identity::api_key::ApiKeyRefused;
+use identity::rights::{Kind, Object, Role};
+use identity::{ApiKey, Grant, Grants, Needed, Tls, admin_key};
+use rt::net::BoxFuture;
+use rt::{Clock, Instant};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use stream::ErrorCode;
+use stream::topics::Refusal;
+
+/// The user name for admin keys (`seaworthy key admin`).
+const ADMIN: &str = "root";
+/// Missing rights are logged at most once in this time.
+const LOG_PAUSE: Duration = Duration::from_secs(10);
+
+/// What the server needs to know of the cluster's keys and settings.
+pub trait Accounts: Send + Sync {
+    fn tls(&self) -> Option<Tls>;
+    fn mode(&self) -> AuthMode;
+    /// The settings, with the quotas.
+    fn access(&self) -> Arc<Access>;
+    fn key(&self, id: &str) -> Option<ApiKey>;
+    fn is_admin_key(&self, text: &str) -> bool;
+    /// The time by which keys expire, milliseconds since the Unix epoch.
+    fn now_ms(&self) -> u64;
+    /// Waits until this node knows all keys that were created before the call.
+    fn catch_up(&self) -> BoxFuture<'_, Result<(), String>>;
+    /// Confirms that the keys on this node are at most a moment old.
+    fn confirm(&self) -> BoxFuture<'_, Result<(), String>>;
+}
+
+/// What a client has shown at its login.
+pub(crate) struct Credential {
+    /// The id of an API key.
+    pub(crate) name: String,
+    pub(crate) proof: Proof,
+}
+
+pub(crate) enum Proof {
+    Password(String),
+    Scram { messages: String, proof: Vec<u8> },
+}
+
+pub(crate) struct Principal {
+    pub(crate) user: String,
+    grants: Grants,
+    /// The server's answer to a proof of SCRAM.
+    pub(crate) signature: Option<[u8; 32]>,
+}
+
+impl Credential {
+    pub(crate) fn check(&self, accounts: &dyn Accounts) -> Result<Principal, ApiKeyRefused> {
+        if let Proof::Password(text) = &self.proof
+            && self.name == ADMIN
+            && text.starts_with(admin_key::PREFIX)
+            && accounts.is_admin_key(text)
+        {
+            return Ok(Principal {
+                user: ADMIN.to_owned(),
+                grants: Grants::all(),
+                signature: None,
+            });
+        }
+        let key = accounts.key(&self.name).ok_or(ApiKeyRefused::Wrong)?;
+        let now_ms = accounts.now_ms();
+        let signature = match &self.proof {
+            Proof::Password(text) => key.check(text, now_ms).map(|()| None)?,
+            Proof::Scram { messages, proof } => {
+                Some(key.check_scram(messages.as_bytes(), proof, now_ms)?)
+            }
+        };
+        Ok(Principal {
+            user: key.user.to_string(),
+            grants: key.grants,
+            signature,
+        })
+    }
+}
+
+/// Logs missing rights. Most answers of the protocol have no text that could name them.
+pub(crate) struct RefusalLog {
+    pub(crate) clock: Clock,
+    pub(crate) last: Mutex<Option<Instant>>,
+}
+
+impl RefusalLog {
+    fn is_due(&self) -> bool {
+        let (now, mut last) = (self.clock.now(), crate::lock(&self.last));
+        let is_due = last.is_none_or(|last| now.since(last) >= LOG_PAUSE);
+        if is_due {
+            *last = Some(now);
+        }
+        is_due
+    }
+}
+
+/// The rights for one request.
+pub(crate) struct Caller {
+    mode: AuthMode,
+    /// Empty without a login.
+    user: String,
+    grants: Grants,
+    log: Arc<RefusalLog>,
+}
+
+pub(crate) const NO_LOGIN: &str =
+    "the cluster requires authentication: log in with SASL and an API key";
+
+impl Caller {
+    /// The rights of a connection now. An error says why it must be closed.
+    pub(crate) fn new(
+        accounts: &dyn Accounts,
+        credential: Option<&Credential>,
+        log: &Arc<RefusalLog>,
+    ) -> Result<Caller, String> {
+        let mode = accounts.mode();
+        let (user, grants) = match credential.map(|one| one.check(accounts)) {
+            Some(Ok(principal)) => (principal.user, principal.grants),
+            _ if mode != AuthMode::Required => Default::default(),
+            Some(Err(refused)) => return Err(refused.to_string()),
+            None => return Err(NO_LOGIN.to_owned()),
+        };
+        let log = Arc::clone(log);
+        Ok(Caller {
+            mode,
+            user,
+            grants,
+            log,
+        })
+    }
+
+    /// Whether missing rights lead to a refusal.
+    pub(crate) fn is_checked(&self) -> bool {
+        self.mode == AuthMode::Required
+    }
+
+    /// Whether a list shows this object.
+    pub(crate) fn sees(&self, kind: Kind, name: &str) -> bool {
+        let needed = Needed::Role(Role::Read, Object::Named(kind, name.as_bytes()));
+        !self.is_checked() || self.grants.check(&needed).is_ok()
+    }
+
+    pub(crate) fn may_read(&self, kind: Kind, name: &str) -> Result<(), ErrorCode> {
+        self.check(Role::Read, kind, name)
+            .map_err(|refusal| refusal.code)
+    }
+
+    pub(crate) fn may_operate(&self, kind: Kind, name: &str) -> Result<(), ErrorCode> {
+        self.check(Role::Operate, kind, name)
+            .map_err(|refusal| refusal.code)
+    }
+
+    /// Refuses a caller that may write to no topic at all.
+    pub(crate) fn may_produce(&self) -> Result<(), ErrorCode> {
+        let writes = |grant: &Grant| match grant {
+            Grant::Role(role) | Grant::Scoped(role, Kind::Topic, _) => *role >= Role::Operate,
+            _ => false,
+        };
+        match !self.is_checked() || self.grants.iter().any(writes) {
+            true => Ok(()),
+            false => Err(ErrorCode::ClusterAuthorizationFailed),
+        }
+    }
+
+    pub(crate) fn check(&self, role: Role, kind: Kind, name: &str) -> Result<(), Refusal> {
+        if self.mode == AuthMode::Off {
+            return Ok(());
+        }
+        let needed = Needed::Role(role, Object::Named(kind, name.as_bytes()));
+        let Err(error) = self.grants.check(&needed) else {
+            return Ok(());
+        };
+        if self.log.is_due() {
+            let (user, missing) = (&self.user, error.missing.to_string());
+            let outcome = match self.is_checked() {
+                true => "refused",
+                false => "allowed only because auth is not required",
+            };
+            tracing::warn!(?user, ?missing, "Kafka request {outcome}");
+        }
+        let code = match kind {
+            _ if !self.is_checked() => return Ok(()),
+            Kind::Topic => ErrorCode::TopicAuthorizationFailed,
+            Kind::Group => ErrorCode::GroupAuthorizationFailed,
+            Kind::Transaction => ErrorCode::TransactionalIdAuthorizationFailed,
+            _ => ErrorCode::ClusterAuthorizationFailed,
+        };
+        let message = error.to_string();
+        Err(Refusal { code, message })
+    }
+}

@@ -1,0 +1,225 @@
+//! Ids of producers, and their transactions.
+
+use super::groups::Commits;
+use super::{code, distinct_partitions, partition_counts, place};
+use crate::broker::Transactional;
+use crate::lock;
+use crate::messages::groups::{CommitPartition, CommitTopic};
+use crate::messages::records::{InitProducerIdRequest, InitProducerIdResponse};
+use crate::messages::transactions::*;
+use crate::request::{Header, Reply};
+use crate::server::Context;
+use identity::rights::Kind::{Group, Topic, Transaction};
+use stream::ErrorCode;
+use stream::group::Sender;
+use stream::offsets::TopicPartition;
+use stream::transactions::{ID_BYTES_MAX, ProducerEpoch, TIMEOUT_MS_MAX};
+
+/// The producer that a request names, if the caller may use its transactional id.
+fn producer<'a>(
+    header: &Header,
+    id: &'a str,
+    producer_id: i64,
+    epoch: i16,
+) -> Result<Transactional<'a>, ErrorCode> {
+    header.caller.may_operate(Transaction, id)?;
+    if id.is_empty() || id.len() > ID_BYTES_MAX {
+        return Err(ErrorCode::InvalidRequest);
+    }
+    let producer = ProducerEpoch {
+        id: producer_id,
+        epoch: epoch.into(),
+    };
+    Ok(Transactional { id, producer })
+}
+
+pub(crate) async fn init_producer_id(
+    context: &Context,
+    header: &Header,
+    request: InitProducerIdRequest,
+) -> InitProducerIdResponse {
+    let started = init(context, header, request).await;
+    let epoch = started.ok().and_then(|one| i16::try_from(one.epoch).ok());
+    InitProducerIdResponse {
+        error_code: code(&started),
+        producer_id: started.map_or(-1, |one| one.id),
+        producer_epoch: epoch.unwrap_or(-1),
+        ..InitProducerIdResponse::default()
+    }
+}
+
+async fn init(
+    context: &Context,
+    header: &Header,
+    request: InitProducerIdRequest,
+) -> Result<ProducerEpoch, ErrorCode> {
+    let Some(id) = &request.transactional_id else {
+        header.caller.may_produce()?;
+        let id = context.broker.new_producer_id().await?;
+        return Ok(ProducerEpoch { id, epoch: 0 });
+    };
+    let sender = producer(header, id, request.producer_id, request.producer_epoch)?;
+    let timeout_ms = u32::try_from(request.transaction_timeout_ms).unwrap_or(0);
+    if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
+        return Err(ErrorCode::InvalidTransactionTimeout);
+    }
+    context.transactions.init(sender, timeout_ms).await
+}
+
+/// Adds all partitions, or none.
+pub(crate) async fn add_partitions(
+    context: &Context,
+    header: &Header,
+    request: AddPartitionsToTxnRequest,
+) -> AddPartitionsToTxnResponse {
+    let mut topics = request.v3_and_below_topics;
+    distinct_partitions(
+        &mut topics,
+        |topic| (&topic.name, &mut topic.partitions),
+        |index| *index,
+    );
+    let id = &request.v3_and_below_transactional_id;
+    let sender = producer(
+        header,
+        id,
+        request.v3_and_below_producer_id,
+        request.v3_and_below_producer_epoch,
+    );
+    let names = topics.iter().map(|topic| &topic.name);
+    let counts = partition_counts(context, names, |name| {
+        header.caller.may_operate(Topic, name)
+    });
+    let check = |topic: &TxnTopic, index: &i32| match (0..sender.and(counts[&topic.name])?)
+        .contains(index)
+    {
+        true => Ok(place(&topic.name, *index)),
+        false => Err(ErrorCode::UnknownTopicOrPartition),
+    };
+    let places = topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|index| check(topic, index)));
+    let places: Result<Vec<_>, _> = places.collect();
+    let added = match (sender, places) {
+        (Ok(sender), Ok(places)) => add(context, header, sender, &places).await,
+        _ => Err(ErrorCode::OperationNotAttempted),
+    };
+    let results = topics.iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(|index| AddedPartition {
+            partition_index: *index,
+            partition_error_code: code(&check(topic, index).and(added)),
+        });
+        AddedTopic {
+            name: topic.name.clone(),
+            results_by_partition: partitions.collect(),
+        }
+    });
+    AddPartitionsToTxnResponse {
+        results_by_topic_v3_and_below: results.collect(),
+        ..AddPartitionsToTxnResponse::default()
+    }
+}
+
+async fn add(
+    context: &Context,
+    header: &Header,
+    sender: Transactional<'_>,
+    places: &[TopicPartition],
+) -> Result<(), ErrorCode> {
+    let added = context.transactions.add(sender, places).await;
+    // Also after an error: the transaction may have begun, and the client may abort it.
+    *lock(&header.session.newest) = context.transactions.newest();
+    added
+}
+
+pub(crate) async fn add_offsets(
+    context: &Context,
+    header: &Header,
+    request: AddOffsetsToTxnRequest,
+) -> AddOffsetsToTxnResponse {
+    let added = async {
+        let sender = producer(
+            header,
+            &request.transactional_id,
+            request.producer_id,
+            request.producer_epoch,
+        )?;
+        header.caller.may_operate(Group, &request.group_id)?;
+        // The coordinator has the offsets of all groups itself.
+        add(context, header, sender, &[]).await
+    };
+    AddOffsetsToTxnResponse {
+        error_code: code(&added.await),
+        ..AddOffsetsToTxnResponse::default()
+    }
+}
+
+pub(crate) async fn commit_offsets(
+    context: &Context,
+    header: &Header,
+    request: TxnOffsetCommitRequest,
+) -> TxnOffsetCommitResponse {
+    let member = Sender {
+        group: request.group_id,
+        member_id: request.member_id,
+        instance_id: request.group_instance_id,
+        generation: request.generation_id,
+    };
+    let topics: Vec<CommitTopic> = request.topics.into_iter().map(commit_topic).collect();
+    let commits = Commits::new(context, header, &topics);
+    let staged = async {
+        let sender = producer(
+            header,
+            &request.transactional_id,
+            request.producer_id,
+            request.producer_epoch,
+        )?;
+        header.caller.may_operate(Group, &member.group)?;
+        context
+            .transactions
+            .stage(sender, &member, commits.valid())
+            .await
+    };
+    TxnOffsetCommitResponse {
+        topics: commits.answer(staged.await),
+        ..TxnOffsetCommitResponse::default()
+    }
+}
+
+fn commit_topic(topic: TxnCommitTopic) -> CommitTopic {
+    let partitions = topic.partitions.into_iter().map(|one| CommitPartition {
+        partition_index: one.partition_index,
+        committed_offset: one.committed_offset,
+        committed_leader_epoch: one.committed_leader_epoch,
+        committed_metadata: one.committed_metadata,
+    });
+    CommitTopic {
+        name: topic.name,
+        partitions: partitions.collect(),
+    }
+}
+
+pub(crate) async fn end(context: &Context, header: &Header, request: EndTxnRequest) -> Reply {
+    let newest = *lock(&header.session.newest);
+    let ended = async {
+        let sender = producer(
+            header,
+            &request.transactional_id,
+            request.producer_id,
+            request.producer_epoch,
+        )?;
+        context
+            .transactions
+            .end(sender, request.committed, newest)
+            .await
+    };
+    match ended.await {
+        // A client that still waits for the answer repeats the request on a new connection.
+        Err(ErrorCode::NetworkException) => {
+            Reply::Close("EndTxn may be meant for an earlier transaction".to_owned())
+        }
+        ended => header.answer(EndTxnResponse {
+            error_code: code(&ended),
+            ..EndTxnResponse::default()
+        }),
+    }
+}

@@ -1,0 +1,308 @@
+//! The beginning of a connection: TLS, versions and SASL.
+//!
+//! Here a client can send only a few short requests. The server limits the time.
+
+use crate::access::{Credential, NO_LOGIN, Principal};
+use crate::apis::{API_VERSIONS, SASL_AUTHENTICATE, SASL_HANDSHAKE};
+use crate::messages::cluster::*;
+use crate::request::{Envelope, Reply, Session, read_envelope, versions};
+use crate::sasl::{self, PLAIN, SCRAM, Scram};
+use crate::server::Context;
+use crate::wire::{Reader, Wire};
+use bytes::{Buf, Bytes, BytesMut};
+use fleet::access::AuthMode;
+use identity::api_key::ApiKeyRefused;
+use identity::{AcceptPolicy, Callers, tls};
+use rand_core::RngCore;
+use rt::Stream;
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use stream::ErrorCode;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::oneshot;
+
+/// Longest request before a login, bytes.
+const REQUEST_BYTES_MAX: usize = 16 << 10;
+/// `ApiVersions` requests before a login. Clients repeat it with an older version.
+const VERSIONS_MAX: usize = 4;
+
+const MALFORMED: &str = "the SASL message is malformed";
+const HINT: &str = "the user name is the id of an API key, the password its text";
+
+/// The connections that have not logged in yet, by host, oldest first.
+#[derive(Default)]
+pub(crate) struct Logins(BTreeMap<String, VecDeque<oneshot::Sender<()>>>);
+
+impl Logins {
+    /// Counts a connection until the result is dropped. The result completes if the connection must
+    /// make room: there are more than `most`, and it is the oldest one of the host with the most.
+    pub(crate) fn add(&mut self, peer: &str, most: usize) -> oneshot::Receiver<()> {
+        self.0.retain(|_, logins| {
+            logins.retain(|login| !login.is_closed());
+            !logins.is_empty()
+        });
+        let count: usize = self.0.values().map(VecDeque::len).sum();
+        for _ in most..=count {
+            let busiest = self.0.values_mut().max_by_key(|logins| logins.len());
+            busiest.and_then(VecDeque::pop_front);
+        }
+        let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
+        let (login, replaced) = oneshot::channel();
+        self.0.entry(host.to_owned()).or_default().push_back(login);
+        replaced
+    }
+}
+
+/// A connection that may send all requests.
+pub(crate) struct Opened {
+    pub(crate) stream: Stream,
+    /// The beginning of its next request.
+    pub(crate) received: BytesMut,
+    pub(crate) session: Session,
+}
+
+/// Why a connection was not opened.
+pub(crate) enum Failure {
+    /// The client has closed it.
+    Gone,
+    Closed(String),
+    /// The client is told that its credential is wrong. Most clients do not try again.
+    Refused(String),
+}
+
+impl<E: std::error::Error> From<E> for Failure {
+    fn from(error: E) -> Failure {
+        Failure::Closed(error.to_string())
+    }
+}
+
+pub(crate) async fn open(context: &Context, stream: Stream, peer: &str) -> Result<Opened, Failure> {
+    let mut session = Session::new(context, peer);
+    let (stream, is_encrypted) = open_tls(context, stream).await?;
+    let mut login = Login {
+        context,
+        stream,
+        is_private: is_encrypted || is_loopback(peer),
+        received: BytesMut::new(),
+        is_wrapped: false,
+        request: None,
+    };
+    if login.negotiate().await? == SASL_HANDSHAKE {
+        let (credential, user) = login.authenticate().await?;
+        (session.credential, session.user) = (Some(credential), user);
+    } else if context.accounts.mode() == AuthMode::Required {
+        return Err(Failure::Closed(NO_LOGIN.to_owned()));
+    }
+    Ok(Opened {
+        stream: login.stream,
+        received: login.received,
+        session,
+    })
+}
+
+/// Opens TLS if the client begins with it. Returns whether it does.
+async fn open_tls(context: &Context, stream: Stream) -> Result<(Stream, bool), Failure> {
+    let Some(tls) = context.accounts.tls() else {
+        return Ok((stream, false));
+    };
+    let policy = AcceptPolicy {
+        callers: Callers::Anyone,
+        allow_plaintext: true,
+    };
+    match tls.accept_without_timeout(stream, policy).await {
+        Err(tls::Error::Failed(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            Err(Failure::Gone)
+        }
+        accepted => Ok(accepted.map(|one| (one.stream, one.encrypted))?),
+    }
+}
+
+fn is_loopback(peer: &str) -> bool {
+    let address = peer.parse::<std::net::SocketAddr>();
+    address.is_ok_and(|address| address.ip().to_canonical().is_loopback())
+}
+
+struct Login<'a> {
+    context: &'a Context,
+    stream: Stream,
+    received: BytesMut,
+    /// Whether nobody on the network can read the connection.
+    is_private: bool,
+    /// Whether SASL messages come in `SaslAuthenticate` requests. After version 0 of the handshake
+    /// they have only a length in front.
+    is_wrapped: bool,
+    /// The `SaslAuthenticate` that waits for its answer.
+    request: Option<Envelope>,
+}
+
+impl Login<'_> {
+    /// Answers `ApiVersions`. Returns the key of the request after that.
+    async fn negotiate(&mut self) -> Result<i16, Failure> {
+        let mut answered = 0;
+        loop {
+            self.fill(6).await?;
+            let key = (&self.received[4..]).get_i16();
+            if key != API_VERSIONS || answered == VERSIONS_MAX {
+                return Ok(key);
+            }
+            let reply = match read_envelope(self.frame().await?) {
+                Ok((envelope, _)) => envelope.answer(&versions(0)),
+                Err(reply) => reply,
+            };
+            self.send(reply).await?;
+            answered += 1;
+        }
+    }
+
+    /// Returns the credential and its user.
+    async fn authenticate(&mut self) -> Result<(Credential, String), Failure> {
+        let mechanism = self.handshake().await?;
+        match self.exchange(&mechanism).await {
+            Ok((credential, principal)) => {
+                let last = principal.signature.map(sasl::verifier);
+                self.send_message(last.unwrap_or_default()).await?;
+                Ok((credential, principal.user))
+            }
+            Err(Failure::Refused(why)) => {
+                if let Some(request) = self.request.take() {
+                    let response = SaslAuthenticateResponse {
+                        error_code: ErrorCode::SaslAuthenticationFailed.number(),
+                        error_message: Some(format!("{why}; {HINT}")),
+                        ..SaslAuthenticateResponse::default()
+                    };
+                    self.send(request.answer(&response)).await?;
+                }
+                Err(Failure::Refused(why))
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn handshake(&mut self) -> Result<String, Failure> {
+        let (envelope, mut body) = self.expect(SASL_HANDSHAKE).await?;
+        let mechanism = SaslHandshakeRequest::read(&mut body)?.mechanism;
+        self.is_wrapped = envelope.version > 0;
+        // PLAIN sends the key itself.
+        let mut mechanisms = vec![SCRAM.to_owned()];
+        mechanisms.extend(self.is_private.then(|| PLAIN.to_owned()));
+        let (error_code, result) = match mechanisms.contains(&mechanism) {
+            true => (0, Ok(mechanism)),
+            false => {
+                let why = format!("the SASL mechanism must be {SCRAM}, or {PLAIN} with TLS");
+                (
+                    ErrorCode::UnsupportedSaslMechanism.number(),
+                    Err(Failure::Closed(why)),
+                )
+            }
+        };
+        self.send(envelope.answer(&SaslHandshakeResponse {
+            error_code,
+            mechanisms,
+        }))
+        .await?;
+        result
+    }
+
+    async fn exchange(&mut self, mechanism: &str) -> Result<(Credential, Principal), Failure> {
+        let (context, first) = (self.context, self.message().await?);
+        let accounts = &*context.accounts;
+        let malformed = || Failure::Refused(MALFORMED.to_owned());
+        let credential = if mechanism == PLAIN {
+            sasl::read_plain(&first)
+        } else {
+            let mut scram = Scram::read_first(&first).ok_or_else(malformed)?;
+            let find = || accounts.key(&scram.name).ok_or(ApiKeyRefused::Wrong);
+            let key = with_newest_keys(context, find).await?;
+            let salt = key.salt_bytes().unwrap_or_default();
+            self.send_message(scram.challenge(&nonce(context), &salt, key.iterations))
+                .await?;
+            scram.read_last(&self.message().await?)
+        };
+        let credential = credential.ok_or_else(malformed)?;
+        let principal = with_newest_keys(context, || credential.check(accounts)).await?;
+        Ok((credential, principal))
+    }
+
+    async fn message(&mut self) -> Result<Bytes, Failure> {
+        if !self.is_wrapped {
+            return self.frame().await;
+        }
+        let (envelope, mut body) = self.expect(SASL_AUTHENTICATE).await?;
+        self.request = Some(envelope);
+        Ok(SaslAuthenticateRequest::read(&mut body)?.auth_bytes)
+    }
+
+    async fn send_message(&mut self, message: String) -> Result<(), Failure> {
+        let reply = match self.request.take() {
+            Some(request) => request.answer(&SaslAuthenticateResponse {
+                auth_bytes: message.into(),
+                ..SaslAuthenticateResponse::default()
+            }),
+            None => {
+                let length = i32::try_from(message.len())?.to_be_bytes();
+                Reply::Answer([&length, message.as_bytes()].concat().into())
+            }
+        };
+        self.send(reply).await
+    }
+
+    async fn expect(&mut self, key: i16) -> Result<(Envelope, Reader), Failure> {
+        match read_envelope(self.frame().await?) {
+            Ok((envelope, body)) if envelope.api.key == key => Ok((envelope, body)),
+            Err(Reply::Close(why)) => Err(Failure::Closed(why)),
+            _ => Err(Failure::Closed(
+                "another request came during the login".to_owned(),
+            )),
+        }
+    }
+
+    async fn frame(&mut self) -> Result<Bytes, Failure> {
+        self.fill(4).await?;
+        let length = self.received.get_u32() as usize;
+        if length > REQUEST_BYTES_MAX {
+            return Err(Failure::Closed(
+                "a request before the login is longer than 16 KiB".to_owned(),
+            ));
+        }
+        self.fill(length).await?;
+        Ok(self.received.split_to(length).freeze())
+    }
+
+    async fn fill(&mut self, length: usize) -> Result<(), Failure> {
+        while self.received.len() < length {
+            self.received.reserve(length - self.received.len());
+            if let Ok(0) | Err(_) = self.stream.read_buf(&mut self.received).await {
+                return Err(Failure::Gone);
+            }
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, reply: Reply) -> Result<(), Failure> {
+        match reply {
+            Reply::Answer(bytes) => self.stream.write_all(&bytes).await?,
+            Reply::None => {}
+            Reply::Close(why) => return Err(Failure::Closed(why)),
+        }
+        Ok(self.stream.flush().await?)
+    }
+}
+
+/// A key that looks wrong may be newer than the state of this node. If the node cannot find that
+/// out, it only closes the connection, so that the client tries again.
+async fn with_newest_keys<T>(
+    context: &Context,
+    check: impl Fn() -> Result<T, ApiKeyRefused>,
+) -> Result<T, Failure> {
+    let mut checked = check();
+    if let Err(ApiKeyRefused::Wrong) = checked {
+        context.accounts.catch_up().await.map_err(Failure::Closed)?;
+        checked = check();
+    }
+    checked.map_err(|refused| Failure::Refused(refused.to_string()))
+}
+
+fn nonce(context: &Context) -> String {
+    let mut rng = crate::lock(&context.nonces);
+    format!("{:016x}{:016x}", rng.next_u64(), rng.next_u64())
+}

@@ -1,0 +1,48 @@
+//! The keys and settings of the cluster, for the Kafka server.
+
+use fleet::access::{Access, AuthMode};
+use handle::{Consistency, Handle};
+use identity::{ApiKey, Tls};
+use rt::net::BoxFuture;
+use std::sync::Arc;
+
+pub(crate) struct ClusterAccounts(pub(crate) Handle);
+
+impl kafka::access::Accounts for ClusterAccounts {
+    fn tls(&self) -> Option<Tls> {
+        self.0.tls().cloned()
+    }
+
+    fn mode(&self) -> AuthMode {
+        self.0.auth_mode()
+    }
+
+    fn access(&self) -> Arc<Access> {
+        Arc::clone(&self.0.fleet().access)
+    }
+
+    fn key(&self, id: &str) -> Option<ApiKey> {
+        self.0.fleet().api_keys.get(id).cloned()
+    }
+
+    fn is_admin_key(&self, text: &str) -> bool {
+        self.0.check_admin_key(text).is_ok()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.0.log_time_ms()
+    }
+
+    fn catch_up(&self) -> BoxFuture<'_, Result<(), String>> {
+        let reading = self.0.read_fleet(Consistency::Linearizable, None);
+        Box::pin(async { reading.await.map(drop).map_err(unconfirmed) })
+    }
+
+    fn confirm(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { self.0.confirm_rights(None).await.map_err(unconfirmed) })
+    }
+}
+
+fn unconfirmed(error: base::error::Error) -> String {
+    format!("this manager may not know the newest API keys: {error}")
+}

@@ -1,0 +1,139 @@
+//! Transactions on one manager. The simulator tests them on several, with faults.
+
+use crate::client::*;
+use crate::{create, wait_for_coordinator};
+use api_types::Call;
+use api_types::operations::ReadRecords;
+use api_types::params::{PARTITION, TOPIC};
+use kafka::apis::*;
+use kafka::messages::records::*;
+use kafka::messages::transactions::*;
+use stream::ErrorCode::{self, *};
+use stream_log::records::ProducerStamp;
+
+async fn init(client: &mut Client, transaction_timeout_ms: i32) -> ProducerStamp {
+    let transactional_id = Some("t".to_owned());
+    let request = InitProducerIdRequest {
+        transactional_id,
+        transaction_timeout_ms,
+        ..InitProducerIdRequest::default()
+    };
+    loop {
+        let answer: InitProducerIdResponse = client.call(INIT_PRODUCER_ID, 4, &request).await;
+        if answer.error_code != ConcurrentTransactions.number() {
+            assert_eq!(answer.error_code, 0);
+            return ProducerStamp {
+                id: answer.producer_id,
+                epoch: answer.producer_epoch,
+                sequence: 0,
+            };
+        }
+    }
+}
+
+async fn add(client: &mut Client, producer: ProducerStamp) -> Option<ErrorCode> {
+    let request = AddPartitionsToTxnRequest {
+        v3_and_below_transactional_id: "t".to_owned(),
+        v3_and_below_producer_id: producer.id,
+        v3_and_below_producer_epoch: producer.epoch,
+        v3_and_below_topics: vec![TxnTopic {
+            name: "a".to_owned(),
+            partitions: vec![0],
+        }],
+    };
+    loop {
+        let answer: AddPartitionsToTxnResponse =
+            client.call(ADD_PARTITIONS_TO_TXN, 3, &request).await;
+        let added = &answer.results_by_topic_v3_and_below[0].results_by_partition[0];
+        if added.partition_error_code != ConcurrentTransactions.number() {
+            return ErrorCode::from_number(added.partition_error_code);
+        }
+    }
+}
+
+async fn write(client: &mut Client, producer: &mut ProducerStamp, text: &str) {
+    assert_eq!(add(client, *producer).await, None);
+    let mut records = batch(&[text], *producer).to_vec();
+    stream_log::batch::set_transactional(&mut records);
+    let request = ProduceRequest {
+        transactional_id: Some("t".to_owned()),
+        ..produce("a", records.into())
+    };
+    assert_eq!(produced(&client.call(PRODUCE, 9, &request).await).0, 0);
+    producer.sequence += 1;
+}
+
+fn ending(producer: ProducerStamp, committed: bool) -> EndTxnRequest {
+    EndTxnRequest {
+        transactional_id: "t".to_owned(),
+        producer_id: producer.id,
+        producer_epoch: producer.epoch,
+        committed,
+    }
+}
+
+async fn end(client: &mut Client, producer: ProducerStamp, commit: bool) -> Option<ErrorCode> {
+    let answer: EndTxnResponse = client.call(END_TXN, 3, &ending(producer, commit)).await;
+    ErrorCode::from_number(answer.error_code)
+}
+
+/// The values that HTTP returns, and the last stable offset.
+async fn read(node: &Node) -> (Vec<String>, i64) {
+    let tasks = rt::TaskGroup::default();
+    let http = ::client::Client::new(&node.env, &tasks, vec![node.running.http_address.clone()]);
+    let call = Call::<ReadRecords>::new()
+        .with(&TOPIC, "a")
+        .with(&PARTITION, 0_u64);
+    let answer = http.call(call).await.unwrap();
+    let values = answer.records.into_iter().map(|one| one.value.unwrap());
+    (values.collect(), answer.end_offset)
+}
+
+async fn start(dir: &std::path::Path) -> (Node, Client) {
+    let node = Node::start(dir).await;
+    node.wait_for_brokers(1).await;
+    let mut client = node.connect().await;
+    create(&mut client, "a").await;
+    wait_for_coordinator(&mut client).await;
+    let client = node.connect().await;
+    (node, client)
+}
+
+#[tokio::test]
+async fn an_open_transaction_survives_a_restart_and_a_late_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, mut old) = start(dir.path()).await;
+    let mut producer = init(&mut old, 600_000).await;
+    write(&mut old, &mut producer, "aborted").await;
+    // The abort is delayed on the old connection, so the client repeats it on a new one.
+    let mut client = node.connect().await;
+    assert_eq!(end(&mut client, producer, false).await, None);
+    write(&mut client, &mut producer, "committed").await;
+    old.send(END_TXN, 3, &ending(producer, false)).await;
+    assert!(old.is_closed().await);
+    for group in node.running.groups.running().await.unwrap() {
+        node.running.groups.save(group).await.unwrap();
+    }
+    assert_eq!(read(&node).await, (vec![], 2));
+    node.stop().await;
+
+    let (node, mut client) = start(dir.path()).await;
+    assert_eq!(read(&node).await, (vec![], 2));
+    assert_eq!(end(&mut client, producer, true).await, None);
+    write(&mut client, &mut producer, "fenced").await;
+    let next = init(&mut client, 1).await;
+    assert_eq!(
+        end(&mut client, producer, true).await,
+        Some(InvalidProducerEpoch)
+    );
+    assert_eq!(read(&node).await, (vec!["committed".to_owned()], 6));
+
+    let clock = &node.env.clock;
+    let timed_out = async {
+        while add(&mut client, next).await != Some(InvalidProducerEpoch) {
+            clock.sleep(std::time::Duration::from_millis(100)).await;
+        }
+    };
+    clock.timeout(PATIENCE, timed_out).await.unwrap();
+    node.stop().await;
+}

@@ -1,0 +1,214 @@
+//! The transactions of one partition: which are open, and which were aborted. Replicated.
+//!
+//! The coordinator sends [`Begin`] and [`End`], and the partition accepts the batches of a
+//! transaction only between them. Both have the [`Serial`] of the transaction, so a late or
+//! repeated one does nothing. Hence a transaction is open here only while its coordinator knows it.
+
+use crate::ErrorCode;
+use crate::partition::BatchInfo;
+use crate::transactions::ProducerEpoch;
+use prost::Message;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// Producers whose last transaction is remembered.
+pub(crate) const ENDED_MAX: usize = 5_000;
+/// With so many aborted transactions, none begins until old records are removed.
+pub const ABORTED_MAX: usize = 100_000;
+
+/// Which records a reader gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Isolation {
+    ReadUncommitted,
+    /// Those before the first open transaction.
+    ReadCommitted,
+}
+
+/// Identifies a transaction. Later ones are greater.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub struct Serial {
+    /// The Raft group with the coordinator's state. If it is lost, a greater one replaces it.
+    #[prost(uint64, tag = "1")]
+    pub coordinator: u64,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+}
+
+/// Opens a transaction.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Begin {
+    #[prost(message, required, tag = "1")]
+    pub serial: Serial,
+    #[prost(message, required, tag = "2")]
+    pub producer: ProducerEpoch,
+}
+
+/// Ends a transaction, with a marker if it has records here.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct End {
+    #[prost(message, required, tag = "1")]
+    pub serial: Serial,
+    #[prost(message, required, tag = "2")]
+    pub producer: ProducerEpoch,
+    #[prost(bool, tag = "3")]
+    pub commit: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct PartitionTransactions {
+    /// By producer id.
+    #[prost(btree_map = "int64, message", tag = "1")]
+    open: BTreeMap<i64, Open>,
+    /// The last end of each producer.
+    #[prost(btree_map = "int64, message", tag = "2")]
+    ended: BTreeMap<i64, End>,
+    /// The greatest serial that was removed from `ended`.
+    #[prost(message, required, tag = "3")]
+    forgotten: Serial,
+    /// In the order of their markers.
+    #[prost(message, repeated, tag = "4")]
+    aborted: Vec<Aborted>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+struct Open {
+    #[prost(message, required, tag = "1")]
+    begin: Begin,
+    #[prost(int64, optional, tag = "2")]
+    first_offset: Option<i64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Aborted {
+    #[prost(int64, tag = "1")]
+    pub producer_id: i64,
+    #[prost(int64, tag = "2")]
+    pub first_offset: i64,
+    #[prost(int64, tag = "3")]
+    pub marker_offset: i64,
+    /// Neither this nor a later aborted transaction has records before this offset.
+    #[prost(int64, tag = "4")]
+    stable_offset: i64,
+}
+
+impl PartitionTransactions {
+    /// The first offset of all open transactions.
+    pub(crate) fn first_open(&self) -> Option<i64> {
+        self.open.values().filter_map(|one| one.first_offset).min()
+    }
+
+    pub(crate) fn is_open(&self, producer_id: i64) -> bool {
+        self.open.contains_key(&producer_id)
+    }
+
+    pub fn open(&self) -> impl Iterator<Item = Begin> {
+        self.open.values().map(|one| one.begin)
+    }
+
+    /// The aborted transactions that overlap `offsets`, by their first offsets.
+    pub fn aborted(&self, offsets: Range<i64>) -> Vec<Aborted> {
+        let later = self.aborted[self.aborted_before(offsets.start)..].iter();
+        let near = later.take_while(|one| one.stable_offset < offsets.end);
+        let found = near.filter(|one| one.first_offset < offsets.end);
+        let mut found: Vec<Aborted> = found.copied().collect();
+        found.sort_by_key(|one| one.first_offset);
+        found
+    }
+
+    fn aborted_before(&self, offset: i64) -> usize {
+        self.aborted
+            .partition_point(|one| one.marker_offset < offset)
+    }
+
+    pub(crate) fn begin(&mut self, begin: Begin) -> Result<(), ErrorCode> {
+        let id = begin.producer.id;
+        match self.open.get(&id) {
+            Some(open) if open.begin == begin => return Ok(()),
+            Some(_) => return Err(ErrorCode::ConcurrentTransactions),
+            None => {}
+        }
+        if begin.serial <= self.last_ended(id) {
+            return Err(self.refusal(begin.producer));
+        }
+        if self.aborted.len() >= ABORTED_MAX {
+            return Err(ErrorCode::PolicyViolation);
+        }
+        let first_offset = None;
+        self.open.insert(
+            id,
+            Open {
+                begin,
+                first_offset,
+            },
+        );
+        Ok(())
+    }
+
+    /// No later transaction of this producer has ended here.
+    fn last_ended(&self, id: i64) -> Serial {
+        self.ended.get(&id).map_or(self.forgotten, |end| end.serial)
+    }
+
+    /// Checks that a batch is transactional exactly if its producer has an open transaction.
+    pub(crate) fn check(&self, batch: BatchInfo) -> Result<(), ErrorCode> {
+        let producer = ProducerEpoch {
+            id: batch.producer_id,
+            epoch: batch.producer_epoch.into(),
+        };
+        match self.open.get(&producer.id) {
+            Some(open) if open.begin.producer != producer => Err(ErrorCode::InvalidProducerEpoch),
+            open if open.is_some() == batch.is_transactional => Ok(()),
+            _ => Err(self.refusal(producer)),
+        }
+    }
+
+    fn refusal(&self, producer: ProducerEpoch) -> ErrorCode {
+        match self.ended.get(&producer.id) {
+            Some(end) if end.producer.epoch > producer.epoch => ErrorCode::InvalidProducerEpoch,
+            _ => ErrorCode::InvalidTxnState,
+        }
+    }
+
+    pub(crate) fn on_append(&mut self, producer_id: i64, offset: i64) {
+        if let Some(open) = self.open.get_mut(&producer_id) {
+            open.first_offset.get_or_insert(offset);
+        }
+    }
+
+    /// Returns whether a marker must be written at `marker_offset`.
+    pub(crate) fn end(&mut self, end: End, marker_offset: i64) -> bool {
+        self.remember(end);
+        let producer_id = end.producer.id;
+        let open = self.open.get(&producer_id).copied();
+        let Some(open) = open.filter(|open| open.begin.serial == end.serial) else {
+            return false;
+        };
+        if let (Some(first_offset), false) = (open.first_offset, end.commit) {
+            self.aborted.push(Aborted {
+                producer_id,
+                first_offset,
+                marker_offset,
+                stable_offset: self.first_open().unwrap_or(first_offset),
+            });
+        }
+        self.open.remove(&producer_id);
+        open.first_offset.is_some()
+    }
+
+    /// Also for a transaction that is not open: its `Begin` may still be on its way.
+    fn remember(&mut self, end: End) {
+        if end.serial > self.last_ended(end.producer.id) {
+            self.ended.insert(end.producer.id, end);
+        }
+        if self.ended.len() > ENDED_MAX {
+            let mut serials: Vec<Serial> = self.ended.values().map(|one| one.serial).collect();
+            serials.sort_unstable();
+            self.forgotten = serials[ENDED_MAX / 10];
+            self.ended.retain(|_, one| one.serial > self.forgotten);
+        }
+    }
+
+    pub(crate) fn advance_start(&mut self, start: i64) {
+        self.aborted.drain(..self.aborted_before(start));
+    }
+}

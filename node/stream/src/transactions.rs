@@ -1,0 +1,316 @@
+//! The replicated state of the transaction coordinator.
+//!
+//! ```text
+//! Init ─▶ Add, Stage ... ─▶ Decide or TimeOut ─▶ (a marker in each partition) ─▶ Complete
+//! ```
+//!
+//! The decision is one entry, which also stores the offsets of a committed transaction. It never
+//! changes. A producer begins its next transaction only after `Complete`. The side of the
+//! partitions is in [`crate::isolation`].
+
+mod command;
+#[cfg(test)]
+mod tests;
+
+use crate::offsets::{Offsets, TopicPartition};
+use crate::{ErrorCode, UnknownOperation};
+pub use command::*;
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Longest transactional id, bytes.
+pub const ID_BYTES_MAX: usize = 512;
+/// Longest time-out of a transaction, as in Kafka.
+pub const TIMEOUT_MS_MAX: u32 = 900_000;
+/// Known transactional ids. Then the one that was unused longest is forgotten.
+const PRODUCERS_MAX: usize = 10_000;
+/// Transactions that are not complete.
+const OPEN_MAX: usize = 2_000;
+const _: () = assert!(OPEN_MAX < PRODUCERS_MAX);
+/// Partitions in one transaction: all that a cluster can have.
+const PARTITIONS_MAX: usize = 2_000;
+/// Offsets in one transaction and in all, bytes.
+pub const STAGED_BYTES_MAX: u64 = 512 << 10;
+const ALL_STAGED_BYTES_MAX: u64 = 16 << 20;
+/// After this epoch a producer gets a new id. The marker that fences it has the next one.
+const EPOCH_MAX: i32 = i16::MAX as i32 - 1;
+
+/// The state. Its encoding is saved and sent to other replicas.
+#[derive(Clone, PartialEq, Message)]
+pub struct Transactions {
+    /// By transactional id.
+    #[prost(btree_map = "string, message", tag = "1")]
+    producers: BTreeMap<String, Producer>,
+    /// The transactions that are not complete, by transactional id.
+    #[prost(btree_map = "string, message", tag = "2")]
+    pub open: BTreeMap<String, Transaction>,
+    /// Counts transactions and starts of producers.
+    #[prost(uint64, tag = "3")]
+    pub last_number: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+struct Producer {
+    #[prost(message, required, tag = "1")]
+    current: ProducerEpoch,
+    /// The epoch that has asked for the current one. It may repeat that request.
+    #[prost(message, optional, tag = "2")]
+    previous: Option<ProducerEpoch>,
+    #[prost(uint32, tag = "3")]
+    timeout_ms: u32,
+    /// Whether the last transaction of this epoch was committed; none before its decision.
+    #[prost(bool, optional, tag = "4")]
+    has_committed: Option<bool>,
+    /// The producer needs a new epoch, because it may not know that its transaction has ended.
+    #[prost(bool, tag = "5")]
+    has_timed_out: bool,
+    /// [`Transactions::last_number`] at its last use.
+    #[prost(uint64, tag = "6")]
+    used: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Transaction {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// Id and epoch for its markers.
+    #[prost(message, required, tag = "2")]
+    pub producer: ProducerEpoch,
+    #[prost(uint32, tag = "3")]
+    pub timeout_ms: u32,
+    /// The Raft groups of its partitions, ascending.
+    #[prost(uint64, repeated, tag = "4")]
+    pub partitions: Vec<u64>,
+    /// None before the decision.
+    #[prost(bool, optional, tag = "5")]
+    pub is_committed: Option<bool>,
+    /// Offsets of consumer groups, oldest first. Empty after the decision.
+    #[prost(message, repeated, tag = "6")]
+    staged: Vec<Stage>,
+    #[prost(uint64, tag = "7")]
+    staged_bytes: u64,
+}
+
+/// Result of a command that was not refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Done,
+    Producer(ProducerEpoch),
+    /// The number of the open transaction.
+    Open(u64),
+}
+
+impl Transactions {
+    pub fn apply(
+        &mut self,
+        command: Command,
+        offsets: &mut Offsets,
+    ) -> Result<Result<Outcome, ErrorCode>, UnknownOperation> {
+        let (id, sender) = (&command.id, command.producer);
+        Ok(match command.op.ok_or(UnknownOperation)? {
+            Op::Init(init) => self.init(id, sender, init).map(Outcome::Producer),
+            Op::Add(add) => self.add(id, sender, add).map(Outcome::Open),
+            Op::Stage(stage) => self.stage(id, sender, stage, offsets),
+            Op::Decide(decide) => self.decide(id, sender, decide, offsets),
+            Op::TimeOut(number) => Ok(self.time_out(id, number)),
+            Op::Complete(number) => Ok(self.complete(id, number)),
+        })
+    }
+
+    /// The partitions for which an undecided transaction has offsets of `group`.
+    pub fn unstable(&self, group: &str) -> BTreeSet<TopicPartition> {
+        let staged = self.open.values().flat_map(|one| &one.staged);
+        let staged = staged.filter(|stage| stage.group == group);
+        let commits = staged.flat_map(|stage| &stage.commits);
+        let places = commits.map(|commit| TopicPartition {
+            topic: commit.topic.clone(),
+            partition: commit.partition,
+        });
+        places.collect()
+    }
+
+    fn init(
+        &mut self,
+        id: &str,
+        sender: Option<ProducerEpoch>,
+        init: Init,
+    ) -> Result<ProducerEpoch, ErrorCode> {
+        let mut current = ProducerEpoch {
+            id: init.unused_id,
+            epoch: 0,
+        };
+        match self.producers.get(id) {
+            Some(known) if sender.is_some() && sender == known.previous => {
+                return Ok(known.current);
+            }
+            Some(known) if sender.is_some_and(|sender| sender != known.current) => {
+                return Err(ErrorCode::InvalidProducerEpoch);
+            }
+            Some(known) if known.current.epoch < EPOCH_MAX => {
+                current = known.current;
+                current.epoch += 1;
+            }
+            Some(_) => {}
+            None => self.forget_producer(),
+        }
+        if let Some(open) = self.undecided(id) {
+            open.fence();
+        }
+        self.last_number += 1;
+        let producer = Producer {
+            current,
+            previous: sender,
+            timeout_ms: init.timeout_ms,
+            used: self.last_number,
+            ..Producer::default()
+        };
+        self.producers.insert(id.to_owned(), producer);
+        Ok(current)
+    }
+
+    fn forget_producer(&mut self) {
+        if self.producers.len() < PRODUCERS_MAX {
+            return;
+        }
+        let all = self.producers.iter();
+        let idle = all.filter(|(id, _)| !self.open.contains_key(*id));
+        if let Some((id, _)) = idle.min_by_key(|(_, one)| one.used) {
+            self.producers.remove(&id.clone());
+        }
+    }
+
+    /// The producer of `id`, if that is the sender and it was not fenced.
+    fn check(&self, id: &str, sender: Option<ProducerEpoch>) -> Result<Producer, ErrorCode> {
+        let known = self.producers.get(id).zip(sender);
+        let known = known.filter(|(known, sender)| known.current.id == sender.id);
+        let (known, sender) = known.ok_or(ErrorCode::InvalidProducerIdMapping)?;
+        match known.current == sender && !known.has_timed_out {
+            true => Ok(*known),
+            false => Err(ErrorCode::InvalidProducerEpoch),
+        }
+    }
+
+    fn undecided(&mut self, id: &str) -> Option<&mut Transaction> {
+        let open = self.open.get_mut(id);
+        open.filter(|open| open.is_committed.is_none())
+    }
+
+    fn add(&mut self, id: &str, sender: Option<ProducerEpoch>, add: Add) -> Result<u64, ErrorCode> {
+        let mut producer = self.check(id, sender)?;
+        let mut partitions = BTreeSet::from_iter(add.partitions);
+        match self.open.get(id) {
+            Some(open) if open.is_committed.is_none() => partitions.extend(&open.partitions),
+            None if self.open.len() < OPEN_MAX => {}
+            _ => return Err(ErrorCode::ConcurrentTransactions),
+        }
+        if partitions.len() > PARTITIONS_MAX {
+            return Err(ErrorCode::PolicyViolation);
+        }
+        let open = self.open.entry(id.to_owned()).or_insert_with(|| {
+            self.last_number += 1;
+            Transaction {
+                number: self.last_number,
+                producer: producer.current,
+                timeout_ms: producer.timeout_ms,
+                ..Transaction::default()
+            }
+        });
+        open.partitions = partitions.into_iter().collect();
+        (producer.previous, producer.has_committed) = (None, None);
+        producer.used = open.number;
+        self.producers.insert(id.to_owned(), producer);
+        Ok(open.number)
+    }
+
+    fn stage(
+        &mut self,
+        id: &str,
+        sender: Option<ProducerEpoch>,
+        stage: Stage,
+        offsets: &Offsets,
+    ) -> Result<Outcome, ErrorCode> {
+        self.check(id, sender)?;
+        let all: u64 = self.open.values().map(|one| one.staged_bytes).sum();
+        let open = self.undecided(id).ok_or(ErrorCode::InvalidTxnState)?;
+        if stage.commits.is_empty() {
+            return Ok(Outcome::Done);
+        }
+        // The decision cannot be refused, so the limits apply now.
+        offsets.check_room(&stage.group)?;
+        let mut staged = open.staged.clone();
+        let at = staged.iter().position(|one| one.group == stage.group);
+        let earlier = at.map(|at| staged.remove(at).commits).unwrap_or_default();
+        let commits = earlier.into_iter().chain(stage.commits);
+        let latest = commits.map(|one| ((one.topic.clone(), one.partition), one));
+        staged.push(Stage {
+            group: stage.group,
+            commits: BTreeMap::from_iter(latest).into_values().collect(),
+        });
+        let bytes: u64 = staged.iter().map(|one| one.encoded_len() as u64).sum();
+        if bytes > STAGED_BYTES_MAX || all - open.staged_bytes + bytes > ALL_STAGED_BYTES_MAX {
+            return Err(ErrorCode::InvalidCommitOffsetSize);
+        }
+        (open.staged, open.staged_bytes) = (staged, bytes);
+        Ok(Outcome::Done)
+    }
+
+    fn decide(
+        &mut self,
+        id: &str,
+        sender: Option<ProducerEpoch>,
+        Decide { commit, number_max }: Decide,
+        offsets: &mut Offsets,
+    ) -> Result<Outcome, ErrorCode> {
+        let mut producer = self.check(id, sender)?;
+        let Some(open) = self.undecided(id) else {
+            // A repeated request, or the abort of a transaction that never got here.
+            return match producer.has_committed.unwrap_or(false) == commit {
+                true => Ok(Outcome::Done),
+                false => Err(ErrorCode::InvalidTxnState),
+            };
+        };
+        if open.number > number_max {
+            return Err(ErrorCode::NetworkException);
+        }
+        let staged = open.decide(commit);
+        for stage in staged.iter().filter(|_| commit) {
+            offsets.insert(&stage.group, &stage.commits);
+        }
+        producer.has_committed = Some(commit);
+        self.producers.insert(id.to_owned(), producer);
+        Ok(Outcome::Done)
+    }
+
+    fn time_out(&mut self, id: &str, number: u64) -> Outcome {
+        if let Some(open) = self.undecided(id).filter(|open| open.number == number) {
+            open.fence();
+            if let Some(producer) = self.producers.get_mut(id) {
+                producer.has_timed_out = true;
+            }
+        }
+        Outcome::Done
+    }
+
+    fn complete(&mut self, id: &str, number: u64) -> Outcome {
+        let open = self.open.get(id);
+        if open.is_some_and(|open| open.number == number && open.is_committed.is_some()) {
+            self.open.remove(id);
+        }
+        Outcome::Done
+    }
+}
+
+impl Transaction {
+    /// Returns the offsets of the transaction.
+    fn decide(&mut self, commit: bool) -> Vec<Stage> {
+        assert!(self.is_committed.is_none(), "a decision never changes");
+        (self.is_committed, self.staged_bytes) = (Some(commit), 0);
+        std::mem::take(&mut self.staged)
+    }
+
+    /// Aborts without the producer. The epoch in the markers tells partitions that it is fenced.
+    fn fence(&mut self) {
+        self.decide(false);
+        self.producer.epoch += 1;
+    }
+}

@@ -1,0 +1,290 @@
+//! Transactions in the coordinator and in a partition.
+
+use super::*;
+use crate::isolation::{ABORTED_MAX, Begin, ENDED_MAX, End, Serial};
+use crate::offsets::{Commit, Committed};
+use crate::partition::{self, AdvanceStart, Append, BatchInfo, Partition};
+use ErrorCode::*;
+
+#[derive(Default)]
+struct Coordinator {
+    state: Transactions,
+    offsets: Offsets,
+}
+
+type Answer = Result<Outcome, ErrorCode>;
+
+impl Coordinator {
+    /// Each command is applied to a state that was saved and loaded.
+    fn run(&mut self, producer: Option<ProducerEpoch>, op: Op) -> Answer {
+        self.state = Transactions::decode(&self.state.encode_to_vec()[..]).unwrap();
+        let before = self.state.clone();
+        let (id, op) = ("t".to_owned(), Some(op));
+        let answer = self
+            .state
+            .apply(Command { id, producer, op }, &mut self.offsets);
+        let answer = answer.unwrap();
+        assert!(answer.is_ok() || self.state == before);
+        answer
+    }
+
+    fn init(&mut self, sender: Option<ProducerEpoch>) -> Result<ProducerEpoch, ErrorCode> {
+        let init = Init {
+            unused_id: 7 + self.state.last_number as i64,
+            timeout_ms: 5,
+        };
+        match self.run(sender, Op::Init(init))? {
+            Outcome::Producer(producer) => Ok(producer),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn add(&mut self, sender: ProducerEpoch) -> Result<u64, ErrorCode> {
+        match self.run(
+            Some(sender),
+            Op::Add(Add {
+                partitions: vec![3],
+            }),
+        )? {
+            Outcome::Open(number) => Ok(number),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn stage(&mut self, sender: ProducerEpoch, offset: i64, bytes: u64) -> Answer {
+        let metadata = "x".repeat(bytes as usize);
+        let committed = Committed {
+            offset,
+            metadata,
+            ..Committed::default()
+        };
+        let commits = vec![Commit {
+            committed,
+            ..Commit::default()
+        }];
+        self.run(
+            Some(sender),
+            Op::Stage(Stage {
+                group: "g".to_owned(),
+                commits,
+            }),
+        )
+    }
+
+    fn decide(&mut self, sender: ProducerEpoch, commit: bool, number_max: u64) -> Answer {
+        self.run(Some(sender), Op::Decide(Decide { commit, number_max }))
+    }
+
+    fn offset(&self) -> Option<i64> {
+        Some(self.offsets.get("g")?.values().next()?.offset)
+    }
+}
+
+#[test]
+fn offsets_are_stored_only_by_a_commit() {
+    let mut one = Coordinator::default();
+    let producer = one.init(None).unwrap();
+    assert_eq!(one.stage(producer, 1, 0), Err(InvalidTxnState));
+    for (commit, stored) in [(false, None), (true, Some(9))] {
+        let number = one.add(producer).unwrap();
+        one.stage(producer, 5, STAGED_BYTES_MAX / 2).unwrap();
+        one.stage(producer, 9, STAGED_BYTES_MAX / 2).unwrap();
+        assert_eq!(
+            one.stage(producer, 1, STAGED_BYTES_MAX),
+            Err(InvalidCommitOffsetSize)
+        );
+        assert_eq!((one.offset(), one.state.unstable("g").len()), (None, 1));
+        one.decide(producer, commit, number).unwrap();
+        assert_eq!((one.offset(), one.state.unstable("g").len()), (stored, 0));
+        assert_eq!(one.add(producer), Err(ConcurrentTransactions));
+        one.run(None, Op::Complete(number)).unwrap();
+        one.decide(producer, commit, number).unwrap();
+        assert_eq!(one.decide(producer, !commit, number), Err(InvalidTxnState));
+    }
+}
+
+#[test]
+fn a_new_epoch_fences_the_producer_and_keeps_a_decision() {
+    for is_decided in [false, true] {
+        let mut one = Coordinator::default();
+        let old = one.init(None).unwrap();
+        let number = one.add(old).unwrap();
+        if is_decided {
+            one.decide(old, true, number).unwrap();
+            one.run(None, Op::TimeOut(number)).unwrap();
+        }
+        let new = one.init(None).unwrap();
+        assert_eq!(one.state.open["t"].is_committed, Some(is_decided));
+        assert_eq!(one.decide(old, true, number), Err(InvalidProducerEpoch));
+        assert_eq!(one.init(Some(old)), Err(InvalidProducerEpoch));
+        let next = one.init(Some(new)).unwrap();
+        assert_eq!((one.init(Some(new)), next.epoch), (Ok(next), 2));
+    }
+}
+
+#[test]
+fn a_producer_cannot_commit_the_rest_of_a_transaction_that_timed_out() {
+    let mut one = Coordinator::default();
+    let producer = one.init(None).unwrap();
+    let number = one.add(producer).unwrap();
+    one.run(None, Op::TimeOut(number)).unwrap();
+    one.run(None, Op::Complete(number)).unwrap();
+    assert_eq!(one.add(producer), Err(InvalidProducerEpoch));
+    assert_eq!(
+        one.decide(producer, true, number),
+        Err(InvalidProducerEpoch)
+    );
+    let producer = one.init(Some(producer)).unwrap();
+    one.add(producer).unwrap();
+}
+
+#[test]
+fn late_commands_do_not_end_the_next_transaction() {
+    let mut one = Coordinator::default();
+    let producer = one.init(None).unwrap();
+    let first = one.add(producer).unwrap();
+    one.decide(producer, true, first).unwrap();
+    one.run(None, Op::Complete(first)).unwrap();
+    let second = one.add(producer).unwrap();
+    assert_eq!(one.decide(producer, true, first), Err(NetworkException));
+    one.run(None, Op::TimeOut(first)).unwrap();
+    one.decide(producer, false, second).unwrap();
+    one.run(None, Op::Complete(first)).unwrap();
+    assert_eq!(one.state.open["t"].is_committed, Some(false));
+}
+
+#[test]
+fn epochs_producers_and_open_transactions_have_a_bound() {
+    let mut one = Coordinator::default();
+    let first = one.init(None).unwrap();
+    one.state.producers.get_mut("t").unwrap().current.epoch = EPOCH_MAX;
+    let next = one.init(None).unwrap();
+    assert!(next.id != first.id && next.epoch == 0);
+    let mut state = Transactions::default();
+    for at in 0..PRODUCERS_MAX + 3 {
+        let id = at.to_string();
+        let producer = state.init(&id, None, Init::default()).ok();
+        assert_eq!(
+            state.add(&id, producer, Add::default()).is_ok(),
+            at < OPEN_MAX
+        );
+    }
+    assert_eq!(state.producers.len(), PRODUCERS_MAX);
+    assert!(state.open.keys().all(|id| state.producers.contains_key(id)));
+}
+
+fn apply(
+    one: &mut Partition,
+    op: partition::Op,
+    batch: Option<BatchInfo>,
+) -> Result<(), ErrorCode> {
+    let command = partition::Command {
+        time_ms: 1,
+        op: Some(op),
+    };
+    match one.apply(&command, |_| batch).unwrap() {
+        partition::Outcome::Refused(code) => Err(code),
+        _ => Ok(()),
+    }
+}
+
+fn names(id: i64, number: u64) -> (Serial, ProducerEpoch) {
+    (
+        Serial {
+            coordinator: 1,
+            number,
+        },
+        ProducerEpoch { id, epoch: 0 },
+    )
+}
+
+fn begin(one: &mut Partition, id: i64, number: u64) -> Result<(), ErrorCode> {
+    let (serial, producer) = names(id, number);
+    apply(one, partition::Op::Begin(Begin { serial, producer }), None)
+}
+
+fn end(one: &mut Partition, id: i64, number: u64, commit: bool) {
+    let (serial, producer) = names(id, number);
+    apply(
+        one,
+        partition::Op::End(End {
+            serial,
+            producer,
+            commit,
+        }),
+        None,
+    )
+    .unwrap();
+}
+
+fn write(one: &mut Partition, producer_id: i64, first_sequence: i32) -> Result<(), ErrorCode> {
+    let batch = BatchInfo {
+        records: 1,
+        producer_id,
+        producer_epoch: 0,
+        first_sequence,
+        is_transactional: true,
+    };
+    apply(one, partition::Op::Append(Append::default()), Some(batch))
+}
+
+#[test]
+fn the_oldest_open_transaction_holds_the_stable_offset() {
+    let one = &mut Partition::default();
+    for id in 1..=3 {
+        begin(one, id, id as u64).unwrap();
+        write(one, id, 0).unwrap();
+    }
+    end(one, 3, 3, false);
+    assert_eq!((one.stable(), one.end), (0, 4));
+    end(one, 1, 1, false);
+    *one = Partition::decode(&one.encode_to_vec()[..]).unwrap();
+    assert_eq!(one.stable(), 1);
+    end(one, 2, 2, true);
+    assert_eq!((one.stable(), one.end), (6, 6));
+    for (offsets, ids) in [(0..1, &[1][..]), (0..6, &[1, 3]), (4..6, &[1]), (5..6, &[])] {
+        let aborted = one.transactions.aborted(offsets);
+        assert_eq!(
+            Vec::from_iter(aborted.iter().map(|one| one.producer_id)),
+            ids
+        );
+    }
+}
+
+#[test]
+fn late_messages_leave_no_transaction_hanging() {
+    let one = &mut Partition::default();
+    end(one, 1, 1, false);
+    assert_eq!(begin(one, 1, 1), Err(InvalidTxnState));
+    assert_eq!(write(one, 1, 0), Err(InvalidTxnState));
+    begin(one, 1, 2).unwrap();
+    write(one, 1, 0).unwrap();
+    begin(one, 1, 2).unwrap();
+    end(one, 1, 1, false);
+    assert_eq!((one.stable(), one.end), (0, 1));
+    end(one, 1, 2, true);
+    end(one, 1, 2, true);
+    assert_eq!((write(one, 1, 1), one.end), (Err(InvalidTxnState), 2));
+    // Also when the partition has forgotten the producer.
+    (3..ENDED_MAX as u64 + 9).for_each(|at| end(one, at as i64, at, true));
+    end(one, 1, 1, false);
+    assert_eq!(begin(one, 1, 2), Err(InvalidTxnState));
+}
+
+#[test]
+fn aborted_transactions_have_a_bound_and_end_with_their_records() {
+    let (one, most) = (&mut Partition::default(), ABORTED_MAX as u64);
+    for at in 0..most {
+        begin(one, 1, at).unwrap();
+        write(one, 1, at as i32).unwrap();
+        end(one, 1, at, false);
+    }
+    assert_eq!(begin(one, 1, most), Err(PolicyViolation));
+    apply(
+        one,
+        partition::Op::AdvanceStart(AdvanceStart { offset: 2 }),
+        None,
+    )
+    .unwrap();
+    assert_eq!(begin(one, 1, most), Ok(()));
+}
