@@ -27,11 +27,13 @@ use stream_log::batch::Header;
 use workloads::check;
 use workloads::streams::admin::Admin;
 use workloads::streams::client::Client;
+use workloads::streams::committed::CommittedReader;
 use workloads::streams::fetch::Fetcher;
 use workloads::streams::finish;
-use workloads::streams::history::{Place, StreamRecorder};
+use workloads::streams::history::{Place, RecordId, StreamRecorder};
 use workloads::streams::member::Member;
 use workloads::streams::producer::Producer;
+use workloads::streams::transactional::{PARTITIONS, TOPIC, TransactionalProducer};
 
 /// Port of the listener for Kafka clients.
 const PORT: u16 = 9092;
@@ -73,6 +75,7 @@ impl StreamClients {
             tasks: Vec::new(),
         };
         clients.start_all(done);
+        clients.start_transactions(done);
         clients
     }
 
@@ -87,7 +90,7 @@ impl StreamClients {
             client,
             recorder: self.recorder.clone(),
             rng,
-            replicas: if self.cluster.plan.nodes < 3 { 1 } else { 3 },
+            replicas: self.replicas(),
             retention_bytes: 40_000,
         };
         let is_over = is_done(done);
@@ -111,6 +114,74 @@ impl StreamClients {
             let mut member = Member::new(fetcher, rng, "readers", SESSION_MS);
             let is_over = is_done(done);
             self.spawn(&name, async move { member.run(is_over).await });
+        }
+    }
+
+    fn replicas(&self) -> i16 {
+        if self.cluster.plan.nodes < 3 { 1 } else { 3 }
+    }
+
+    fn start_transactions(&mut self, done: &Arc<AtomicBool>) {
+        for producer in 1..=2 {
+            let (name, done) = (format!("transactor{producer}"), Arc::clone(done));
+            let ((client, rng), replicas) = (self.client(&name), self.replicas());
+            let mut producer = TransactionalProducer {
+                client,
+                recorder: self.recorder.clone(),
+                rng,
+                next: RecordId {
+                    producer,
+                    number: 0,
+                },
+                coordinator: None,
+                is_done: Box::new(move || done.load(Ordering::Relaxed)),
+            };
+            self.spawn(&name, async move { producer.run(replicas).await });
+        }
+        let partition = self.rng.random_range(0..PARTITIONS);
+        let mut reader = CommittedReader::new(self.client("committed-reader").0, partition);
+        let (recorder, done) = (self.recorder.clone(), Arc::clone(done));
+        self.spawn("committed-reader", async move {
+            while !done.load(Ordering::Relaxed) {
+                reader.poll().await;
+            }
+            recorder
+                .edit()
+                .committed_reads
+                .insert(partition, reader.records);
+        });
+    }
+
+    /// Waits until no transaction is open, and compares what is committed with the history.
+    async fn check_transactions(&self) -> Result<(), String> {
+        if self.recorder.edit().transactions.is_empty() {
+            return Ok(());
+        }
+        let mut partitions = Vec::new();
+        for number in 0..PARTITIONS {
+            let place = Place::new(TOPIC, number);
+            let (group, partition) = self
+                .group_of(&place)
+                .ok_or("the managers do not know the topic")?;
+            if !self.is_majority_left(&partition.voters) {
+                return Ok(());
+            }
+            let (client, _) = self.client(&format!("last-committed-reader{number}"));
+            let mut reader = CommittedReader::new(client, number);
+            let reading = async { while !reader.poll().await {} };
+            if time::timeout(READ_MAX, reading).await.is_err() {
+                return Err(format!(
+                    "{place} has an open transaction or no leader after {READ_MAX:?}"
+                ));
+            }
+            let compared = self.compare_copies(group, &partition.replicas, 0).await;
+            compared.map_err(|why| format!("{place}: {why}"))?;
+            partitions.push(reader.records);
+        }
+        // The decisions were lost with the offsets.
+        match self.are_offsets_lost() {
+            true => Ok(()),
+            false => check::transactions(&self.recorder.edit(), &partitions),
         }
     }
 
@@ -183,6 +254,9 @@ impl StreamClients {
                 }
                 partitions.push(read);
             }
+        }
+        if let Err(why) = self.check_transactions().await {
+            self.fail(format!("transactions: {why}"));
         }
         let slowest_ms = slowest.as_secs_f64() * 1_000.0;
         report

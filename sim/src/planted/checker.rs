@@ -92,6 +92,8 @@ pub enum Checker {
     RecordOrder,
     /// Leader epochs of partitions never go back.
     LeaderEpochs,
+    /// Transactions of Kafka producers are atomic, isolated and durable.
+    Transactions,
     /// Retention leaves what the topic keeps.
     Retention,
     /// Committed offsets of consumer groups never go back.
@@ -101,7 +103,7 @@ pub enum Checker {
 }
 
 /// The words by which failures of each checker are recognised.
-const PATTERNS: [(Checker, &str); 57] = [
+const PATTERNS: [(Checker, &str); 58] = [
     (Checker::OneLeader, "two leaders in term"),
     (Checker::OneVote, " voted twice in term"),
     (Checker::CommitOrder, "commit index went back"),
@@ -156,6 +158,7 @@ const PATTERNS: [(Checker, &str); 57] = [
     (Checker::Records, "records_lost: "),
     (Checker::RecordOrder, "records_out_of_order: "),
     (Checker::LeaderEpochs, "leader_epochs_back: "),
+    (Checker::Transactions, "transactions: "),
     (Checker::Retention, "retention_too_much: "),
     (Checker::GroupOffsets, "group_offsets_wrong: "),
     (Checker::BrokerAnswers, "wrong_answers: "),
@@ -221,6 +224,7 @@ impl Checker {
             Checker::Records => "acknowledged records",
             Checker::RecordOrder => "order of records",
             Checker::LeaderEpochs => "leader epochs",
+            Checker::Transactions => "transactions",
             Checker::Retention => "retention",
             Checker::GroupOffsets => "offsets of consumer groups",
             Checker::BrokerAnswers => "answers of brokers",

@@ -2,7 +2,7 @@
 
 use super::{BrokerBug, Bug, Checker, Injection};
 
-pub(super) static KAFKA_BUGS: [Bug; 6] = [
+pub(super) static KAFKA_BUGS: [Bug; 9] = [
     Bug {
         name: "answer-before-majority",
         description: "a producer gets its answer before a majority has the records",
@@ -55,6 +55,33 @@ pub(super) static KAFKA_BUGS: [Bug; 6] = [
         injection: Injection::Broker(BrokerBug::FallingEpoch),
         scenarios: &["streams-leader-crash"],
         checkers: &[Checker::LeaderEpochs],
+        crash_mode: None,
+    },
+    Bug {
+        name: "read-past-stable-offset",
+        description: "readers of committed records get those of open and aborted transactions",
+        injected_how: "proxy of Kafka clients: the isolation level is removed from reads",
+        injection: Injection::Broker(BrokerBug::NoIsolation),
+        scenarios: &["streams-leader-crash"],
+        checkers: &[Checker::Transactions],
+        crash_mode: None,
+    },
+    Bug {
+        name: "commit-aborted-transaction",
+        description: "the markers of an aborted transaction say that it is committed",
+        injected_how: "proxy of Kafka clients: aborts become commits",
+        injection: Injection::Broker(BrokerBug::AlwaysCommit),
+        scenarios: &["streams-leader-crash"],
+        checkers: &[Checker::Transactions],
+        crash_mode: None,
+    },
+    Bug {
+        name: "drop-transaction-offsets",
+        description: "a commit does not store the offsets of its transaction",
+        injected_how: "proxy of Kafka clients: these offsets go to another group",
+        injection: Injection::Broker(BrokerBug::NoStagedOffsets),
+        scenarios: &["streams-leader-crash"],
+        checkers: &[Checker::Transactions],
         crash_mode: None,
     },
 ];

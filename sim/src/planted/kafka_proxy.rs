@@ -3,10 +3,13 @@
 //! understood or sent.
 
 use bytes::{Bytes, BytesMut};
-use kafka::apis::{API_VERSIONS, Api, CREATE_TOPICS, FETCH, OFFSET_COMMIT, PRODUCE};
+use kafka::apis::{
+    API_VERSIONS, Api, CREATE_TOPICS, END_TXN, FETCH, OFFSET_COMMIT, PRODUCE, TXN_OFFSET_COMMIT,
+};
 use kafka::messages::admin::CreateTopicsRequest;
 use kafka::messages::groups::OffsetCommitResponse;
 use kafka::messages::records::{FetchRequest, FetchResponse, ProduceRequest, ProduceResponse};
+use kafka::messages::transactions::{EndTxnRequest, TxnOffsetCommitRequest};
 use kafka::wire::{Reader, Wire, Writer};
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Net, Stream};
@@ -37,6 +40,12 @@ pub(super) enum BrokerBug {
     EarlyCommit,
     /// Records have the leader epoch that counts down.
     FallingEpoch,
+    /// The isolation level is ignored.
+    NoIsolation,
+    /// Transactions are committed instead of aborted.
+    AlwaysCommit,
+    /// The offsets in transactions are not stored.
+    NoStagedOffsets,
 }
 
 /// A manager's network with a proxy for Kafka clients.
@@ -168,6 +177,18 @@ impl ConnectionEditor {
             (BrokerBug::ActiveSegment, CREATE_TOPICS) => {
                 edit(&request, head, (key, version), keep_nothing)
             }
+            (BrokerBug::NoIsolation, FETCH) => {
+                let change = |fetch: &mut FetchRequest| fetch.isolation_level = 0;
+                edit(&request, head, (key, version), change)
+            }
+            (BrokerBug::AlwaysCommit, END_TXN) => {
+                let change = |end: &mut EndTxnRequest| end.committed = true;
+                edit(&request, head, (key, version), change)
+            }
+            (BrokerBug::NoStagedOffsets, TXN_OFFSET_COMMIT) => {
+                let change = |commit: &mut TxnOffsetCommitRequest| commit.group_id.push('x');
+                edit(&request, head, (key, version), change)
+            }
             _ => request,
         }
     }
@@ -222,6 +243,9 @@ fn edit<M: Wire>(
 
 /// Makes the producer one that is not idempotent.
 fn forget_producers(request: &mut ProduceRequest) {
+    if request.transactional_id.is_some() {
+        return;
+    }
     let topics = request.topic_data.iter_mut();
     for partition in topics.flat_map(|topic| &mut topic.partition_data) {
         let records = partition

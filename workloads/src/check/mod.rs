@@ -32,6 +32,7 @@ mod sessions;
 mod stale;
 mod streams;
 pub mod tasks;
+mod transactions;
 mod watch;
 
 use std::fmt;
@@ -45,6 +46,7 @@ pub use revisions::revisions;
 pub use sessions::sessions;
 pub use stale::{StaleRules, stale};
 pub use streams::streams;
+pub use transactions::transactions;
 pub use watch::{WatchRecord, WatchStep, watch};
 
 /// The rule that a finding violates.

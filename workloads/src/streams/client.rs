@@ -195,6 +195,10 @@ impl Client {
         }
     }
 
+    pub fn is_connected(&self, address: &str) -> bool {
+        self.connections.contains_key(address)
+    }
+
     /// The address of a broker that was named in an answer.
     pub fn broker(&self, node: i32) -> Option<String> {
         self.brokers.get(&node).cloned()

@@ -140,6 +140,22 @@ impl Topic {
     }
 }
 
+/// A transaction. It has one record with its id in each of its partitions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transaction {
+    pub partitions: Vec<i32>,
+    pub ending: Ending,
+}
+
+/// What the producer knows about the end of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    Committed,
+    /// It did not ask for a commit, or only after it was fenced.
+    Aborted,
+    Unknown,
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct StreamHistory {
     pub topics: Vec<Topic>,
@@ -149,6 +165,11 @@ pub struct StreamHistory {
     /// Committed offsets that were read.
     pub committed: Vec<GroupOffset>,
     pub losses: Vec<Loss>,
+    pub transactions: BTreeMap<RecordId, Transaction>,
+    /// The offset that a producer found stored before this transaction.
+    pub transaction_offsets: Vec<(RecordId, Option<i64>)>,
+    /// What a reader of committed records got during the faults, by partition.
+    pub committed_reads: BTreeMap<i32, Vec<RecordId>>,
     /// Answers that are wrong whatever happened before.
     pub wrong: Vec<String>,
     /// Situations that should occur in some runs.

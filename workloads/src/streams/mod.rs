@@ -2,7 +2,8 @@
 //!
 //! [`client`] has the connections, [`producer`], [`fetch`], [`member`] and [`admin`] what clients
 //! do. Everything that they send and see goes to the [`history`], which [`check::streams`] judges.
-//! [`finish`] reads the partitions at the end.
+//! [`finish`] reads the partitions at the end. [`transactional`] and [`committed`] write and read
+//! transactions, in a topic of their own.
 //!
 //! The messages are those of the crate `kafka`. Its tests compare them with `kafka-protocol`.
 //!
@@ -10,8 +11,10 @@
 
 pub mod admin;
 pub mod client;
+pub mod committed;
 pub mod fetch;
 pub mod finish;
 pub mod history;
 pub mod member;
 pub mod producer;
+pub mod transactional;
