@@ -30,10 +30,14 @@ def start(node):
     command = [PROGRAM, "server", "--name", f"n{node}", "--http", http(node), "--peer", peer(node)]
     command += ["--data-dir", os.path.join(DIR, f"n{node}")]
     command += ["--kafka", f"127.0.0.1:{PORT + node}"]
+    # Another host than that of HTTP: the certificate must name it, too.
+    settings = os.environ | {"SEAWORTHY_LISTEN__ADVERTISE_KAFKA": f"localhost:{PORT + node}"}
     for one in NODES:
         command += ["--member", f"n{one}={peer(one)}/{http(one)}"]
     with open(os.path.join(DIR, f"n{node}.log"), "a") as log:
-        process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
+        process = subprocess.Popen(
+            command, env=settings, stdout=log, stderr=log, start_new_session=True
+        )
     with open(pid_file(node), "w") as file:
         file.write(str(process.pid))
     for _ in range(400):
@@ -82,6 +86,15 @@ def restart(port=None):
         kill(node)
     for node in nodes:
         start(node)
+
+
+def seaworthy(*arguments, check=True):
+    """Runs a command against the managers, and returns its output."""
+    endpoints = ",".join(f"http://127.0.0.1:{PORT + 100 + node}" for node in NODES)
+    command = [PROGRAM, "--endpoints", endpoints, "--timeout", "30s", *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=90)
+    assert done.returncode == 0 or not check, done.stderr
+    return done.stdout
 
 
 def name(what):
