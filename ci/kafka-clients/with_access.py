@@ -105,7 +105,11 @@ class KafkaPython:
         from kafka import KafkaProducer
 
         if self.producer is None:
-            self.producer = KafkaProducer(**self.config, max_block_ms=self.seconds * 1000)
+            limits = {"max_block_ms", "bootstrap_timeout_ms"} & set(KafkaProducer.DEFAULT_CONFIG)
+            limits = dict.fromkeys(limits, self.seconds * 1000)
+            # Version 2 does not retry by default, and a new topic may change its leader.
+            ordered = {"retries": 50, "max_in_flight_requests_per_connection": 1}
+            self.producer = KafkaProducer(**self.config, **limits, **ordered)
         try:
             for sent in [self.producer.send(topic, value.encode()) for value in values]:
                 sent.get(self.seconds)
@@ -164,7 +168,11 @@ def rights():
     assert Client(key).read(topic, name("shop"), 1) == ["hello"]
     assert_fails("topicauthorizationfailed", Client(key).send, topic, ["no"])
     assert_fails("groupauthorizationfailed", Client(key).read, topic, name("other"), 1)
-    assert_fails("topicauthorizationfailed", Client(key).read, new_topic("bank"), name("shop"), 1)
+    secret = new_topic("bank")
+    seaworthy("topic", "produce", secret, "hello")
+    # The consumer of kafka-python only logs the refusal, and gets nothing.
+    reason = "stopiteration" if Client is KafkaPython else "topicauthorizationfailed"
+    assert_fails(reason, Client(key, seconds=15).read, secret, name("shop"), 1)
 
 
 def revocation():

@@ -213,7 +213,22 @@ def topic_returns():
     client.close()
 
 
+def transactions():
+    """Transactions: only committed records are read"""
+    topic = name("isolated")
+    create(topic)
+    client = producer(transactional_id=name("t"))
+    client.init_transactions()
+    for value, end in [(b"no", client.abort_transaction), (b"yes", client.commit_transaction)]:
+        client.begin_transaction()
+        client.send(topic, value).get(30)
+        end()
+    reader = consumer(None, topic, isolation_level="read_committed")
+    assert [message.value for message in read(reader, 1)] == [b"yes"]
+
+
 if __name__ == "__main__":
     report(
         [codecs, times, groups, idempotent, topics, group_administration, topic_returns]
+        + ([transactions] if IS_NEW else [])
     )

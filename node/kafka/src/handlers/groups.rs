@@ -330,6 +330,15 @@ struct GroupOffsets {
     unstable: BTreeSet<TopicPartition>,
 }
 
+impl GroupOffsets {
+    fn get(&self, place: &TopicPartition) -> Result<Option<&Committed>, ErrorCode> {
+        match self.unstable.contains(place) {
+            true => Err(ErrorCode::UnstableOffsetCommit),
+            false => Ok(self.committed.get(place)),
+        }
+    }
+}
+
 /// The offsets of the wanted partitions, or all of them. A partition without offset has -1.
 fn select(
     header: &Header,
@@ -360,15 +369,7 @@ fn select(
         |topic| (&topic.name, &mut topic.partition_indexes),
         |index| *index,
     );
-    let find = |place: TopicPartition| {
-        let found = found?;
-        header.caller.may_read(Topic, &place.topic)?;
-        match found.unstable.contains(&place) {
-            true => Err(ErrorCode::UnstableOffsetCommit),
-            false => Ok(found.committed.get(&place)),
-        }
-    };
-    let partition = |topic: &str, index: i32| match find(place(topic, index)) {
+    let partition = |index: i32, found: Result<Option<&Committed>, ErrorCode>| match found {
         Ok(Some(committed)) => CommittedPartition {
             partition_index: index,
             committed_offset: committed.offset,
@@ -382,13 +383,14 @@ fn select(
             ..CommittedPartition::default()
         },
     };
-    let topics = wanted.into_iter().map(|topic| CommittedTopic {
-        partitions: topic
-            .partition_indexes
-            .iter()
-            .map(|index| partition(&topic.name, *index))
-            .collect(),
-        name: topic.name,
+    let topics = wanted.into_iter().map(|topic| {
+        let found = header.caller.may_read(Topic, &topic.name).and(found);
+        let find = |index| found?.get(&place(&topic.name, index));
+        let indexes = topic.partition_indexes.into_iter();
+        CommittedTopic {
+            partitions: indexes.map(|index| partition(index, find(index))).collect(),
+            name: topic.name,
+        }
     });
     topics.collect()
 }
@@ -422,16 +424,16 @@ pub(crate) async fn delete_offsets(
         .broker
         .delete_offsets(&request.group_id, places)
         .await;
-    let topics = request.topics.into_iter().map(|topic| ResultTopic {
-        name: topic.name.clone(),
-        partitions: topic
-            .partitions
-            .into_iter()
-            .map(|one| ResultPartition {
-                partition_index: one.partition_index,
-                error_code: code(&may_read(&topic.name).and(deleted)),
-            })
-            .collect(),
+    let topics = request.topics.into_iter().map(|topic| {
+        let error_code = code(&may_read(&topic.name).and(deleted));
+        let partitions = topic.partitions.into_iter().map(|one| ResultPartition {
+            partition_index: one.partition_index,
+            error_code,
+        });
+        ResultTopic {
+            name: topic.name,
+            partitions: partitions.collect(),
+        }
     });
     OffsetDeleteResponse {
         // The code of the whole request says only that the group is unknown.

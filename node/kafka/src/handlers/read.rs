@@ -230,16 +230,15 @@ pub(crate) async fn list_offsets(
     );
     let mut response = ListOffsetsResponse::default();
     for topic in request.topics {
+        let allowed = header.caller.may_read(Topic, &topic.name);
         let mut partitions = Vec::new();
         for wanted in topic.partitions {
-            let found = find(
-                context,
-                header,
-                &place(&topic.name, wanted.partition_index),
-                &wanted,
-                isolation(request.isolation_level),
-            )
-            .await;
+            let found = match allowed.map(|()| place(&topic.name, wanted.partition_index)) {
+                Ok(place) => {
+                    find(context, &place, &wanted, isolation(request.isolation_level)).await
+                }
+                Err(code) => Err(code),
+            };
             let mut listed = ListedPartition {
                 partition_index: wanted.partition_index,
                 error_code: super::code(&found),
@@ -262,12 +261,10 @@ pub(crate) async fn list_offsets(
 
 async fn find(
     context: &Context,
-    header: &Header,
     place: &TopicPartition,
     wanted: &ListOffsetsPartition,
     isolation: Isolation,
 ) -> Result<Option<Found>, ErrorCode> {
-    header.caller.may_read(Topic, &place.topic)?;
     let position = context.broker.position(place)?;
     check_epoch(position, wanted.current_leader_epoch)?;
     let at = match wanted.timestamp {
@@ -290,15 +287,15 @@ pub(crate) async fn ends_of_epochs(
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
     let end = |topic: &str, wanted: &EpochPartition| {
-        header.caller.may_read(Topic, topic)?;
         let place = place(topic, wanted.partition);
         let position = context.broker.position(&place)?;
         check_epoch(position, wanted.current_leader_epoch)?;
         context.broker.end_of_epoch(&place, wanted.leader_epoch)
     };
     let topics = request.topics.into_iter().map(|topic| {
+        let allowed = header.caller.may_read(Topic, &topic.topic);
         let partitions = topic.partitions.iter().map(|wanted| {
-            let end = end(&topic.topic, wanted);
+            let end = allowed.and_then(|()| end(&topic.topic, wanted));
             let error_code = super::code(&end);
             let (leader_epoch, end_offset) = end.ok().flatten().unwrap_or((-1, -1));
             EpochEnd {

@@ -89,24 +89,26 @@ pub(crate) async fn add_partitions(
     let counts = partition_counts(context, names, |name| {
         header.caller.may_operate(Topic, name)
     });
-    let check = |topic: &TxnTopic, index: &i32| match (0..sender.and(counts[&topic.name])?)
-        .contains(index)
-    {
-        true => Ok(place(&topic.name, *index)),
-        false => Err(ErrorCode::UnknownTopicOrPartition),
+    let check = |count: Result<i32, ErrorCode>, index: &i32| {
+        let is_known = (0..sender.and(count)?).contains(index);
+        is_known
+            .then_some(())
+            .ok_or(ErrorCode::UnknownTopicOrPartition)
     };
-    let places = topics
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(|index| check(topic, index)));
+    let places = topics.iter().flat_map(|topic| {
+        let (count, indexes) = (counts[&topic.name], topic.partitions.iter());
+        indexes.map(move |index| check(count, index).map(|()| place(&topic.name, *index)))
+    });
     let places: Result<Vec<_>, _> = places.collect();
     let added = match (sender, places) {
         (Ok(sender), Ok(places)) => add(context, header, sender, &places).await,
         _ => Err(ErrorCode::OperationNotAttempted),
     };
     let results = topics.iter().map(|topic| {
+        let count = counts[&topic.name];
         let partitions = topic.partitions.iter().map(|index| AddedPartition {
             partition_index: *index,
-            partition_error_code: code(&check(topic, index).and(added)),
+            partition_error_code: code(&check(count, index).and(added)),
         });
         AddedTopic {
             name: topic.name.clone(),
