@@ -177,7 +177,10 @@ impl Machine {
             }
             Op::CommitOffsets(Commits { group, commits }) => {
                 match offsets.commit(&group, &commits) {
-                    Ok(()) => Outcome::Done,
+                    Ok(()) => {
+                        transactions.supersede(&group, &commits);
+                        Outcome::Done
+                    }
                     Err(code) => code.into(),
                 }
             }

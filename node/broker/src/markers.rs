@@ -21,6 +21,8 @@ use tokio::sync::{Notify, watch};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause before markers are sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Missing markers are logged after this time. Also the pause between two warnings.
+const WARN_AFTER: Duration = Duration::from_secs(10);
 /// Partitions that get a command of one transaction at once.
 const PARALLEL_MAX: usize = 16;
 
@@ -32,6 +34,19 @@ pub(crate) struct Markers {
     pub(crate) completed: watch::Sender<()>,
     /// The transactions that a task is ending.
     ending: Mutex<BTreeSet<Serial>>,
+    warned: Mutex<Option<Instant>>,
+}
+
+impl Markers {
+    /// Limits the warnings about transactions that wait.
+    pub(crate) fn may_warn(&self, now: Instant) -> bool {
+        let mut warned = lock(&self.warned);
+        let is_due = warned.is_none_or(|at| now.since(at) >= WARN_AFTER);
+        if is_due {
+            *warned = Some(now);
+        }
+        is_due
+    }
 }
 
 /// Runs as long as the broker.
@@ -60,7 +75,7 @@ pub(crate) async fn run(shared: Arc<Shared>, markers: Arc<Markers>, tasks: TaskG
                 let (shared, markers) = (Arc::clone(&shared), Arc::clone(&markers));
                 let (led, id) = (led.clone(), id.clone());
                 tasks.spawn(async move {
-                    end(&shared, &led, &id, serial).await;
+                    end(&shared, &markers, &led, &id, serial).await;
                     lock(&markers.ending).remove(&serial);
                     markers.completed.send_replace(());
                 });
@@ -70,7 +85,13 @@ pub(crate) async fn run(shared: Arc<Shared>, markers: Arc<Markers>, tasks: TaskG
 }
 
 /// Ends a transaction. `None` if it has to be tried again, perhaps by another leader.
-async fn end(shared: &Shared, led: &Led, id: &str, serial: Serial) -> Option<()> {
+async fn end(
+    shared: &Shared,
+    markers: &Markers,
+    led: &Led,
+    id: &str,
+    serial: Serial,
+) -> Option<()> {
     let current = || -> Option<Transaction> {
         let state = lock(&led.local.state);
         let open = state.transactions.open.get(id);
@@ -88,7 +109,7 @@ async fn end(shared: &Shared, led: &Led, id: &str, serial: Serial) -> Option<()>
         producer: decided.producer,
         commit: decided.is_committed?,
     });
-    let mut left = decided.partitions;
+    let (mut left, began) = (decided.partitions, shared.clock.now());
     while shared.leads(led.group) == Some(led.term) {
         let failed = send_all(shared, left, &end).await.into_iter();
         // The partitions of a deleted topic need no marker.
@@ -99,6 +120,17 @@ async fn end(shared: &Shared, led: &Led, id: &str, serial: Serial) -> Option<()>
                 .await
                 .ok()
                 .map(drop);
+        }
+        let (now, fleet) = (shared.clock.now(), shared.handle.fleet());
+        if let Some(one) = fleet.streams.partitions.get(&GroupId(left[0]))
+            && now.since(began) >= WARN_AFTER
+            && markers.may_warn(now)
+        {
+            let (number, topic) = (one.number, &one.topic);
+            tracing::warn!(
+                ?id,
+                "a transaction cannot end without partition {number} of topic {topic}: start its managers, or delete the topic"
+            );
         }
         shared.clock.sleep(RETRY_PAUSE).await;
     }

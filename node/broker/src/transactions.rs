@@ -128,6 +128,7 @@ impl TransactionCoordinator for ClusterBroker {
             let unused_id = self.new_producer_id().await?;
             let op = transactions::Op::Init(Init {
                 unused_id,
+                user: sender.user.to_owned(),
                 timeout_ms,
             });
             let Outcome::Producer(producer) = self.execute(&led, sender, op).await? else {
@@ -159,7 +160,14 @@ impl TransactionCoordinator for ClusterBroker {
             let op = transactions::Op::Add(Add {
                 partitions: groups.clone(),
             });
-            let Outcome::Transaction(number) = self.execute(&led, sender, op).await? else {
+            let added = self.execute(&led, sender, op).await;
+            if added == Err(ErrorCode::ConcurrentTransactions)
+                && self.markers.may_warn(self.shared.clock.now())
+            {
+                let Transactional { id, user, .. } = sender;
+                tracing::warn!(?id, user, "a transaction waits: too many are open");
+            }
+            let Outcome::Transaction(number) = added? else {
                 return Err(ErrorCode::UnknownServerError);
             };
             let serial = Serial {

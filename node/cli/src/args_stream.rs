@@ -113,7 +113,7 @@ pub struct Consume {
     /// Read only this partition; repeat for several [default: all]
     #[arg(long = "partition", short, value_name = "N")]
     pub partitions: Vec<u32>,
-    /// First offset of each partition: a number, start, end, or -N for its last N records [default:
+    /// First offset of each partition: a number, start, end, or -N for its last N offsets [default:
     /// start]
     #[arg(long, short, value_name = "OFFSET", allow_hyphen_values = true)]
     pub offset: Option<String>,

@@ -38,6 +38,8 @@ struct CertificateKeeper {
     current: Option<Issued>,
     /// Whether the data directory has the current certificate.
     is_saved: bool,
+    /// The Kafka host for which `current` was issued in this run.
+    kafka: Option<Host>,
 }
 
 /// A certificate of this manager.
@@ -111,6 +113,7 @@ pub async fn run(handle: Handle, vault: Vault, tls: Tls) {
         tls,
         current: None,
         is_saved: false,
+        kafka: None,
     };
     keeper.load().await;
     let mut status = keeper.handle.subscribe_status();
@@ -194,7 +197,7 @@ impl CertificateKeeper {
         let is_current = |issued: &Issued| {
             let certificate = issued.credentials.certificate();
             (certificate.valid_from_ms()..issued.renewal_ms).contains(&now_ms)
-                && kafka.iter().all(|host| host.is_named_in(certificate))
+                && (kafka == self.kafka || kafka.iter().all(|host| host.is_named_in(certificate)))
                 && *issued.credentials.identity() == identity
                 && *issued.credentials.trust() == trust
         };
@@ -217,6 +220,7 @@ impl CertificateKeeper {
             .install(&issued.credentials)
             .map_err(|error| broken(error.to_string()))?;
         self.current = Some(issued);
+        self.kafka = kafka;
         self.is_saved = false;
         self.save(fleet).await
     }
@@ -286,10 +290,10 @@ pub fn hosts(name: &str, http: &str) -> Vec<Host> {
     names.iter().filter_map(|name| name.parse().ok()).collect()
 }
 
-/// The host in `host:port`.
+/// The host in `host:port`. Names in certificates have no final dot.
 fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or("", |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']')
+    host.trim_start_matches('[').trim_end_matches([']', '.'])
 }
 
 #[cfg(test)]
@@ -302,6 +306,7 @@ mod tests {
         assert_eq!(count("[::1]:8000"), 2);
         assert_eq!(count("10.0.0.1:8000"), 2);
         assert_eq!(count("n1:8000"), 1);
+        assert_eq!(count("n1.:8000"), 1);
         assert_eq!(count(""), 1);
     }
 }

@@ -16,7 +16,7 @@ use stream::topics::Refusal;
 
 /// The user name for admin keys (`seaworthy key admin`).
 const ADMIN: &str = "root";
-/// Missing rights are logged at most once in this time.
+/// Refusals of one kind are logged at most once in this time.
 const LOG_PAUSE: Duration = Duration::from_secs(10);
 
 /// What the server needs to know of the cluster's keys and settings.
@@ -83,14 +83,21 @@ impl Credential {
     }
 }
 
-/// Logs missing rights. Most answers of the protocol have no text that could name them.
+/// Limits how often refusals are logged: clients can cause any number.
 pub(crate) struct RefusalLog {
-    pub(crate) clock: Clock,
-    pub(crate) last: Mutex<Option<Instant>>,
+    clock: Clock,
+    last: Mutex<Option<Instant>>,
 }
 
 impl RefusalLog {
-    fn is_due(&self) -> bool {
+    pub(crate) fn new(clock: &Clock) -> Self {
+        RefusalLog {
+            clock: clock.clone(),
+            last: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn is_due(&self) -> bool {
         let (now, mut last) = (self.clock.now(), crate::lock(&self.last));
         let is_due = last.is_none_or(|last| now.since(last) >= LOG_PAUSE);
         if is_due {
@@ -176,6 +183,7 @@ impl Caller {
         let Err(error) = self.grants.check(&needed) else {
             return Ok(());
         };
+        // Most answers of the protocol have no text that could name the right.
         if self.log.is_due() {
             let (user, missing) = (&self.user, error.missing.to_string());
             let outcome = match self.is_checked() {

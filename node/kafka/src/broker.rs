@@ -253,6 +253,8 @@ pub trait Broker: Send + Sync {
 #[derive(Clone, Copy, Debug)]
 pub struct Transactional<'a> {
     pub id: &'a str,
+    /// Empty without a login.
+    pub user: &'a str,
     /// Its id is negative if it has none yet.
     pub producer: ProducerEpoch,
 }

@@ -18,6 +18,8 @@ pub(crate) enum Resource {
     ProducedBytes,
     FetchedBytes,
     Requests,
+    /// Counted apart from other requests: a busy client must not lose its place in its group.
+    Heartbeats,
 }
 
 /// A client, with the quotas of the cluster.
@@ -38,7 +40,7 @@ impl<'a> Client<'a> {
         let rate = move |quota: &Quota| match resource {
             Resource::ProducedBytes => quota.produce_bytes_per_s,
             Resource::FetchedBytes => quota.fetch_bytes_per_s,
-            Resource::Requests => quota.requests_per_s,
+            Resource::Requests | Resource::Heartbeats => quota.requests_per_s,
         };
         let ids = [None, Some(self.id)].into_iter();
         ids.filter_map(move |id| Some((id, rate_of(self.quotas, self.user, id, rate)?)))

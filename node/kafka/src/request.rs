@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use stream::ErrorCode;
 use stream::isolation::Serial;
+use stream::transactions::ProducerEpoch;
 
 /// Longest throttle time in an answer. A client that comes back notices a raised quota.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
@@ -38,6 +39,8 @@ pub(crate) struct Session {
     /// connection did, or before the connection last added to one. The request itself names no
     /// transaction, so one that was delayed could otherwise end the producer's next one.
     pub(crate) newest: Mutex<Serial>,
+    /// The producer whose last request on this connection could not add to a transaction.
+    pub(crate) refused: Mutex<Option<ProducerEpoch>>,
 }
 
 impl Session {
@@ -47,6 +50,7 @@ impl Session {
             credential: None,
             user: String::new(),
             newest: Mutex::new(context.transactions.newest()),
+            refused: Mutex::default(),
         }
     }
 }

@@ -2,7 +2,7 @@
 //! is limited.
 
 use crate::access::{Accounts, Caller, RefusalLog};
-use crate::apis::{FETCH, PRODUCE, READS};
+use crate::apis::{FETCH, HEARTBEAT, PRODUCE, READS};
 use crate::broker::TransactionCoordinator;
 use crate::login::{self, Failure, Logins, Opened};
 use crate::quotas::{Buckets, Client, Resource};
@@ -91,6 +91,7 @@ pub struct Context {
     /// For SCRAM.
     pub(crate) nonces: Mutex<Box<dyn RngCore + Send>>,
     refusals: Arc<RefusalLog>,
+    failed_logins: RefusalLog,
     /// In units of [`UNIT_BYTES`].
     requests_memory: Arc<Semaphore>,
     answers_memory: Arc<Semaphore>,
@@ -114,10 +115,8 @@ impl Context {
             limits,
             buckets: Mutex::default(),
             nonces: Mutex::new(Box::new(env.rngs.stream("kafka nonces"))),
-            refusals: Arc::new(RefusalLog {
-                clock: env.clock.clone(),
-                last: Mutex::default(),
-            }),
+            refusals: Arc::new(RefusalLog::new(&env.clock)),
+            failed_logins: RefusalLog::new(&env.clock),
             requests_memory: memory(limits.requests_bytes_max),
             answers_memory: memory(limits.answers_bytes_max),
         }
@@ -211,12 +210,13 @@ async fn serve(
     let opened = tokio::select! {
         biased; // A login that has just succeeded counts.
         opened = opening => opened,
-        _ = replaced => return Err("too many clients have not logged in yet".to_owned()),
-        () = context.clock.sleep(patience) => return Err("no login or request in time".to_owned()),
+        _ = replaced => Err(Failure::Closed("too many clients have not logged in yet".to_owned())),
+        () = context.clock.sleep(patience) => Err(Failure::Closed("no login in time".to_owned())),
     };
     match opened {
         Ok(opened) => Connection::new(opened, context).run().await,
         Err(Failure::Gone) => Ok(()),
+        Err(_) if !context.failed_logins.is_due() => Ok(()),
         Err(Failure::Closed(reason) | Failure::Refused(reason)) => Err(reason),
     }
 }
@@ -377,6 +377,7 @@ impl Connection {
         let amounts: &[_] = match key {
             PRODUCE => &[(Resource::Requests, 1), (Resource::ProducedBytes, length)],
             FETCH => &[(Resource::Requests, 1), (Resource::FetchedBytes, 0)],
+            HEARTBEAT => &[(Resource::Heartbeats, 1)],
             _ => &[(Resource::Requests, 1)],
         };
         let (quotas, user) = (&self.context.accounts.access().quotas, &self.session.user);

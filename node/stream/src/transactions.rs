@@ -12,17 +12,18 @@ mod command;
 #[cfg(test)]
 mod tests;
 
-use crate::offsets::{Offsets, TopicPartition};
+use crate::offsets::{Commit, Offsets, TopicPartition};
 use crate::{ErrorCode, UnknownOperation};
 pub use command::*;
 use prost::Message;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Longest transactional id, bytes.
 pub const ID_BYTES_MAX: usize = 512;
 /// Longest time-out of a transaction, as in Kafka.
 pub const TIMEOUT_MS_MAX: u32 = 900_000;
-/// Known transactional ids. Then the one that was unused longest is forgotten.
+/// Known transactional ids. Then the user with the most loses the one that was unused longest.
 const PRODUCERS_MAX: usize = 10_000;
 /// Transactions that are not complete.
 const OPEN_MAX: usize = 2_000;
@@ -32,6 +33,10 @@ const PARTITIONS_MAX: usize = 2_000;
 /// Offsets in one transaction and in all, bytes.
 pub const STAGED_BYTES_MAX: u64 = 512 << 10;
 const ALL_STAGED_BYTES_MAX: u64 = 16 << 20;
+/// Consumer groups in one transaction.
+const GROUPS_MAX: usize = 16;
+/// A user gets one in so many of the open transactions and of their offsets.
+const USER_SHARE: usize = 4;
 /// After this epoch a producer gets a new id. The marker that fences it has the next one.
 const EPOCH_MAX: i32 = i16::MAX as i32 - 1;
 
@@ -49,7 +54,7 @@ pub struct Transactions {
     pub last_number: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 struct Producer {
     #[prost(message, required, tag = "1")]
     current: ProducerEpoch,
@@ -67,6 +72,8 @@ struct Producer {
     /// [`Transactions::last_number`] at its last use.
     #[prost(uint64, tag = "6")]
     used: u64,
+    #[prost(string, tag = "7")]
+    user: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -89,6 +96,8 @@ pub struct Transaction {
     staged: Vec<Stage>,
     #[prost(uint64, tag = "7")]
     staged_bytes: u64,
+    #[prost(string, tag = "8")]
+    user: String,
 }
 
 /// Result of a command that was not refused.
@@ -129,6 +138,19 @@ impl Transactions {
         places.collect()
     }
 
+    /// Drops staged offsets for which `group` has committed others since, without a transaction.
+    pub fn supersede(&mut self, group: &str, commits: &[Commit]) {
+        let newer = BTreeSet::from_iter(commits.iter().map(|one| (&one.topic, one.partition)));
+        for open in self.open.values_mut() {
+            for stage in open.staged.iter_mut().filter(|stage| stage.group == group) {
+                stage
+                    .commits
+                    .retain(|one| !newer.contains(&(&one.topic, one.partition)));
+            }
+            open.staged.retain(|stage| !stage.commits.is_empty());
+        }
+    }
+
     fn init(
         &mut self,
         id: &str,
@@ -162,6 +184,7 @@ impl Transactions {
             previous: sender,
             timeout_ms: init.timeout_ms,
             used: self.last_number,
+            user: init.user,
             ..Producer::default()
         };
         self.producers.insert(id.to_owned(), producer);
@@ -174,9 +197,24 @@ impl Transactions {
         }
         let all = self.producers.iter();
         let idle = all.filter(|(id, _)| !self.open.contains_key(*id));
-        if let Some((id, _)) = idle.min_by_key(|(_, one)| one.used) {
-            self.producers.remove(&id.clone());
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for (_, one) in idle.clone() {
+            *counts.entry(&one.user).or_default() += 1;
         }
+        let oldest = idle.min_by_key(|(_, one)| (Reverse(counts[one.user.as_str()]), one.used));
+        if let Some(id) = oldest.map(|(id, _)| id.clone()) {
+            self.producers.remove(&id);
+        }
+    }
+
+    /// What is left for `user` of a limit for all open transactions.
+    fn room(&self, user: &str, limit: u64, size: impl Fn(&Transaction) -> u64) -> u64 {
+        let left = limit.saturating_sub(self.open.values().map(&size).sum());
+        if user.is_empty() {
+            return left;
+        }
+        let own = self.open.values().filter(|one| one.user == user);
+        left.min((limit / USER_SHARE as u64).saturating_sub(own.map(size).sum()))
     }
 
     /// The producer of `id`, if that is the sender and it was not fenced.
@@ -185,7 +223,7 @@ impl Transactions {
         let known = known.filter(|(known, sender)| known.current.id == sender.id);
         let (known, sender) = known.ok_or(ErrorCode::InvalidProducerIdMapping)?;
         match known.current == sender && !known.has_timed_out {
-            true => Ok(*known),
+            true => Ok(known.clone()),
             false => Err(ErrorCode::InvalidProducerEpoch),
         }
     }
@@ -200,7 +238,7 @@ impl Transactions {
         let mut partitions = BTreeSet::from_iter(add.partitions);
         match self.open.get(id) {
             Some(open) if open.is_committed.is_none() => partitions.extend(&open.partitions),
-            None if self.open.len() < OPEN_MAX => {}
+            None if self.room(&producer.user, OPEN_MAX as u64, |_| 1) > 0 => {}
             _ => return Err(ErrorCode::ConcurrentTransactions),
         }
         if partitions.len() > PARTITIONS_MAX {
@@ -212,6 +250,7 @@ impl Transactions {
                 number: self.last_number,
                 producer: producer.current,
                 timeout_ms: producer.timeout_ms,
+                user: producer.user.clone(),
                 ..Transaction::default()
             }
         });
@@ -229,8 +268,8 @@ impl Transactions {
         stage: Stage,
         offsets: &Offsets,
     ) -> Result<Outcome, ErrorCode> {
-        self.check(id, sender)?;
-        let all: u64 = self.open.values().map(|one| one.staged_bytes).sum();
+        let user = self.check(id, sender)?.user;
+        let room = self.room(&user, ALL_STAGED_BYTES_MAX, |one| one.staged_bytes);
         let open = self.undecided(id).ok_or(ErrorCode::InvalidTxnState)?;
         if stage.commits.is_empty() {
             return Ok(Outcome::Done);
@@ -247,7 +286,7 @@ impl Transactions {
             commits: BTreeMap::from_iter(latest).into_values().collect(),
         });
         let bytes: u64 = staged.iter().map(|one| one.encoded_len() as u64).sum();
-        if bytes > STAGED_BYTES_MAX || all - open.staged_bytes + bytes > ALL_STAGED_BYTES_MAX {
+        if bytes > STAGED_BYTES_MAX.min(open.staged_bytes + room) || staged.len() > GROUPS_MAX {
             return Err(ErrorCode::InvalidCommitOffsetSize);
         }
         (open.staged, open.staged_bytes) = (staged, bytes);
@@ -263,7 +302,7 @@ impl Transactions {
     ) -> Result<Outcome, ErrorCode> {
         let mut producer = self.check(id, sender)?;
         let Some(open) = self.undecided(id) else {
-            // A repeated request, or the abort of a transaction that never got here.
+            // A repeated request, or an abort before any commit.
             return match producer.has_committed.unwrap_or(false) == commit {
                 true => Ok(Outcome::Done),
                 false => Err(ErrorCode::InvalidTxnState),

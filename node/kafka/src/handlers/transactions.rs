@@ -17,7 +17,7 @@ use stream::transactions::{ID_BYTES_MAX, ProducerEpoch, TIMEOUT_MS_MAX};
 
 /// The producer that a request names, if the caller may use its transactional id.
 fn producer<'a>(
-    header: &Header,
+    header: &'a Header,
     id: &'a str,
     producer_id: i64,
     epoch: i16,
@@ -30,7 +30,8 @@ fn producer<'a>(
         id: producer_id,
         epoch: epoch.into(),
     };
-    Ok(Transactional { id, producer })
+    let user = &header.session.user;
+    Ok(Transactional { id, user, producer })
 }
 
 pub(crate) async fn init_producer_id(
@@ -102,7 +103,10 @@ pub(crate) async fn add_partitions(
     let places: Result<Vec<_>, _> = places.collect();
     let added = match (sender, places) {
         (Ok(sender), Ok(places)) => add(context, header, sender, &places).await,
-        _ => Err(ErrorCode::OperationNotAttempted),
+        _ => {
+            *lock(&header.session.refused) = sender.ok().map(|sender| sender.producer);
+            Err(ErrorCode::OperationNotAttempted)
+        }
     };
     let results = topics.iter().map(|topic| {
         let count = counts[&topic.name];
@@ -130,6 +134,7 @@ async fn add(
     let added = context.transactions.add(sender, places).await;
     // Also after an error: the transaction may have begun, and the client may abort it.
     *lock(&header.session.newest) = context.transactions.newest();
+    *lock(&header.session.refused) = added.is_err().then_some(sender.producer);
     added
 }
 
@@ -209,10 +214,13 @@ pub(crate) async fn end(context: &Context, header: &Header, request: EndTxnReque
             request.producer_id,
             request.producer_epoch,
         )?;
-        context
-            .transactions
-            .end(sender, request.committed, newest)
-            .await
+        let was_refused = lock(&header.session.refused).take() == Some(sender.producer);
+        let ending = context.transactions.end(sender, request.committed, newest);
+        match ending.await {
+            // It aborts a transaction that never began, not the committed one before that.
+            Err(ErrorCode::InvalidTxnState) if was_refused && !request.committed => Ok(()),
+            ended => ended,
+        }
     };
     match ended.await {
         // A client that still waits for the answer repeats the request on a new connection.

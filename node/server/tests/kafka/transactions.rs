@@ -31,14 +31,14 @@ async fn init(client: &mut Client, transaction_timeout_ms: i32) -> ProducerStamp
     }
 }
 
-async fn add(client: &mut Client, producer: ProducerStamp) -> Option<ErrorCode> {
+async fn add(client: &mut Client, producer: ProducerStamp, partition: i32) -> Option<ErrorCode> {
     let request = AddPartitionsToTxnRequest {
         v3_and_below_transactional_id: "t".to_owned(),
         v3_and_below_producer_id: producer.id,
         v3_and_below_producer_epoch: producer.epoch,
         v3_and_below_topics: vec![TxnTopic {
             name: "a".to_owned(),
-            partitions: vec![0],
+            partitions: vec![partition],
         }],
     };
     loop {
@@ -52,7 +52,7 @@ async fn add(client: &mut Client, producer: ProducerStamp) -> Option<ErrorCode> 
 }
 
 async fn write(client: &mut Client, producer: &mut ProducerStamp, text: &str) {
-    assert_eq!(add(client, *producer).await, None);
+    assert_eq!(add(client, *producer, 0).await, None);
     let mut records = batch(&[text], *producer).to_vec();
     stream_log::batch::set_transactional(&mut records);
     let request = ProduceRequest {
@@ -120,6 +120,16 @@ async fn an_open_transaction_survives_a_restart_and_a_late_request() {
     let (node, mut client) = start(dir.path()).await;
     assert_eq!(read(&node).await, (vec![], 2));
     assert_eq!(end(&mut client, producer, true).await, None);
+    // A commit cannot be taken back, but a transaction that could not begin can be aborted.
+    assert_eq!(
+        end(&mut client, producer, false).await,
+        Some(InvalidTxnState)
+    );
+    assert_eq!(
+        add(&mut client, producer, 9).await,
+        Some(UnknownTopicOrPartition)
+    );
+    assert_eq!(end(&mut client, producer, false).await, None);
     write(&mut client, &mut producer, "fenced").await;
     let next = init(&mut client, 1).await;
     assert_eq!(
@@ -130,7 +140,7 @@ async fn an_open_transaction_survives_a_restart_and_a_late_request() {
 
     let clock = &node.env.clock;
     let timed_out = async {
-        while add(&mut client, next).await != Some(InvalidProducerEpoch) {
+        while add(&mut client, next, 0).await != Some(InvalidProducerEpoch) {
             clock.sleep(std::time::Duration::from_millis(100)).await;
         }
     };

@@ -43,13 +43,16 @@ pub enum Op {
 }
 
 /// Begins an epoch, and aborts an undecided transaction of the previous one.
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub struct Init {
     /// The id for a producer that needs a new one.
     #[prost(int64, tag = "1")]
     pub unused_id: i64,
     #[prost(uint32, tag = "2")]
     pub timeout_ms: u32,
+    /// Whose share of the limits the producer uses; empty without a login.
+    #[prost(string, tag = "3")]
+    pub user: String,
 }
 
 /// Adds partitions to the open transaction, or to a new one.

@@ -31,7 +31,7 @@ impl Coordinator {
     fn init(&mut self, sender: Option<ProducerEpoch>) -> Result<ProducerEpoch, ErrorCode> {
         let init = Init {
             unused_id: 7 + self.state.last_number as i64,
-            timeout_ms: 5,
+            ..Init::default()
         };
         match self.run(sender, Op::Init(init))? {
             Outcome::Producer(producer) => Ok(producer),
@@ -171,6 +171,39 @@ fn epochs_producers_and_open_transactions_have_a_bound() {
     }
     assert_eq!(state.producers.len(), PRODUCERS_MAX);
     assert!(state.open.keys().all(|id| state.producers.contains_key(id)));
+}
+
+#[test]
+fn one_user_cannot_take_the_room_of_others() {
+    let init = |user: &str| Init {
+        user: user.to_owned(),
+        ..Init::default()
+    };
+    let mut state = Transactions::default();
+    let quiet = state.init("quiet", None, init("ann")).ok();
+    for at in 0..PRODUCERS_MAX + 3 {
+        let id = at.to_string();
+        let producer = state.init(&id, None, init("bob")).ok();
+        if at <= OPEN_MAX {
+            assert_eq!(
+                state.add(&id, producer, Add::default()).is_ok(),
+                at < OPEN_MAX / USER_SHARE
+            );
+        }
+    }
+    state.add("quiet", quiet, Add::default()).unwrap();
+}
+
+#[test]
+fn a_commit_does_not_replace_an_offset_that_was_written_later() {
+    let mut one = Coordinator::default();
+    let producer = one.init(None).unwrap();
+    let number = one.add(producer).unwrap();
+    one.stage(producer, 10, 0).unwrap();
+    one.offsets.commit("g", &[Commit::default()]).unwrap();
+    one.state.supersede("g", &[Commit::default()]);
+    one.decide(producer, true, number).unwrap();
+    assert_eq!(one.offset(), Some(0));
 }
 
 fn apply(
