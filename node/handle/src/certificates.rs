@@ -38,6 +38,8 @@ struct CertificateKeeper {
     current: Option<Issued>,
     /// Whether the data directory has the current certificate.
     is_saved: bool,
+    /// The Kafka host for which `current` was issued in this run.
+    kafka: Option<Host>,
 }
 
 /// A certificate of this manager.
@@ -111,6 +113,7 @@ pub async fn run(handle: Handle, vault: Vault, tls: Tls) {
         tls,
         current: None,
         is_saved: false,
+        kafka: None,
     };
     keeper.load().await;
     let mut status = keeper.handle.subscribe_status();
@@ -186,9 +189,15 @@ impl CertificateKeeper {
         };
         let trust = record.trust(status.cluster_id);
         let now_ms = self.handle.clock().wall_ms();
+        let mut names = hosts(&own.name, &own.http);
+        let broker = fleet.streams.brokers.get(&status.id);
+        let kafka = broker.and_then(|broker| host_of(&broker.address).parse::<Host>().ok());
+        let kafka = kafka.filter(|host| !names.contains(host));
+        names.extend(kafka.clone());
         let is_current = |issued: &Issued| {
-            let from_ms = issued.credentials.certificate().valid_from_ms();
-            (from_ms..issued.renewal_ms).contains(&now_ms)
+            let certificate = issued.credentials.certificate();
+            (certificate.valid_from_ms()..issued.renewal_ms).contains(&now_ms)
+                && (kafka == self.kafka || kafka.iter().all(|host| host.is_named_in(certificate)))
                 && *issued.credentials.identity() == identity
                 && *issued.credentials.trust() == trust
         };
@@ -205,18 +214,13 @@ impl CertificateKeeper {
             authority.ok_or_else(|| broken("the authority cannot be decrypted".to_owned()))?;
         let issued = self
             .vault
-            .issue_certificate(
-                &authority,
-                trust,
-                &identity,
-                &hosts(&own.name, &own.http),
-                now_ms,
-            )
+            .issue_certificate(&authority, trust, &identity, &names, now_ms)
             .map_err(|error| broken(error.to_string()))?;
         self.tls
             .install(&issued.credentials)
             .map_err(|error| broken(error.to_string()))?;
         self.current = Some(issued);
+        self.kafka = kafka;
         self.is_saved = false;
         self.save(fleet).await
     }
@@ -281,11 +285,15 @@ pub(crate) fn is_rotating(fleet: &Fleet) -> bool {
 /// Host names under which clients reach the manager `name` at the address `http`, for those that
 /// check nothing else, such as browsers and `curl`.
 pub fn hosts(name: &str, http: &str) -> Vec<Host> {
-    let address = http.rsplit_once(':').map_or("", |(host, _)| host);
-    let address = address.trim_start_matches('[').trim_end_matches(']');
-    let mut names = vec![address, name];
+    let mut names = vec![host_of(http), name];
     names.dedup();
     names.iter().filter_map(|name| name.parse().ok()).collect()
+}
+
+/// The host in `host:port`. Names in certificates have no final dot.
+fn host_of(address: &str) -> &str {
+    let host = address.rsplit_once(':').map_or("", |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches([']', '.'])
 }
 
 #[cfg(test)]
@@ -298,6 +306,7 @@ mod tests {
         assert_eq!(count("[::1]:8000"), 2);
         assert_eq!(count("10.0.0.1:8000"), 2);
         assert_eq!(count("n1:8000"), 1);
+        assert_eq!(count("n1.:8000"), 1);
         assert_eq!(count(""), 1);
     }
 }

@@ -24,7 +24,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::snapshot;
 use tokio::sync::{mpsc, oneshot, watch};
-use transport::Identity;
+use transport::wire::{GroupCommand, PeerRequest, PeerResponse};
+use transport::{Identity, Transport};
 
 /// One group may have this fraction of the log that all groups may hold in memory together: one in
 /// so many.
@@ -165,6 +166,7 @@ pub struct Groups {
     roles: watch::Receiver<GroupRoles>,
     live_peers: watch::Receiver<BTreeSet<NodeId>>,
     reserved_bytes: watch::Receiver<u64>,
+    transport: Transport,
     data_dir: Arc<Path>,
     clock: Clock,
     timeout: Duration,
@@ -174,8 +176,8 @@ impl Groups {
     pub(crate) fn new(
         requests: mpsc::Sender<GroupRequest>,
         roles: watch::Receiver<GroupRoles>,
-        live_peers: watch::Receiver<BTreeSet<NodeId>>,
-        reserved_bytes: watch::Receiver<u64>,
+        (live_peers, reserved_bytes): (watch::Receiver<BTreeSet<NodeId>>, watch::Receiver<u64>),
+        transport: Transport,
         data_dir: &Path,
         clock: Clock,
         knobs: &Knobs,
@@ -185,6 +187,7 @@ impl Groups {
             roles,
             live_peers,
             reserved_bytes,
+            transport,
             data_dir: Arc::from(data_dir),
             clock,
             timeout: knobs.request_timeout,
@@ -306,6 +309,23 @@ impl Groups {
             reply,
         })
         .await
+    }
+
+    /// Like [`Groups::propose`], on the other node `leader`.
+    pub async fn forward(
+        &self,
+        leader: NodeId,
+        GroupId(group): GroupId,
+        command: Vec<u8>,
+    ) -> Result<Bytes, Error> {
+        let ask = PeerRequest::Group(GroupCommand { group, command });
+        match self.transport.forward(leader, ask, self.deadline()).await? {
+            PeerResponse::Group(result) => Ok(result.into()),
+            _ => {
+                let error = Error::new(Code::Internal, "the leader sent an unexpected response");
+                Err(error.with_unknown_outcome())
+            }
+        }
     }
 
     /// Like [`Groups::propose`], for callers whose order counts: the order of the calls is the

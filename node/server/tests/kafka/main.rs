@@ -10,6 +10,7 @@ mod client;
 mod cluster;
 mod disk;
 mod http;
+mod transactions;
 
 use crate::client::*;
 use base::config::Config;
