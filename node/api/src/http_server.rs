@@ -12,17 +12,16 @@ use handle::Condition;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use identity::{AcceptPolicy, Callers};
-use rt::clock::Sleep;
 use rt::http::Timer;
 use rt::net::Listener;
+use rt::timeout_stream::TimeoutStream;
 use rt::{Clock, Stream, TaskGroup};
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Most connections over the limit that get an error response at one time. Others are closed
 /// without one.
@@ -264,78 +263,5 @@ impl Counter {
 impl Drop for Permit {
     fn drop(&mut self) {
         self.0.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// A stream whose writes fail when the client reads nothing for too long.
-struct TimeoutStream {
-    inner: Stream,
-    clock: Clock,
-    /// Longest time that a write may wait.
-    write_timeout: Duration,
-    /// Runs while a write waits.
-    timer: Option<Sleep>,
-}
-
-impl TimeoutStream {
-    fn new(inner: Stream, clock: Clock, patience: Duration) -> Self {
-        TimeoutStream {
-            inner,
-            clock,
-            write_timeout: patience,
-            timer: None,
-        }
-    }
-
-    /// Returns the result of a write, or an error when the write has waited too long.
-    fn check_timeout<T>(
-        &mut self,
-        context: &mut Context<'_>,
-        result: Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
-        if result.is_ready() {
-            self.timer = None;
-            return result;
-        }
-        let (clock, patience) = (&self.clock, self.write_timeout);
-        let waiting = self.timer.get_or_insert_with(|| clock.sleep(patience));
-        match waiting.as_mut().poll(context) {
-            Poll::Pending => Poll::Pending,
-            Poll::Ready(()) => Poll::Ready(Err(io::Error::new(
-                io::ErrorKind::TimedOut,
-                "the client reads the response too slowly",
-            ))),
-        }
-    }
-}
-
-impl AsyncRead for TimeoutStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for TimeoutStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let result = Pin::new(&mut self.inner).poll_write(context, bytes);
-        self.check_timeout(context, result)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let result = Pin::new(&mut self.inner).poll_flush(context);
-        self.check_timeout(context, result)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let result = Pin::new(&mut self.inner).poll_shutdown(context);
-        self.check_timeout(context, result)
     }
 }

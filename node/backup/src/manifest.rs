@@ -73,7 +73,13 @@ impl Manifest {
 
     /// The manifest as it follows the snapshot, with the footer.
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_padded(0)
+    }
+
+    /// The same, but longer by this many spaces after the JSON.
+    pub fn encode_padded(&self, spaces: usize) -> Vec<u8> {
         let mut out = serde_json::to_vec(self).expect("a manifest is plain data with text keys");
+        out.resize(out.len() + spaces, b' ');
         let length = u32::try_from(out.len()).expect("a manifest is short");
         let checksum = crc32c::crc32c(&out);
         out.extend(length.to_le_bytes());

@@ -5,7 +5,7 @@ use crate::kv::signed;
 use crate::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AnyRequest, HashKvRequest,
     HashResponse, HeaderResponse, Member, MemberListRequest, MemberRequest, MembersResponse,
-    StatusResponse,
+    MoveLeaderRequest, StatusResponse,
 };
 use crate::status::{
     BAD_LEADER_TRANSFEREE, Code, MEMBER_NOT_FOUND, NO_LEADER, REQUEST_TOO_LARGE, Status,
@@ -19,6 +19,7 @@ use state::command::Get;
 
 /// The version of etcd whose API this is. Clients choose features by it.
 pub(crate) const VERSION: &str = "3.5.13";
+pub(crate) const CLUSTER_VERSION: &str = "3.5.0";
 
 pub(crate) async fn members(
     call: &Call,
@@ -92,7 +93,7 @@ async fn change_members(call: &Call, change: MemberChange) -> Result<(), Status>
 
 pub(crate) async fn move_leader(
     call: &Call,
-    request: MemberRequest,
+    request: MoveLeaderRequest,
 ) -> Result<HeaderResponse, Status> {
     call.check_admin()?;
     let to = NodeId(request.id);

@@ -1,11 +1,11 @@
 //! gRPC over one HTTP/2 stream: messages with their length in front, and the status at the end.
 
-use crate::status::{Code, REQUEST_TOO_LARGE, Status, TOO_MANY_REQUESTS};
+use crate::encoding::Received;
+use crate::status::{CANCELLED, Code, REQUEST_TOO_LARGE, Status, TOO_MANY_REQUESTS};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
-use prost::Message;
 use rt::Clock;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const PREFIX_BYTES: usize = 5;
 /// Messages up to this length need no memory from the common limit, bytes. A client sends less than
 /// a window before the server has read it.
-const SMALL_BYTES: usize = 64 << 10;
+pub(crate) const SMALL_BYTES: usize = 64 << 10;
 /// Unit of the memory limit, bytes: a semaphore counts up to 2^32.
 const UNIT_BYTES: usize = 1 << 10;
 /// A call ends if the rest of a message takes longer to arrive, or if the client reads nothing of
 /// an answer for this long.
-const TRANSFER_MAX: Duration = Duration::from_secs(60);
+pub(crate) const TRANSFER_MAX: Duration = Duration::from_secs(60);
 /// Longest text of a status, bytes. It is in a header, which clients limit.
 const STATUS_BYTES_MAX: usize = 4 << 10;
 
@@ -33,20 +33,11 @@ impl Memory {
     pub(crate) fn new(bytes: usize) -> Self {
         Memory(Arc::new(Semaphore::new(bytes / UNIT_BYTES)))
     }
-}
 
-/// A message of a client, with the memory that it uses.
-pub(crate) struct Received {
-    pub(crate) bytes: Bytes,
-    pub(crate) memory: Option<OwnedSemaphorePermit>,
-}
-
-impl Received {
-    pub(crate) fn decode<M: Message + Default>(self) -> Result<M, Status> {
-        M::decode(self.bytes).map_err(|error| {
-            let message = format!("grpc: error unmarshalling request: {error}");
-            Status::new(Code::Internal, message)
-        })
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Status> {
+        let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX);
+        let memory = Arc::clone(&self.0).try_acquire_many_owned(units);
+        memory.map_err(|_| TOO_MANY_REQUESTS)
     }
 }
 
@@ -108,7 +99,7 @@ impl Requests {
                     let window = self.stream.flow_control();
                     window.release_capacity(data.len()).ok();
                 }
-                Some(Err(_)) => return Err(Status::new(Code::Cancelled, "context canceled")),
+                Some(Err(_)) => return Err(CANCELLED),
                 None if self.received.is_empty() => return Ok(None),
                 None => {
                     let message = "grpc: the request ends within a message";
@@ -134,9 +125,7 @@ impl Requests {
             return Err(REQUEST_TOO_LARGE);
         }
         if length > SMALL_BYTES && self.memory.is_none() {
-            let units = u32::try_from(length.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX);
-            let memory = Arc::clone(&self.all_memory.0).try_acquire_many_owned(units);
-            self.memory = Some(memory.map_err(|_| TOO_MANY_REQUESTS)?);
+            self.memory = Some(self.all_memory.reserve(length)?);
         }
         if self.received.len() < PREFIX_BYTES + length {
             return Ok(None);
@@ -144,12 +133,13 @@ impl Requests {
         self.received.advance(PREFIX_BYTES);
         Ok(Some(Received {
             bytes: self.received.split_to(length).freeze(),
+            is_json: false,
             memory: self.memory.take(),
         }))
     }
 }
 
-fn late() -> Status {
+pub(crate) fn late() -> Status {
     Status::new(Code::Cancelled, "grpc: the request did not arrive in time")
 }
 
@@ -176,19 +166,23 @@ impl Answer {
             Some(stream) => stream,
             None => {
                 let sent = self.respond.send_response(head(), false);
-                sent.map_err(|_| gone())?
+                sent.map_err(|_| CANCELLED)?
             }
         };
         Ok(self.stream.insert(stream))
     }
 
-    /// Sends a message, as fast as the client reads.
-    pub(crate) async fn send(&mut self, message: &impl Message) -> Result<(), Status> {
-        self.send_encoded(&message.encode_to_vec()).await
+    pub(crate) async fn cancelled(&mut self) {
+        let reset = poll_fn(|context| match &mut self.stream {
+            Some(stream) => stream.poll_reset(context),
+            None => self.respond.poll_reset(context),
+        });
+        // An error means that the connection has ended.
+        reset.await.ok();
     }
 
-    /// As [`Answer::send`], for an encoded message.
-    pub(crate) async fn send_encoded(&mut self, message: &[u8]) -> Result<(), Status> {
+    /// Sends a message, as fast as the client reads.
+    pub(crate) async fn send(&mut self, message: &[u8]) -> Result<(), Status> {
         let length = u32::try_from(message.len()).map_err(|_| REQUEST_TOO_LARGE)?;
         let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + message.len());
         bytes.put_u8(0);
@@ -200,9 +194,9 @@ impl Answer {
             stream.reserve_capacity(bytes.len());
             let ready = poll_fn(|context| stream.poll_capacity(context));
             let ready = clock.timeout(TRANSFER_MAX, ready).await;
-            let ready = ready.map_err(|_| gone())?.and_then(Result::ok);
-            let piece = bytes.split_to(ready.ok_or_else(gone)?.min(bytes.len()));
-            stream.send_data(piece, false).map_err(|_| gone())?;
+            let ready = ready.map_err(|_| CANCELLED)?.and_then(Result::ok);
+            let piece = bytes.split_to(ready.ok_or(CANCELLED)?.min(bytes.len()));
+            stream.send_data(piece, false).map_err(|_| CANCELLED)?;
         }
         Ok(())
     }
@@ -219,10 +213,6 @@ impl Answer {
             }
         }
     }
-}
-
-fn gone() -> Status {
-    Status::new(Code::Cancelled, "context canceled")
 }
 
 fn head() -> Response<()> {

@@ -15,7 +15,9 @@ use base::config::Limits;
 use bytes::Bytes;
 use handle::Consistency;
 use state::Access;
-use state::command::{self, Compact, Delete, Done, Get, GetDone, Op, Put, Selection, Target};
+use state::command::{
+    self, Compact, Delete, Done, Get, GetDone, Nothing, Op, Put, Selection, Target,
+};
 
 pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
     let query = get(&request, &call.node.limits)?;
@@ -25,7 +27,15 @@ pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeRes
         false => Consistency::Linearizable,
     };
     let read = |query, consistency| call.node.handle.read(query, consistency, call.timeout);
-    let (mut done, fresh) = read(query.clone(), consistency).await?;
+    let (mut done, mut fresh) = read(query.clone(), consistency).await?;
+    // For etcd's clients, revision 0 means "the latest". A Kubernetes API server does not start if
+    // a list has it. If the cluster takes no writes, the first answer is still true.
+    if fresh.revision.0 == 0
+        && call.node.handle.status().leader.0 != 0
+        && call.commit(Op::FirstRevision(Nothing {})).await.is_ok()
+    {
+        (done, fresh) = read(query.clone(), Consistency::Linearizable).await?;
+    }
     // A long count continues after the last key that was counted, at the same revision.
     while query.count_only && done.more {
         let last = done.kvs.pop().ok_or(REQUEST_TOO_LARGE)?.key;

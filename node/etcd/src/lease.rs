@@ -1,7 +1,7 @@
 //! The service `Lease`.
 
 use crate::Call;
-use crate::grpc::{Answer, Requests};
+use crate::encoding::{Answer, Requests};
 use crate::kv::signed;
 use crate::messages::{
     AnyRequest, HeaderResponse, LeaseGrantRequest, LeaseLeasesResponse, LeaseRequest,

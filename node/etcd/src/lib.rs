@@ -3,10 +3,11 @@
 //! # Reading order
 //!
 //! 1. [`server`]: connections, their limits, and the way of a call to its handler in `services`.
-//!    `grpc`: messages and statuses on an HTTP/2 stream.
-//! 2. `messages`: etcd's messages. `status`: its errors, word for word.
-//! 3. `kv` and `txn`, `watch`, `lease`, `cluster`, `auth`: one service of etcd each. `access`: who
-//!    may do what.
+//!    `grpc`: messages and statuses on an HTTP/2 stream. `gateway`: the same as JSON over HTTP/1.1.
+//!    `encoding` hides the difference.
+//! 2. `messages`: etcd's messages, also as `json`. `status`: its errors, word for word.
+//! 3. `kv` and `txn`, `watch`, `lease`, `cluster` and `snapshot`, `election`, `auth`: the services
+//!    of etcd. `access`: who may do what.
 //!
 //! # Rules
 //!
@@ -19,18 +20,22 @@
 //!
 //! # What is left out
 //!
-//! The JSON gateway, etcd's users and roles (a user is an API key), and its services for locks and
-//! elections: `etcdctl` and the client libraries do both with transactions and watches.
+//! etcd's users and roles: a user is an API key.
 
 mod access;
 mod auth;
 mod cluster;
+mod election;
+mod encoding;
+mod gateway;
 mod grpc;
+mod json;
 mod kv;
 mod lease;
 pub mod messages;
 pub mod server;
 mod services;
+mod snapshot;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -42,6 +47,7 @@ pub use server::{Options, serve};
 use crate::grpc::Memory;
 use crate::messages::ResponseHeader;
 use crate::status::{Code, Status};
+use base::browsers::CrossSiteGuard;
 use base::config::Limits;
 use handle::{Checked, Handle};
 use identity::Grants;
@@ -56,6 +62,8 @@ struct Node {
     handle: Handle,
     clock: Clock,
     limits: Limits,
+    message_bytes_max: usize,
+    guard: CrossSiteGuard,
     /// URL of this listener for clients.
     client_url: String,
     /// Time without events after which a watch reports its progress, if the client wants that.

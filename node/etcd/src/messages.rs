@@ -1,5 +1,5 @@
-//! The messages of etcd's API, with the names and field numbers of its `rpc.proto`, `kv.proto` and
-//! `auth.proto`.
+//! The messages of etcd's API, with the names and field numbers of its `rpc.proto`, `kv.proto`,
+//! `auth.proto`, `v3lock.proto` and `v3election.proto`.
 //!
 //! They are written by hand, because no build runs a protobuf compiler. Fields that this server
 //! neither reads nor writes are left out: readers ignore unknown fields.
@@ -429,7 +429,7 @@ pub struct MemberListRequest {
     pub linearizable: bool,
 }
 
-/// To remove or promote a member, or to make it the leader.
+/// To remove or promote a member.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct MemberRequest {
     #[prost(uint64, tag = "1")]
@@ -536,4 +536,86 @@ pub struct AuthStatusResponse {
     pub header: Option<ResponseHeader>,
     #[prost(bool, tag = "2")]
     pub enabled: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct MoveLeaderRequest {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SnapshotResponse {
+    #[prost(uint64, tag = "2")]
+    pub remaining_bytes: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub blob: Bytes,
+}
+
+/// Of `Lock`, too, which has no value.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct CampaignRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: Bytes,
+    #[prost(int64, tag = "2")]
+    pub lease: i64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub value: Bytes,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct CampaignResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: Option<ResponseHeader>,
+    #[prost(message, optional, tag = "2")]
+    pub leader: Option<LeaderKey>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct LockResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: Option<ResponseHeader>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: Bytes,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct UnlockRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: Bytes,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct LeaderKey {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: Bytes,
+    #[prost(int64, tag = "3")]
+    pub rev: i64,
+    #[prost(int64, tag = "4")]
+    pub lease: i64,
+}
+
+/// Of `Resign`, too, which has no value.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ProclaimRequest {
+    #[prost(message, optional, tag = "1")]
+    pub leader: Option<LeaderKey>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: Bytes,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct LeaderRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: Bytes,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct LeaderResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: Option<ResponseHeader>,
+    #[prost(message, optional, tag = "2")]
+    pub kv: Option<KeyValue>,
 }

@@ -1,16 +1,17 @@
 //! Connections: they are accepted, their calls are answered, and their number and memory are
 //! limited.
 
-use crate::Node;
-use crate::grpc::{Answer, Memory, Requests};
-use crate::services;
-use crate::status::STOPPED;
+use crate::encoding::{Answer, Requests};
+use crate::grpc::{self, Memory};
+use crate::{Node, gateway, services};
+use base::browsers::CrossSiteGuard;
 use base::config::Limits;
 use bytes::Bytes;
 use h2::server::{Builder, Connection, SendResponse};
 use h2::{Ping, PingPong, RecvStream};
 use handle::{Condition, Handle, Status};
 use http::Request;
+use identity::first_bytes::FirstBytes;
 use identity::{AcceptPolicy, Callers};
 use rt::net::{LimitedListener, Listener};
 use rt::{Clock, Env, Stream, TaskGroup};
@@ -43,6 +44,8 @@ pub struct Options {
     /// The address that clients are told to use, `host:port`.
     pub address: String,
     pub limits: Limits,
+    /// Checks the requests of the JSON gateway.
+    pub guard: CrossSiteGuard,
     /// Time without events after which a watch reports its progress.
     pub watch_progress: Duration,
 }
@@ -58,7 +61,9 @@ pub fn serve(
     let node = Arc::new(Node {
         handle,
         clock: env.clock.clone(),
+        message_bytes_max: options.limits.value_bytes_max + MESSAGE_BYTES,
         limits: options.limits,
+        guard: options.guard,
         client_url: format!("http://{}", options.address),
         watch_progress: options.watch_progress,
         memory: Memory::new(REQUESTS_BYTES_MAX),
@@ -102,6 +107,26 @@ async fn accept(node: Arc<Node>, tasks: TaskGroup, listener: Box<dyn Listener>) 
 /// Answers the calls of a connection until it ends. An error says why the server closed it.
 async fn connection(node: Arc<Node>, tasks: TaskGroup, stream: Stream) -> Result<(), String> {
     let patience = Duration::from_millis(node.limits.slow_client_ms);
+    let opening = async {
+        let stream = open_tls(&node, stream).await?;
+        FirstBytes::read(stream)
+            .await
+            .map_err(|error| error.to_string())
+    };
+    let opened = node.clock.timeout(patience, opening).await;
+    let stream = opened.map_err(|_| "no request in time")??;
+    match stream.is_http2() {
+        true => grpc_connection(node, tasks, Box::new(stream), patience).await,
+        false => gateway::connection(node, tasks, Box::new(stream)).await,
+    }
+}
+
+async fn grpc_connection(
+    node: Arc<Node>,
+    tasks: TaskGroup,
+    stream: Stream,
+    patience: Duration,
+) -> Result<(), String> {
     let mut builder = Builder::new();
     builder
         .max_concurrent_streams(CALLS_MAX)
@@ -109,7 +134,6 @@ async fn connection(node: Arc<Node>, tasks: TaskGroup, stream: Stream) -> Result
         .initial_connection_window_size(WINDOW_BYTES)
         .max_send_buffer_size(SEND_BUFFER_BYTES);
     let opening = async {
-        let stream = open_tls(&node, stream).await?;
         let connection = builder.handshake::<_, Bytes>(stream).await;
         connection.map_err(|error| error.to_string())
     };
@@ -168,12 +192,25 @@ async fn silence(clock: &Clock, mut pings: PingPong) {
 async fn answer(node: Arc<Node>, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
     let (head, body) = request.into_parts();
     let clock = node.clock.clone();
-    let message_max = node.limits.value_bytes_max + MESSAGE_BYTES;
-    let mut requests = Requests::new(body, message_max, node.memory.clone(), clock.clone());
-    let mut answer = Answer::new(respond, clock);
-    let result = match node.closing.is_cancelled() {
-        true => Err(STOPPED),
-        false => services::serve(node, &head, &mut requests, &mut answer).await,
-    };
-    answer.finish(result);
+    let requests = grpc::Requests::new(
+        body,
+        node.message_bytes_max,
+        node.memory.clone(),
+        clock.clone(),
+    );
+    let answer = Answer::Grpc(grpc::Answer::new(respond, clock));
+    let path = head.uri.path();
+    let packages = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
+    let method = packages
+        .iter()
+        .find_map(|one| path.strip_prefix(one))
+        .unwrap_or(path);
+    services::serve(
+        node,
+        method,
+        &head.headers,
+        Requests::Grpc(requests),
+        answer,
+    )
+    .await;
 }

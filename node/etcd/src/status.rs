@@ -8,6 +8,7 @@ use std::borrow::Cow;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Code {
     Cancelled = 1,
+    Unknown = 2,
     InvalidArgument = 3,
     NotFound = 5,
     PermissionDenied = 7,
@@ -62,6 +63,11 @@ statuses! {
     NO_LEADER = Unavailable "etcdserver: no leader";
     STOPPED = Unavailable "etcdserver: server stopped";
     TIMEOUT = Unavailable "etcdserver: request timed out";
+    CANCELLED = Cancelled "context canceled";
+    SESSION_EXPIRED = Unknown "mutex: session is expired";
+    NOT_ELECTED = Unknown "election: not leader";
+    NO_ELECTED_LEADER = Unknown "election: no leader";
+    LEADER_MISSING = Unknown "\"leader\" field must be provided";
 }
 
 impl Status {
@@ -83,6 +89,8 @@ impl From<error::Error> for Status {
     fn from(error: error::Error) -> Self {
         use error::Code as From;
         match error.code {
+            // Clients repeat a write after the other errors.
+            _ if error.outcome_unknown => TIMEOUT,
             From::NotLeader | From::NoLeader | From::TooStale | From::Unreachable => NO_LEADER,
             From::Timeout => TIMEOUT,
             From::Overloaded => TOO_MANY_REQUESTS,

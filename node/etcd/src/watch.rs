@@ -7,7 +7,7 @@
 //! All events of a revision are in one answer, unless the client accepts fragments.
 
 use crate::Call;
-use crate::grpc::{Answer, Requests};
+use crate::encoding::{Answer, Requests};
 use crate::kv::signed;
 use crate::messages::{
     Event, EventType, KeyValue, WatchAction, WatchCreateRequest, WatchFilter, WatchRequest,
@@ -19,6 +19,7 @@ use base::types::Revision;
 use bytes::Bytes;
 use handle::Condition;
 use prost::Message;
+use rt::clock::Deadline;
 use state::{Access, HistoryQuery, WatchBatch};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,6 +32,9 @@ const WATCHES_MAX: usize = 10_000;
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Pause before history is read again after an error that passes.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// A stream that requires a leader ends after this time without one, as in etcd. Its client then
+/// uses another manager.
+const LEADERLESS_MAX: Duration = Duration::from_secs(3);
 /// The id in answers that are about all watches of a stream, or about none.
 const NO_WATCH: i64 = -1;
 
@@ -40,6 +44,9 @@ struct Watch {
     range_end: Bytes,
     /// First revision that was not read yet.
     next: Revision,
+    /// The client has everything up to this revision. It continues after a progress report, so an
+    /// earlier one would repeat events.
+    known: Revision,
     with_previous: bool,
     without_puts: bool,
     without_deletes: bool,
@@ -51,12 +58,19 @@ struct Watch {
     accepts_fragments: bool,
 }
 
+impl Watch {
+    /// Whether the client has all events up to `revision`, and none after it.
+    fn is_at(&self, revision: Revision) -> bool {
+        (self.known..self.next).contains(&revision)
+    }
+}
+
 struct Watches {
     call: Call,
     all: BTreeMap<i64, Watch>,
     next_id: i64,
-    /// The client wants to know when all watches have seen all changes.
-    progress_requested: bool,
+    /// The client wants to know when all watches have reached this revision.
+    progress_requested: Option<Revision>,
     /// Signals new revisions, and that the node stops.
     status: watch::Receiver<handle::Status>,
 }
@@ -75,17 +89,27 @@ pub(crate) async fn watch(
         call,
         all: BTreeMap::new(),
         next_id: 0,
-        progress_requested: false,
+        progress_requested: None,
     };
     let mut tick = clock.sleep(interval);
+    let mut leaderless = Deadline::new(&clock);
+    // Watches continue after the client's last request.
+    let mut has_requests = true;
     loop {
         let is_behind = watches.is_behind()?;
+        watches.answer_progress_request(answer).await?;
+        match watches.call.requires_leader && watches.status.borrow().leader.0 == 0 {
+            true => leaderless.set_once(LEADERLESS_MAX),
+            false => leaderless.clear(),
+        }
         tokio::select! {
             biased; // Requests first, so that a client can cancel a busy watch.
-            request = requests.next() => match request? {
+            request = requests.next(), if has_requests => match request? {
                 Some(request) => watches.handle(request.decode()?, answer).await?,
-                None => return Ok(()),
+                None => has_requests = false,
             },
+            status = answer.cancelled(), if !has_requests => return Err(status),
+            () = leaderless.passed() => return Err(NO_LEADER),
             () = &mut tick => {
                 watches.report_progress(answer).await?;
                 tick = clock.sleep(interval);
@@ -104,7 +128,7 @@ impl Watches {
             Condition::Stopping | Condition::Removed | Condition::Poisoned { .. } => Err(STOPPED),
             _ => {
                 let mut watches = self.all.values();
-                Ok(self.progress_requested || watches.any(|one| one.next <= status.revision))
+                Ok(watches.any(|one| one.next <= status.revision))
             }
         }
     }
@@ -123,7 +147,10 @@ impl Watches {
                 answer.send(&response).await
             }
             Some(WatchAction::Progress(_)) => {
-                self.progress_requested = !self.all.is_empty();
+                if !self.all.is_empty() {
+                    let latest = self.latest_revision().await;
+                    self.progress_requested.get_or_insert(latest);
+                }
                 Ok(())
             }
             None => Ok(()),
@@ -192,13 +219,15 @@ impl Watches {
             id => id,
         };
         let filters = |filter: WatchFilter| request.filters.contains(&(filter as i32));
+        let known = match u64::try_from(request.start_revision) {
+            Ok(0) | Err(_) => revision,
+            Ok(start) => Revision(start - 1),
+        };
         let watch = Watch {
             key,
             range_end,
-            next: match u64::try_from(request.start_revision) {
-                Ok(0) | Err(_) => Revision(revision.0 + 1),
-                Ok(start) => Revision(start),
-            },
+            next: Revision(known.0 + 1),
+            known,
             with_previous: request.prev_kv,
             without_puts: filters(WatchFilter::NoPut),
             without_deletes: filters(WatchFilter::NoDelete),
@@ -236,10 +265,6 @@ impl Watches {
         let latest = self.revision();
         let behind = self.all.iter().filter(|(_, watch)| watch.next <= latest);
         let behind: Vec<i64> = behind.map(|(id, _)| *id).collect();
-        if behind.is_empty() && self.progress_requested {
-            self.progress_requested = false;
-            return answer.send(&self.response(NO_WATCH, latest)).await;
-        }
         for id in behind {
             let watch = &self.all[&id];
             let (key, range_end) = (watch.key.clone(), watch.range_end.clone());
@@ -316,6 +341,8 @@ impl Watches {
             return Ok(());
         }
         watch.is_silent = false;
+        let last = events.last().and_then(|event| event.kv.as_ref());
+        watch.known = last.map_or(through, |kv| Revision(kv.mod_revision.unsigned_abs()));
         for (events, fragment) in answers(events, watch.accepts_fragments) {
             let response = WatchResponse {
                 events,
@@ -327,12 +354,30 @@ impl Watches {
         Ok(())
     }
 
+    /// Answers as soon as one revision is true for all watches.
+    async fn answer_progress_request(&mut self, answer: &mut Answer) -> Result<(), Status> {
+        let Some(wanted) = self.progress_requested else {
+            return Ok(());
+        };
+        let read = self.all.values().map(|watch| Revision(watch.next.0 - 1));
+        let reached = read.fold(self.revision(), Revision::min);
+        if reached < wanted || !self.all.values().all(|watch| watch.is_at(reached)) {
+            return Ok(());
+        }
+        self.progress_requested = None;
+        // The client would apply it to a watch that it has just asked for.
+        if self.all.is_empty() {
+            return Ok(());
+        }
+        answer.send(&self.response(NO_WATCH, reached)).await
+    }
+
     /// Tells the client how far its silent watches are.
     async fn report_progress(&mut self, answer: &mut Answer) -> Result<(), Status> {
         let latest = self.revision();
         let mut silent = Vec::new();
         for (id, watch) in &mut self.all {
-            if watch.reports_progress && watch.is_silent && watch.next > latest {
+            if watch.reports_progress && watch.is_silent && watch.is_at(latest) {
                 silent.push(*id);
             }
             watch.is_silent = true;

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 /// more than 64 KiB, and no first frame is that long.
 const LENGTH: usize = 3;
 
-pub(super) struct FirstBytes {
+pub struct FirstBytes {
     bytes: [u8; LENGTH],
     /// How many of them the user has read.
     read: usize,
@@ -20,7 +20,7 @@ pub(super) struct FirstBytes {
 
 impl FirstBytes {
     /// Waits for the first bytes.
-    pub(super) async fn read(mut stream: Stream) -> io::Result<Self> {
+    pub async fn read(mut stream: Stream) -> io::Result<Self> {
         let mut bytes = [0; LENGTH];
         stream.read_exact(&mut bytes).await?;
         Ok(FirstBytes {
@@ -28,6 +28,11 @@ impl FirstBytes {
             read: 0,
             stream,
         })
+    }
+
+    /// Whether this is the preface of HTTP/2.
+    pub fn is_http2(&self) -> bool {
+        self.bytes == *b"PRI"
     }
 
     /// Whether this is a TLS connection: a handshake record of version 3.1 to 3.3.

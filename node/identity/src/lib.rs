@@ -28,7 +28,7 @@ pub mod authority;
 pub mod certificate;
 pub mod credentials;
 pub mod credentials_file;
-mod first_bytes;
+pub mod first_bytes;
 pub mod key;
 pub mod name;
 pub mod request;

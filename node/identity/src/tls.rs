@@ -190,13 +190,14 @@ impl Tls {
     }
 
     /// As [`Tls::accept`], for a listener that speaks HTTP/2: clients of gRPC insist that the
-    /// server says so.
+    /// server says so. A client that also offers HTTP/1.1 gets that: it is not a client of gRPC.
     pub async fn accept_http2(
         &self,
         stream: Stream,
         policy: AcceptPolicy,
     ) -> Result<Accepted, Error> {
-        self.accept_protocols(stream, policy, &[b"h2"]).await
+        self.accept_protocols(stream, policy, &[b"http/1.1", b"h2"])
+            .await
     }
 
     async fn accept_protocols(

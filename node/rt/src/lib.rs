@@ -28,6 +28,7 @@ mod real_processes;
 mod real_watchdog;
 pub mod rng;
 pub mod tasks;
+pub mod timeout_stream;
 
 pub use backoff::Backoff;
 pub use clock::{Clock, Instant};

@@ -103,6 +103,7 @@ pub async fn start(env: Env, config: Config, knobs: Knobs) -> Result<Running, St
             advertised.or(etcd_address.clone()).unwrap_or_default()
         },
         limits: config.limits.clone(),
+        guard: config.guard(),
         watch_progress: knobs.watch_progress,
     };
     let kafka_address = kafka_listener.as_ref().map(|one| one.local_address());

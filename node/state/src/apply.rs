@@ -354,6 +354,10 @@ impl<'a> Batch<'a> {
             Some(Op::SessionOpen(_)) => self.session_open(context),
             Some(Op::SessionClose(close)) => self.session_close(context, close),
             Some(Op::Compact(compact)) => self.compact(compact),
+            Some(Op::FirstRevision(_)) => {
+                self.meta.revision = self.meta.revision.max(1);
+                Ok(Done::Nothing(Nothing {}))
+            }
             Some(Op::MemberUpdate(member)) => self.member_update(member),
             Some(Op::SetLimits(limits)) => self.set_limits(limits),
             Some(Op::Fleet(command)) => self.fleet_command(context, command),

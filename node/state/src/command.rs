@@ -49,7 +49,7 @@ pub struct Command {
     pub next_level: bool,
     #[prost(
         oneof = "Op",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 30"
     )]
     pub op: Option<Op>,
 }
@@ -85,6 +85,9 @@ pub enum Op {
     /// Compacts history up to a revision.
     #[prost(message, tag = "19")]
     Compact(Compact),
+    /// Raises the revision from 0 to 1 without a change of keys. Does nothing at other revisions.
+    #[prost(message, tag = "30")]
+    FirstRevision(Nothing),
     /// Sets name and addresses of a member.
     #[prost(message, tag = "20")]
     MemberUpdate(Member),

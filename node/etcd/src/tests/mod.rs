@@ -4,6 +4,7 @@
     reason = "each test builds the runtime it runs on"
 )]
 
+mod gateway;
 mod server;
 
 use crate::messages::*;
@@ -362,13 +363,10 @@ async fn hostile_requests_fail_alone() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_speak_http2_is_disconnected() {
+async fn a_client_that_does_not_speak_http_is_disconnected() {
     let server = TestServer::new().await;
     let mut stream = server.env.net.connect(&server.address).await.unwrap();
-    stream
-        .write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n")
-        .await
-        .unwrap();
+    stream.write_all(b"SSH-2.0-client\r\n\r\n").await.unwrap();
     let mut answer = Vec::new();
     let reading = stream.read_to_end(&mut answer);
     let limit = Duration::from_secs(5);

@@ -23,6 +23,7 @@ pub(super) struct TestServer {
     pub(super) address: String,
     tasks: TaskGroup,
     publisher: Arc<Publisher>,
+    pub(super) status: watch::Sender<Status>,
 }
 
 impl TestServer {
@@ -36,12 +37,13 @@ impl TestServer {
         let (clock, timeout) = (env.clock.clone(), Duration::from_secs(5));
         let render = Arc::new(String::new);
         let handle = Handle::new(requests, seen, subscriber, clock, timeout, render);
-        tasks.spawn(replica(queue, told));
+        tasks.spawn(replica(queue, told.clone()));
         let listener = env.net.listen("127.0.0.1:0").await.unwrap();
         let address = listener.local_address();
         let options = Options {
             address: address.clone(),
             limits: Limits::default(),
+            guard: base::browsers::CrossSiteGuard::default(),
             watch_progress: Duration::from_millis(100),
         };
         crate::serve(&env, &tasks, listener, handle, options);
@@ -49,6 +51,7 @@ impl TestServer {
             env,
             address,
             tasks,
+            status: told,
             publisher: Arc::new(publisher),
         }
     }
@@ -116,7 +119,9 @@ async fn replica(mut queue: mpsc::Receiver<Request>, told: watch::Sender<Status>
                 });
                 reply.send(answer.map_err(Into::into)).ok();
             }
-            Request::History { query, reply } => {
+            Request::History { mut query, reply } => {
+                // A replica reports no progress beyond its revision.
+                query.from = query.from.min(Revision(told.borrow().revision.0 + 1));
                 let found = state::history(&memory, &query, 1_000);
                 reply.send(found.map_err(Into::into)).ok();
             }

@@ -1,0 +1,104 @@
+//! The requests and answers of a call, as gRPC or as JSON. Handlers do not know which.
+
+use crate::json::Json;
+use crate::status::{CANCELLED, Code, Status};
+use crate::{gateway, grpc};
+use bytes::Bytes;
+use prost::Message;
+use tokio::sync::OwnedSemaphorePermit;
+
+/// A message of a client, with the memory that it uses.
+pub(crate) struct Received {
+    pub(crate) bytes: Bytes,
+    pub(crate) is_json: bool,
+    pub(crate) memory: Option<OwnedSemaphorePermit>,
+}
+
+impl Received {
+    pub(crate) fn decode<M: Message + Json>(self) -> Result<M, Status> {
+        if self.is_json {
+            let value = serde_json::from_slice(&self.bytes).map_err(|error| error.to_string());
+            let message = value.and_then(M::from_json);
+            return message.map_err(|why| Status::new(Code::InvalidArgument, why));
+        }
+        M::decode(self.bytes).map_err(|error| {
+            let message = format!("grpc: error unmarshalling request: {error}");
+            Status::new(Code::Internal, message)
+        })
+    }
+}
+
+pub(crate) enum Requests {
+    Grpc(grpc::Requests),
+    Json(gateway::Requests),
+}
+
+impl Requests {
+    /// The only message of a call.
+    pub(crate) async fn single(&mut self) -> Result<Received, Status> {
+        match self {
+            Requests::Grpc(requests) => requests.single().await,
+            Requests::Json(requests) => requests.single().await,
+        }
+    }
+
+    /// The next message; `None` after the last one. Loses nothing if it is cancelled.
+    pub(crate) async fn next(&mut self) -> Result<Option<Received>, Status> {
+        match self {
+            Requests::Grpc(requests) => requests.next().await,
+            Requests::Json(requests) => requests.next().await,
+        }
+    }
+}
+
+pub(crate) enum Answer {
+    Grpc(grpc::Answer),
+    Json(gateway::Answer),
+}
+
+impl Answer {
+    /// Begins an answer with any number of messages.
+    pub(crate) fn open(&mut self) -> Result<(), Status> {
+        match self {
+            Answer::Grpc(answer) => answer.open().map(|_| ()),
+            Answer::Json(answer) => answer.open(),
+        }
+    }
+
+    pub(crate) fn encode(&self, message: &(impl Message + Json)) -> Vec<u8> {
+        match self {
+            Answer::Grpc(_) => message.encode_to_vec(),
+            Answer::Json(_) => message.to_json().to_string().into_bytes(),
+        }
+    }
+
+    /// Sends a message, as fast as the client reads.
+    pub(crate) async fn send(&mut self, message: &(impl Message + Json)) -> Result<(), Status> {
+        self.send_encoded(self.encode(message)).await
+    }
+
+    /// As [`Answer::send`], for the result of [`Answer::encode`].
+    pub(crate) async fn send_encoded(&mut self, message: Vec<u8>) -> Result<(), Status> {
+        match self {
+            Answer::Grpc(answer) => answer.send(&message).await,
+            Answer::Json(answer) => answer.send(message).await,
+        }
+    }
+
+    /// Resolves when the client has cancelled the call or has gone.
+    pub(crate) async fn cancelled(&mut self) -> Status {
+        match self {
+            Answer::Grpc(answer) => answer.cancelled().await,
+            Answer::Json(answer) => answer.cancelled().await,
+        }
+        CANCELLED
+    }
+
+    /// Ends the call. The client may have gone.
+    pub(crate) async fn finish(self, result: Result<(), Status>) {
+        match self {
+            Answer::Grpc(answer) => answer.finish(result),
+            Answer::Json(answer) => answer.finish(result).await,
+        }
+    }
+}

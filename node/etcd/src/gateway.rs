@@ -1,0 +1,373 @@
+//! etcd's JSON gateway: the same calls as `POST /v3/...` over HTTP/1.1.
+//!
+//! The body of a request has one JSON object for each message. It is read to its end before the
+//! first answer. A stream of answers has one line, and one chunk, for each message.
+
+use crate::cluster::{CLUSTER_VERSION, VERSION};
+use crate::encoding::{self, Received};
+use crate::grpc::{Memory, SMALL_BYTES, TRANSFER_MAX, late};
+use crate::status::{CANCELLED, Code, REQUEST_TOO_LARGE, STOPPED, Status};
+use crate::{Node, services};
+use base::browsers::CrossSiteGuard;
+use bytes::{Bytes, BytesMut};
+use handle::Consistency;
+use http::request::Parts;
+use http::{HeaderValue, Method, Request, StatusCode, header};
+use http_body_util::{BodyExt, Either, Full};
+use hyper::body::{Body, Frame, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use rt::clock::Sleep;
+use rt::http::Timer;
+use rt::timeout_stream::TimeoutStream;
+use rt::{Stream, TaskGroup};
+use serde::de::IgnoredAny;
+use serde_json::{Value, json};
+use std::convert::Infallible;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+
+/// A connection without a request is closed after this time. It is longer than the intervals at
+/// which clients renew leases: they do not repeat a `POST` that meets a closing connection.
+const IDLE_MAX: Duration = Duration::from_secs(100);
+/// Size of the buffers of a connection, and so the longest head of a request, bytes.
+const BUFFER_BYTES_MAX: usize = 64 << 10;
+/// `/health` fails if a linearizable read takes longer.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Response = http::Response<Either<Full<Bytes>, Lines>>;
+
+/// The gRPC method of a path.
+fn method_of(path: &str) -> Option<&'static str> {
+    let versions = ["/v3/", "/v3beta/", "/v3alpha/"];
+    Some(
+        match versions.iter().find_map(|one| path.strip_prefix(one))? {
+            "kv/range" => "KV/Range",
+            "kv/put" => "KV/Put",
+            "kv/deleterange" => "KV/DeleteRange",
+            "kv/txn" => "KV/Txn",
+            "kv/compaction" => "KV/Compact",
+            "watch" => "Watch/Watch",
+            "lease/grant" => "Lease/LeaseGrant",
+            "lease/keepalive" => "Lease/LeaseKeepAlive",
+            "lease/revoke" | "kv/lease/revoke" => "Lease/LeaseRevoke",
+            "lease/timetolive" | "kv/lease/timetolive" => "Lease/LeaseTimeToLive",
+            "lease/leases" | "kv/lease/leases" => "Lease/LeaseLeases",
+            "cluster/member/list" => "Cluster/MemberList",
+            "cluster/member/add" => "Cluster/MemberAdd",
+            "cluster/member/remove" => "Cluster/MemberRemove",
+            "cluster/member/update" => "Cluster/MemberUpdate",
+            "cluster/member/promote" => "Cluster/MemberPromote",
+            "maintenance/status" => "Maintenance/Status",
+            "maintenance/alarm" => "Maintenance/Alarm",
+            "maintenance/snapshot" => "Maintenance/Snapshot",
+            "maintenance/hash" => "Maintenance/Hash",
+            "maintenance/hashkv" => "Maintenance/HashKV",
+            "maintenance/defragment" => "Maintenance/Defragment",
+            "maintenance/transfer-leadership" => "Maintenance/MoveLeader",
+            "maintenance/downgrade" => "Maintenance/Downgrade",
+            "lock/lock" => "Lock/Lock",
+            "lock/unlock" => "Lock/Unlock",
+            "election/campaign" => "Election/Campaign",
+            "election/proclaim" => "Election/Proclaim",
+            "election/leader" => "Election/Leader",
+            "election/observe" => "Election/Observe",
+            "election/resign" => "Election/Resign",
+            "auth/authenticate" => "Auth/Authenticate",
+            "auth/status" => "Auth/AuthStatus",
+            "auth/enable" => "Auth/AuthEnable",
+            "auth/disable" => "Auth/AuthDisable",
+            other if other.starts_with("auth/user/") => "Auth/User",
+            other if other.starts_with("auth/role/") => "Auth/Role",
+            _ => return None,
+        },
+    )
+}
+
+/// Answers the requests of a connection until it ends.
+pub(crate) async fn connection(
+    node: Arc<Node>,
+    tasks: TaskGroup,
+    stream: Stream,
+) -> Result<(), String> {
+    let (clock, closing) = (node.clock.clone(), node.closing.clone());
+    let stream = TokioIo::new(TimeoutStream::new(stream, clock.clone(), TRANSFER_MAX));
+    let service = service_fn(move |request| {
+        let responding = respond(Arc::clone(&node), tasks.clone(), request);
+        async { Ok::<_, Infallible>(responding.await.unwrap_or_else(|status| error(&status))) }
+    });
+    let mut server = http1::Builder::new();
+    server
+        .timer(Timer(clock))
+        .header_read_timeout(IDLE_MAX)
+        .max_buf_size(BUFFER_BYTES_MAX)
+        .auto_date_header(false); // The header would use the system clock.
+    let mut serving = pin!(server.serve_connection(stream, service));
+    let ended = tokio::select! {
+        biased; // A finished connection needs no shutdown.
+        ended = serving.as_mut() => ended,
+        () = closing.cancelled() => {
+            serving.as_mut().graceful_shutdown();
+            serving.await
+        }
+    };
+    ended.map_err(|error| error.to_string())
+}
+
+async fn respond(
+    node: Arc<Node>,
+    tasks: TaskGroup,
+    request: Request<Incoming>,
+) -> Result<Response, Status> {
+    let (head, body) = request.into_parts();
+    check_site(&node, &head)?;
+    let path = head.uri.path();
+    let method = match (&head.method, method_of(path)) {
+        (&Method::POST, Some(method)) => method,
+        (&Method::GET, None) if path == "/health" => return Ok(health(&node).await),
+        (&Method::GET, None) if path == "/version" => {
+            let versions = json!({ "etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION });
+            return Ok(whole(StatusCode::OK, versions.to_string()));
+        }
+        _ => {
+            let message = "Not Found: this port serves etcd v3, for example POST /v3/kv/range";
+            return Err(Status::new(Code::NotFound, message));
+        }
+    };
+    let requests = encoding::Requests::Json(Requests::new(&node, body));
+    let (respond, response) = oneshot::channel();
+    let answer = encoding::Answer::Json(Answer {
+        respond: Some(respond),
+        lines: None,
+    });
+    tasks
+        .spawn(async move { services::serve(node, method, &head.headers, requests, answer).await });
+    response.await.map_err(|_| STOPPED)
+}
+
+/// Refuses what a browser sends for a page of another site, as the HTTP API does. Unlike the API,
+/// the gateway accepts any `Content-Type`, because etcd's clients send wrong ones. Browsers send
+/// `Origin` with every `POST`.
+fn check_site(node: &Node, head: &Parts) -> Result<(), Status> {
+    let check = |guard: &CrossSiteGuard| guard.check(&head.uri, &head.headers);
+    let Err(error) = check(&node.guard) else {
+        return Ok(());
+    };
+    let advertised = CrossSiteGuard::new(node.client_url.strip_prefix("http://"));
+    check(&advertised).map_err(|_| {
+        let hint = error.hint.as_deref().unwrap_or_default();
+        Status::new(Code::PermissionDenied, format!("{}: {hint}", error.message))
+    })
+}
+
+async fn health(node: &Node) -> Response {
+    let reading = node
+        .handle
+        .read_fleet(Consistency::Linearizable, Some(HEALTH_TIMEOUT));
+    let (code, reason) = match reading.await {
+        Ok(_) => (StatusCode::OK, "".into()),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, Status::from(error).message),
+    };
+    let body = json!({ "health": code.is_success().to_string(), "reason": reason });
+    whole(code, body.to_string())
+}
+
+/// The messages in the body of a request.
+pub(crate) struct Requests {
+    /// None after its end.
+    body: Option<Incoming>,
+    received: BytesMut,
+    bytes_max: usize,
+    memory: Option<OwnedSemaphorePermit>,
+    all_memory: Memory,
+    deadline: Sleep,
+}
+
+impl Requests {
+    fn new(node: &Node, body: Incoming) -> Self {
+        Requests {
+            body: Some(body),
+            received: BytesMut::new(),
+            // Keys and values are in base64.
+            bytes_max: node.message_bytes_max.div_ceil(3) * 4,
+            memory: None,
+            all_memory: node.memory.clone(),
+            deadline: node.clock.sleep(TRANSFER_MAX),
+        }
+    }
+
+    /// An empty body is a message without fields.
+    pub(crate) async fn single(&mut self) -> Result<Received, Status> {
+        Ok(self
+            .next()
+            .await?
+            .unwrap_or(received(Bytes::from_static(b"{}"))))
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Option<Received>, Status> {
+        self.read_body().await?;
+        let mut values = serde_json::Deserializer::from_slice(&self.received).into_iter();
+        match values.next() {
+            Some(Ok(IgnoredAny)) => {
+                let length = values.byte_offset();
+                Ok(Some(received(self.received.split_to(length).freeze())))
+            }
+            Some(Err(why)) => Err(Status::new(
+                Code::InvalidArgument,
+                format!("invalid JSON: {why}"),
+            )),
+            None => {
+                (self.received, self.memory) = (BytesMut::new(), None);
+                Ok(None)
+            }
+        }
+    }
+
+    async fn read_body(&mut self) -> Result<(), Status> {
+        while let Some(body) = &mut self.body {
+            let frame = tokio::select! {
+                biased; // A client that never pauses is limited by the size.
+                frame = body.frame() => frame,
+                () = &mut self.deadline => return Err(late()),
+            };
+            let Some(frame) = frame else {
+                self.body = None;
+                break;
+            };
+            let data = frame
+                .map_err(|_| CANCELLED)?
+                .into_data()
+                .unwrap_or_default();
+            let length = self.received.len() + data.len();
+            if length > self.bytes_max {
+                return Err(REQUEST_TOO_LARGE);
+            }
+            if length > SMALL_BYTES && self.memory.is_none() {
+                self.memory = Some(self.all_memory.reserve(self.bytes_max)?);
+            }
+            self.received.extend_from_slice(&data);
+        }
+        Ok(())
+    }
+}
+
+/// The memory of a message is that of the whole body.
+fn received(bytes: Bytes) -> Received {
+    Received {
+        bytes,
+        is_json: true,
+        memory: None,
+    }
+}
+
+/// One JSON object, or after [`Answer::open`] a stream of them.
+pub(crate) struct Answer {
+    respond: Option<oneshot::Sender<Response>>,
+    lines: Option<mpsc::Sender<Bytes>>,
+}
+
+impl Answer {
+    pub(crate) fn open(&mut self) -> Result<(), Status> {
+        let (lines, queue) = mpsc::channel(1);
+        self.lines = Some(lines);
+        self.respond(response(StatusCode::OK, Either::Right(Lines(queue))))
+    }
+
+    /// Waits at most until the connection gives up on a client that does not read.
+    pub(crate) async fn send(&mut self, message: Vec<u8>) -> Result<(), Status> {
+        let Some(lines) = &self.lines else {
+            return self.respond(whole(StatusCode::OK, message));
+        };
+        let line = [b"{\"result\":", &message[..], b"}\n"].concat();
+        lines.send(line.into()).await.map_err(|_| CANCELLED)
+    }
+
+    pub(crate) async fn cancelled(&mut self) {
+        match (&mut self.respond, &self.lines) {
+            (Some(respond), _) => respond.closed().await,
+            (None, Some(lines)) => lines.closed().await,
+            (None, None) => {}
+        }
+    }
+
+    pub(crate) async fn finish(mut self, result: Result<(), Status>) {
+        let Err(status) = result else { return };
+        // The client may have gone.
+        match &self.lines {
+            Some(lines) => drop(
+                lines
+                    .send(format!("{}\n", stream_error(&status)).into())
+                    .await,
+            ),
+            None => drop(self.respond(error(&status))),
+        }
+    }
+
+    fn respond(&mut self, response: Response) -> Result<(), Status> {
+        let respond = self.respond.take().ok_or(CANCELLED)?;
+        respond.send(response).map_err(|_| CANCELLED)
+    }
+}
+
+/// The body of a stream.
+struct Lines(mpsc::Receiver<Bytes>);
+
+impl Body for Lines {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        self.0
+            .poll_recv(context)
+            .map(|line| line.map(Frame::data).map(Ok))
+    }
+}
+
+fn response(code: StatusCode, body: Either<Full<Bytes>, Lines>) -> Response {
+    let mut response = Response::new(body);
+    *response.status_mut() = code;
+    let json = HeaderValue::from_static("application/json");
+    response.headers_mut().insert(header::CONTENT_TYPE, json);
+    response
+}
+
+fn whole(code: StatusCode, body: impl Into<Bytes>) -> Response {
+    response(code, Either::Left(Full::new(body.into())))
+}
+
+fn error(Status { code, message }: &Status) -> Response {
+    let body = json!({ "error": message, "code": *code as u16, "message": message });
+    whole(http_code(*code), body.to_string())
+}
+
+fn stream_error(status: &Status) -> Value {
+    let http = http_code(status.code);
+    json!({ "error": {
+        "grpc_code": status.code as u16,
+        "http_code": http.as_u16(),
+        "message": status.message,
+        "http_status": http.canonical_reason(),
+    } })
+}
+
+fn http_code(code: Code) -> StatusCode {
+    match code {
+        Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
+        Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::FailedPrecondition => StatusCode::PRECONDITION_FAILED,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unknown | Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+    }
+}

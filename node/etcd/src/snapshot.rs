@@ -1,0 +1,85 @@
+//! `Maintenance/Snapshot`: sends a backup of the cluster, which `seaworthy backup restore` reads.
+
+use crate::Call;
+use crate::encoding::Answer;
+use crate::messages::SnapshotResponse;
+use crate::status::{Code, Status};
+use backup::Manifest;
+use handle::Consistency;
+
+/// etcd's files are whole sectors and a checksum. Its clients refuse every other length.
+const SECTOR_BYTES: u64 = 512;
+const CHECKSUM_BYTES: u64 = 32;
+
+const NO_RECOVERY_KEY: &str = "etcdserver: the snapshot would not contain the values of secrets: create a recovery key with `seaworthy backup key`";
+
+pub(crate) async fn snapshot(call: &mut Call, answer: &mut Answer) -> Result<(), Status> {
+    call.check_admin()?;
+    let manifest = take(call).await?;
+    let length = manifest.snapshot_bytes + manifest.encode().len() as u64;
+    let padding = (SECTOR_BYTES + CHECKSUM_BYTES - length % SECTOR_BYTES) % SECTOR_BYTES;
+    answer.open()?;
+    let mut sent = 0;
+    while sent < length + padding {
+        call.check_again()?;
+        call.check_admin()?;
+        let blob = match sent < manifest.snapshot_bytes {
+            true => {
+                call.node
+                    .handle
+                    .read_snapshot((manifest.index, manifest.term), sent)
+                    .await?
+            }
+            false => manifest.encode_padded(padding as usize),
+        };
+        if blob.is_empty() {
+            return Err(Status::new(
+                Code::Internal,
+                "etcdserver: the snapshot file ends early",
+            ));
+        }
+        sent += blob.len() as u64;
+        let remaining_bytes = (length + padding).saturating_sub(sent);
+        answer
+            .send(&SnapshotResponse {
+                remaining_bytes,
+                blob: blob.into(),
+            })
+            .await?;
+    }
+    Ok(())
+}
+
+/// Takes a snapshot with everything that was acknowledged before, and keeps it readable.
+async fn take(call: &Call) -> Result<Manifest, Status> {
+    let handle = &call.node.handle;
+    handle
+        .read_fleet(Consistency::Linearizable, call.timeout)
+        .await?;
+    let (fleet, status) = (handle.fleet(), handle.status());
+    let sealed = handle.sealed_keys().await?;
+    if sealed.is_empty() && !fleet.secrets.is_empty() {
+        return Err(Status::new(Code::FailedPrecondition, NO_RECOVERY_KEY));
+    }
+    let done = handle.snapshot().await?;
+    handle.hold_snapshot((done.index, done.term)).await?;
+    Ok(Manifest {
+        cluster: status.cluster_id,
+        index: done.index,
+        term: done.term,
+        revision: done.revision,
+        time_ms: call.node.clock.wall_ms(),
+        node: status.name,
+        members: status
+            .members
+            .into_iter()
+            .map(|one| one.member.name)
+            .collect(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        tag: None,
+        snapshot_bytes: done.bytes,
+        snapshot_checksum: done.checksum,
+        recovery_key: fleet.backup.recovery_key.map(|key| key.public_key),
+        sealed,
+    })
+}
