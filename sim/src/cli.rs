@@ -13,7 +13,8 @@ use crate::handbook::command::{HandbookArgs, handbook};
 use crate::metrics_command::{MetricsArgs, metrics};
 use crate::mutants::{MutantsArgs, mutants};
 use crate::plan::Plan;
-use crate::plan_command::{self, PlanArgs, ScenarioArg, ShrinkArgs};
+use crate::plan_command::{self, PlanArgs, ShrinkArgs};
+use crate::replay_command::{ReplayArgs, replay};
 use crate::report::Report;
 use crate::run_cache::{self, RunCache, run_missing};
 use crate::runner::{Job, run_all, run_all_with, simulate, warm_up};
@@ -22,7 +23,7 @@ use crate::schedule::{is_long, schedule, seeds_for};
 use crate::summary::{Missing, SweepSummary, missing, print_failure};
 use crate::trace::Level;
 use anyhow::{Context, Result, bail};
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use scenarios::Scenario;
 use std::cell::Cell;
@@ -51,7 +52,7 @@ struct Storm {
 enum Command {
     /// Run many seeds over the scenarios; exit code 1 if a run fails
     Run(RunArgs),
-    /// Run one seed again and print its events
+    /// Run one seed again and print its events, or write them as a page (--html)
     Replay(ReplayArgs),
     /// Print the plan of a seed as JSON: cluster, clients, and faults with their times
     Plan(PlanArgs),
@@ -117,39 +118,6 @@ struct RunArgs {
     keep_reports: bool,
     #[command(flatten)]
     cpu: CpuArgs,
-}
-
-#[derive(Args)]
-pub(crate) struct ReplayArgs {
-    #[command(flatten)]
-    which: ScenarioArg,
-    /// Seed to run
-    #[arg(long, required_unless_present = "plan", conflicts_with = "plan")]
-    seed: Option<u64>,
-    /// Run this plan, from `storm plan` or `storm shrink`, instead of a scenario and seed
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["scenario", "file"])]
-    plan: Option<PathBuf>,
-    /// Print only events up to this virtual time, in seconds
-    #[arg(long)]
-    until: Option<f64>,
-    /// Print only lines that contain this text, or the events of this node
-    #[arg(long)]
-    grep: Option<String>,
-    /// Level of detail
-    #[arg(long, value_enum, default_value_t = DetailLevel::Story)]
-    level: DetailLevel,
-    #[command(flatten)]
-    cpu: CpuArgs,
-}
-
-#[derive(Clone, Copy, ValueEnum)]
-pub(crate) enum DetailLevel {
-    /// Faults, elections, membership, recoveries
-    Story,
-    /// Also connections, commits and the output of commands
-    Detail,
-    /// Everything
-    All,
 }
 
 #[derive(Args)]
@@ -249,10 +217,7 @@ impl Command {
             Command::Run(args) => args.cpu.edge_ps() > 0,
             Command::Determinism(args) => args.cpu.edge_ps() > 0,
             Command::Shrink(args) => args.edge_ps() > 0,
-            Command::Replay(args) => match &args.plan {
-                Some(path) => plan_command::read_plan(path)?.edge_ps > 0,
-                None => args.cpu.edge_ps() > 0,
-            },
+            Command::Replay(args) => args.edge_ps()? > 0,
             Command::Coverage(_) => true,
             _ => false,
         })
@@ -424,92 +389,6 @@ fn progress(total: u64) -> ProgressBar {
     ProgressBar::new(total).with_style(style)
 }
 
-/// Runs one seed again and prints its events.
-fn replay(args: &ReplayArgs) -> Result<bool> {
-    let level = Some(args.level());
-    let job = match (&args.plan, args.seed) {
-        (Some(path), _) => Job::from_plan(plan_command::read_plan(path)?, level),
-        (None, Some(seed)) => {
-            Job::new(&args.which.scenario()?, seed, level).with_edge_price(args.cpu.edge_ps())
-        }
-        (None, None) => bail!("replay needs a scenario and --seed, or --plan"),
-    };
-    let mut good = true;
-    run_all([job], 1, |report| {
-        good = report.failures.is_empty();
-        print_events(&report, args);
-    });
-    Ok(good)
-}
-
-impl ReplayArgs {
-    pub(crate) fn level(&self) -> Level {
-        match self.level {
-            DetailLevel::Story => Level::Story,
-            DetailLevel::Detail => Level::Detail,
-            DetailLevel::All => Level::All,
-        }
-    }
-
-    /// Scenario and seed; none when a plan is replayed.
-    pub(crate) fn run(&self) -> Option<(&str, u64)> {
-        Some((self.which.name()?, self.seed?))
-    }
-}
-
-/// Prints the recorded lines, one event per line, then measures and the verdict.
-pub(crate) fn print_events(report: &Report, args: &ReplayArgs) {
-    let width = report
-        .lines
-        .iter()
-        .map(|line| line.place.len())
-        .max()
-        .unwrap_or(4);
-    for line in &report.lines {
-        let seconds = line.at_us as f64 / 1e6;
-        if args.until.is_some_and(|until| seconds > until) {
-            break;
-        }
-        if args
-            .grep
-            .as_ref()
-            .is_some_and(|word| !line.text.contains(word) && line.place != *word)
-        {
-            continue;
-        }
-        for (place, text) in line.text.lines().enumerate() {
-            if place == 0 {
-                println!("{seconds:10.6} s  {:width$}  {text}", line.place);
-            } else {
-                println!("{:12}  {:width$}  {text}", "", "");
-            }
-        }
-    }
-    println!();
-    for (key, value) in &report.measures {
-        println!("{key}: {value:.1}");
-    }
-    println!(
-        "{} operations, {} writes acknowledged, {} virtual s, trace {} over {} events",
-        report.operations,
-        report.acknowledged,
-        report.virtual_ms as f64 / 1_000.0,
-        report.hash,
-        report.events
-    );
-    if !report.errors.is_empty() {
-        println!("errors returned to clients: {:?}", report.errors);
-    }
-    match report.failures.as_slice() {
-        [] => println!("verdict: passed"),
-        failures => {
-            for failure in failures {
-                println!("verdict: FAILED: {failure}");
-            }
-        }
-    }
-}
-
 /// Runs each seed twice and compares the traces.
 fn determinism(args: &DeterminismArgs) -> Result<bool> {
     let scenarios = scenarios_named(&args.scenario)?;
@@ -574,7 +453,9 @@ fn repeat_in_other_ways(
             };
             let text = plan.to_json();
             let plan = text.and_then(|text| Plan::from_json(&text));
-            jobs.push(Job::from_plan(plan.map_err(anyhow::Error::msg)?, None));
+            // The capture for the replay page must not change a run either.
+            let level = scenario.random.is_some().then_some(Level::Traffic);
+            jobs.push(Job::from_plan(plan.map_err(anyhow::Error::msg)?, level));
         }
     }
     run_all(jobs, parallel_runs(args.jobs), |report| {

@@ -29,7 +29,7 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
             hosts: None,
             kafka: plan.streams.then(|| crate::streams::address(name)),
             advertise_kafka: None,
-            etcd: None,
+            etcd: plan.etcd.then(|| crate::etcd_clients::address(name)),
             advertise_etcd: None,
         },
         cluster: ClusterConfig {

@@ -15,7 +15,7 @@
 //! - `run`: one run; `report`: its result; `seccomp`: keeps a run away from real files; `runner`:
 //!   many runs; `run_cache`: reports that later commands use again.
 //! - `bench`, `coverage`, `planted`, `mutants`: cost and strength of the simulator itself.
-//! - `timeline`, `handbook`: the generated operator's handbook.
+//! - `timeline`, `handbook`: the generated operator's handbook. `replay_page`: one run as a page.
 //! - `cli`: the command line `storm`.
 //!
 //! Everything is `cfg(madsim)`: an ordinary build of the workspace compiles an empty crate. Nothing
@@ -34,6 +34,7 @@ pub mod coverage;
 mod edge_build;
 pub mod edges;
 mod editors;
+mod etcd_clients;
 pub mod file;
 pub mod groups;
 pub mod handbook;
@@ -53,6 +54,8 @@ pub mod plan;
 mod plan_command;
 pub mod planted;
 pub mod processor;
+mod replay_command;
+pub mod replay_page;
 pub mod report;
 pub mod run;
 pub mod run_cache;

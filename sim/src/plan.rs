@@ -25,6 +25,8 @@ const STORAGE_THREADS: f64 = 0.2;
 const GROUPS: f64 = 0.2;
 /// Share of runs without workers in which the managers serve Kafka clients.
 const STREAMS: f64 = 0.2;
+/// Share of runs without workers in which some clients use etcd's protocol.
+const ETCD: f64 = 0.15;
 /// Share of runs in which managers of two versions meet.
 const TWO_VERSIONS: f64 = 0.25;
 /// Largest number of workers.
@@ -60,6 +62,9 @@ pub struct Plan {
     /// Whether the managers serve Kafka clients, and such clients write and read topics.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub streams: bool,
+    /// Whether further clients and a watcher use etcd's protocol.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub etcd: bool,
     /// Whether managers of two versions meet, and an operator raises the feature level.
     #[serde(default)]
     pub two_versions: bool,
@@ -99,6 +104,7 @@ impl Plan {
             // Other bugs rewrite a log with the control group alone.
             groups: planted_bug.map_or(drawn.groups, |planted| planted.bug.needs_groups()),
             streams: drawn.streams && (planted_bug.is_none() || scenario.workload.streams),
+            etcd: planted_bug.map_or(drawn.etcd, |planted| planted.bug.needs_etcd()),
             planted_bug,
             ..drawn
         }
@@ -201,6 +207,7 @@ impl Plan {
             // Both would own the groups.
             groups: !streams && draw_apart("plan.groups", GROUPS),
             streams,
+            etcd: workers == 0 && draw_apart("plan.etcd", ETCD),
             two_versions: draw_apart("plan.versions", TWO_VERSIONS),
             duration: drawn.max(last + Duration::from_secs(1)),
             clients: whole_number(&scenario.workload.clients, rng),

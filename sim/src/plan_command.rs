@@ -9,7 +9,7 @@ use crate::cli::scenarios_named;
 use crate::edge_build::CpuArgs;
 use crate::file;
 use crate::plan::Plan;
-use crate::planted::PlantedBug;
+use crate::planted::{Checker, PlantedBug};
 use crate::runner::{Job, run_all};
 use crate::shrink::{kind_of, shrink};
 use anyhow::{Context, Result, bail};
@@ -105,7 +105,7 @@ fn draw_plan(args: &PlanArgs) -> Result<Plan> {
 }
 
 /// The scenario called `name`, as the bug changes it.
-fn find_scenario(name: &str, planted: Option<PlantedBug>) -> Result<Scenario> {
+pub(crate) fn find_scenario(name: &str, planted: Option<PlantedBug>) -> Result<Scenario> {
     let of_bug = planted
         .into_iter()
         .flat_map(|one| one.bug.scenarios_with_bug());
@@ -139,12 +139,29 @@ pub(crate) fn failures(plan: &Plan) -> Vec<String> {
     failures
 }
 
+/// As [`failures`], but without those that the plan also has without its planted bug. A smaller
+/// plan can break an expectation by itself, for example with too few workers.
+pub(crate) fn failures_of_bug(plan: &Plan) -> Vec<String> {
+    let mut found = failures(plan);
+    let mut without = plan.clone();
+    if let Some(planted) = without.planted_bug.as_mut().filter(|_| !found.is_empty())
+        && !planted.bug.checkers.contains(&Checker::Canary)
+    {
+        planted.is_active = false;
+        let kinds: Vec<String> = failures(&without).iter().map(|one| kind_of(one)).collect();
+        found.retain(|one| !kinds.contains(&kind_of(one)));
+    }
+    found
+}
+
 /// Finds the smallest plan that fails in the same way, and writes it. Returns false, as every
 /// command that saw a failure.
 pub(crate) fn shrink_and_save(args: &ShrinkArgs) -> Result<bool> {
     let whole = draw_plan(&args.plan)?;
     let first = failures(&whole);
-    let Some(failure) = first.first() else {
+    let checkers = whole.planted_bug.map_or(&[][..], |one| one.bug.checkers);
+    let is_of_bug = |one: &&String| Checker::of(one).is_some_and(|one| checkers.contains(&one));
+    let Some(failure) = first.iter().find(is_of_bug).or(first.first()) else {
         bail!("this run passes: there is nothing to shrink");
     };
     let kind = kind_of(failure);
@@ -152,13 +169,13 @@ pub(crate) fn shrink_and_save(args: &ShrinkArgs) -> Result<bool> {
     let mut runs = 0;
     let small = shrink(&whole, &kind, args.runs, |plan| {
         runs += 1;
-        failures(plan)
+        failures_of_bug(plan)
     });
     let text = small.to_json().map_err(anyhow::Error::msg)?;
     std::fs::write(&args.out, text + "\n")
         .with_context(|| format!("writing {}", args.out.display()))?;
     println!(
-        "after {runs} runs, reduced from {}\n                        to {}\nto replay it: storm replay --plan {out}\nto keep it:   storm save {out} NAME",
+        "after {runs} runs, reduced from {}\n                        to {}\nto replay it: storm replay --plan {out} --html\nto keep it:   storm save {out} NAME",
         size(&whole),
         size(&small),
         out = args.out.display()
@@ -167,11 +184,12 @@ pub(crate) fn shrink_and_save(args: &ShrinkArgs) -> Result<bool> {
 }
 
 /// Describes the size of a plan.
-fn size(plan: &Plan) -> String {
+pub(crate) fn size(plan: &Plan) -> String {
     format!(
-        "{} steps, {} nodes, {} clients, {} kinds of operations, {} keys, {:.1} s",
+        "{} steps, {} managers, {} workers, {} clients, {} kinds of operations, {} keys, {:.1} s",
         plan.steps.len(),
         plan.nodes,
+        plan.workers,
         plan.clients,
         plan.client_config.mix.len(),
         plan.client_config.keys,

@@ -2,6 +2,7 @@
 
 use crate::monitoring::Scrapes;
 use crate::nemesis::CommandRun;
+use crate::replay_page::Details;
 use crate::timeline::Timeline;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -51,6 +52,9 @@ pub struct Report {
     /// Data for the timeline; none unless lines are recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline: Option<Timeline>,
+    /// Data for the replay page; none unless the traffic is captured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<Details>,
     /// The nodes' metrics, if they were read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrapes: Option<Scrapes>,

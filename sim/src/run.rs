@@ -4,6 +4,7 @@ use crate::checks::{self, CheckInput};
 use crate::cluster::Cluster;
 use crate::configs::founding_id;
 use crate::editors;
+use crate::etcd_clients;
 use crate::join;
 use crate::key_history;
 use crate::leader_watch::{self, LeaderWatch};
@@ -12,6 +13,7 @@ use crate::monitoring::Monitor;
 use crate::nemesis::Faults;
 use crate::operator::NoJournal;
 use crate::plan::{Plan, PlannedStep, root_seed};
+use crate::replay_page::Details;
 use crate::report::{EventLine, Report};
 use crate::streams::StreamClients;
 use crate::timeline::Timeline;
@@ -111,6 +113,8 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
     });
     let (scenario, seed) = (&plan.scenario, plan.seed);
     let world = SimWorld::new(root_seed(seed), plan.net.clone(), trace, simdisk::take_debt);
+    let capture = recorder.read(|marks| marks.capture.cloned());
+    world.network.set_capture(capture);
     world.network.add_host(crate::operator::HOST);
     let profile = format!("{:?}", plan.profile).to_lowercase();
     recorder.log(
@@ -213,7 +217,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     let founders = founders(&cluster.manager_names());
     let watch = leader_watch::check_repeatedly(cluster.clone(), founders, leader_watch.clone());
     let watch = madsim::task::spawn(watch);
-    let history_recorder = HistoryRecorder::default();
+    let history_recorder = recorder.read(|marks| marks.clients.clone());
     let done = Arc::new(AtomicBool::new(false));
     let clients = start_clients(plan, start, cluster, &history_recorder, &done);
     let watchers = start_watchers(plan, cluster, &history_recorder, &done);
@@ -473,7 +477,8 @@ fn start_clients(
     done: &Arc<AtomicBool>,
 ) -> Vec<madsim::task::JoinHandle<()>> {
     let executor = Handle::current();
-    (1..=u64::from(plan.clients))
+    let http_clients = u64::from(plan.clients);
+    (1..=http_clients + etcd_clients::count(plan))
         .map(|number| {
             let host = format!("c{number}");
             cluster.world.network.add_host(&host);
@@ -489,6 +494,8 @@ fn start_clients(
                 let tasks = TaskGroup::default();
                 let (names, of) = (client_endpoint_names(&cluster), cluster.clone());
                 let all = endpoints(&names);
+                let etcd =
+                    (number > http_clients).then(|| etcd_clients::client(&env, &tasks, &names));
                 let lives: workloads::clients::StartCounts =
                     Arc::new(move |place| of.start_count(&names[place]));
                 let driver = Driver::new(
@@ -501,7 +508,11 @@ fn start_clients(
                     lives,
                     recorder,
                 );
-                driver.run(|| done.load(Ordering::Relaxed)).await;
+                let until = || done.load(Ordering::Relaxed);
+                match etcd {
+                    Some(client) => driver.run_through_etcd(client, until).await,
+                    None => driver.run(until).await,
+                }
                 tasks.stop().await;
             })
         })
@@ -543,6 +554,9 @@ fn start_watchers(
                 watch_all(client, host, recorder, env.clock.clone(), || false).await;
             })
         })
+        .chain(plan.etcd.then(|| {
+            etcd_clients::start_watcher(cluster, client_endpoint_names(cluster), recorder.clone())
+        }))
         .collect()
 }
 
@@ -567,6 +581,7 @@ fn copy_recording(report: &mut Report, recorder: &Recorder) {
             .collect();
         report.hash = format!("{:016x}", marks.hash);
         report.events = marks.count;
+        report.details = Details::of(marks);
         report.lines = marks
             .lines
             .iter()

@@ -1,16 +1,23 @@
 //! Shrinks a failing plan: fewer steps, clients, nodes, workers, services and kinds of operations,
-//! and a shorter run, as long as the same checker fails.
+//! shorter faults, shorter pauses between them and a shorter run, while the same checker fails.
 //!
 //! Pure, except that the caller runs each plan to find its failures. Each run differs from the
 //! last: random choices during the run may be different, so a smaller plan may pass by luck where
-//! the larger one failed. The result is always a plan that has failed.
+//! the larger one failed. So when nothing smaller fails, the candidates get other seeds. The result
+//! is always a plan that has failed.
 
 use crate::plan::Plan;
 use crate::planted::Checker;
+use scenarios::{Action, Span};
 use std::time::Duration;
+use workloads::sampling::busy_times;
 
 /// Shortest fault phase, and the shortest time after the last step.
 const TAIL: Duration = Duration::from_secs(1);
+/// Faults and the pauses between steps are halved while they are longer than this.
+const SHORT: Duration = Duration::from_millis(400);
+/// Seeds with which each candidate is tried before the search ends.
+const SEEDS: u64 = 4;
 
 /// The kind of a failure: its checker, or its text without numbers, which differ from run to run.
 pub fn kind_of(failure: &str) -> String {
@@ -32,26 +39,27 @@ pub fn shrink(
 ) -> Plan {
     let mut best = plan.clone();
     let mut left = runs_max;
-    loop {
+    let mut passes_without_gain = 0;
+    while passes_without_gain < SEEDS {
         let mut smaller = false;
         let mut place = 0;
         // The candidates depend on the plan, so they are computed again after each success.
-        while let Some(candidate) = candidates(&best).get(place) {
+        while let Some(mut candidate) = candidates(&best).into_iter().nth(place) {
             if left == 0 {
                 return best;
             }
             left -= 1;
-            if failures(candidate).iter().any(|one| kind_of(one) == kind) {
-                best = candidate.clone();
-                smaller = true;
+            candidate.seed = candidate.seed.wrapping_add(passes_without_gain);
+            if failures(&candidate).iter().any(|one| kind_of(one) == kind) {
+                best = candidate;
+                (smaller, passes_without_gain) = (true, 0);
             } else {
                 place += 1;
             }
         }
-        if !smaller {
-            return best;
-        }
+        passes_without_gain += u64::from(!smaller);
     }
+    best
 }
 
 /// Smaller plans, the most reduced first.
@@ -63,25 +71,79 @@ fn candidates(plan: &Plan) -> Vec<Plan> {
         remove_stale_expectations(&mut smaller);
         all.push(smaller);
     };
-    for place in (0..plan.steps.len()).rev() {
-        offer(&|one| drop(one.steps.remove(place)));
+    fewer_steps(plan, &mut offer);
+    smaller_cluster(plan, &mut offer);
+    fewer_clients(plan, &mut offer);
+    shorter_times(plan, &mut offer);
+    all
+}
+
+/// Takes a change that makes the plan smaller.
+type Offer<'a> = &'a mut dyn FnMut(&dyn Fn(&mut Plan));
+
+/// Removes all steps, then halves, quarters and so on, the last ones first.
+fn fewer_steps(plan: &Plan, offer: Offer<'_>) {
+    let count = plan.steps.len();
+    let mut length = count;
+    while length > 0 {
+        for end in (length..=count).rev().step_by(length) {
+            offer(&|one| drop(one.steps.drain(end - length..end)));
+        }
+        length /= 2;
     }
-    if plan.clients > 1 {
-        offer(&|one| one.clients = 1);
-        offer(&|one| one.clients -= 1);
+}
+
+fn smaller_cluster(plan: &Plan, offer: Offer<'_>) {
+    // Fewer than three managers do not survive the faults that the plan was drawn with.
+    for nodes in (3..plan.nodes).step_by(2) {
+        offer(&|one| one.nodes = nodes);
     }
-    if plan.watchers > 0 {
-        offer(&|one| one.watchers = 0);
-    }
-    if plan.nodes > 3 {
-        offer(&|one| one.nodes = 3);
-    }
-    if plan.workers > 1 {
-        offer(&|one| one.workers -= 1);
+    for workers in smaller_counts(plan.workers) {
+        offer(&|one| one.workers = workers);
     }
     for place in (0..plan.scenario.service.len()).rev() {
         offer(&|one| drop(one.scenario.service.remove(place)));
     }
+    let switches: [fn(&mut Plan) -> &mut bool; 5] = [
+        |one| &mut one.groups,
+        |one| &mut one.streams,
+        |one| &mut one.etcd,
+        |one| &mut one.two_versions,
+        |one| &mut one.storage_threads,
+    ];
+    for switch in switches {
+        if *switch(&mut plan.clone()) {
+            offer(&|one| *switch(one) = false);
+        }
+    }
+}
+
+fn fewer_clients(plan: &Plan, offer: Offer<'_>) {
+    for keys in smaller_counts(plan.client_config.keys) {
+        offer(&|one| one.client_config.keys = keys);
+    }
+    let mix = &plan.client_config.mix;
+    for kind in mix.keys().rev().filter(|_| mix.len() > 1) {
+        offer(&|one| one.client_config.mix.retain(|other, _| other != kind));
+    }
+    for clients in smaller_counts(plan.clients) {
+        offer(&|one| one.clients = clients);
+    }
+    if plan.watchers > 0 {
+        offer(&|one| one.watchers = 0);
+    }
+}
+
+/// One, half of `count`, and one less.
+fn smaller_counts(count: u32) -> Vec<u32> {
+    let mut counts = vec![1, count / 2, count.saturating_sub(1)];
+    counts.retain(|one| (1..count).contains(one));
+    counts.dedup();
+    counts
+}
+
+/// The bounds of a scenario hold only for its own times, so plans with other times have none.
+fn shorter_times(plan: &Plan, offer: Offer<'_>) {
     let shortest = shortest_duration(plan);
     if plan.duration > shortest {
         offer(&|one| one.duration = shortest);
@@ -89,18 +151,54 @@ fn candidates(plan: &Plan) -> Vec<Plan> {
     if plan.duration > shortest + TAIL {
         offer(&|one| one.duration = shortest + (one.duration - shortest) / 2);
     }
-    for kind in plan
-        .client_config
-        .mix
-        .keys()
-        .filter(|_| plan.client_config.mix.len() > 1)
-    {
-        offer(&|one| one.client_config.mix.retain(|other, _| other != kind));
+    let mut previous = Duration::ZERO;
+    for (place, step) in plan.steps.iter().enumerate() {
+        let pause = step.at - std::mem::replace(&mut previous, step.at);
+        if pause > SHORT {
+            offer(&|one| {
+                for later in &mut one.steps[place..] {
+                    later.at -= pause / 2;
+                }
+                one.duration = one.duration.saturating_sub(pause / 2);
+                one.client_config.busy = busy_times(&one.steps);
+                one.scenario.expect.clear();
+            });
+        }
+        let mut action = step.step.action.clone();
+        if let Some(span) = length_of(&mut action).filter(|span| span.high > SHORT.as_secs_f64()) {
+            (span.low, span.high) = (half(span.low), half(span.high));
+            offer(&|one| {
+                one.steps[place].step.action = action.clone();
+                one.scenario.expect.clear();
+            });
+        }
     }
-    if plan.client_config.keys > 1 {
-        offer(&|one| one.client_config.keys = 1);
+}
+
+/// Rounded to milliseconds: such a number stays the same when a plan is written and read.
+fn half(seconds: f64) -> f64 {
+    (seconds * 500.0).round() / 1_000.0
+}
+
+/// How long a fault lasts, seconds.
+fn length_of(action: &mut Action) -> Option<&mut Span> {
+    match action {
+        Action::Crash { down_s, .. }
+        | Action::DiskSyncError { down_s, .. }
+        | Action::BitRot { down_s, .. }
+        | Action::Wipe { down_s, .. } => Some(down_s),
+        Action::Partition { for_s, .. }
+        | Action::CutOff { for_s, .. }
+        | Action::Pause { for_s, .. }
+        | Action::DiskStall { for_s, .. }
+        | Action::DiskSlow { for_s, .. }
+        | Action::DiskFull { for_s, .. }
+        | Action::DiskFalseSyncs { for_s, .. }
+        | Action::ClockFreeze { for_s, .. }
+        | Action::ConnectionTableFull { for_s, .. }
+        | Action::ExecutorFails { for_s, .. } => Some(for_s),
+        _ => None,
     }
-    all
 }
 
 /// The shortest fault phase that includes all steps.

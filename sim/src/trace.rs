@@ -4,6 +4,7 @@
 //! every note of the network, with virtual time and place. Two runs are equal if and only if their
 //! hashes and counts are.
 
+use crate::net::Capture;
 use crate::oracle::raft::RaftChecker;
 use crate::oracle::refusals::RefusalChecker;
 use crate::situations::SituationTracker;
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use transport::wire::{Hello, RaftMessage, Reject};
+use workloads::clients::HistoryRecorder;
 use workloads::measure::JournalEvent;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -27,6 +29,8 @@ pub enum Level {
     Detail,
     /// All events.
     All,
+    /// All events, and the traffic of all connections.
+    Traffic,
 }
 
 /// One recorded line.
@@ -59,6 +63,8 @@ struct RecorderState {
     events: Vec<JournalEvent>,
     /// Data for the timeline; empty if no text is kept.
     timeline: Timeline,
+    capture: Option<Capture>,
+    clients: HistoryRecorder,
     /// The Raft checker.
     oracle: RaftChecker,
     /// The checker of refused connections.
@@ -83,6 +89,8 @@ impl Recorder {
             lines: Vec::new(),
             events: Vec::new(),
             timeline: Timeline::default(),
+            capture: (text_level == Some(Level::Traffic)).then(Capture::default),
+            clients: HistoryRecorder::default(),
             oracle: RaftChecker::default(),
             refusals: RefusalChecker::default(),
             situations: SituationTracker::default(),
@@ -167,6 +175,8 @@ impl Recorder {
         read(&Recording {
             events: &inner.events,
             timeline: inner.text_level.is_some().then_some(&inner.timeline),
+            capture: inner.capture.as_ref(),
+            clients: &inner.clients,
             oracle: &inner.oracle,
             situations: &inner.situations,
             probes: &inner.probes,
@@ -237,6 +247,10 @@ pub struct Recording<'a> {
     pub events: &'a [JournalEvent],
     /// Data for the timeline, if text is kept.
     pub timeline: Option<&'a Timeline>,
+    /// The traffic, at [`Level::Traffic`].
+    pub capture: Option<&'a Capture>,
+    /// The history of the clients of keys.
+    pub clients: &'a HistoryRecorder,
     /// The Raft checker.
     pub oracle: &'a RaftChecker,
     pub situations: &'a SituationTracker,

@@ -5,21 +5,26 @@
 //! without a session, so that an unknown outcome stays unknown, or with a session, so that the
 //! client library may retry. All times are from one clock that all clients share.
 
+mod grpc;
 mod large;
+mod through_etcd;
+mod watcher;
 
-use crate::check::{WatchRecord, WatchStep};
+pub use grpc::GrpcClient;
+pub use through_etcd::watch_through_etcd;
+pub use watcher::{to_watch_step, watch_all};
+
+use crate::check::WatchRecord;
 use crate::history::{
-    Compare, Consistency, Entry, Event, EventKind, Expect, Input, Key, Operation, Output, ReadMark,
-    TxnOp, TxnResult, ValueId,
+    Compare, Consistency, Entry, Expect, Input, Key, Operation, Output, ReadMark, TxnOp, TxnResult,
+    ValueId,
 };
 use api_types::header::ReadHeader;
-use api_types::kv::{Record, WatchChange};
+use api_types::kv::Record;
 use api_types::txn;
 use api_types::txn::TxnRequest;
-use base::error::{Code, Error};
-use base::types::Revision;
-use client::watch::WatchUpdate;
-use client::{Client, Options, Range, ReadOptions, Retry, WriteOptions};
+use base::error::Error;
+use client::{Client, Options, ReadOptions, Retry, WriteOptions};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use rt::{Clock, Env, TaskGroup};
@@ -203,6 +208,8 @@ pub struct Driver {
     next: u64,
     /// Last seen version of each key, for compare-and-set.
     seen: BTreeMap<String, u64>,
+    /// Whether its writes count for the measures of availability.
+    is_measured: bool,
 }
 
 impl Driver {
@@ -255,6 +262,7 @@ impl Driver {
             recorder,
             next: 0,
             seen: BTreeMap::new(),
+            is_measured: true,
         }
     }
 
@@ -262,21 +270,29 @@ impl Driver {
     pub async fn run(mut self, until: impl Fn() -> bool) {
         while !until() {
             self.step().await;
-            let (low, high) = self.config.pause;
-            let pause = self.rng.random_range(low..=high);
-            let stretch = self
-                .config
-                .pause_factor(Duration::from_nanos((self.shared)()));
-            self.clock.sleep(pause * stretch).await;
+            self.pause().await;
         }
         let departures = self.plain.failovers() + self.sessions.failovers();
         self.recorder.write(|notes| notes.failovers += departures);
     }
 
+    async fn pause(&mut self) {
+        let (low, high) = self.config.pause;
+        let pause = self.rng.random_range(low..=high);
+        let now = Duration::from_nanos((self.shared)());
+        self.clock
+            .sleep(pause * self.config.pause_factor(now))
+            .await;
+    }
+
+    fn draw_key(&mut self) -> String {
+        format!("k{}", self.rng.random_range(0..self.config.keys.max(1)))
+    }
+
     /// Runs one random operation.
     async fn step(&mut self) {
         let kind = self.draw_kind();
-        let key = format!("k{}", self.rng.random_range(0..self.config.keys.max(1)));
+        let key = self.draw_key();
         match kind {
             Kind::Put => self.put(key, false).await,
             Kind::SessionPut => self.put(key, true).await,
@@ -337,7 +353,7 @@ impl Driver {
             output,
         };
         self.recorder.write(|notes| {
-            if wrote {
+            if wrote && self.is_measured {
                 notes.acknowledged.push((call_ns, now));
             }
             notes.operations.push(operation);
@@ -599,98 +615,6 @@ impl Driver {
             _ => {}
         }
     }
-}
-
-/// Watches all changes from the first revision until `until` returns true.
-pub async fn watch_all(
-    client: Client,
-    name: String,
-    recorder: HistoryRecorder,
-    clock: Clock,
-    until: impl Fn() -> bool,
-) {
-    let record = WatchRecord {
-        name,
-        start_revision: 1,
-        prefix: String::new(),
-        steps: Vec::new(),
-    };
-    let place = recorder.write(|notes| {
-        notes.watches.push(record);
-        notes.watches.len() - 1
-    });
-    let mut from = Revision(1);
-    // The last recorded revision and the number of its events. A new watch sends them again.
-    let mut last = (0, 0);
-    // Compacted history cannot be read again, so the record ends there. The check verifies that the
-    // history could be compacted.
-    let gone = |from: Revision, last: u64| {
-        let next = from.0 + u64::from(from.0 == last);
-        let step = WatchStep::Compacted {
-            resume_at: next + 1,
-        };
-        recorder.write(|notes| notes.watches[place].steps.push(step));
-    };
-    while !until() {
-        let mut watch = match client.watch(&Range::All, Some(from)).await {
-            Ok(watch) => watch,
-            Err(error) if error.code == Code::Compacted => return gone(from, last.0),
-            Err(_) => {
-                clock.sleep(Duration::from_millis(200)).await;
-                continue;
-            }
-        };
-        let mut known = if from.0 == last.0 { last.1 } else { 0 };
-        loop {
-            let told = match watch.next().await {
-                Ok(told) => told,
-                Err(error) if error.code == Code::Compacted => {
-                    return gone(from, last.0);
-                }
-                Err(_) => break,
-            };
-            let (step, next) = match told {
-                WatchUpdate::Put(change) => (to_watch_step(&change, false), None),
-                WatchUpdate::Delete(change) => (to_watch_step(&change, true), None),
-                WatchUpdate::Progress(revision) => (
-                    Some(WatchStep::Progress(revision.0)),
-                    Some(Revision(revision.0 + 1)),
-                ),
-            };
-            from = next.unwrap_or(from);
-            if let Some(WatchStep::Event(event)) = &step {
-                if event.revision == last.0 && known > 0 {
-                    known -= 1;
-                    continue;
-                }
-                let same = if event.revision == last.0 { last.1 } else { 0 };
-                last = (event.revision, same + 1);
-                from = Revision(event.revision);
-            }
-            if let Some(step) = step {
-                recorder.write(|notes| notes.watches[place].steps.push(step));
-            }
-            if until() {
-                return;
-            }
-        }
-    }
-}
-
-/// Converts a watched change.
-pub fn to_watch_step(change: &WatchChange, deleted: bool) -> Option<WatchStep> {
-    let key = Key(change.record.key.clone()?);
-    let revision = change.record.mod_revision.0;
-    let kind = if deleted {
-        EventKind::Delete
-    } else {
-        EventKind::Put(value_id(change.record.value.as_deref()?))
-    };
-    Some(WatchStep::Event(Event {
-        revision,
-        key,
-        kind,
-    }))
 }
 
 /// Converts a record.

@@ -219,6 +219,7 @@ proptest! {
         let verdict = linearizable(&run.history);
         prop_assert!(!matches!(verdict, Verdict::Violation(_)), "{verdict:#?}");
         prop_assert!(verdict.is_linearizable() || shape.unknown > 5, "{verdict:?}");
+        prop_assert_eq!(check::counterexample(&run.history), None);
         prop_assert_eq!(check::revisions(&run.history), vec![]);
         prop_assert_eq!(check::sessions(&run.history, &run.log), vec![]);
         prop_assert_eq!(check::durability(&run.history, &run.log, &run.state), vec![]);
@@ -233,6 +234,8 @@ proptest! {
         let Some(spoilt) = spoil(&run, &mut Dice(seed)) else { return Ok(()) };
         let verdict = linearizable(&spoilt);
         prop_assert!(!verdict.is_linearizable(), "{spoilt:#?}");
+        let is_shown = check::counterexample(&spoilt).is_some_and(|one| !one.wrong.is_empty());
+        prop_assert!(is_shown || !matches!(verdict, Verdict::Violation(_)));
         prop_assert!(matches!(verdict, Verdict::Violation(_)) || shape.unknown > 5, "{verdict:?}");
     }
 

@@ -71,7 +71,7 @@ terms.
 ```console
 $ storm handbook --check         # check that these pages match the code
 $ storm handbook                 # write them again
-$ storm replay NAME --seed N     # print one run, event by event
+$ storm replay NAME --seed N     # print one run, event by event; --html writes it as a page
 ```
 ";
 

@@ -282,7 +282,8 @@ fn evidence(model: &PageData, run: &Report) -> String {
          - Version {}; combined trace hash `{}`. The same code and seeds give the same hash and the same page: \
          `storm handbook --check` verifies that.\n\
          {}`(none)`.\n\
-         - Replay the run above: `{}`\n\n\
+         - Replay the run above: `{replay}`\n\
+         - See it as a [page](../replay.md): `{replay} --html`\n\n\
          Events in {}, with the number of runs in which each happened:\n\n| Runs | Event |\n| ---: | --- |\n",
         model.sum(|run| run.operations),
         model.sum(|run| run.acknowledged),
@@ -290,12 +291,12 @@ fn evidence(model: &PageData, run: &Report) -> String {
         env!("CARGO_PKG_VERSION"),
         model.hash,
         super::files::BUILT_ON,
-        run.replay_command(),
         if count == 1 {
             "one run".to_owned()
         } else {
             format!("the {count} runs")
         },
+        replay = run.replay_command(),
     );
     for (probe, runs) in model.probes() {
         // Writing to a string cannot fail.

@@ -115,6 +115,7 @@ pub(super) struct Core {
     pending_notes: Vec<(Duration, Note)>,
     /// Statistics of the run.
     pub(super) counters: Counters,
+    pub(super) capture: Option<super::Capture>,
     /// The network has ended; the pump ends, too.
     pub(super) ended: bool,
 }
@@ -181,6 +182,7 @@ impl Core {
             pending_wakers: Vec::new(),
             pending_notes: Vec::new(),
             counters: Counters::default(),
+            capture: None,
             ended: false,
         }
     }

@@ -8,7 +8,7 @@
 //! Map: [`Network`] is the interface for the simulator (its faults are in `faults`), `stream` the
 //! interface for nodes; `core` has state, event queue and pump; `dial`, `pipe`, `window` and
 //! `shutdown` are the behaviour of connections; `conn` and `link` are plain state; `config` and
-//! `trace` are configuration and statistics.
+//! `trace` are configuration and statistics; `capture` copies the traffic for the replay page.
 //!
 //! Invariants: bytes of one direction arrive in order and once; nothing arrives through a blocked
 //! link; a process that has ended neither sends nor receives; the same seed and the same calls give
@@ -18,6 +18,7 @@
 //! keep-alive probes of idle connections (Linux sends the first after two hours), path MTU,
 //! congestion control.
 
+mod capture;
 pub mod config;
 mod conn;
 mod core;
@@ -30,6 +31,7 @@ mod stream;
 mod trace;
 mod window;
 
+pub use capture::{Capture, Flow};
 pub use config::{NetConfig, Span};
 pub use stream::{HostNet, SimListener, SimStream};
 pub use trace::{Counters, HostName, NetTrace, Note, Pair};
@@ -80,6 +82,11 @@ impl Network {
             ProcessId { host, incarnation }
         });
         HostNet::new(Arc::clone(&self.shared), process)
+    }
+
+    /// Copies all traffic into `capture` from now on.
+    pub fn set_capture(&self, capture: Option<Capture>) {
+        self.shared.with(|core| core.capture = capture);
     }
 
     /// Statistics of the run.

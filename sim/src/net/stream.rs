@@ -155,8 +155,14 @@ impl AsyncRead for SimStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let (id, side) = (self.id, self.side);
-        self.shared
-            .with(|core| core.poll_read(id, side, buffer, context))
+        self.shared.with(|core| {
+            let before = buffer.filled().len();
+            let read = core.poll_read(id, side, buffer, context);
+            if let Some(capture) = &core.capture {
+                capture.on_read(core, id, side, buffer.filled().len() - before);
+            }
+            read
+        })
     }
 }
 
@@ -167,8 +173,13 @@ impl AsyncWrite for SimStream {
         buffer: &[u8],
     ) -> Poll<io::Result<usize>> {
         let (id, side) = (self.id, self.side);
-        self.shared
-            .with(|core| core.poll_write(id, side, buffer, context))
+        self.shared.with(|core| {
+            let written = core.poll_write(id, side, buffer, context);
+            if let (Some(capture), Poll::Ready(Ok(count))) = (&core.capture, &written) {
+                capture.on_write(core, id, side, &buffer[..*count]);
+            }
+            written
+        })
     }
 
     /// Writes are not buffered, so there is nothing to flush.

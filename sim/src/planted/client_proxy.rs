@@ -4,6 +4,7 @@
 //! Edits keep the length wherever another part of the message depends on it. Request bodies pass
 //! unchanged.
 
+use super::etcd_bugs;
 use bytes::{Bytes, BytesMut};
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Net, Stream};
@@ -35,6 +36,20 @@ pub(super) enum ClientApiBug {
     KeptTokens,
     /// Range reads at an old revision read the current one.
     CurrentRevision,
+    /// Ranges of etcd's clients are serializable.
+    EtcdSerializable,
+    /// Deletions are hidden from etcd's watchers.
+    EtcdHiddenDeletes,
+}
+
+impl ClientApiBug {
+    /// The port whose connections are edited.
+    pub(super) fn port(self) -> u16 {
+        match self {
+            Self::EtcdSerializable | Self::EtcdHiddenDeletes => crate::etcd_clients::PORT,
+            _ => 8080,
+        }
+    }
 }
 
 /// A node's network with a proxy for client connections.
@@ -59,7 +74,7 @@ impl NetDriver for ClientProxy {
         let address = address.to_owned();
         Box::pin(async move {
             let listener = inner.listen(&address).await?;
-            if !address.ends_with(":8080") {
+            if !address.ends_with(&format!(":{}", bug.port())) {
                 return Ok(listener);
             }
             Ok(Box::new(ProxyListener {
@@ -145,6 +160,9 @@ impl ConnectionEditor {
     /// Takes bytes that can be forwarded: the complete head of a request, edited, or anything else
     /// unchanged.
     fn take_request(&mut self, from: &mut BytesMut) -> Option<Bytes> {
+        if self.bug == ClientApiBug::EtcdSerializable {
+            etcd_bugs::make_serializable(from);
+        }
         let begins = |method: &&[u8]| from.iter().zip(*method).all(|(a, b)| a == b);
         if from.is_empty() {
             return None;
@@ -166,6 +184,7 @@ impl ConnectionEditor {
     /// Edits a part of the responses in place.
     fn edit_answer(&mut self, piece: &mut BytesMut) {
         match self.bug {
+            ClientApiBug::EtcdHiddenDeletes => etcd_bugs::hide_deletes(piece),
             ClientApiBug::ZeroAge => zero_age(piece),
             ClientApiBug::HiddenChanges => self.hide_changes(piece),
             _ => {}

@@ -5,15 +5,22 @@
     reason = "the simulator's command line uses the terminal and writes a report"
 )]
 
-use super::search::{Finding, check_without_bugs, search};
+use super::search::{Finding, Hit, check_without_bugs, search};
 use super::{Bug, PlantedBug, all, find, find_scenario};
-use crate::cli::{ReplayArgs, parallel_runs, print_events};
-use crate::runner::{Job, run_all};
+use crate::cli::parallel_runs;
+use crate::plan::Plan;
+use crate::plan_command;
+use crate::replay_command::{ReplayArgs, run_and_show};
+use crate::runner::Job;
+use crate::shrink::shrink;
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
+
+/// Most steps of a plan after shrinking.
+const SHRUNK_STEPS_MAX: usize = 20;
 
 #[derive(Args)]
 pub struct PlantedArgs {
@@ -25,6 +32,9 @@ pub struct PlantedArgs {
     /// Search only for this bug (repeatable)
     #[arg(long)]
     bug: Vec<String>,
+    /// Also shrink each failing plan, with this many tries; at most 20 steps may remain
+    #[arg(long, value_name = "RUNS")]
+    shrink: Option<u64>,
     /// List the bugs and how they are injected
     #[arg(long)]
     list: bool,
@@ -68,9 +78,13 @@ pub fn planted(args: &PlantedArgs) -> Result<bool> {
         .context("creating --json")?;
     let at_once = parallel_runs(args.jobs);
     let mut findings = Vec::new();
+    let mut are_small = true;
     for bug in bugs {
         let finding = search(bug, args.seeds_max, at_once);
         print_finding(&finding);
+        if let (Some(hit), Some(runs_max)) = (&finding.hit, args.shrink) {
+            are_small &= shrink_hit(bug, hit, runs_max)?;
+        }
         findings.push(finding);
     }
     check_without_bugs(&mut findings, at_once);
@@ -93,7 +107,7 @@ pub fn planted(args: &PlantedArgs) -> Result<bool> {
         findings.len(),
         cpu_ms / 1_000
     );
-    Ok(good == findings.len())
+    Ok(good == findings.len() && are_small)
 }
 
 /// The bugs called `names`, or all if there are no names.
@@ -172,10 +186,21 @@ fn replay_with_bug(bug: &str, is_active: bool, run: &ReplayArgs) -> Result<bool>
         planted_bug: Some(PlantedBug { bug, is_active }),
         ..Job::new(&scenario, seed, Some(run.level()))
     };
-    let mut good = true;
-    run_all([job], 1, |report| {
-        good = report.failures.is_empty();
-        print_events(&report, run);
+    run_and_show(job, run)
+}
+
+/// Shrinks the run that found a bug. False if too many steps remain.
+fn shrink_hit(bug: &'static Bug, hit: &Hit, runs_max: u64) -> Result<bool> {
+    let planted = Some(PlantedBug {
+        bug,
+        is_active: true,
     });
-    Ok(good)
+    let scenario = plan_command::find_scenario(&hit.scenario, planted)?;
+    let whole = Plan::of(&scenario, hit.seed, planted);
+    let small = shrink(&whole, hit.checker, runs_max, plan_command::failures_of_bug);
+    let is_small = small.steps.len() <= SHRUNK_STEPS_MAX;
+    let verdict = if is_small { "shrunk" } else { "TOO LONG" };
+    println!("{verdict:8} from {}", plan_command::size(&whole));
+    println!("         to   {}", plan_command::size(&small));
+    Ok(is_small)
 }

@@ -20,6 +20,7 @@ pub mod checker;
 mod client_proxy;
 pub mod command;
 mod data_dir;
+mod etcd_bugs;
 mod executor;
 mod injector;
 mod kafka_bugs;
@@ -156,7 +157,10 @@ impl TryFrom<PlantedBugText> for PlantedBug {
 /// All planted bugs. The first one must always be found: it shows that failures are reported at
 /// all.
 pub fn all() -> impl Iterator<Item = &'static Bug> {
-    BUGS.iter().chain(&WORKER_BUGS).chain(&KAFKA_BUGS)
+    BUGS.iter()
+        .chain(&etcd_bugs::ETCD_BUGS)
+        .chain(&WORKER_BUGS)
+        .chain(&KAFKA_BUGS)
 }
 
 /// Bugs of managers: log, store, and connections to peers and clients.
@@ -490,6 +494,11 @@ impl Bug {
                     PeerProtocolBug::MixedGroups | PeerProtocolBug::SameStart
                 )
         )
+    }
+
+    /// Whether clients must use etcd's protocol.
+    pub fn needs_etcd(&self) -> bool {
+        matches!(self.injection, Injection::ClientApi(bug) if bug.port() == crate::etcd_clients::PORT)
     }
 
     /// The scenarios in which to search for it.

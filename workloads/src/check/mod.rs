@@ -18,6 +18,7 @@
 //! changes in order, as a watch from revision 1 shows them after the faults. A checker reports only
 //! what is certainly wrong. If an unknown outcome could explain an observation, it is not reported.
 
+mod counterexample;
 mod durability;
 pub mod fleet;
 mod hints;
@@ -38,6 +39,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use counterexample::{Counterexample, counterexample};
 pub use durability::durability;
 pub use linearizable::{STEPS_MAX, Verdict, Violation, linearizable, linearizable_within};
 pub use ranges::ranges;

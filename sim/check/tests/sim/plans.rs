@@ -59,7 +59,9 @@ fn failing_plan_shrinks_to_the_cause() {
         (small.client_config.mix.len(), small.client_config.keys),
         (1, 1)
     );
-    assert!(small.duration < whole.duration);
+    assert!(small.duration.as_millis() <= 1_400, "{:?}", small.duration);
+    let action = &small.steps[0].step.action;
+    assert!(matches!(action, scenarios::Action::BitRot { down_s, .. } if down_s.high <= 0.4));
     assert!(small.scenario.expect.iter().all(|one| one.after.is_none()));
     // Without runs to spend, the plan is unchanged.
     assert_eq!(shrink(&whole, &kind, 0, run).steps.len(), whole.steps.len());

@@ -1,0 +1,140 @@
+//! `storm replay --html`: one self-contained page that shows a run.
+//!
+//! A run at `Level::Traffic` captures its connections. After the run, [`Details::of`] turns that
+//! into messages (`messages`) and adds terms and client operations. [`render`] puts the data and
+//! the files of `assets` into one page. `ci/replay-page` tests it in a browser.
+
+mod messages;
+
+pub use messages::{Class, Message};
+
+use crate::planted::Checker;
+use crate::report::{EventLine, Report};
+use crate::timeline::Timeline;
+use crate::trace::{Level, Recording, micros};
+use rt::Event;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use workloads::check::{Counterexample, counterexample};
+use workloads::history::{Consistency, History, Input, Operation};
+
+/// Lines after this many are left out of the page, except for those of the story.
+const LINES_MAX: usize = 500_000;
+
+/// The parts of the page's script, in the order in which they run.
+const SCRIPT: [&str; 4] = [
+    include_str!("assets/model.js"),
+    include_str!("assets/chart.js"),
+    include_str!("assets/failures.js"),
+    include_str!("assets/app.js"),
+];
+
+/// What the page needs besides the lines of a report.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Details {
+    /// Unlike the timeline of a report, it also exists after a panic.
+    pub timeline: Timeline,
+    /// Time, manager and term of each change of a role in the control group.
+    pub terms: Vec<(u64, String, u64)>,
+    /// The last id of each manager.
+    pub ids: BTreeMap<String, u64>,
+    pub messages: Vec<Message>,
+    /// Messages after this time are missing: there were too many.
+    pub messages_end_us: Option<u64>,
+    pub operations: Vec<ClientOperation>,
+    pub counterexample: Option<Counterexample>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ClientOperation {
+    pub client: u64,
+    pub id: u64,
+    pub call_us: u64,
+    pub return_us: Option<u64>,
+    pub request: String,
+    pub answer: String,
+}
+
+impl Details {
+    /// The details of a run that has ended; none unless it captured its traffic.
+    pub(crate) fn of(recording: &Recording<'_>) -> Option<Details> {
+        let (flows, full_at) = recording.capture?.take();
+        let history = History {
+            operations: recording.clients.history().operations,
+        };
+        let terms = recording.events.iter().filter_map(|one| match &one.event {
+            Event::RoleChanged { term, .. } => Some((micros(one.at), one.place.clone(), term.0)),
+            _ => None,
+        });
+        let is_violation = |failure: &String| Checker::of(failure) == Some(Checker::Linearizable);
+        let is_violated = recording.failures.iter().any(is_violation);
+        let ids = recording.ids.iter();
+        Some(Details {
+            timeline: recording.timeline?.clone(),
+            terms: terms.collect(),
+            ids: ids.map(|(name, id)| (name.clone(), id.0)).collect(),
+            messages: messages::messages(&flows),
+            messages_end_us: full_at.map(micros),
+            operations: history.operations.iter().map(client_operation).collect(),
+            counterexample: is_violated.then(|| counterexample(&history)).flatten(),
+        })
+    }
+}
+
+fn client_operation(operation: &Operation) -> ClientOperation {
+    let consistency = match operation.input {
+        Input::Get { consistency, .. } => match consistency {
+            Consistency::Linearizable => "linearizable ",
+            Consistency::Bounded => "bounded ",
+            Consistency::Local => "local ",
+        },
+        _ => "",
+    };
+    ClientOperation {
+        client: operation.client,
+        id: operation.id,
+        call_us: operation.call_ns / 1_000,
+        return_us: operation.return_ns.map(|at| at / 1_000),
+        request: format!("{consistency}{}", operation.input),
+        answer: operation.output.to_string(),
+    }
+}
+
+/// The data of the page, as `model.js` reads it.
+#[derive(Serialize)]
+struct PageData<'a> {
+    scenario: &'a str,
+    seed: u64,
+    profile: &'a str,
+    hash: &'a str,
+    /// The name of the checker, if the failure has one, and the text.
+    failures: Vec<(Option<&'static str>, &'a str)>,
+    lines: Vec<&'a EventLine>,
+    /// After this time there are only the lines of the story.
+    lines_end_us: Option<u64>,
+    /// None if the process of the run was killed.
+    details: Option<&'a Details>,
+}
+
+pub fn render(report: &Report) -> String {
+    let (first, rest) = report.lines.split_at(report.lines.len().min(LINES_MAX));
+    let story = rest.iter().filter(|line| line.level == Level::Story as u8);
+    let failures = report.failures.iter();
+    let failures = failures.map(|text| (Checker::of(text).map(Checker::name), text.as_str()));
+    let data = PageData {
+        scenario: &report.scenario,
+        seed: report.seed,
+        profile: &report.profile,
+        hash: &report.hash,
+        failures: failures.collect(),
+        lines: first.iter().chain(story).collect(),
+        lines_end_us: rest.first().map(|line| line.at_us),
+        details: report.details.as_ref(),
+    };
+    let data = serde_json::to_string(&data).expect("all keys are strings");
+    include_str!("assets/page.html")
+        .replace("/* style */", include_str!("assets/style.css"))
+        .replace("/* script */", &SCRIPT.concat())
+        // No text of the run may end the element.
+        .replace("/* data */", &data.replace('<', "\\u003c"))
+}

@@ -1,0 +1,104 @@
+//! The watcher that uses the HTTP API.
+
+use super::{HistoryRecorder, value_id};
+use crate::check::{WatchRecord, WatchStep};
+use crate::history::{Event, EventKind, Key};
+use api_types::kv::WatchChange;
+use base::error::Code;
+use base::types::Revision;
+use client::watch::WatchUpdate;
+use client::{Client, Range};
+use rt::Clock;
+use std::time::Duration;
+
+/// Watches all changes from the first revision until `until` returns true.
+pub async fn watch_all(
+    client: Client,
+    name: String,
+    recorder: HistoryRecorder,
+    clock: Clock,
+    until: impl Fn() -> bool,
+) {
+    let record = WatchRecord {
+        name,
+        start_revision: 1,
+        prefix: String::new(),
+        steps: Vec::new(),
+    };
+    let place = recorder.write(|notes| {
+        notes.watches.push(record);
+        notes.watches.len() - 1
+    });
+    let mut from = Revision(1);
+    // The last recorded revision and the number of its events. A new watch sends them again.
+    let mut last = (0, 0);
+    // Compacted history cannot be read again, so the record ends there. The check verifies that the
+    // history could be compacted.
+    let gone = |from: Revision, last: u64| {
+        let next = from.0 + u64::from(from.0 == last);
+        let step = WatchStep::Compacted {
+            resume_at: next + 1,
+        };
+        recorder.write(|notes| notes.watches[place].steps.push(step));
+    };
+    while !until() {
+        let mut watch = match client.watch(&Range::All, Some(from)).await {
+            Ok(watch) => watch,
+            Err(error) if error.code == Code::Compacted => return gone(from, last.0),
+            Err(_) => {
+                clock.sleep(Duration::from_millis(200)).await;
+                continue;
+            }
+        };
+        let mut known = if from.0 == last.0 { last.1 } else { 0 };
+        loop {
+            let told = match watch.next().await {
+                Ok(told) => told,
+                Err(error) if error.code == Code::Compacted => {
+                    return gone(from, last.0);
+                }
+                Err(_) => break,
+            };
+            let (step, next) = match told {
+                WatchUpdate::Put(change) => (to_watch_step(&change, false), None),
+                WatchUpdate::Delete(change) => (to_watch_step(&change, true), None),
+                WatchUpdate::Progress(revision) => (
+                    Some(WatchStep::Progress(revision.0)),
+                    Some(Revision(revision.0 + 1)),
+                ),
+            };
+            from = next.unwrap_or(from);
+            if let Some(WatchStep::Event(event)) = &step {
+                if event.revision == last.0 && known > 0 {
+                    known -= 1;
+                    continue;
+                }
+                let same = if event.revision == last.0 { last.1 } else { 0 };
+                last = (event.revision, same + 1);
+                from = Revision(event.revision);
+            }
+            if let Some(step) = step {
+                recorder.write(|notes| notes.watches[place].steps.push(step));
+            }
+            if until() {
+                return;
+            }
+        }
+    }
+}
+
+/// Converts a watched change.
+pub fn to_watch_step(change: &WatchChange, deleted: bool) -> Option<WatchStep> {
+    let key = Key(change.record.key.clone()?);
+    let revision = change.record.mod_revision.0;
+    let kind = if deleted {
+        EventKind::Delete
+    } else {
+        EventKind::Put(value_id(change.record.value.as_deref()?))
+    };
+    Some(WatchStep::Event(Event {
+        revision,
+        key,
+        kind,
+    }))
+}
