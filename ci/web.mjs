@@ -73,7 +73,8 @@ await go("");
 await see("No services yet");
 seaworthy("service", "create", "web", "--replicas", "4", "--", "sh", "-c", loop);
 seaworthy("service", "create", "mail", "--replicas", "2", "--", "sleep", "1000");
-seaworthy("service", "create", "images", "--image", "registry.example/images:1");
+const nowhere = ["--constraint", "node.labels.gpu==yes"];
+seaworthy("service", "create", "images", "--image", "registry.example/images:1", ...nowhere);
 await see("service images has 0 of 1 tasks");
 check(true, "new services appear without reloading");
 await judge("overview");
@@ -115,6 +116,48 @@ await go("services/images");
 await see("Why tasks wait");
 await shot("waits");
 
+// An alert leads to the handbook.
+await go("alerts");
+await see("SeaworthyNoLeader");
+await judge("alerts");
+await page.locator("li", { hasText: "service images" }).getByText("What to do").click();
+await see("seaworthy service explain NAME");
+await judge("alert");
+await shot("alert");
+
+// The lag of a topic moves. Only one manager coordinates groups, but all can say it.
+seaworthy("topic", "create", "orders", "--partitions", "3");
+seaworthy("topic", "produce", "orders", "first");
+seaworthy("group", "reset-offsets", "billing", "--topic", "orders", "--to", "start");
+await go("topics");
+await page.getByRole("row", { name: /orders.* 1 billing/ }).waitFor();
+await judge("topics");
+await shot("topics");
+await page.getByRole("link", { name: "orders" }).click();
+seaworthy("topic", "produce", "orders", "second");
+await page.getByRole("row", { name: /billing.* 2$/ }).waitFor();
+await judge("topic");
+await shot("topic");
+const json = async (address) => (await fetch(address)).json();
+for (const { name, http } of (await json(`${url}/v1/cluster`)).members) {
+  const { groups } = await json(`http://${http}/v1/groups?forward=true`);
+  const { lag } = await json(`http://${http}/v1/groups/${groups[0].name}?forward=true`);
+  check(lag === 2, `${name} knows the lag`);
+}
+
+// Connections to a published port.
+const port = String(Number(new URL(url).port) + 50);
+const server = "require('http').createServer((_, out) => out.end('1')).listen(process.env.PORT)";
+seaworthy("service", "create", "shop", "-p", port, "--wait", "--", process.execPath, "-e", server);
+await go("services/shop");
+const calling = setInterval(() => json(`http://127.0.0.2:${port}`).catch(() => {}), 500);
+await see(/→ shop\.1/);
+clearInterval(calling);
+await judge("traffic");
+await shot("traffic");
+await go("");
+seaworthy("service", "rm", "shop");
+
 // Drain a worker.
 await go("nodes/w1");
 await click("Drain");
@@ -149,6 +192,45 @@ await go("nodes");
 await judge("nodes");
 await go("events");
 await judge("events");
+
+// A large cluster. A second tab gets copies of a real worker and a real task, and the tasks change.
+const large = await browser.newPage({ viewport: { width: 1280, height: 860 } });
+large.setDefaultTimeout(60_000);
+const worker = (await json(`${url}/v1/nodes`)).nodes.find((one) => one.name === "w2");
+const task = (await json(`${url}/v1/tasks`)).tasks.find((one) => one.state === "running");
+await large.addInitScript(([worker, task]) => {
+  const real = fetch;
+  const many = (length, make) => Array.from({ length }, (_, id) => make(id));
+  const nodes = many(1_000, (id) => ({ ...worker, id, name: `w${id}` }));
+  const put = (id) => `event: put\ndata: ${JSON.stringify({ ...task, id, slot: id, node_id: id % 1_000 })}\n\n`;
+  const start = (stream) => {
+    const send = (text) => stream.enqueue(new TextEncoder().encode(text));
+    send(`${many(10_000, put).join("")}event: progress\ndata: {}\n\n`);
+    setInterval(() => send(many(20, put).join("")), 200);
+  };
+  window.fetch = async (path, options) => {
+    if (path.startsWith("/v1/nodes?")) return Response.json({ nodes });
+    if (path.startsWith("/v1/watch/tasks")) return new Response(new ReadableStream({ start }));
+    return real(path, options);
+  };
+}, [worker, task]);
+// Processor time, so that a busy machine does not fail the test.
+const session = await large.context().newCDPSession(large);
+await session.send("Performance.enable", { timeDomain: "threadTicks" });
+const used = async () =>
+  (await session.send("Performance.getMetrics")).metrics.find((one) => one.name === "TaskDuration").value;
+for (const [path, last] of [["", "[title^=w999]"], ["tasks", "[aria-rowcount='10001']"]]) {
+  await large.goto(`${url}/#/${path}`);
+  await large.locator(last).waitFor();
+  await large.screenshot({ path: `${shots}/large-${path || "overview"}.png` });
+  const before = await used();
+  await large.evaluate(async () => {
+    for (let frame = 0; frame < 100; frame++) await new Promise(requestAnimationFrame).then(() => scrollBy(0, 40));
+  });
+  const frameMs = 10 * ((await used()) - before);
+  check(frameMs < 16, `1,000 workers, 10,000 tasks: scrolling #/${path} takes ${frameMs.toFixed(1)} ms a frame`);
+}
+await large.close();
 
 // Login.
 const key = seaworthy("key", "create", "ann", "--all").match(/swk-\S+/)[0];

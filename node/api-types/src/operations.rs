@@ -380,10 +380,10 @@ operations! {
         [NotFound, Conflict, Compacted, FutureRevision];
     /// Lists consumer groups, by name.
     ListGroups: GET "/v1/groups" -> Json<GroupsAnswer>,
-        PartitionRead, Read(Group), [LIMIT, CONTINUE, NAME_PREFIX], [Conflict];
+        PartitionRead, Read(Group), [LIMIT, CONTINUE, NAME_PREFIX, FORWARD], [Conflict, Unreachable];
     /// Returns a consumer group with its members, and its offset and lag in each partition.
     ShowGroup: GET "/v1/groups/{name}" -> Json<GroupAnswer>,
-        PartitionRead, Read(Group), [GROUP], [NotFound, Conflict];
+        PartitionRead, Read(Group), [GROUP, FORWARD], [NotFound, Conflict, Unreachable];
     /// Sets the offsets of a consumer group. It must have no members.
     ResetGroup: POST "/v1/groups/{name}/offsets" (Json<ResetRequest>) -> Json<ResetAnswer>,
         PartitionWrite, Operate(Group) + TopicOfBody, [GROUP], [NotFound, Conflict];

@@ -375,6 +375,9 @@ params! {
     AFTER_KEY: Bytes = Query "after";
     /// Maximum number of records to return, at most `limits.range_max`.
     RANGE_LIMIT: u64 = Query "limit";
+    /// If another manager coordinates the consumer groups, ask it instead of returning
+    /// `not_leader`. For clients that reach only one manager, such as the web page.
+    FORWARD: bool = Query "forward";
     /// Return keys without values.
     KEYS_ONLY: bool = Query "keys_only";
     /// Return only the number of keys.

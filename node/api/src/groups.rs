@@ -1,23 +1,37 @@
 //! Consumer groups: list, show and delete them, and set their offsets.
 
+use super::leaders::ask;
 use super::lists::page;
 use super::reply::{Reply, reply};
 use super::request::{ApiRequest, invalid};
 use super::services::not_found;
 use super::streams::{broker, find_topic, group_error, manager, not_leader, within};
 use super::topics::{extents, show_anywhere};
-use api_types::params::{GROUP, NAME_PREFIX};
+use api_types::Call;
+use api_types::operations::{ListGroups, ShowGroup};
+use api_types::params::{CONTINUE, FORWARD, GROUP, LIMIT, NAME_PREFIX};
 use api_types::streams::{
     GroupAnswer, GroupInfo, GroupMember, GroupOffset, GroupsAnswer, RemovedAnswer, ResetAnswer,
     ResetOffset, ResetRequest, ResetTo,
 };
-use base::error::{Code, Error};
+use base::error::{Code, Error, Leader};
 use kafka::Broker;
 use kafka::messages::groups::assigned_partitions;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use stream::ErrorCode;
 use stream::group::Sender;
 use stream::offsets::{Commit, Committed, TopicPartition};
+
+/// Time for the coordinator's answer to a forwarded request.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The coordinator, if it is another manager and the caller wants the request forwarded.
+fn forward_to(call: &ApiRequest, broker: &dyn Broker) -> Option<Leader> {
+    call.get(&FORWARD).filter(|is_wanted| *is_wanted)?;
+    let coordinator = manager(call, broker.coordinator("").ok()?)?;
+    (coordinator.id != call.api.handle.status().id).then_some(coordinator)
+}
 
 /// Refuses a request for a group that another manager coordinates.
 fn check_coordinator(call: &ApiRequest, broker: &dyn Broker, group: &str) -> Result<(), Error> {
@@ -48,6 +62,13 @@ async fn committed(
 
 pub(super) async fn list(call: ApiRequest) -> Result<Reply<GroupsAnswer>, Error> {
     let broker = broker(&call)?;
+    if let Some(coordinator) = forward_to(&call, &*broker) {
+        let request = Call::<ListGroups>::new()
+            .with_some(&LIMIT, call.get(&LIMIT))
+            .with_some(&CONTINUE, call.get(&CONTINUE))
+            .with_some(&NAME_PREFIX, call.get(&NAME_PREFIX));
+        return reply(ask(&call, &coordinator, request, FORWARD_TIMEOUT).await?);
+    }
     // One manager coordinates all groups.
     match check_coordinator(&call, &*broker, "") {
         Err(error) if error.code != Code::NotFound => return Err(error),
@@ -74,6 +95,10 @@ pub(super) async fn list(call: ApiRequest) -> Result<Reply<GroupsAnswer>, Error>
 
 pub(super) async fn show(call: ApiRequest) -> Result<Reply<GroupAnswer>, Error> {
     let (broker, name) = (broker(&call)?, call.required(&GROUP));
+    if let Some(coordinator) = forward_to(&call, &*broker) {
+        let request = Call::<ShowGroup>::new().with(&GROUP, name);
+        return reply(ask(&call, &coordinator, request, FORWARD_TIMEOUT).await?);
+    }
     check_coordinator(&call, &*broker, &name)?;
     let group = broker.describe_group(&name);
     let group = group.map_err(|code| group_error(&name, code))?;

@@ -1,12 +1,13 @@
 // The web page of a manager.
 //
 // Reading order: `cluster.js`, the state that the page keeps current; `overview.js`, `services.js`,
-// `tasks.js`, `nodes.js` and `events.js`, the pages; `actions.js`, changes; `parts.js` and
-// `words.js`, what they share; `client.js`, requests.
+// `tasks.js`, `nodes.js`, `topics.js`, `alerts.js` and `events.js`, the pages; `actions.js`,
+// changes; `parts.js` and `words.js`, what they share; `client.js`, requests.
 //
 // After a change of the state everything is built again from it, and Preact updates what differs.
 
 import { html, render, useEffect, useState } from "./ui.js";
+import { Alert, Alerts } from "./alerts.js";
 import { key, pageOf } from "./client.js";
 import { askForKey, isOutdated, restart, start, state, subscribe } from "./cluster.js";
 import { EventLog } from "./events.js";
@@ -14,6 +15,7 @@ import { Node, Nodes } from "./nodes.js";
 import { Overview } from "./overview.js";
 import { Service, Services } from "./services.js";
 import { Task, Tasks } from "./tasks.js";
+import { Topic, Topics } from "./topics.js";
 
 const PAGES = [
   { name: "Overview", path: "", list: Overview },
@@ -25,6 +27,8 @@ const PAGES = [
   },
   { name: "Tasks", path: "tasks", list: Tasks, item: (id) => html`<${Task} id=${id} />` },
   { name: "Nodes", path: "nodes", list: Nodes, item: (name) => html`<${Node} name=${name} />` },
+  { name: "Topics", path: "topics", list: Topics, item: (name) => html`<${Topic} name=${name} />` },
+  { name: "Alerts", path: "alerts", list: Alerts, item: (name) => html`<${Alert} name=${name} />` },
   { name: "Events", path: "events", list: EventLog },
 ];
 

@@ -1,8 +1,8 @@
 // The state of the cluster, kept current.
 //
 // Services and tasks come from two watches, so any number of them costs nothing while nothing
-// changes. Members, nodes and events are polled. A browser opens at most six connections to a host,
-// for all tabs together. So there are no more streams than these two, and a hidden tab has none.
+// changes. Members, nodes, topics and events are polled. A browser opens at most six connections to
+// a host, for all tabs together. So there are only these two streams, and a hidden tab has none.
 
 import { ApiError, get, getList, readEvents } from "./client.js";
 
@@ -28,6 +28,9 @@ export const state = {
   services: new Map(),
   tasks: new Map(),
   nodes: [],
+  topics: [],
+  /** Why this manager lists no topics. */
+  topicsProblem: null,
   /** Newest first. */
   events: [],
   /** Grows with each change of the field, to know when derived lists are outdated. */
@@ -162,6 +165,19 @@ async function pollOnce() {
   state.auth = await get("/v1/auth?consistency=local");
   changed("nodes");
   await pollEvents();
+  await pollTopics();
+}
+
+/** A manager without a listener for Kafka is not asked again until the connection was lost. */
+async function pollTopics() {
+  if (state.topicsProblem && !state.problem) return;
+  try {
+    state.topics = await getList("/v1/topics?consistency=local", "topics");
+    state.topicsProblem = null;
+  } catch (error) {
+    if (error.code !== "conflict") throw error;
+    [state.topics, state.topicsProblem] = [[], `${error.message}: ${error.hint}`];
+  }
 }
 
 let isAsking = false;

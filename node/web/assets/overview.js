@@ -1,24 +1,13 @@
 // The first page: is everything healthy, and what runs where.
 
 import { html, useMemo, useState } from "./ui.js";
+import { AlertList, alerts } from "./alerts.js";
 import { pageOf } from "./client.js";
 import { isOutdated, state } from "./cluster.js";
 import { Events, Mark, State } from "./parts.js";
 import { ServiceTable } from "./services.js";
-import {
-  byName,
-  clockTime,
-  hasEnded,
-  missesTasks,
-  nodeState,
-  plural,
-  size,
-  taskState,
-} from "./words.js";
+import { byName, clockTime, hasEnded, nodeState, plural, taskState } from "./words.js";
 
-/** A disk with a smaller share and less bytes of free space is a problem, as for `cluster health`. */
-const FREE_SHARE_MIN = 0.15;
-const FREE_BYTES_MIN = 16 * 2 ** 30;
 const PROBLEMS_MAX = 8;
 /** Managers are not asked at the same moment, so a smaller difference says nothing. */
 const LAG_MIN = 100;
@@ -31,10 +20,9 @@ const CELLS_MAX = 40;
 export function Overview() {
   const workers = state.nodes.filter((node) => node.worker).sort(byName);
   const services = [...state.services.values()].sort(byName);
-  const { managers, others } = problems(workers, services);
   const [pointed, setPointed] = useState(null);
   return html`
-    <${Health} managers=${managers} others=${others} workers=${workers} services=${services} />
+    <${Health} workers=${workers} services=${services} />
     <div class="columns">
       <div>
         <section>
@@ -87,47 +75,16 @@ const important = (services) =>
         ...services.filter((one) => one.converged),
       ].slice(0, SERVICES_MAX);
 
-/** What needs attention, with the page that shows more. */
-function problems(workers, services) {
-  const managers = [];
-  const others = [];
-  for (const { name, health, unreachable } of state.managers) {
-    const components = Object.entries(health?.components ?? {});
-    const bad = components.filter(([, component]) => component.status !== "healthy");
-    const reasons = bad.map(([part, { message }]) => `${part}: ${message}`).join("; ");
-    if (!health) managers.push({ text: `manager ${name} is unreachable: ${unreachable}` });
-    else if (health.status !== "healthy")
-      managers.push({ text: `manager ${name} is ${health.status}: ${reasons}` });
-    const disk = health?.disk;
-    const isLow = disk && disk.free_bytes / disk.size_bytes < FREE_SHARE_MIN;
-    if (isLow && disk.free_bytes < FREE_BYTES_MIN) {
-      others.push({
-        text: `the disk of manager ${name} is nearly full: ${size(disk.free_bytes)} free`,
-      });
-    }
-  }
-  for (const node of workers.filter((node) => node.status === "down")) {
-    const since = clockTime(node.worker.changed_ms);
-    const href = `#/nodes/${encodeURIComponent(node.name)}`;
-    others.push({ text: `worker ${node.name} is down since ${since}`, href });
-  }
-  for (const service of services.filter(missesTasks)) {
-    const counts = `${service.running_tasks} of ${service.desired_tasks} tasks`;
-    const href = `#/services/${encodeURIComponent(service.name)}`;
-    others.push({ text: `service ${service.name} has ${counts}`, href });
-  }
-  return { managers, others };
-}
-
 /** The sentence of `seaworthy cluster health`. */
-function Health({ managers, others, workers, services }) {
-  const all = [...managers, ...others];
+function Health({ workers, services }) {
+  const all = alerts();
+  const managers = state.managers.filter(({ health }) => health?.status !== "healthy");
   let [kind, text] = ["ok", "Everything is healthy"];
   if (isOutdated()) [kind, text] = ["wait", `No news since ${clockTime(state.currentMs)}`];
   else if (!state.cluster.leader)
     [kind, text] = ["bad", "No leader: the cluster accepts no writes"];
   else if (managers.length) [kind, text] = ["bad", "Some managers are not healthy"];
-  else if (others.length) [kind, text] = ["wait", "All managers are healthy"];
+  else if (all.length) [kind, text] = ["wait", "All managers are healthy"];
   const wanted = services.reduce((sum, one) => sum + one.desired_tasks, 0);
   // A rollout may start new tasks before it stops the old ones.
   const running = services.reduce(
@@ -142,18 +99,7 @@ function Health({ managers, others, workers, services }) {
         ${ready} of ${plural(workers.length, "worker")} ready, ${plural(services.length, "service")},
         ${" "}${running.toLocaleString("en")} of ${plural(wanted, "task")} running
       </p>
-      ${
-        all.length > 0 &&
-        html`<ul class="problems ${all.length > 4 ? "many" : ""}">
-        ${all
-          .slice(0, PROBLEMS_MAX)
-          .map(
-            ({ text, href }) =>
-              html`<li key=${text}>${href ? html`<a href=${href}>${text}</a>` : text}</li>`,
-          )}
-        ${all.length > PROBLEMS_MAX && html`<li>and ${all.length - PROBLEMS_MAX} more</li>`}
-      </ul>`
-      }
+      ${all.length > 0 && html`<${AlertList} list=${all} max=${PROBLEMS_MAX} />`}
     </header>
   `;
 }

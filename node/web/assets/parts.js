@@ -39,6 +39,28 @@ export const Facts = ({ facts }) => html`
   </dl>
 `;
 
+/**
+ * Calls `read` again and again while the element is shown, less often if it takes long. Returns its
+ * last `value` or `error`.
+ */
+export function usePoll(read, inputs, pauseMs = 2_000) {
+  const [result, setResult] = useState({});
+  useEffect(() => {
+    let [isOver, timer] = [false, 0];
+    const poll = async () => {
+      const began = performance.now();
+      const next = !document.hidden && (await read().then((value) => ({ value }), (error) => ({ error })));
+      if (isOver) return;
+      if (next) setResult(next);
+      timer = setTimeout(poll, pauseMs + 4 * (performance.now() - began));
+    };
+    setResult({});
+    poll();
+    return () => ((isOver = true), clearTimeout(timer));
+  }, inputs);
+  return result;
+}
+
 const ROW_PX = 34;
 /** Rows are drawn in blocks of this size, one more above and below the window. */
 const BLOCK_ROWS = 10;

@@ -6,6 +6,7 @@ import { state } from "./cluster.js";
 import { ServiceActions } from "./actions.js";
 import { Ago, Events, Facts, Filter, Share, State, Table } from "./parts.js";
 import { TaskTable } from "./tasks.js";
+import { Traffic } from "./traffic.js";
 import { byName, missesTasks, program, serviceState } from "./words.js";
 
 /** Pause between two readings of the explanation. */
@@ -76,11 +77,12 @@ export function Service({ name }) {
       ["Program", html`<code>${program(spec)}</code>`],
     ]} />
     <${Rollout} service=${service} rollout=${rollout} />
-    <${Explanation} service=${service} />
+    <${Explanation} service=${service} tasks=${tasks} />
     <section>
       <h2>Tasks</h2>
       <${TaskTable} tasks=${tasks} of="service" />
     </section>
+    <${Traffic} name=${name} />
     <div class="columns even">
       <section>
         <h2>Events</h2>
@@ -120,7 +122,7 @@ function Rollout({ service, rollout }) {
 }
 
 /** Why tasks wait, from `explain`. Read again while they do. */
-function Explanation({ service }) {
+function Explanation({ service, tasks }) {
   const [answer, setAnswer] = useState(null);
   const [tick, setTick] = useState(0);
   const isWaiting = missesTasks(service) || service.tasks_by_state.pending > 0;
@@ -139,6 +141,10 @@ function Explanation({ service }) {
   const nodes = answer.tasks.flatMap((task) => task.nodes ?? []);
   // The first sentence counts the tasks, as the page does already.
   const [, ...reasons] = answer.summary;
+  // A task that has its worker may wait there, for example for its image.
+  const starting = tasks.find((task) => ["preparing", "starting"].includes(task.state) && task.message);
+  if (starting) reasons.push(`${starting.service}.${starting.slot}: ${starting.message}`);
+  if (reasons.length + nodes.length === 0) return null;
   return html`
     <section class="why">
       <h2>Why tasks wait</h2>

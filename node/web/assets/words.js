@@ -52,6 +52,8 @@ export function nodeState(node) {
   return { word: status, kind: status === "ready" ? "ok" : "busy" };
 }
 
+export const count = (number) => (Number.isFinite(number) ? number.toLocaleString("en") : "unknown");
+
 export const plural = (count, noun, nouns = `${noun}s`) =>
   `${count.toLocaleString("en")} ${count === 1 ? noun : nouns}`;
 

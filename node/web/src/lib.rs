@@ -18,6 +18,7 @@ pub struct Asset {
 const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
+const TEXT: &str = "text/plain; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
 /// Headers of every file.
@@ -65,6 +66,10 @@ assets! {
     "/web/services.js": JAVASCRIPT = "services.js";
     "/web/tasks.js": JAVASCRIPT = "tasks.js";
     "/web/nodes.js": JAVASCRIPT = "nodes.js";
+    "/web/topics.js": JAVASCRIPT = "topics.js";
+    "/web/traffic.js": JAVASCRIPT = "traffic.js";
+    "/web/alerts.js": JAVASCRIPT = "alerts.js";
+    "/web/alerts.md": TEXT = "../../../docs/handbook/alerts.md";
     "/web/events.js": JAVASCRIPT = "events.js";
     "/web/actions.js": JAVASCRIPT = "actions.js";
     "/web/vendor/preact.js": JAVASCRIPT = "vendor/preact.js";
