@@ -2,7 +2,7 @@
 library.
 
 Each command except `ready`, `leader` and `table` prints a result as one line of JSON. `table` reads all results from standard
-input. The differences between the two systems are in the table SYSTEMS.
+input. The differences between the systems are in the table SYSTEMS.
 """
 
 import argparse
@@ -47,7 +47,8 @@ def seaworthy_leads(answer, port):
 # Per system: how to write a key, how to request the leader, how to decode the response.
 SYSTEMS = {
     "etcd": (etcd_put, ("POST", "/v3/maintenance/status", "{}"), etcd_leads),
-    "seaworthy": (seaworthy_put, ("GET", "/cluster/leader", ""), seaworthy_leads),
+    "seaworthy": (etcd_put, ("POST", "/v3/maintenance/status", "{}"), etcd_leads),
+    "native": (seaworthy_put, ("GET", "/cluster/leader", ""), seaworthy_leads),
 }
 
 
@@ -216,17 +217,17 @@ def cells(run):
     return [f"{run['throughput_per_s']:,.0f}{errors}", latency, f"{cpu:.0f}" if cpu else "-", run["route"]]
 
 
-def load_rows(rows):
+def load_rows(rows, pair):
     for op in ("put", "get"):
         for clients in sorted({row["clients"] for row in rows if row.get("what") == op}):
-            etcd, ours = (best(rows, system, op, clients) for system in SYSTEMS)
+            etcd, ours = (best(rows, system, op, clients) for system in pair)
             ratio = etcd and ours and etcd["throughput_per_s"] and ours["throughput_per_s"] / etcd["throughput_per_s"]
             what = "put" if op == "put" else "linearizable get"
             many = "1 client" if clients == 1 else f"{clients:,} clients"
             yield [f"{what}, {many}", *cells(etcd), *cells(ours), better(ratio)]
 
 
-def single_rows(rows):
+def single_rows(rows, pair):
     """Rows with a single number, where smaller is better."""
     for name, what, field, unit in (
         ("leader killed, next accepted write, median", "failover", "ms", "ms"),
@@ -234,7 +235,7 @@ def single_rows(rows):
         ("CPU of three idle nodes", "idle", "cpu_percent", "% of a core"),
         ("memory of a node after the load", "after", "rss_mb", "MB"),
     ):
-        values = [[row[field] for row in rows if row.get("system") == s and row.get("what") == what] for s in SYSTEMS]
+        values = [[row[field] for row in rows if row.get("system") == s and row.get("what") == what] for s in pair]
         medians = [statistics.median(one) if one else None for one in values]
         spread = [f" ({min(one):,.0f} to {max(one):,.0f}, {len(one)} runs)" if len(one) > 1 else "" for one in values]
         shown = ["-" if m is None else f"{m:,.1f} {unit}{s}" for m, s in zip(medians, spread)]
@@ -257,12 +258,18 @@ def table(_args):
     for row in rows:
         if "note" in row:
             print(f"- {row['note']}")
-    print("- last column: how many times better Seaworthy is; above 1, Seaworthy is better\n")
+    print("- last column: how many times better the second is than the first")
     numbers = ["/s", "p50 / p99 / p99.9 ms", "server CPU us/op", "sent to"]
-    head = ["load", *(f"{system} {name}" for system in ("etcd", "Seaworthy") for name in numbers), "better"]
-    show(head, load_rows(rows))
-    print()
-    show(["what", "etcd", "Seaworthy", "better"], single_rows(rows))
+    for title, pair, names in (
+        ("Both with etcd's protocol", ("etcd", "seaworthy"), ("etcd", "Seaworthy")),
+        ("Each with its own protocol", ("etcd", "native"), ("etcd", "Seaworthy")),
+        ("The price of etcd's protocol in Seaworthy", ("native", "seaworthy"), ("own API", "etcd API")),
+    ):
+        print(f"\n{title}:\n")
+        head = ["load", *(f"{system} {name}" for system in names for name in numbers), "better"]
+        show(head, load_rows(rows, pair))
+        print()
+        show(["what", *names, "better"], single_rows(rows, pair))
 
 
 def label(args):

@@ -143,6 +143,7 @@ COMMANDS = [
     # Cluster
     c("member", "list", learns={"member": r"^([0-9a-f]+),"}, varies=[(r"^[0-9a-f]+, ", "ID, "), (r"http://127[^,]*", "URL")], needed=True),
     c("member", "list", "-w", "table", varies=[(r"http://127[^ ]*", "URL"), (r"\| +[0-9a-f]+ ", "| ID "), (r"[-+]+\n?", "-\n"), (r" +", " ")]),
+    c("member", "promote", "99"),
     c("member", "remove", "99"),
     c("endpoint", "health", varies=[(r"took = .*", "took")]),
     c(
@@ -156,7 +157,8 @@ COMMANDS = [
     c("move-leader", "99"),
     c(
         "snapshot", "save", "keys.snapshot",
-        differs="Refused: use `seaworthy backup create`",
+        varies=[(r'\{"level":"info".*\n', "")],
+        ignores="the file: it is a [backup](#snapshots)",
     ),
     c("make-mirror", "--help"),
     # Users

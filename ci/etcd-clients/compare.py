@@ -117,15 +117,13 @@ def main(only):
     try:
         for side in sides:
             side.wait()
-        # etcd begins with revision 1, Seaworthy with 0.
-        subprocess.run(sides[1].etcdctl(["put", "x", ""]), capture_output=True, env=ENVIRONMENT)
         for side, other in zip(sides, reversed(sides)):
             side.values["other"] = other.endpoint
             for args in (["put", "x", ""], ["del", "x"]):
                 subprocess.run(side.etcdctl(args), capture_output=True, env=ENVIRONMENT)
         if only == "--python":
             checks = os.path.join(os.path.dirname(__file__), "with_python.py")
-            return subprocess.run([os.environ["ETCD_PYTHON"], checks, sides[1].endpoint]).returncode
+            return subprocess.run([sys.executable, checks, sides[1].endpoint]).returncode
         if only.startswith("--random"):
             seed, count = (int(number) for number in only.split()[1:])
             return compare_random(sides, seed, count)
