@@ -207,7 +207,8 @@ impl Fleet {
             return Ok(CommandResult::Nothing);
         }
         let is_required = self.access.mode == AuthMode::Required;
-        if is_required && !self.has_administrator(Some(id), at.time_ms) {
+        let has_all_rights = key.grants.check_includes(&Grants::all()).is_ok();
+        if is_required && has_all_rights && !self.has_administrator(Some(id), at.time_ms) {
             let message = format!(
                 "nobody could administer the cluster without API key {id}: rotate it, or first create another one with all rights"
             );
