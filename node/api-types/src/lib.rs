@@ -32,6 +32,7 @@ pub mod operations;
 pub mod params;
 pub mod secrets;
 pub mod services;
+pub mod site;
 pub mod streams;
 pub mod text;
 pub mod tokens;

@@ -209,6 +209,8 @@ pub enum ExtraRight {
     Tokens,
     /// All rights: the operation can give them to everybody.
     AllRights,
+    /// `replicate`. It is sufficient without the role.
+    Replicate,
 }
 
 /// Adds the schema of a type to those of the generator, and returns a reference to it.

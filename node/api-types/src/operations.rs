@@ -48,6 +48,11 @@ use crate::secrets::{SecretAnswer, SecretRequest, SecretValue, SecretWritten, Se
 use crate::services::{
     ScaleRequest, ServiceAnswer, ServiceWritten, ServicesAnswer, TaskAnswer, TasksAnswer,
 };
+use crate::site::{
+    PairRequest, PrimaryAnswer, Promotion, RejoinRequest, SiteAnswer, SiteCatalogAnswer,
+    SiteCatalogRequest, SiteFeedAnswer, SiteKeysRequest, SiteLeasesRequest, SiteObjectsAnswer,
+    SiteObjectsRequest, SiteSource,
+};
 use crate::streams::{
     GroupAnswer, GroupsAnswer, PartitionAnswer, PartitionsRequest, ProduceRequest, ProducedAnswer,
     RecordsAnswer, RemovedAnswer, ResetAnswer, ResetRequest, RunbookPartitionHealth,
@@ -455,6 +460,39 @@ operations! {
     AdoptWorkers: POST "/v1/backup/adopt" -> Json<WriteHeader>,
         Write, Admin, [ALSO_FROM], [Conflict];
 
+    // Sites.
+
+    /// Returns the role of this cluster in a pair of sites, and the lag of a standby.
+    ShowSite: GET "/v1/site" -> Json<SiteAnswer>,
+        Read, Read, [], [];
+    /// Makes this cluster one site of a pair. The other site needs the same request.
+    PairSite: PUT "/v1/site" (Json<PairRequest>) -> Json<WriteHeader>,
+        Write, Admin + AllRights, [], [Conflict];
+    /// Ends the pairing on this site. It accepts writes and runs tasks, whatever the other does.
+    RemoveSite: DELETE "/v1/site" -> Json<WriteHeader>,
+        Write, Admin + AllRights, [], [Conflict];
+    /// Starts a failover to this standby. `GET /v1/site` shows its result.
+    PromoteSite: POST "/v1/site/failover" (Optional<Promotion>) -> Json<WriteHeader>,
+        Write, Admin, [], [Conflict];
+    /// Makes this fenced site a standby. It drops the changes that the new primary lacks.
+    RejoinSite: POST "/v1/site/rejoin" (Json<RejoinRequest>) -> Json<WriteHeader>,
+        Write, Admin, [], [Conflict];
+    /// For the other site: returns role and epoch.
+    ReadSiteState: GET "/v1/site/feed" -> Json<SiteSource>,
+        Node, Admin + Replicate, [], [NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];
+    /// For the other site: returns changes of keys, or a page of a full copy.
+    ReadSiteKeys: POST "/v1/site/feed/keys" (Json<SiteKeysRequest>) -> Json<SiteFeedAnswer>,
+        Node, Admin + Replicate, [], [Compacted, FutureRevision, TooStale, NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];
+    /// For the other site: returns a page of leases.
+    ReadSiteLeases: POST "/v1/site/feed/leases" (Json<SiteLeasesRequest>) -> Json<SiteFeedAnswer>,
+        Node, Admin + Replicate, [], [NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];
+    /// For the other site: lists services and secrets.
+    ReadSiteCatalog: POST "/v1/site/feed/catalog" (Json<SiteCatalogRequest>) -> Json<SiteCatalogAnswer>,
+        Node, Admin + Replicate, [], [NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];
+    /// For the other site: returns services, and secrets that are encrypted for the caller.
+    ReadSiteObjects: POST "/v1/site/feed/objects" (Json<SiteObjectsRequest>) -> Json<SiteObjectsAnswer>,
+        Node, Admin + Replicate, [], [Conflict, TooStale, NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];
+
     // This node.
 
     /// Returns the health of the node and its components. The status is 503 if the node is
@@ -464,6 +502,9 @@ operations! {
     /// Readiness check: succeeds if the node knows a leader and has caught up.
     CheckReady: GET "/health/ready" -> Json<ReadyAnswer>,
         Node, Anyone, [], [NoLeader, TooStale, ShuttingDown, Poisoned];
+    /// Check for load balancers: succeeds if the node is ready, and its site accepts writes.
+    CheckPrimary: GET "/health/primary" -> Json<PrimaryAnswer>,
+        Node, Anyone, [], [NotLeader, NoLeader, TooStale, ShuttingDown, Poisoned];
     /// Liveness check: fails if the process must be restarted.
     CheckLive: GET "/health/live" -> Json<LiveAnswer>,
         Node, Anyone, [], [Poisoned];

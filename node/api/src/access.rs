@@ -247,6 +247,7 @@ fn check_role(
     }
     match call.route.id {
         Id::Transact => check_transaction(call, caller)?,
+        _ if call.route.extra_right == Some(ExtraRight::Replicate) && caller.is_known() => {}
         // Every key permits what clients need to find the leader.
         Id::ShowCluster if caller.is_known() => {}
         // Whoever may write keys may also repeat writes safely.
@@ -381,6 +382,7 @@ fn check_extra_right(fleet: &Fleet, call: &ApiRequest, caller: &Caller<'_>) -> R
             TokenRole::Worker => caller.check(&Needed::Right(Right::Tokens, b"")),
             TokenRole::Manager => check_all_rights(caller),
         },
+        ExtraRight::Replicate => caller.check(&Needed::Right(Right::Replicate, b"")),
         ExtraRight::Tokens => caller.check(&Needed::Right(Right::Tokens, b"")),
         // Without auth, everybody has all rights. The recovery key opens the key of the cluster's
         // certificate authority in later backups, which gives all rights, too.

@@ -9,7 +9,7 @@ use super::contract_tests::sample;
 use super::fleet_tests::{create_sample_secret, load_sample_fleet};
 use super::test_server::TestServer;
 use api_types::Role;
-use api_types::operation::Class;
+use api_types::operation::{Class, ExtraRight};
 use api_types::operations::{Id, ROUTES};
 use api_types::params::OF_SERVICE;
 use base::types::{Incarnation, NodeId, WorkerId};
@@ -83,6 +83,11 @@ async fn check_every_operation_in(
             assert!(before == state(), "{method} {target} changed something");
             continue;
         }
+        if route.extra_right == Some(ExtraRight::Replicate) && grants.is_some() {
+            let may = grants == Some("replicate");
+            assert_eq!(status, if may { 200 } else { 403 }, "{target}: {text}");
+            continue;
+        }
         let names =
             |role: rights::Role| text.contains(&format!("the right `{}", Grant::Role(role)));
         let lacks_role = status == 403 && role.is_some_and(names);
@@ -110,6 +115,7 @@ async fn each_role_permits_only_its_operations() {
     check_every_operation(Some("read"), Some(rights::Role::Read)).await;
     check_every_operation(Some("operate"), Some(rights::Role::Operate)).await;
     check_every_operation(Some("admin"), Some(rights::Role::Admin)).await;
+    check_every_operation(Some("replicate"), None).await;
 }
 
 /// A role for all objects of a kind permits the operations on them. A role for other names does

@@ -8,6 +8,7 @@ use super::{
     managers, nodes, plan, read_only, records, secrets, services, slow_requests, tokens, topics,
     traffic, upgrade, volumes, watch, workers,
 };
+use super::{site, site_feed};
 use api_types::Operation;
 use api_types::operation::Request;
 use api_types::operations::{self, Id};
@@ -190,6 +191,18 @@ handlers! {
     TakeBackupSnapshot => backup::snapshot,
     ReadBackupSnapshot => backup::part,
     AdoptWorkers => backup::adopt,
+
+    ShowSite => site::show,
+    PairSite => site::pair,
+    RemoveSite => site::remove,
+    PromoteSite => site::promote,
+    RejoinSite => site::rejoin,
+    CheckPrimary => site::primary,
+    ReadSiteState => site_feed::state,
+    ReadSiteKeys => site_feed::keys,
+    ReadSiteLeases => site_feed::leases,
+    ReadSiteCatalog => site_feed::catalog,
+    ReadSiteObjects => site_feed::objects,
 
     ShowHealth => health::health,
     CheckReady => health::ready,

@@ -60,6 +60,8 @@ mod routes;
 mod runbook_paths;
 mod secrets;
 mod services;
+mod site;
+mod site_feed;
 mod slow_requests;
 mod stream_metrics;
 mod streams;

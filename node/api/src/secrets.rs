@@ -64,7 +64,10 @@ pub(super) fn body<T: DeserializeOwned>(call: &ApiRequest) -> Result<T, Error> {
 pub(super) async fn list(call: ApiRequest) -> Result<Reply<SecretsAnswer>, Error> {
     let (fleet, fresh) = read(&call).await?;
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
-    let secrets = fleet.secrets.iter();
+    let secrets = fleet
+        .secrets
+        .iter()
+        .filter(|(name, _)| *name != fleet::site::PEER_KEY_SECRET);
     let secrets = secrets.filter(|(name, _)| name.starts_with(&prefix));
     let (secrets, next_page) = page(&call, secrets.map(|one| (one.0.clone(), one)))?;
     let secrets = secrets.into_iter();

@@ -324,6 +324,7 @@ async fn run(
                 let (key, end) = (&query.key, &query.range_end);
                 reply.send(fake.watch(query.from.0, key, end)).ok();
             }
+            Request::SiteFeed { reply, .. } => drop(reply.send(Ok(Default::default()))),
             Request::Leases { reply, .. } => drop(reply.send(Ok(Vec::new()))),
             Request::Change { change, reply, .. } => {
                 let id = match &change {

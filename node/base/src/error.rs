@@ -208,4 +208,6 @@ pub enum Refusal {
     ReadOnly = 11,
     /// A transaction writes a key twice.
     DuplicateKey = 12,
+    /// This site is not the primary, or has no lease.
+    NotPrimary = 13,
 }

@@ -40,10 +40,11 @@ pub(crate) struct Led {
 }
 
 impl Shared {
-    /// Refuses changes while an operator keeps the cluster read-only.
+    /// Refuses changes while an operator keeps the cluster read-only, or on a standby site.
     pub(crate) fn check_writable(&self) -> Result<(), ErrorCode> {
         let access = &self.handle.fleet().access;
-        match access.is_read_only(self.handle.log_time_ms()) {
+        match access.is_read_only(self.handle.log_time_ms()) || self.handle.not_primary().is_some()
+        {
             true => Err(ErrorCode::KafkaStorageError),
             false => Ok(()),
         }

@@ -128,6 +128,9 @@ Signals:
     /// Back up the cluster, and restore it
     #[command(subcommand)]
     Backup(super::args_backup::Backup),
+    /// Run a standby cluster, and fail over to it
+    #[command(subcommand)]
+    Site(super::args_site::Site),
     /// Show events of services, tasks, nodes and volumes
     #[command(after_help = "\
 Examples:

@@ -17,6 +17,7 @@ pub mod args;
 pub mod args_backup;
 pub mod args_fleet;
 pub mod args_secret;
+pub mod args_site;
 pub mod args_stream;
 pub mod backup;
 pub mod bench;
@@ -43,6 +44,8 @@ pub mod remote;
 mod restart_lock;
 pub mod secret;
 pub mod service;
+mod site;
+mod site_export;
 mod spec_flags;
 pub mod table;
 mod token;
@@ -148,6 +151,7 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         Command::Key(command) => key::run(command, remote, output, context).await,
         Command::Context(command) => contexts::run(command, &cli.global, output, context).await,
         Command::Backup(command) => backup::run(command, remote, output, context).await,
+        Command::Site(command) => Box::pin(site::run(command, &cli.global, output, context)).await,
         Command::Events(options) => events::run(&options, &remote()?, output, context).await,
         Command::Bench(options) => bench(&options, &remote()?, output, context).await,
         Command::Config(command) => config::run(command, output, context).await,

@@ -4,7 +4,7 @@
 use super::remote::Remote;
 use api_types::Call;
 use api_types::kv::LeaseRequest;
-use api_types::operations::{GrantLease, KeepLease, PutKey, RevokeLease};
+use api_types::operations::{GrantLease, KeepLease, PutKey, RevokeLease, ShowSite};
 use api_types::params::{IF_ABSENT, KEY, LEASE, LEASE_ID};
 use base::error::{Code, Error};
 use base::types::LeaseId;
@@ -24,6 +24,13 @@ pub(super) struct RestartLock<'a> {
 }
 
 impl<'a> RestartLock<'a> {
+    /// False on a site that is not the primary.
+    pub(super) async fn is_possible(remote: &Remote) -> bool {
+        let answer = remote.call(Call::<ShowSite>::new()).await;
+        let site = answer.ok().and_then(|(answer, _)| answer.site);
+        site.is_none_or(|site| site.refusal.is_none())
+    }
+
     /// Takes the lock. A conflict if another command has it.
     pub(super) async fn take(remote: &'a Remote) -> Result<Self, super::exit::Error> {
         let ttl_ms = super::spec_flags::to_millis(TTL);

@@ -97,6 +97,11 @@ pub(super) async fn restart(
     if command.force {
         // There may be no majority that could hold a lock.
         restart_all(&members, true, remote, context).await?;
+    } else if !RestartLock::is_possible(remote).await {
+        context.err(
+            "this site accepts no writes, so there is no lock: run only one restart at a time\n",
+        );
+        restart_all(&members, false, remote, context).await?;
     } else {
         let lock = RestartLock::take(remote).await?;
         let result = tokio::select! {

@@ -121,7 +121,9 @@ impl From<Refused> for Status {
             Refusal::NotFound => KEY_NOT_FOUND,
             Refusal::Conflict => LEASE_EXISTS,
             // By an operator, not for lack of space.
-            Refusal::ReadOnly => described(Code::FailedPrecondition, &handle::refusal(refused)),
+            Refusal::ReadOnly | Refusal::NotPrimary => {
+                described(Code::FailedPrecondition, &handle::refusal(refused))
+            }
             _ => handle::refusal(refused).into(),
         }
     }

@@ -14,6 +14,7 @@ mod register;
 mod rotation;
 mod secrets;
 mod services;
+mod site;
 mod tokens;
 mod topics;
 mod volumes;
@@ -51,8 +52,17 @@ fn refuse<T>(why: Refusal, message: impl Into<String>) -> Result<T, Refused> {
 
 impl Fleet {
     pub fn apply(&mut self, command: &Command, at: EntryContext) -> Result<CommandResult, Refused> {
+        self.record_changes(at, |fleet| fleet.execute(command, at))
+    }
+
+    /// Runs the command of an entry, and notes what it has changed.
+    fn record_changes<T>(
+        &mut self,
+        at: EntryContext,
+        command: impl FnOnce(&mut Fleet) -> Result<T, Refused>,
+    ) -> Result<T, Refused> {
         let mut earlier = std::mem::take(&mut self.dirty);
-        let result = self.execute(command, at);
+        let result = command(self);
         if result.is_err() {
             assert!(self.dirty.is_empty(), "a refused command changes nothing");
         }
@@ -73,6 +83,11 @@ impl Fleet {
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
         let result = self.apply(command, at);
+        self.attribute_events(user, at);
+        result
+    }
+
+    fn attribute_events(&mut self, user: &str, at: EntryContext) {
         if !user.is_empty() {
             let caused = self.events.range((at.index, 0)..);
             let caused: Vec<(u64, u32)> = caused.map(|(key, _)| *key).collect();
@@ -82,7 +97,6 @@ impl Fleet {
                 }
             }
         }
-        result
     }
 
     fn execute(&mut self, command: &Command, at: EntryContext) -> Result<CommandResult, Refused> {

@@ -365,6 +365,20 @@ impl Command {
         }
     }
 
+    /// Whether only the primary of two sites accepts it. Each site has its own volumes and topics.
+    pub fn needs_primary(&self) -> bool {
+        let is_local = matches!(
+            self,
+            Command::VolumeCreate { .. }
+                | Command::VolumeRemove { .. }
+                | Command::TopicCreate { .. }
+                | Command::TopicGrow { .. }
+                | Command::TopicSet { .. }
+                | Command::TopicRemove { .. }
+        );
+        self.changes_data() && !is_local
+    }
+
     /// Parses a command that a person wrote, such as a step of a scenario. Unknown keys are errors.
     pub fn from_person(given: &serde_json::Value) -> Result<Command, String> {
         let words = |error: serde_json::Error| error.to_string();

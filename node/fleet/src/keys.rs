@@ -28,6 +28,7 @@ const FLEET_STREAM_COUNTERS: u8 = 0x70;
 const FLEET_BROKER: u8 = 0x71;
 const FLEET_TOPIC: u8 = 0x72;
 const FLEET_PARTITION: u8 = 0x73;
+const FLEET_SITE: u8 = 0x7a;
 /// End (exclusive) of the families reserved for the fleet.
 const FLEET_END: u8 = 0x80;
 
@@ -49,6 +50,7 @@ pub fn record_key(of: &Key) -> Bytes {
         Key::User(name) => key(FLEET_USER, &[], name.as_str().as_bytes()),
         Key::ApiKey(id) => key(FLEET_API_KEY, &[], id.as_bytes()),
         Key::Revocation(serial) => key(FLEET_REVOCATION, &[], serial.to_string().as_bytes()),
+        Key::Site => key(FLEET_SITE, &[], &[]),
         Key::Backup => key(FLEET_BACKUP, &[], &[]),
         Key::StreamCounters => key(FLEET_STREAM_COUNTERS, &[], &[]),
         Key::Broker(id) => key(FLEET_BROKER, &[id.0], &[]),
@@ -86,6 +88,7 @@ pub fn parts(record_key: &[u8]) -> Option<Key> {
         (FLEET_USER, _) => text()?.parse().ok().map(Key::User),
         (FLEET_API_KEY, _) => text().map(Key::ApiKey),
         (FLEET_REVOCATION, _) => text()?.parse().ok().map(Key::Revocation),
+        (FLEET_SITE, 0) => Some(Key::Site),
         (FLEET_BACKUP, 0) => Some(Key::Backup),
         (FLEET_STREAM_COUNTERS, 0) => Some(Key::StreamCounters),
         (FLEET_BROKER, 8) => Some(Key::Broker(NodeId(first()))),

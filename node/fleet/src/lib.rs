@@ -15,7 +15,7 @@
 //! [`keys`]; [`secret`], sealed values and who can open them; [`access`], the authority, users and
 //! API keys; [`backup`], the recovery key; [`streams`], topics and their partitions;
 //! [`worker_protocol`], messages between workers and managers, with [`assignment`] and [`report`];
-//! [`publisher`], publishes the fleet to other tasks of this node.
+//! [`publisher`], publishes the fleet to other tasks of this node; [`site`], standby clusters.
 //!
 //! No code here uses a clock, a disk or the network. `docs/orchestration.md` is the contract.
 
@@ -31,6 +31,7 @@ pub mod recent;
 pub mod records;
 pub mod report;
 pub mod secret;
+pub mod site;
 pub mod streams;
 #[cfg(test)]
 mod tolerant_tests;
@@ -90,6 +91,8 @@ pub struct Fleet {
     pub revocations: PersistentMap<Serial, access::Revocation>,
     /// The recovery key, and the backup from which the cluster was restored.
     pub backup: backup::BackupSettings,
+    /// None if the cluster is not paired with another one.
+    pub site: Option<Arc<site::Site>>,
     pub streams: streams::Streams,
     /// Recent events, by index of the entry and number within the entry.
     pub events: PersistentMap<(u64, u32), Event>,

@@ -10,6 +10,7 @@ use super::access::{Access, Revocation};
 use super::keys;
 use super::recent::RecentChanges;
 use super::secret::{Keyring, Secret};
+use super::site::Site;
 use super::streams::{Broker, Partition, Topic};
 use super::{Event, Fleet, ServiceTimes, TaskDetails, Token, WorkerDetails};
 use base::types::{GroupId, NodeId, ServiceId, TaskId, WorkerId};
@@ -48,6 +49,7 @@ pub enum Key {
     ApiKey(String),
     Revocation(Serial),
     Backup,
+    Site,
     StreamCounters,
     Broker(NodeId),
     Topic(String),
@@ -72,6 +74,7 @@ impl Key {
             | Key::ApiKey(_)
             | Key::Revocation(_)
             | Key::Backup
+            | Key::Site
             | Key::StreamCounters
             | Key::Broker(_)
             | Key::Topic(_)
@@ -198,6 +201,11 @@ impl Fleet {
                 let revocation: Revocation = read(&key, value)?;
                 self.revocations.insert(serial.clone(), revocation);
             }
+            Key::Site => {
+                let site: Site = read(&key, value)?;
+                self.view.is_suspended = !site.state.role.is_active();
+                self.site = Some(Arc::new(site));
+            }
             Key::Backup => self.backup = read(&key, value)?,
             Key::StreamCounters => self.streams.counters = read(&key, value)?,
             Key::Broker(id) => {
@@ -247,6 +255,7 @@ impl Fleet {
             Key::User(name) => self.users.get(name).map(write),
             Key::ApiKey(id) => self.api_keys.get(id).map(write),
             Key::Revocation(serial) => self.revocations.get(serial).map(write),
+            Key::Site => self.site.as_deref().map(write),
             Key::Backup => Some(write(&self.backup)),
             Key::StreamCounters => Some(write(&self.streams.counters)),
             Key::Broker(id) => self.streams.brokers.get(id).map(write),

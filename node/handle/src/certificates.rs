@@ -256,6 +256,10 @@ impl CertificateKeeper {
 
     /// Ends the acceptance of a replaced authority when all nodes have new certificates.
     async fn finish_rotation(&self, fleet: &Fleet) -> Result<(), Error> {
+        // The other site knows only the replaced authority, until an operator pairs them again.
+        if fleet.site.is_some() {
+            return Ok(());
+        }
         if is_rotating(fleet) && self.handle.nodes_before_rotation(None).await?.is_empty() {
             self.handle.command(&Command::AuthorityRetire, None).await?;
         }

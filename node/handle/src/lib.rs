@@ -8,6 +8,7 @@
 //! contacts of workers. For secrets: [`vault`], encryption and decryption; `put_secret`, storing a
 //! value; [`key_distribution`], distribution of the data key to all managers; [`certificates`], the
 //! certificate authority and this manager's certificates. [`backup`]: what a backup needs.
+//! [`site`]: writes and reads of keys, which depend on the role of the site.
 
 pub mod backup;
 pub mod certificates;
@@ -18,6 +19,7 @@ pub mod metrics;
 mod put_secret;
 mod restart;
 mod rotation;
+pub mod site;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod vault;
@@ -41,6 +43,7 @@ use identity::{Peer, Subject, Tls, TrustBundle};
 use rt::{Clock, Instant};
 use serde::Serialize;
 use state::command::{Command, Done, FleetCommand, Get, GetDone, Member, Op, Outcome, Refused};
+use state::site::{Feed, FeedQuery};
 use state::{HistoryQuery, MemberChange, WatchBatch};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -238,6 +241,11 @@ pub enum Request {
         /// Empty if there is no such lease.
         reply: Reply<Vec<LeaseStatus>>,
     },
+    /// Reads for a site, from this node's own store.
+    SiteFeed {
+        query: FeedQuery,
+        reply: Reply<Feed>,
+    },
     /// Changes the membership.
     Change {
         change: MemberChange,
@@ -305,6 +313,7 @@ pub struct Handle {
     rights_confirmed_at: Arc<Mutex<Option<Instant>>>,
     /// A time of the log, and when this node has first seen it.
     log_time: Arc<Mutex<(Instant, u64)>>,
+    site_lease: Arc<Mutex<Option<site::SiteLease>>>,
 }
 
 impl Handle {
@@ -332,6 +341,7 @@ impl Handle {
             restart: restart::Restart::default(),
             rights_confirmed_at: Arc::default(),
             log_time: Arc::default(),
+            site_lease: Arc::default(),
         }
     }
 
@@ -499,7 +509,7 @@ impl Handle {
             count_only: true,
             ..Get::default()
         };
-        let (_, stamp) = self.read(query, consistency, timeout).await?;
+        let (_, stamp) = self.read_state(query, consistency, timeout).await?;
         Ok((self.fleet(), stamp))
     }
 
@@ -566,22 +576,8 @@ impl Handle {
         &self.clock
     }
 
-    /// Commits and applies `command`.
-    pub async fn propose(
-        &self,
-        command: Command,
-        timeout: Option<Duration>,
-    ) -> Result<Outcome, Error> {
-        let deadline = self.deadline(timeout);
-        self.send_request(deadline, true, |reply| Request::Propose {
-            command,
-            deadline,
-            reply,
-        })
-        .await
-    }
-
-    pub async fn read(
+    /// As [`Handle::read`], whatever the role of the site.
+    async fn read_state(
         &self,
         query: Get,
         consistency: Consistency,
@@ -702,6 +698,7 @@ pub fn refusal(refused: Refused) -> Error {
         Refusal::Conflict => (Code::Conflict, None),
         Refusal::Forbidden => (Code::Forbidden, None),
         Refusal::TooLarge => (Code::TooLarge, Some(SPLIT_HINT)),
+        Refusal::NotPrimary => (Code::ReadOnly, Some(site::STATUS_HINT)),
         Refusal::ReadOnly => (Code::ReadOnly, Some(READ_ONLY_HINT)),
     };
     let mut error = Error::new(code, refused.message);

@@ -166,6 +166,21 @@ impl Vault {
         seal_for(public, clear, about, &mut *rng)
     }
 
+    /// Encrypts a value for a manager of the standby site; none if `public` is not a usable key.
+    pub fn seal_for_site(
+        &self,
+        public: PublicKey,
+        (name, version): (&str, u64),
+        clear: &[u8],
+    ) -> Option<Sealed> {
+        seal_for(
+            public,
+            clear,
+            SealContext::Site { name, version },
+            &mut *self.rng(),
+        )
+    }
+
     fn rng(&self) -> MutexGuard<'_, ChaCha8Rng> {
         let rng = self.0.rng.lock();
         rng.expect("no code panics while holding this lock")
@@ -360,6 +375,17 @@ impl Vault {
         let sealed = seal_for(public, &clear, about, &mut *rng);
         sealed.ok_or_else(|| format!("the public key of worker {worker} is invalid"))
     }
+}
+
+/// Decrypts a stored value with the current data key; none if it is gone or unreadable.
+pub(crate) fn open(
+    fleet: &Fleet,
+    key: &DataKey,
+    (name, version): (&str, u64),
+) -> Option<Plaintext> {
+    let stored = fleet.secrets.get(name)?.versions.get(&version)?;
+    let key = key_of(&fleet.keyring, key, stored.key)?;
+    key.open(&stored.sealed, SealContext::Value { name, version })
 }
 
 /// The data key `id`, which is the current one `key` or the one before.

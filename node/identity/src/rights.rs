@@ -58,6 +58,8 @@ pub enum Right {
     /// Create join tokens, and API keys and certificates for others. A join token for managers
     /// gives everything.
     Tokens,
+    /// Read all keys, services and values of secrets, as a standby site does.
+    Replicate,
 }
 
 /// The object of a request.
@@ -122,12 +124,13 @@ const KINDS: [(Kind, &str); 6] = [
     (Kind::Group, "group"),
     (Kind::Volume, "volume"),
 ];
-const RIGHTS: [(Right, &str); 5] = [
+const RIGHTS: [(Right, &str); 6] = [
     (Right::HostCommands, "host-commands"),
     (Right::HostPaths, "host-paths"),
     (Right::SecretValues, "secret-values"),
     (Right::ForcedRemoval, "forced-removal"),
     (Right::Tokens, "tokens"),
+    (Right::Replicate, "replicate"),
 ];
 
 /// Checks whether `grants` permit what is needed. The refusal names the missing right.
@@ -346,7 +349,10 @@ impl FromStr for Grant {
             return Ok(Grant::Scoped(role, kind, prefix.to_owned()));
         }
         let right = find(&RIGHTS, name).ok_or_else(|| unknown_name(text))?;
-        let has_limits = !matches!(right, Right::ForcedRemoval | Right::Tokens);
+        let has_limits = !matches!(
+            right,
+            Right::ForcedRemoval | Right::Tokens | Right::Replicate
+        );
         match limit {
             None => Ok(Grant::Right(right, String::new())),
             Some(_) if !has_limits => {

@@ -119,7 +119,9 @@ fn needed(kind: (u8, usize, usize), name: &[u8]) -> Needed<'_> {
         0 => Needed::Role(ROLES[one % 3].0, Object::Cluster),
         1 => Needed::Role(ROLES[one % 3].0, Object::Named(KINDS[other % 5].0, name)),
         _ => match RIGHTS[one % 5].0 {
-            right @ (Right::ForcedRemoval | Right::Tokens) => Needed::Right(right, b""),
+            right @ (Right::ForcedRemoval | Right::Tokens | Right::Replicate) => {
+                Needed::Right(right, b"")
+            }
             right => Needed::Right(right, name),
         },
     }
@@ -131,7 +133,9 @@ fn any_grant() -> impl Strategy<Value = Grant> {
         (0, one, _) => Grant::Role(ROLES[one % 3].0),
         (1, one, other) => Grant::Scoped(ROLES[one % 3].0, KINDS[other].0, text),
         (_, one, _) => match RIGHTS[one].0 {
-            right @ (Right::ForcedRemoval | Right::Tokens) => Grant::Right(right, String::new()),
+            right @ (Right::ForcedRemoval | Right::Tokens | Right::Replicate) => {
+                Grant::Right(right, String::new())
+            }
             Right::HostPaths if !text.is_empty() => {
                 Grant::Right(Right::HostPaths, format!("/{text}"))
             }

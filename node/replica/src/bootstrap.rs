@@ -394,6 +394,7 @@ pub(super) fn reject_during_startup(request: Option<Request>) -> Result<(), Star
         Some(Request::Propose { reply, .. }) => drop(reply.send(Err(error()))),
         Some(Request::Read { reply, .. }) => drop(reply.send(Err(error()))),
         Some(Request::History { reply, .. }) => drop(reply.send(Err(error()))),
+        Some(Request::SiteFeed { reply, .. }) => drop(reply.send(Err(error()))),
         Some(Request::Leases { reply, .. }) => drop(reply.send(Err(error()))),
         Some(Request::Change { reply, .. }) => drop(reply.send(Err(error()))),
         Some(Request::Dispatch { reply, .. }) => drop(reply.send(Err(error()))),

@@ -25,6 +25,8 @@ pub struct ClusterView {
     pub volumes: PersistentMap<String, Volume>,
     pub secrets: PersistentMap<String, u64>,
     pub next_task: TaskId,
+    /// Whether no task may run, because another site is the primary.
+    pub is_suspended: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

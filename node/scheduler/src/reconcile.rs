@@ -90,7 +90,8 @@ impl<'a> Round<'a> {
     fn check_task(&mut self, task: &'a Task, slot: &[&'a Task]) {
         let id = task.id;
         let service = self.view.services.get(&task.service);
-        if service.is_none_or(|service| service.removing) && task.desired != Desired::Remove {
+        let is_unwanted = self.view.is_suspended || service.is_none_or(|service| service.removing);
+        if is_unwanted && task.desired != Desired::Remove {
             self.set_desired(task, Desired::Remove);
         }
         if !task.state.is_end() {
@@ -142,6 +143,9 @@ impl<'a> Round<'a> {
                 let service = service.id;
                 self.changes.push(Change::DeleteService { service });
             }
+            return;
+        }
+        if self.view.is_suspended {
             return;
         }
         let before = self.changes.len();

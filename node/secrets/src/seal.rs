@@ -70,6 +70,8 @@ pub enum SealContext<'a> {
     Authority { fingerprint: &'a str },
     /// The data key before the current one, encrypted with the current one.
     PreviousKey { id: u64 },
+    /// A value that is sent to a manager of the standby site.
+    Site { name: &'a str, version: u64 },
     /// Something in a backup, sealed for the recovery key.
     Recovery {
         /// Id of the cluster that made the backup.
@@ -93,6 +95,7 @@ impl SealContext<'_> {
             SealContext::Authority { fingerprint } => (4, 0, fingerprint, 0),
             SealContext::Recovery { cluster, item } => (5, cluster, item, 0),
             SealContext::PreviousKey { id } => (6, id, "", 0),
+            SealContext::Site { name, version } => (7, 0, name, version),
         };
         let mut bytes = vec![kind];
         bytes.extend(first.to_be_bytes());

@@ -2,8 +2,8 @@
 //!
 //! Reading order: [`start`], which the program and the simulator call; then what it starts:
 //! [`replica::prepare`], [`api::serve`], [`manager::run`], [`handle::key_distribution::run`],
-//! [`handle::certificates::run`], [`broker::ClusterBroker`] with [`kafka::Server`], and
-//! [`etcd::serve`].
+//! [`handle::certificates::run`], [`broker::ClusterBroker`] with [`kafka::Server`],
+//! [`site::run`] and [`etcd::serve`].
 
 #[cfg(test)]
 mod tests;
@@ -162,6 +162,13 @@ pub async fn start(env: Env, config: Config, knobs: Knobs) -> Result<Running, St
         etcd::serve(&env, &tasks, listener, handle.clone(), etcd_options);
     }
     let clock = env.clock.clone();
+    tasks.spawn(site::run(
+        env.clone(),
+        tasks.clone(),
+        knobs.clone(),
+        handle.clone(),
+        metrics.clone(),
+    ));
     tasks.spawn(manager::run(env, knobs, handle.clone(), metrics, calls));
     tasks.spawn(handle::key_distribution::run(
         clock,

@@ -214,6 +214,7 @@ impl<'a> Batch<'a> {
     pub fn apply(&mut self, entry: &Entry) -> Result<Outcome, Error> {
         self.advance(entry.index, entry.term);
         let done = self.run_command(entry)?;
+        self.continue_copy(entry.index.0)?;
         self.sweep(entry.index.0)?;
         Ok(done)
     }
@@ -310,6 +311,9 @@ impl<'a> Batch<'a> {
             return self.finish_command(step, Err(stop));
         }
         self.check_level(entry.index, &command)?;
+        if let Err(stop) = self.check_site(&command) {
+            return self.finish_command(step, Err(stop));
+        }
         if command.session == 0 {
             let result = self.execute(&mut step, &command);
             return self.finish_command(step, result);
@@ -357,6 +361,7 @@ impl<'a> Batch<'a> {
             Some(Op::MemberUpdate(member)) => self.member_update(member),
             Some(Op::SetLimits(limits)) => self.set_limits(limits),
             Some(Op::Fleet(command)) => self.fleet_command(context, command),
+            Some(Op::Site(command)) => self.site_command(context, command),
             Some(Op::RaiseLevel(raise)) => self.raise_level(raise),
             None => Err(context.unreadable("unknown operation".to_owned())),
         }

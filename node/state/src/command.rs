@@ -47,9 +47,13 @@ pub struct Command {
     /// versions cannot read.
     #[prost(bool, tag = "6")]
     pub next_level: bool,
+    /// The epoch for which the manager that received the request has a lease from the standby
+    /// site; zero for none.
+    #[prost(uint64, tag = "7")]
+    pub site_lease_epoch: u64,
     #[prost(
         oneof = "Op",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
     )]
     pub op: Option<Op>,
 }
@@ -97,6 +101,9 @@ pub enum Op {
     /// Raises the feature level.
     #[prost(message, tag = "23")]
     RaiseLevel(RaiseLevel),
+    /// Changes the role of this site, or applies changes of the primary.
+    #[prost(message, tag = "24")]
+    Site(crate::site::SiteCommand),
 }
 
 /// Raises the feature level of the cluster.
@@ -513,7 +520,7 @@ pub struct LevelDone {
 }
 
 /// Success without further data.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Nothing {}
 
 #[derive(Clone, PartialEq, prost::Message)]

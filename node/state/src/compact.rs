@@ -51,6 +51,9 @@ impl Batch<'_> {
 
     /// Runs after each entry: compacts by age, and removes compacted history if enough is waiting.
     pub(super) fn sweep(&mut self, index: u64) -> Result<(), Error> {
+        if self.meta.phase() == crate::site::Phase::Clearing {
+            return Ok(()); // The whole history is being removed.
+        }
         let keep = self.meta.limits.history_revisions.max(1);
         let oldest = self.meta.revision.saturating_sub(keep);
         self.meta.compacted = self.meta.compacted.max(oldest);

@@ -18,6 +18,8 @@ const CURRENT: u8 = 0x10;
 const HISTORY: u8 = 0x20;
 const LEASE: u8 = 0x30;
 const LEASE_KEY: u8 = 0x31;
+const STAGED: u8 = 0x38;
+const HELD_EVENT: u8 = 0x39;
 const SESSION: u8 = 0x40;
 const SESSION_USE: u8 = 0x41;
 const MEMBER: u8 = 0x50;
@@ -50,7 +52,10 @@ pub fn is_history(record_key: &[u8]) -> bool {
 
 /// Whether the record has the data of a user: it is a current record or an event.
 pub fn is_data(record_key: &[u8]) -> bool {
-    matches!(record_key.first(), Some(&(CURRENT | HISTORY)))
+    matches!(
+        record_key.first(),
+        Some(&(CURRENT | HISTORY | STAGED | HELD_EVENT))
+    )
 }
 
 /// Revision and sub number in an event's key.
@@ -95,6 +100,29 @@ pub(super) fn lease_key_range(id: u64) -> Bounds {
 /// The user's key in a link.
 pub(super) fn lease_key_user_key(record_key: &Bytes) -> Bytes {
     record_key.slice(9.min(record_key.len())..)
+}
+
+/// A key of the primary site during a full copy.
+pub(super) fn staged(user_key: &[u8]) -> Bytes {
+    key(STAGED, &[], user_key)
+}
+
+pub(super) fn staged_range() -> Bounds {
+    family_range(STAGED)
+}
+
+/// An event of the primary site whose revision has not arrived completely.
+pub(super) fn held_event(number: u32) -> Bytes {
+    key(HELD_EVENT, &[], &number.to_be_bytes())
+}
+
+/// Everything that a full copy replaces.
+pub(super) fn data_ranges() -> [Bounds; 3] {
+    [CURRENT, HISTORY, LEASE_KEY].map(family_range)
+}
+
+fn family_range(family: u8) -> Bounds {
+    (key(family, &[], &[]), key(family + 1, &[], &[]))
 }
 
 /// The id in the key of a lease, session or member.

@@ -56,7 +56,7 @@ impl Batch<'_> {
             };
         }
         // A client may have chosen the index of this entry before.
-        let mut id = context.index;
+        let mut id = self.new_id(context);
         while is_used(id)? {
             id = id.wrapping_add(ID_STEP);
         }

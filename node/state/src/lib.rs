@@ -14,7 +14,7 @@
 //! `writes`, changing them; `apply`, applying an entry; `kv`, `txn`, `lease`, `session`, `conf`,
 //! `compact`, [`level`] and `fleet_commands`, one kind of command each; [`read()`] and
 //! [`history()`], queries. [`restart()`] makes the state of one cluster the beginning of another.
-//! [`Memory`] is a state in memory, for tests and tools.
+//! [`Memory`] is a state in memory, for tests and tools. [`site`]: a standby follows a primary.
 //!
 //! Invariants:
 //! - A command that changes a key takes the next revision; other commands take none.
@@ -44,6 +44,7 @@ mod record;
 mod restart;
 mod select;
 mod session;
+pub mod site;
 #[cfg(test)]
 mod tests;
 mod txn;

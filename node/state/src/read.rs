@@ -120,6 +120,9 @@ pub enum ReadError {
     /// A selection needs the whole range.
     #[error("the range has too many keys to select from")]
     RangeTooLarge,
+    /// A standby replaces its keys.
+    #[error("this site is installing a full copy of the primary")]
+    Installing,
     /// The store is broken or still empty.
     #[error(transparent)]
     State(#[from] Error),
@@ -135,7 +138,7 @@ impl ReadError {
             ReadError::TooFar { .. } | ReadError::RangeTooLarge => Code::TooLarge,
             // A node without data is too old for any request, but only temporarily and without
             // damage.
-            ReadError::State(Error::Unfounded) => Code::TooStale,
+            ReadError::State(Error::Unfounded) | ReadError::Installing => Code::TooStale,
             ReadError::State(Error::Shortage { .. }) => Code::Overloaded,
             ReadError::State(_) => Code::Poisoned,
         }
@@ -360,6 +363,11 @@ pub fn read(
     check_span(&get.key, &get.range_end).map_err(|why| ReadError::Invalid {
         why: why.to_owned(),
     })?;
+    // Readers of the fleet count this key, only to wait for the state.
+    let is_barrier = || get.count_only && get.key[..] == [0] && get.range_end.is_empty();
+    if meta.phase().is_installing() && !is_barrier() {
+        return Err(ReadError::Installing);
+    }
     check_revision(get.revision, &meta)?;
     let mut get = get.clone();
     if get.revision == meta.revision {

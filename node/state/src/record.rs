@@ -78,6 +78,9 @@ pub struct Meta {
     /// writes of keys need not load the fleet.
     #[prost(uint64, tag = "15")]
     pub read_only_until_ms: u64,
+    /// None if the cluster was never paired with another site.
+    #[prost(message, optional, boxed, tag = "16")]
+    pub site: Option<Box<crate::site::SiteMeta>>,
 }
 
 impl Meta {

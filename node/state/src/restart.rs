@@ -94,6 +94,13 @@ pub fn first_member_after(view: &dyn View, gaps: Gaps) -> Result<NodeId, Error> 
 pub fn restart(view: &dyn View, new: Restart) -> Result<Restarted, Error> {
     let (former, gaps) = (members(view)?, new.gaps);
     let mut batch = Batch::new(view)?;
+    if batch.meta.phase().is_installing() {
+        let why = "this state is that of a standby while it replaced its keys: use another backup";
+        return Err(Error::corrupt(why));
+    }
+    if batch.meta.site.is_some() {
+        batch.set_site(None)?;
+    }
     let restored = RestoredFrom {
         cluster: ClusterId(batch.meta.cluster_id),
         index: Index(batch.applied.index),

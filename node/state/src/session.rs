@@ -79,7 +79,7 @@ impl Batch<'_> {
     }
 
     pub(super) fn session_open(&mut self, context: &CommandContext) -> Result<Done, Abort> {
-        let id = context.index;
+        let id = self.new_id(context);
         let session = Session {
             used_index: context.index,
             owner: context.user.clone(),
@@ -87,8 +87,11 @@ impl Batch<'_> {
         };
         self.over
             .replace(keys::session(id), None, Some(encode(&session)));
-        self.over
-            .replace(keys::session_use(id, id), None, Some(Bytes::new()));
+        self.over.replace(
+            keys::session_use(context.index, id),
+            None,
+            Some(Bytes::new()),
+        );
         self.meta.sessions += 1;
         self.evict()?;
         Ok(Done::Session(SessionDone { id }))

@@ -80,6 +80,7 @@ impl Fleet {
             self.mark_dirty(Key::Keyring);
         }
         self.restart_streams();
+        self.remove_site(at);
         if self.access.requires_certificates || self.access.read_only.is_some() {
             let access = Arc::make_mut(&mut self.access);
             // The new members have none yet.

@@ -180,7 +180,7 @@ impl Fleet {
         name: &str,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
-        if !self.secrets.contains_key(name) {
+        if !self.secrets.contains_key(name) || name == crate::site::PEER_KEY_SECRET {
             let name = name.escape_debug();
             let message = format!("there is no secret `{name}`: list them with `secret ls`");
             return refuse(Refusal::NotFound, message);

@@ -84,7 +84,8 @@ impl Fleet {
     /// Refuses ports that belong to another service. That may also be the version to which the
     /// other service would return if its rollout failed.
     fn check_ports(&self, spec: &Spec) -> Result<(), Refused> {
-        if spec.ports.is_empty() {
+        // A standby gets services in any order. The primary has checked them.
+        if spec.ports.is_empty() || self.view.is_suspended {
             return Ok(());
         }
         let others = self.view.services.values();

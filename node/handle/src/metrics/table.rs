@@ -108,6 +108,14 @@ unlabelled! {
     elections: Counter "seaworthy_raft_elections_total";
     /// Committed log entries that are not applied yet.
     apply_lag: Gauge "seaworthy_raft_apply_lag_entries";
+    /// Fencing epoch of this site; 0 if the cluster is not paired.
+    site_epoch: Gauge "seaworthy_site_epoch";
+    /// 1 if this manager belongs to the primary of two sites and accepts writes, else 0.
+    site_primary: Gauge "seaworthy_site_is_primary";
+    /// Age of a standby's copy; -1 before its first complete copy, 0 on other clusters.
+    site_lag_seconds: Gauge "seaworthy_site_lag_seconds";
+    /// Revisions that a standby lacks of those that the primary had at the last contact.
+    site_lag_revisions: Gauge "seaworthy_site_lag_revisions";
     /// Entries in this node's log.
     log_entries: Gauge "seaworthy_raft_log_entries_total";
     /// Open client connections.

@@ -307,6 +307,7 @@ async fn serve(
                 reply.send(Ok(NodeId(2))).ok();
             }
             Request::History { .. }
+            | Request::SiteFeed { .. }
             | Request::Leases { .. }
             | Request::Snapshot { .. }
             | Request::ReadLog { .. }

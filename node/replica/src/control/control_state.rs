@@ -28,6 +28,8 @@ pub(crate) struct Changes {
     pub leases: Vec<LeaseChange>,
     /// True if `leases` contains all leases.
     pub all_leases: bool,
+    /// Whether another site is the primary; none if the state was not read.
+    pub is_passive: Option<bool>,
     /// The fleet, if it changed.
     pub fleet: Option<Arc<Fleet>>,
     /// The members, if they changed.
@@ -379,6 +381,7 @@ impl ControlState {
             changes.compacted = Revision(meta.compacted);
             changes.has_compacted_history = meta.sweep_revision <= meta.compacted;
             changes.key_count = meta.keys;
+            changes.is_passive = Some(meta.is_passive());
             changes.next_member_id = meta.next_node_id;
             (changes.feature_level, changes.conf_index) = (meta.level(), meta.conf_index);
             level::check_state(meta.level(), self.knobs.feature_level_max)?;

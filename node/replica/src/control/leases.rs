@@ -31,6 +31,8 @@ pub(super) struct Leases {
     timers: BTreeMap<LeaseId, Timer>,
     /// True if the timers must be loaded as soon as this leader's state is complete.
     pub(super) must_load: bool,
+    /// True while another site is the primary, which decides when leases expire.
+    pub(super) is_paused: bool,
 }
 
 impl Leases {

@@ -14,6 +14,7 @@ use base::types::{GroupId, LeaseId};
 use handle::{Consistency, LeaseStatus, Reply};
 use rt::{Instant, IoThread, IoThreads};
 use state::ReadError;
+use state::site::{Feed, FeedQuery};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -174,17 +175,33 @@ impl Control {
         id: Option<LeaseId>,
         reply: Reply<Vec<LeaseStatus>>,
     ) {
+        let remaining = self.leases.remaining(id, host.now());
+        self.read_view(host, reply, move |view| {
+            Ok(lease_status(view, id, &remaining)?)
+        });
+    }
+
+    pub(super) fn read_site_feed(&self, host: &Host, query: FeedQuery, reply: Reply<Feed>) {
+        self.read_view(host, reply, move |view| state::site::feed(view, &query));
+    }
+
+    /// Queues a read of the applied state.
+    fn read_view<T: Send + 'static>(
+        &self,
+        host: &Host,
+        reply: Reply<T>,
+        read: impl FnOnce(&StoreView) -> Result<T, ReadError> + Send + 'static,
+    ) {
         if let Some(error) = host.removed_error() {
             return respond_error(reply, error);
         }
         let Ok(place) = Arc::clone(&self.reads.threads.permits).try_acquire_owned() else {
             return respond_error(reply, too_many());
         };
-        let remaining = self.leases.remaining(id, host.now());
         let (machine, alarm) = (self.group.applier.machine(), self.damage_reporter(host));
         let job = self.reads.threads.ranges.run(move || {
             let found = current_view(&machine).and_then(|view| {
-                let found = lease_status(&view, id, &remaining).map_err(ReadError::State);
+                let found = read(&view);
                 alarm.check(&found);
                 found.map_err(Error::from)
             });

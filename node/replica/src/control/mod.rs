@@ -210,6 +210,14 @@ impl Control {
         }
         self.leases
             .update(&changes.leases, changes.all_leases, host.now());
+        if let Some(is_passive) = changes
+            .is_passive
+            .filter(|now| *now != self.leases.is_paused)
+        {
+            // After a failover, each lease gets its full time.
+            self.leases.is_paused = is_passive;
+            self.leases.reset(self.raft().role() == Role::Leader);
+        }
     }
 
     fn on_role_changed(
@@ -259,7 +267,7 @@ impl Control {
         command.next_level = self.level.current > base::feature_level::MAX;
         let wall_ms = host.shared.env.clock.wall_ms();
         command.time_ms = wall_ms;
-        if let Some(Op::Fleet(_)) = command.op {
+        if let Some(Op::Fleet(_) | Op::Site(_)) = command.op {
             let now = host.now();
             let (since, from_ms) = self.last_timestamp;
             let passed = u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX);

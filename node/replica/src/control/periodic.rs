@@ -44,6 +44,9 @@ impl Control {
 
     /// Proposes the expiry of leases.
     fn expire_leases(&mut self, host: &mut Host, now: Instant) {
+        if self.leases.is_paused {
+            return;
+        }
         let leads = self.raft().role() == Role::Leader;
         if leads && host.disk.read_only && !host.has_reserve_space() {
             // No client can renew its lease: each lease gets its full time again when there is

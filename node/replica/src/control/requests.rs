@@ -137,6 +137,7 @@ impl Control {
                 reply,
             } => self.read(host, (query, consistency, reply), deadline),
             Request::History { query, reply } => self.read_history(host, query, reply),
+            Request::SiteFeed { query, reply } => self.read_site_feed(host, query, reply),
             Request::Leases { id, reply } => self.read_leases(host, id, reply),
             Request::Dispatch {
                 to,
@@ -500,8 +501,11 @@ fn prepare_forward(level: &FeatureLevel, ask: &mut PeerRequest) -> Result<(), Er
 }
 
 /// Commands that a leader accepts although its disk is nearly full: they free space, or keep the
-/// leases of active clients.
+/// leases of active clients, or fence this site.
 fn is_allowed_when_full(command: &Command) -> bool {
+    if let Some(Op::Site(site)) = &command.op {
+        return matches!(site.step, Some(state::site::SiteStep::Change(_)));
+    }
     matches!(
         command.op,
         Some(Op::Compact(_) | Op::Delete(_) | Op::LeaseRevoke(_) | Op::LeaseKeepAlive(_))

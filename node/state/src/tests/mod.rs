@@ -7,6 +7,7 @@ mod etcd;
 mod fleet_tests;
 mod levels;
 mod model;
+mod site;
 mod versions;
 
 use super::command::*;

@@ -1,0 +1,219 @@
+//! Sites: pairing and failover, and what a standby reads from the primary.
+
+use crate::header::ReadHeader;
+use base::error::Error;
+use base::types::ClusterId;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+pub use fleet::site::{Failover, Promotion, SitePeer, SiteRole, SiteState};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use service::Spec;
+use std::collections::BTreeMap;
+
+/// Most services and secrets in one [`SiteObjectsRequest`].
+pub const OBJECTS_MAX: usize = 32;
+/// Start of the name of an object that is a service.
+pub const SERVICE_PREFIX: &str = "service/";
+/// Start of the name of an object that is a secret.
+pub const SECRET_PREFIX: &str = "secret/";
+
+/// A cluster as a site.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SiteAnswer {
+    pub cluster_id: ClusterId,
+    /// Absent if the cluster is not paired.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<SiteInfo>,
+    #[serde(flatten)]
+    pub fresh: ReadHeader,
+}
+
+/// One site of a pair.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SiteInfo {
+    pub name: String,
+    #[serde(flatten)]
+    pub state: SiteState,
+    pub peer: SitePeer,
+    /// Length of the primary's lease. Null in mode `manual`.
+    pub lease_ms: Option<u64>,
+    /// Why this manager refuses writes. Null if it accepts them.
+    pub refusal: Option<String>,
+    /// A standby has everything that the primary acknowledged before this time. Null on other
+    /// sites, and before the first complete copy.
+    pub synced_ms: Option<u64>,
+    /// The time since then.
+    pub lag_ms: Option<u64>,
+    /// Revisions that a standby lacks of those that the primary had at the last contact.
+    pub lag_revisions: Option<u64>,
+    /// Whether a full copy is in progress.
+    pub is_copying: bool,
+    /// Why the site cannot read or follow its peer.
+    pub problem: Option<String>,
+}
+
+/// This manager accepts writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PrimaryAnswer {
+    /// Fencing epoch; zero if the cluster is not paired.
+    pub epoch: u64,
+}
+
+/// Makes a cluster one site of a pair.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = PairRequest::example())]
+pub struct PairRequest {
+    /// A new random number, the same for both sites. With the number of its current pair, a site
+    /// only changes its name and how it reaches its peer.
+    pub pair: u64,
+    pub name: String,
+    pub is_primary: bool,
+    pub peer: SitePeer,
+    /// An API key of the peer with the right `replicate`.
+    pub peer_key: Option<String>,
+    /// For mode `lease`: 3,000 to 600,000, the same for both sites.
+    pub lease_ms: Option<u64>,
+    /// Whether a new standby may have keys, services or secrets. It loses them.
+    #[serde(default)]
+    pub discard: bool,
+}
+
+impl PairRequest {
+    fn example() -> Self {
+        PairRequest {
+            pair: 7,
+            name: "east".to_owned(),
+            is_primary: true,
+            peer: SitePeer {
+                name: "west".to_owned(),
+                endpoints: vec!["127.0.0.1:9080".to_owned()],
+                authority: None,
+            },
+            peer_key: None,
+            lease_ms: None,
+            discard: false,
+        }
+    }
+}
+
+/// Makes a fenced site a standby.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = RejoinRequest { epoch: 1 })]
+pub struct RejoinRequest {
+    /// The epoch of the site, whose last changes are dropped.
+    pub epoch: u64,
+}
+
+/// The site that responds to its peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SiteSource {
+    pub cluster_id: ClusterId,
+    /// Null if the cluster is not paired.
+    pub state: Option<SiteState>,
+    pub lease_ms: Option<u64>,
+    pub feature_level: u32,
+}
+
+/// Asks for the changes of keys after a revision.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+#[schemars(example = SiteKeysRequest::default())]
+pub struct SiteKeysRequest {
+    pub revision: u64,
+    /// Changes of the next revision that the caller has.
+    pub held_events: u32,
+    /// For a full copy: the last key that the caller has; empty at the start.
+    pub copied_key_base64: Option<String>,
+    /// Approximate size of the response; at most 1 MiB.
+    pub bytes_max: u64,
+    /// How long to wait for a change; at most a second.
+    pub wait_ms: u64,
+}
+
+impl SiteKeysRequest {
+    /// Also asks for the keys after `key`, for a full copy.
+    pub fn copying_after(self, key: Option<&[u8]>) -> Self {
+        SiteKeysRequest {
+            copied_key_base64: key.map(|key| STANDARD.encode(key)),
+            ..self
+        }
+    }
+}
+
+/// Asks for a page of leases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+#[schemars(example = SiteLeasesRequest::default())]
+pub struct SiteLeasesRequest {
+    /// The first id.
+    pub from: u64,
+    /// If the page has this digest, its leases are left out.
+    pub digest: u64,
+}
+
+/// Keys or leases for a standby.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SiteFeedAnswer {
+    pub source: SiteSource,
+    /// A protobuf message.
+    pub data_base64: String,
+}
+
+impl SiteFeedAnswer {
+    pub fn into_data(self) -> Result<Bytes, Error> {
+        crate::text::from_text("data", None, Some(self.data_base64)).map(Option::unwrap_or_default)
+    }
+}
+
+/// Asks for the names of all services and secrets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+#[schemars(example = SiteCatalogRequest::default())]
+pub struct SiteCatalogRequest {
+    /// If the list has this digest, it is left out.
+    pub digest: Option<u64>,
+}
+
+/// The names of all services and secrets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SiteCatalogAnswer {
+    pub source: SiteSource,
+    pub digest: u64,
+    /// For each `service/NAME` and `secret/NAME`, a number that changes with the object.
+    pub objects: Option<BTreeMap<String, u64>>,
+}
+
+/// Asks for services and secrets.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+#[schemars(example = SiteObjectsRequest::default())]
+pub struct SiteObjectsRequest {
+    /// At most 32 of the form `service/NAME` or `secret/NAME`.
+    pub names: Vec<String>,
+    /// The X25519 key for which secrets are encrypted, hex. Without it, they have no values.
+    #[schemars(with = "Option<String>")]
+    pub public_key: Option<secrets::PublicKey>,
+}
+
+/// Those of the requested objects that exist, by their own names.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SiteObjectsAnswer {
+    pub source: SiteSource,
+    pub services: BTreeMap<String, Spec>,
+    pub secrets: BTreeMap<String, SiteSecret>,
+}
+
+/// The newest version of a secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SiteSecret {
+    pub version: u64,
+    pub updated_ms: u64,
+    /// The encrypted value. Absent if the cluster has lost its key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub sealed: Option<secrets::Sealed>,
+}

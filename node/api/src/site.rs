@@ -1,0 +1,152 @@
+//! Routes with which operators pair sites and fail over. The crate `site` does the work.
+
+use super::access::handle_for;
+use super::health::not_ready;
+use super::reply::{Reply, reply};
+use super::request::{ApiRequest, invalid};
+use super::services::read;
+use api_types::header::WriteHeader;
+use api_types::site::{PairRequest, PrimaryAnswer, Promotion, RejoinRequest, SiteAnswer, SiteInfo};
+use base::error::{Code, Error};
+use fleet::site::{PEER_KEY_SECRET, Pairing, SiteChange};
+use identity::Fingerprint;
+use state::site::{FeedQuery, Phase, SiteCommand};
+use std::ops::RangeInclusive;
+
+/// A lease must outlast an election in the standby.
+const LEASE_MS: RangeInclusive<u64> = 3_000..=600_000;
+const WAIT_MS_MAX: u64 = 600_000;
+const ENDPOINTS_MAX: usize = 16;
+/// Longest endpoint or API key, bytes.
+const TEXT_LEN_MAX: usize = 260;
+
+pub(super) async fn show(call: ApiRequest) -> Result<Reply<SiteAnswer>, Error> {
+    let (fleet, fresh) = read(&call).await?;
+    let handle = &call.api.handle;
+    let position = handle.site_feed(FeedQuery::Position).await?;
+    let site = fleet.site.as_deref().cloned().map(|site| {
+        let follows = site.state.role.follows();
+        let synced_ms = site.synced_ms.filter(|_| follows);
+        SiteInfo {
+            name: site.name,
+            state: site.state,
+            peer: site.peer,
+            lease_ms: site.lease_ms,
+            refusal: handle.not_primary(),
+            synced_ms,
+            lag_ms: synced_ms.map(|ms| call.api.clock.wall_ms().saturating_sub(ms)),
+            lag_revisions: synced_ms
+                .map(|_| site.primary_revision.saturating_sub(position.revision)),
+            is_copying: follows && position.phase() != Phase::Idle,
+            problem: site.problem,
+        }
+    });
+    reply(SiteAnswer {
+        cluster_id: handle.status().cluster_id,
+        site,
+        fresh,
+    })
+}
+
+pub(super) async fn primary(call: ApiRequest) -> Result<Reply<PrimaryAnswer>, Error> {
+    let handle = &call.api.handle;
+    if let Some(error) = not_ready(&handle.status()) {
+        return Err(error);
+    }
+    // Anybody may ask, so the error does not name the other site.
+    if handle.not_primary().is_some() {
+        return Err(Error::new(
+            Code::NotLeader,
+            "this site does not accept writes",
+        ));
+    }
+    let epoch = handle.site().map_or(0, |site| site.state.epoch);
+    reply(PrimaryAnswer { epoch })
+}
+
+pub(super) async fn pair(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+    let body: PairRequest = super::secrets::body(&call)?;
+    check_pair(&body).map_err(invalid)?;
+    let peer_key = match body.peer_key.map(|key| key.into_bytes().into()) {
+        Some(key) => Some(
+            call.api
+                .handle
+                .seal_secret(PEER_KEY_SECRET, 1, &key)
+                .await?,
+        ),
+        None => None,
+    };
+    let pairing = Pairing {
+        pair: body.pair,
+        name: body.name,
+        is_primary: body.is_primary,
+        peer: body.peer,
+        lease_ms: body.lease_ms,
+        peer_key,
+        discard: body.discard,
+    };
+    commit(&call, SiteChange::Pair(Box::new(pairing))).await
+}
+
+fn check_pair(body: &PairRequest) -> Result<(), String> {
+    let peer = &body.peer;
+    service::check::name("the site's name", &body.name)?;
+    service::check::name("the peer's name", &peer.name)?;
+    let is_plain = |text: &String| {
+        (1..=TEXT_LEN_MAX).contains(&text.len()) && text.bytes().all(|one| one.is_ascii_graphic())
+    };
+    if !(1..=ENDPOINTS_MAX).contains(&peer.endpoints.len()) || !peer.endpoints.iter().all(is_plain)
+    {
+        return Err(format!(
+            "the peer needs 1 to {ENDPOINTS_MAX} endpoints, each `host:port`"
+        ));
+    }
+    if !body.peer_key.iter().all(is_plain) {
+        return Err("`peer_key` is not an API key".to_owned());
+    }
+    if peer
+        .authority
+        .iter()
+        .any(|text| text.parse::<Fingerprint>().is_err())
+    {
+        return Err("`authority` is not a fingerprint: copy it from `cluster auth`".to_owned());
+    }
+    match body.lease_ms.is_none_or(|ms| LEASE_MS.contains(&ms)) {
+        true => Ok(()),
+        false => Err("the lease must be 3 seconds to 10 minutes long".to_owned()),
+    }
+}
+
+pub(super) async fn remove(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+    commit(&call, SiteChange::Remove).await
+}
+
+pub(super) async fn promote(
+    call: ApiRequest,
+    body: Promotion,
+) -> Result<Reply<WriteHeader>, Error> {
+    if body.wait_ms > WAIT_MS_MAX {
+        return Err(invalid(
+            "a failover waits for 10 minutes at most".to_owned(),
+        ));
+    }
+    commit(&call, SiteChange::StartPromotion(body)).await
+}
+
+pub(super) async fn rejoin(
+    call: ApiRequest,
+    body: RejoinRequest,
+) -> Result<Reply<WriteHeader>, Error> {
+    commit(&call, SiteChange::Rejoin { epoch: body.epoch }).await
+}
+
+async fn commit(call: &ApiRequest, change: SiteChange) -> Result<Reply<WriteHeader>, Error> {
+    let command = SiteCommand {
+        step: Some(change.into()),
+        ..SiteCommand::default()
+    };
+    let outcome = handle_for(call)
+        .site_command(command, call.timeout())
+        .await?;
+    reply(super::responses::write_header(&outcome))
+}

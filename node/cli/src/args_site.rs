@@ -1,0 +1,92 @@
+//! The command line of sites.
+
+use super::args::nonzero_duration;
+use clap::{Args, Subcommand, ValueEnum};
+use std::time::Duration;
+
+const PAIR_HELP: &str = "\
+Example:
+  seaworthy site pair --primary east --standby west
+
+A site is named by its context (`seaworthy context set`). The managers of each site must reach the
+endpoints in the other one's context. If a context has an API key, the other site gets a new key
+with only the right `replicate`. Run the command again after endpoints or authorities have changed.";
+
+const FAILOVER_HELP: &str = "\
+Examples:
+  seaworthy site failover --to west
+  seaworthy site failover --to west --accept-loss
+
+The primary stops writes, the standby gets the rest and takes over, and the former primary becomes
+the standby. If the primary does not respond, the failover is cancelled, unless you accept the loss.
+In mode `manual`, first make sure that no client can reach the primary.";
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum Site {
+    /// Make one cluster the standby of another
+    #[command(after_help = PAIR_HELP)]
+    Pair(Pair),
+    /// Show role, epoch and lag; exit code 7 if there is a problem
+    Status,
+    /// Make the standby the primary
+    #[command(after_help = FAILOVER_HELP)]
+    Failover(Failover),
+    /// Export the lost changes of a former primary, and make it the standby
+    Rejoin {
+        /// New file for the changes that the new primary lacks, as JSON lines
+        #[arg(long, value_name = "FILE", required_unless_present = "discard")]
+        export: Option<String>,
+        /// Drop these changes without an export
+        #[arg(long, conflicts_with = "export")]
+        discard: bool,
+    },
+    /// End the pairing on this site
+    Remove {
+        /// Confirm that this cluster will accept writes and run tasks, whatever the other one does
+        #[arg(long, required = true)]
+        yes: bool,
+    },
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Pair {
+    /// Context of the cluster that has the data
+    #[arg(long, value_name = "CONTEXT")]
+    pub primary: String,
+    /// Context of the cluster that follows it
+    #[arg(long, value_name = "CONTEXT")]
+    pub standby: String,
+    /// What stops a primary that is cut off [default: manual]
+    #[arg(long, value_enum)]
+    pub mode: Option<Mode>,
+    /// Length of the lease in mode `lease` [default: 10s]
+    #[arg(long, value_name = "TIME", value_parser = nonzero_duration)]
+    pub lease: Option<Duration>,
+    /// Replace the keys, services and secrets that the standby has
+    #[arg(long)]
+    pub discard: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Mode {
+    /// The operator. The primary does not depend on the standby
+    Manual,
+    /// The end of its lease. The primary stops writes whenever it cannot reach the standby
+    Lease,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Failover {
+    /// Context of the standby
+    #[arg(long, value_name = "CONTEXT")]
+    pub to: String,
+    /// How long the standby tries to get all changes of the primary
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = nonzero_duration)]
+    pub wait: Duration,
+    /// Take over after that time even without them
+    #[arg(long)]
+    pub accept_loss: bool,
+    /// Start services with volumes, although the data of volumes is not copied
+    #[arg(long)]
+    pub accept_local_volumes: bool,
+}

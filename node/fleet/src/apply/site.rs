@@ -1,0 +1,346 @@
+//! Changes of a site: its role, and the services and secrets that a standby follows.
+
+use super::events::EventSubject;
+use super::{EntryContext, Refused, refuse};
+use crate::records::Key;
+use crate::secret::{Secret, Version};
+use crate::site::{
+    Failover, KeySummary, Loss, PEER_KEY_SECRET, Pairing, Promotion, Site, SiteChange, SiteRole,
+    SiteState,
+};
+use crate::{Fleet, PutCondition};
+use base::error::Refusal;
+use base::types::ServiceId;
+use scheduler::model::Rollout;
+use service::Spec;
+use std::sync::Arc;
+
+impl Fleet {
+    pub fn change_site(
+        &mut self,
+        user: &str,
+        change: &SiteChange,
+        keys: KeySummary,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        self.record_changes(at, |fleet| fleet.execute_site(change, keys, at))?;
+        self.attribute_events(user, at);
+        Ok(())
+    }
+
+    fn execute_site(
+        &mut self,
+        change: &SiteChange,
+        keys: KeySummary,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        let Some(mut site) = self.site.as_deref().cloned() else {
+            return match change {
+                SiteChange::Pair(pairing) => self.pair(pairing, keys, at),
+                _ => refuse(
+                    Refusal::Conflict,
+                    "this cluster is not paired with another site",
+                ),
+            };
+        };
+        let role = site.state.role;
+        match change {
+            SiteChange::Pair(pairing) if pairing.pair != site.state.pair => {
+                return self.pair(pairing, keys, at);
+            }
+            SiteChange::Pair(pairing) => {
+                if pairing.lease_ms != site.lease_ms {
+                    let message = "the mode and the lease of a pair cannot be changed: remove the pair, and create it again";
+                    return refuse(Refusal::Conflict, message);
+                }
+                self.set_peer_key(pairing.peer_key.as_ref(), at)?;
+                (site.name, site.peer) = (pairing.name.clone(), pairing.peer.clone());
+            }
+            SiteChange::Remove => {
+                self.remove_site(at);
+                return Ok(());
+            }
+            SiteChange::Observe(peer) => observe(&mut site, peer, at),
+            SiteChange::Problem(problem) => site.problem.clone_from(problem),
+            SiteChange::Rejoin { epoch } => rejoin(&mut site, *epoch)?,
+            _ if !role.follows() => {
+                let message = format!("site {} is {role}, not a standby", site.name);
+                return refuse(Refusal::Conflict, message);
+            }
+            SiteChange::StartPromotion(promotion) => self.start_promotion(&mut site, *promotion)?,
+            SiteChange::EndPromotion { is_complete } => {
+                end_promotion(&mut site, *is_complete, keys.revision, at)?;
+            }
+            SiteChange::Progress {
+                synced_ms,
+                primary_revision,
+            } => {
+                site.synced_ms = synced_ms.or(site.synced_ms);
+                site.primary_revision = *primary_revision;
+            }
+            SiteChange::PutService(spec) => return self.follow_service(spec, at),
+            SiteChange::RemoveService(name) => {
+                return self.remove_service(name, PutCondition::None, at).map(drop);
+            }
+            SiteChange::PutSecret {
+                name,
+                version,
+                data,
+            } => {
+                return self.replace_secret(name, *version, data, at);
+            }
+            SiteChange::RemoveSecret(name) => self.drop_secret(name),
+        }
+        if site.state.role != role {
+            site.state.version += 1;
+            self.enter_role(&site, at);
+        }
+        self.set_site(Some(site));
+        Ok(())
+    }
+
+    fn pair(
+        &mut self,
+        pairing: &Pairing,
+        keys: KeySummary,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        // A standby has no changes of its own, so it may follow another primary.
+        let is_free = |site: &Site| site.state.role == SiteRole::Standby && !pairing.is_primary;
+        if let Some(site) = self.site.as_deref().filter(|site| !is_free(site)) {
+            let (name, peer) = (&site.name, &site.peer.name);
+            let message =
+                format!("site {name} is paired with {peer}: run `site remove` on it first");
+            return refuse(Refusal::Conflict, message);
+        }
+        let has_secrets = self.secrets.keys().any(|name| name != PEER_KEY_SECRET);
+        let has_data =
+            keys.count > 0 || has_secrets || self.view.services.values().next().is_some();
+        if has_data && !pairing.is_primary && !pairing.discard {
+            let message = format!(
+                "site {} has keys, services or secrets, which a standby loses: add --discard to replace them",
+                pairing.name
+            );
+            return refuse(Refusal::Conflict, message);
+        }
+        self.set_peer_key(pairing.peer_key.as_ref(), at)?;
+        let site = Site {
+            name: pairing.name.clone(),
+            state: SiteState {
+                pair: pairing.pair,
+                role: match pairing.is_primary {
+                    true => SiteRole::Primary,
+                    false => SiteRole::Standby,
+                },
+                epoch: 1,
+                // Higher than the versions of an earlier pair.
+                version: at.index,
+                peer_version: 0,
+                has_standby: false,
+                failover: None,
+            },
+            peer: pairing.peer.clone(),
+            lease_ms: pairing.lease_ms,
+            promotion: None,
+            synced_ms: None,
+            primary_revision: 0,
+            problem: None,
+        };
+        self.enter_role(&site, at);
+        self.set_site(Some(site));
+        Ok(())
+    }
+
+    /// Makes this an ordinary cluster.
+    pub(super) fn remove_site(&mut self, at: EntryContext) {
+        let Some(site) = &self.site else { return };
+        let message = format!(
+            "site {} is no longer paired with {}",
+            site.name, site.peer.name
+        );
+        self.emit("site.removed", EventSubject::default(), message, at);
+        self.drop_secret(PEER_KEY_SECRET);
+        self.set_site(None);
+    }
+
+    fn start_promotion(&self, site: &mut Site, promotion: Promotion) -> Result<(), Refused> {
+        let name = &site.name;
+        if site.synced_ms.is_none() {
+            let message =
+                format!("site {name} has no complete copy of the primary yet: see `site status`");
+            return refuse(Refusal::Conflict, message);
+        }
+        if site.promotion.is_some_and(|running| running != promotion) {
+            let message = format!("a failover to site {name} is in progress: wait for its end");
+            return refuse(Refusal::Conflict, message);
+        }
+        let mut services = self.view.services.values();
+        let stateful = services.find(|one| !one.removing && !one.current.spec.volumes.is_empty());
+        if let Some(service) = stateful.filter(|_| !promotion.accept_local_volumes) {
+            let message = format!(
+                "service {} has volumes, whose data is not copied: on site {name} they are empty or old; add --accept-local-volumes",
+                service.current.spec.name
+            );
+            return refuse(Refusal::Conflict, message);
+        }
+        (site.state.role, site.promotion) = (SiteRole::Promoting, Some(promotion));
+        Ok(())
+    }
+
+    fn enter_role(&mut self, site: &Site, at: EntryContext) {
+        let SiteState { role, epoch, .. } = site.state;
+        let message = format!("site {} is {role} in epoch {epoch}", site.name);
+        self.emit(
+            &format!("site.{role}"),
+            EventSubject::default(),
+            message,
+            at,
+        );
+        if role == SiteRole::Standby {
+            let services: Vec<ServiceId> = self.view.services.keys().copied().collect();
+            services.into_iter().for_each(|id| self.end_rollout(id));
+        }
+    }
+
+    fn set_site(&mut self, site: Option<Site>) {
+        self.view.is_suspended = site
+            .as_ref()
+            .is_some_and(|site| !site.state.role.is_active());
+        self.site = site.map(Arc::new);
+        self.mark_dirty(Key::Site);
+    }
+
+    fn follow_service(&mut self, spec: &Spec, at: EntryContext) -> Result<(), Refused> {
+        self.put_service(spec, PutCondition::None, at)?;
+        if let Some(id) = self.service(&spec.name).map(|service| service.id) {
+            self.end_rollout(id);
+        }
+        Ok(())
+    }
+
+    /// A standby has no tasks to replace. After a failover, all tasks have the current version.
+    fn end_rollout(&mut self, id: ServiceId) {
+        let service = self.view.services.get_mut(&id);
+        if let Some(service) = service.filter(|service| service.previous.is_some()) {
+            (service.previous, service.rollout) = (None, Rollout::default());
+            service.current.rolled_out = true;
+            self.mark_dirty(Key::Service(id));
+            self.gc_specs(id);
+        }
+    }
+
+    fn set_peer_key(&mut self, key: Option<&Version>, at: EntryContext) -> Result<(), Refused> {
+        match key {
+            Some(key) => self.replace_secret(PEER_KEY_SECRET, 1, key, at)?,
+            None => self.drop_secret(PEER_KEY_SECRET),
+        }
+        Ok(())
+    }
+
+    fn replace_secret(
+        &mut self,
+        name: &str,
+        version: u64,
+        data: &Version,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        if data.key != self.keyring.id {
+            return refuse(
+                Refusal::Conflict,
+                "the data key has changed meanwhile: try again",
+            );
+        }
+        let secret = Secret {
+            created_ms: self
+                .secrets
+                .get(name)
+                .map_or(at.time_ms, |old| old.created_ms),
+            updated_ms: at.time_ms,
+            versions: [(version, data.clone())].into(),
+        };
+        self.secrets.insert(name.to_owned(), secret);
+        self.view.secrets.insert(name.to_owned(), version);
+        self.mark_dirty(Key::Secret(name.to_owned()));
+        Ok(())
+    }
+
+    fn drop_secret(&mut self, name: &str) {
+        self.secrets.remove(name);
+        self.view.secrets.remove(name);
+        self.mark_dirty(Key::Secret(name.to_owned()));
+    }
+}
+
+/// Reacts to the state of the peer, unless a newer one is known.
+fn observe(site: &mut Site, peer: &SiteState, at: EntryContext) {
+    let own = &mut site.state;
+    if peer.pair != own.pair || peer.version <= own.peer_version {
+        return;
+    }
+    own.peer_version = peer.version;
+    if !own.role.is_active() || peer.epoch < own.epoch {
+        return;
+    }
+    if peer.epoch > own.epoch {
+        let complete = peer.failover.filter(|failover| failover.loss.is_none());
+        (own.failover, own.has_standby) = (peer.failover, false);
+        match complete.filter(|_| own.role == SiteRole::Yielding) {
+            Some(failover) => {
+                (own.role, own.epoch) = (SiteRole::Standby, peer.epoch);
+                site.primary_revision = failover.revision;
+            }
+            None => (own.role, site.synced_ms) = (SiteRole::Fenced, None),
+        }
+        return;
+    }
+    (own.role, site.synced_ms) = match peer.role {
+        SiteRole::Promoting => (SiteRole::Yielding, Some(at.time_ms)),
+        SiteRole::Standby => (SiteRole::Primary, None),
+        SiteRole::Primary | SiteRole::Yielding | SiteRole::Fenced => return,
+    };
+    own.has_standby = true;
+}
+
+fn end_promotion(
+    site: &mut Site,
+    is_complete: bool,
+    revision: u64,
+    at: EntryContext,
+) -> Result<(), Refused> {
+    let (Some(promotion), Some(since_ms)) = (site.promotion.take(), site.synced_ms) else {
+        return refuse(Refusal::Conflict, "no failover is in progress");
+    };
+    let state = &mut site.state;
+    if !is_complete && !promotion.accept_loss {
+        state.role = SiteRole::Standby;
+        return Ok(());
+    }
+    let loss = Loss {
+        since_ms,
+        revisions_min: site.primary_revision.saturating_sub(revision),
+    };
+    state.epoch += 1;
+    (state.role, state.has_standby) = (SiteRole::Primary, is_complete);
+    state.failover = Some(Failover {
+        epoch: state.epoch,
+        revision,
+        time_ms: at.time_ms,
+        loss: (!is_complete).then_some(loss),
+    });
+    (site.synced_ms, site.primary_revision) = (None, 0);
+    Ok(())
+}
+
+fn rejoin(site: &mut Site, epoch: u64) -> Result<(), Refused> {
+    let state = &mut site.state;
+    let is_fenced = state.role == SiteRole::Fenced && state.epoch == epoch;
+    let Some(failover) = state.failover.filter(|_| is_fenced) else {
+        let message = format!(
+            "site {} is not fenced in epoch {epoch}: see `site status`",
+            site.name
+        );
+        return refuse(Refusal::Conflict, message);
+    };
+    (state.role, state.epoch) = (SiteRole::Standby, failover.epoch);
+    Ok(())
+}

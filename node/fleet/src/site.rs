@@ -1,0 +1,228 @@
+//! Replicated state of a site: a cluster that is paired with another one, as primary or standby.
+//!
+//! Neither site changes the other. Each reads the [`SiteState`] of its peer and reacts to it:
+//!
+//! ```text
+//!                  standby site                   primary site
+//! failover         standby -> promoting           primary -> yielding
+//!   complete       promoting -> primary           yielding -> standby
+//!   cancelled      promoting -> standby           yielding -> primary
+//!   forced         promoting -> primary           any -> fenced; `site rejoin` -> standby
+//! ```
+
+use crate::secret::Version;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use service::Spec;
+use std::fmt;
+
+/// The secret with the API key for the peer. Users cannot create or mount a secret of this name.
+pub const PEER_KEY_SECRET: &str = "_site-key";
+
+/// The role of a site in its pair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SiteRole {
+    /// Accepts writes and runs tasks.
+    Primary,
+    /// A primary that has stopped writes, so that the standby can take over without loss.
+    Yielding,
+    /// A former primary. It may have changes that the new primary lacks.
+    Fenced,
+    /// Follows the primary.
+    Standby,
+    /// A standby during a failover. It no longer renews the lease of the primary.
+    Promoting,
+}
+
+/// What the peer of a site reacts to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SiteState {
+    /// Random number that both sites of a pair have.
+    pub pair: u64,
+    pub role: SiteRole,
+    /// Fencing epoch: 1 at first, and one more after each failover.
+    pub epoch: u64,
+    /// Grows with each change of the role.
+    pub version: u64,
+    /// The newest version of the peer to which this site has reacted.
+    pub peer_version: u64,
+    /// Whether this primary has a standby that could take over. False from a forced failover until
+    /// the former primary has rejoined.
+    pub has_standby: bool,
+    /// The last failover that this site knows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover: Option<Failover>,
+}
+
+/// A completed failover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Failover {
+    /// The epoch that it started.
+    pub epoch: u64,
+    /// The last revision of the former primary that the new one has.
+    pub revision: u64,
+    pub time_ms: u64,
+    /// Absent if nothing was lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss: Option<Loss>,
+}
+
+/// What a forced failover may have lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Loss {
+    /// Nothing is lost that was acknowledged before this time, by the new primary's clock.
+    pub since_ms: u64,
+    /// Revisions that are known to be lost. There may be more.
+    pub revisions_min: u64,
+}
+
+/// The other site of a pair.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SitePeer {
+    pub name: String,
+    /// HTTP addresses of its managers, `host:port`.
+    pub endpoints: Vec<String>,
+    /// Fingerprint of its certificate authority. With it, connections use TLS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authority: Option<String>,
+}
+
+/// Starts a failover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+#[schemars(example = Promotion::default())]
+pub struct Promotion {
+    /// How long the standby tries to get all changes of the primary, milliseconds.
+    pub wait_ms: u64,
+    /// Whether it takes over after this time without them. Otherwise the failover is cancelled.
+    pub accept_loss: bool,
+    /// Whether services with volumes may start, although the data of volumes is not copied.
+    pub accept_local_volumes: bool,
+}
+
+impl Default for Promotion {
+    fn default() -> Self {
+        Promotion {
+            wait_ms: 5_000,
+            accept_loss: false,
+            accept_local_volumes: false,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Site {
+    pub name: String,
+    pub state: SiteState,
+    pub peer: SitePeer,
+    /// Length of the primary's lease, milliseconds. None in mode `manual`.
+    pub lease_ms: Option<u64>,
+    /// The failover in progress.
+    pub promotion: Option<Promotion>,
+    /// This site has everything that either site acknowledged before this time. None on a primary,
+    /// and before the first complete copy.
+    pub synced_ms: Option<u64>,
+    /// The newest revision of the primary that this standby knows of.
+    pub primary_revision: u64,
+    /// Why the leader cannot read the peer, or follow it.
+    pub problem: Option<String>,
+}
+
+/// Makes a cluster a site, or changes how it reaches its peer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pairing {
+    pub pair: u64,
+    pub name: String,
+    pub is_primary: bool,
+    pub peer: SitePeer,
+    pub lease_ms: Option<u64>,
+    /// Version 1 of [`PEER_KEY_SECRET`].
+    pub peer_key: Option<Version>,
+    /// Whether a new standby may have data, which it then loses.
+    pub discard: bool,
+}
+
+/// A change of the site, or of a service or secret that it follows.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SiteChange {
+    Pair(Box<Pairing>),
+    /// Ends the pairing.
+    Remove,
+    /// The peer had this state.
+    Observe(SiteState),
+    StartPromotion(Promotion),
+    /// `is_complete`: the primary has yielded, and this site has all its changes.
+    EndPromotion {
+        is_complete: bool,
+    },
+    /// Makes the site a standby that was fenced in this epoch.
+    Rejoin {
+        epoch: u64,
+    },
+    Progress {
+        synced_ms: Option<u64>,
+        primary_revision: u64,
+    },
+    Problem(Option<String>),
+    PutService(Box<Spec>),
+    RemoveService(String),
+    PutSecret {
+        name: String,
+        version: u64,
+        data: Version,
+    },
+    RemoveSecret(String),
+}
+
+/// What changes of a site need to know about the keys.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeySummary {
+    pub revision: u64,
+    pub count: u64,
+}
+
+impl SiteRole {
+    pub fn follows(self) -> bool {
+        matches!(self, SiteRole::Standby | SiteRole::Promoting)
+    }
+
+    /// Whether the site runs tasks, and a standby may follow it.
+    pub fn is_active(self) -> bool {
+        matches!(self, SiteRole::Primary | SiteRole::Yielding)
+    }
+}
+
+impl fmt::Display for SiteRole {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            SiteRole::Primary => "primary",
+            SiteRole::Yielding => "yielding",
+            SiteRole::Fenced => "fenced",
+            SiteRole::Standby => "standby",
+            SiteRole::Promoting => "promoting",
+        })
+    }
+}
+
+impl Site {
+    /// Why the role of this site allows no writes; none on the primary.
+    pub fn refusal(&self) -> Option<String> {
+        let (role, verb) = match self.state.role {
+            SiteRole::Primary => return None,
+            SiteRole::Yielding => ("has stopped writes for a failover", "will be"),
+            SiteRole::Fenced => ("is fenced", "is"),
+            SiteRole::Standby | SiteRole::Promoting => ("is a standby", "is"),
+        };
+        let (name, peer, at) = (&self.name, &self.peer.name, self.peer.endpoints.join(","));
+        Some(format!(
+            "site {name} {role}: the primary {verb} site {peer} at {at}"
+        ))
+    }
+
+    /// Whether writes need a lease from the standby.
+    pub fn needs_lease(&self) -> bool {
+        self.lease_ms.is_some() && self.state.has_standby
+    }
+}

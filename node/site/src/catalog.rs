@@ -1,0 +1,152 @@
+//! Follows services and secrets. They have no history: the standby compares a list of their
+//! versions, and reads those that have changed.
+
+use crate::Context;
+use crate::peer::{Peer, conflict};
+use api_types::Call;
+use api_types::operations::{ReadSiteCatalog, ReadSiteObjects};
+use api_types::site::{
+    OBJECTS_MAX, SECRET_PREFIX, SERVICE_PREFIX, SiteCatalogRequest, SiteObjectsRequest, SiteSecret,
+};
+use base::error::Error;
+use fleet::site::{PEER_KEY_SECRET, SiteChange};
+use secrets::seal::SealContext;
+use service::Spec;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Default)]
+pub(crate) struct Catalog {
+    /// Digest of `listed`.
+    digest: Option<u64>,
+    /// The primary's last list.
+    listed: BTreeMap<String, u64>,
+    /// Objects that may differ from the primary's. Secrets come before the services that use them.
+    pending: BTreeSet<String>,
+}
+
+impl Catalog {
+    /// Applies some changes. True if the standby has all that were made before this call.
+    pub(crate) async fn follow(
+        &mut self,
+        context: &Context,
+        peer: &mut Peer<'_>,
+    ) -> Result<bool, Error> {
+        self.list(context, peer).await?;
+        let names: Vec<String> = self.pending.iter().take(OBJECTS_MAX).cloned().collect();
+        let public_key = match names.first() {
+            None => return Ok(true),
+            Some(first) if first.starts_with(SECRET_PREFIX) => {
+                Some(context.handle.vault()?.pair().await?.public())
+            }
+            Some(_) => None,
+        };
+        let request = SiteObjectsRequest { names, public_key };
+        let mut answer = peer
+            .call(Call::<ReadSiteObjects>::new().body(&request))
+            .await?;
+        peer.check_primary(&answer.source)?;
+        let mut refused = Ok(());
+        for object in &request.names {
+            let followed = match (
+                object.strip_prefix(SERVICE_PREFIX),
+                object.strip_prefix(SECRET_PREFIX),
+            ) {
+                (Some(name), _) => {
+                    follow_service(context, name, answer.services.remove(name)).await
+                }
+                (_, Some(name)) => follow_secret(context, name, answer.secrets.remove(name)).await,
+                _ => Err(conflict(format!(
+                    "this version cannot follow {object}: upgrade it"
+                ))),
+            };
+            match followed {
+                Ok(()) => drop(self.pending.remove(object)),
+                Err(error) if error.outcome_unknown || error.retryable => return Err(error),
+                Err(error) => refused = Err(error),
+            }
+        }
+        refused.map(|()| self.pending.is_empty())
+    }
+
+    async fn list(&mut self, context: &Context, peer: &mut Peer<'_>) -> Result<(), Error> {
+        let request = SiteCatalogRequest {
+            digest: self.digest,
+        };
+        let answer = peer
+            .call(Call::<ReadSiteCatalog>::new().body(&request))
+            .await?;
+        peer.check_primary(&answer.source)?;
+        let Some(listed) = answer.objects else {
+            return Ok(());
+        };
+        let fleet = context.handle.fleet();
+        let services = fleet.view.services.values().filter(|one| !one.removing);
+        let services = services.map(|one| format!("{SERVICE_PREFIX}{}", one.current.spec.name));
+        let secrets = fleet.secrets.keys().filter(|name| *name != PEER_KEY_SECRET);
+        let own = services.chain(secrets.map(|name| format!("{SECRET_PREFIX}{name}")));
+        self.pending
+            .extend(own.filter(|name| !listed.contains_key(name)));
+        let changed = listed
+            .iter()
+            .filter(|(name, stamp)| self.listed.get(*name) != Some(stamp));
+        self.pending.extend(changed.map(|(name, _)| name.clone()));
+        (self.listed, self.digest) = (listed, Some(answer.digest));
+        Ok(())
+    }
+}
+
+async fn follow_service(context: &Context, name: &str, spec: Option<Spec>) -> Result<(), Error> {
+    let fleet = context.handle.fleet();
+    let own = fleet.service(name).filter(|service| !service.removing);
+    let own = own.map(|service| &*service.current.spec);
+    if own == spec.as_ref() {
+        return Ok(());
+    }
+    // With another mode, it is a new service of the same name.
+    if own.is_some_and(|own| spec.as_ref().is_none_or(|spec| spec.mode != own.mode)) {
+        context
+            .commit(SiteChange::RemoveService(name.to_owned()))
+            .await?;
+    }
+    match spec {
+        Some(spec) => context.commit(SiteChange::PutService(Box::new(spec))).await,
+        None => Ok(()),
+    }
+}
+
+async fn follow_secret(
+    context: &Context,
+    name: &str,
+    secret: Option<SiteSecret>,
+) -> Result<(), Error> {
+    service::check::secret_name(name).map_err(conflict)?;
+    let handle = &context.handle;
+    let Some(SiteSecret {
+        version, sealed, ..
+    }) = secret
+    else {
+        return context
+            .commit(SiteChange::RemoveSecret(name.to_owned()))
+            .await;
+    };
+    // If the primary has lost the value, this site may have the last copy.
+    let Some(sealed) = sealed else { return Ok(()) };
+    let pair = handle.vault()?.pair().await?;
+    let value = pair.open(&sealed, SealContext::Site { name, version });
+    let value = value.filter(|value| value.len() <= secrets::VALUE_BYTES_MAX);
+    let value =
+        value.ok_or_else(|| conflict(format!("cannot decrypt secret {name} of the primary")))?;
+    let own = handle.open_secret(&handle.fleet(), name).await?;
+    if own.is_some_and(|own| own.0 == version && own.1 == value) {
+        return Ok(());
+    }
+    let data = handle.seal_secret(name, version, &value).await?;
+    let name = name.to_owned();
+    context
+        .commit(SiteChange::PutSecret {
+            name,
+            version,
+            data,
+        })
+        .await
+}

@@ -1,0 +1,187 @@
+//! The task of a manager whose cluster is paired with another one: follows the primary, fails over,
+//! and keeps the primary's lease.
+//!
+//! Reading order: [`fleet::site`], the roles; [`run`], here; `peer`, requests to the other site;
+//! `primary`; `standby` with `catalog` and `leases`. [`state::site`] applies what arrives.
+//! `docs/sites.md` is the contract.
+//!
+//! The task keeps nothing that it cannot read again. It starts anew whenever the role of the site
+//! or the leader changes. In a cluster that is not paired, it only waits for changes of the fleet.
+
+mod catalog;
+mod leases;
+mod peer;
+mod primary;
+mod standby;
+
+use base::error::Error;
+use base::knobs::Knobs;
+use base::types::{Role, Term};
+use catalog::Catalog;
+use fleet::secret::Secret;
+use fleet::site::{PEER_KEY_SECRET, Site, SiteChange, SitePeer};
+use handle::Handle;
+use handle::metrics::Metrics;
+use rt::{Env, Instant, TaskGroup};
+use state::site::{SiteCommand, SiteStep};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval at which the task checks its role and updates the metrics.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Pause after a failure.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Failures are reported when they last this long, and then at this interval.
+const PROBLEM_DELAY: Duration = Duration::from_secs(3);
+/// Longest report of a failure, characters. A part of it comes from the peer.
+const PROBLEM_LEN_MAX: usize = 400;
+
+/// Runs until the node stops.
+pub async fn run(env: Env, tasks: TaskGroup, knobs: Knobs, handle: Handle, metrics: Metrics) {
+    let mut fleets = handle.subscribe_fleet();
+    let (mut catalog, mut catalog_of) = (Catalog::default(), None);
+    loop {
+        report(&handle, &metrics);
+        if fleets.wait_for(|fleet| fleet.site.is_some()).await.is_err() {
+            return;
+        }
+        let Some((site, inputs)) = Inputs::of(&handle) else {
+            continue;
+        };
+        // Kept when a failover starts, which would otherwise have to read every service again.
+        let owner = Some((site.state.pair, site.state.epoch, inputs.term));
+        if catalog_of != owner {
+            (catalog, catalog_of) = (Catalog::default(), owner);
+        }
+        let context = Context {
+            env: env.clone(),
+            tasks: tasks.clone(),
+            handle: handle.clone(),
+            batch_bytes_max: knobs.append_bytes_max,
+            site,
+            term: inputs.term,
+        };
+        let changed = async {
+            while Inputs::of(&handle).is_some_and(|(_, now)| now == inputs) {
+                report(&handle, &metrics);
+                env.clock.sleep(CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased; // The work never ends by itself.
+            () = changed => {}
+            () = Box::pin(context.work(&mut catalog)) => {}
+        }
+    }
+}
+
+/// What the work of this manager depends on.
+#[derive(PartialEq)]
+struct Inputs {
+    /// Version of the site's role.
+    version: u64,
+    peer: SitePeer,
+    peer_key: Option<Secret>,
+    /// The term in which this manager leads.
+    term: Option<Term>,
+}
+
+impl Inputs {
+    fn of(handle: &Handle) -> Option<(Arc<Site>, Inputs)> {
+        let (fleet, status) = (handle.fleet(), handle.subscribe_status());
+        let (site, status) = (fleet.site.clone()?, status.borrow());
+        let inputs = Inputs {
+            version: site.state.version,
+            peer: site.peer.clone(),
+            peer_key: fleet.secrets.get(PEER_KEY_SECRET).cloned(),
+            term: (status.role == Role::Leader).then_some(status.term),
+        };
+        Some((site, inputs))
+    }
+}
+
+/// A manager during one role of its site.
+struct Context {
+    env: Env,
+    tasks: TaskGroup,
+    handle: Handle,
+    batch_bytes_max: u64,
+    /// The site at the start.
+    site: Arc<Site>,
+    /// The term in which this manager leads.
+    term: Option<Term>,
+}
+
+impl Context {
+    async fn work(&self, catalog: &mut Catalog) {
+        let (role, leads) = (self.site.state.role, self.term.is_some());
+        if role.follows() && leads {
+            standby::run(self, catalog).await;
+        } else if role.is_active() && (leads || self.site.lease_ms.is_some()) {
+            primary::run(self).await;
+        }
+        std::future::pending().await
+    }
+
+    /// Commits a step. It is refused if the leader or the role of the site has changed, so a late
+    /// step cannot undo a newer one.
+    async fn commit(&self, step: impl Into<SiteStep>) -> Result<(), Error> {
+        let command = SiteCommand {
+            term: self.term.expect("only the leader commits").0,
+            version: self.site.state.version,
+            step: Some(step.into()),
+        };
+        self.handle.site_command(command, None).await.map(drop)
+    }
+}
+
+/// Writes lasting failures to the state, so that every manager can show them.
+#[derive(Default)]
+struct Problems {
+    /// Start of the failures, or their last report.
+    since: Option<Instant>,
+}
+
+impl Problems {
+    async fn note(&mut self, context: &Context, error: Option<&Error>) {
+        let now = context.env.clock.now();
+        if error.is_some() && now.since(*self.since.get_or_insert(now)) < PROBLEM_DELAY {
+            return;
+        }
+        self.since = None;
+        let problem = error.map(|error| {
+            let text = error.message.chars().filter(|one| !one.is_control());
+            text.take(PROBLEM_LEN_MAX).collect::<String>()
+        });
+        let known = context.handle.site().and_then(|site| site.problem.clone());
+        if context.term.is_none() || problem == known {
+            return;
+        }
+        if known.is_none() {
+            tracing::warn!(problem, "cannot read or follow the other site");
+        }
+        // After a failure, a later call reports it.
+        context.commit(SiteChange::Problem(problem)).await.ok();
+    }
+}
+
+fn report(handle: &Handle, metrics: &Metrics) {
+    let site = handle.site();
+    let standby = site.as_deref().filter(|site| site.state.role.follows());
+    let revision = handle.subscribe_status().borrow().revision.0;
+    let (seconds, revisions) = match standby.map(|site| (site.synced_ms, site.primary_revision)) {
+        Some((Some(synced_ms), newest)) => {
+            let lag_ms = handle.clock().wall_ms().saturating_sub(synced_ms);
+            (lag_ms as f64 / 1e3, newest.saturating_sub(revision))
+        }
+        Some((None, _)) => (-1.0, 0),
+        None => (0.0, 0),
+    };
+    metrics.site_lag_seconds.set(seconds);
+    metrics.site_lag_revisions.set(revisions as f64);
+    let epoch = site.as_ref().map_or(0, |site| site.state.epoch);
+    metrics.site_epoch.set(epoch as f64);
+    metrics
+        .site_primary
+        .set(u8::from(site.is_some() && handle.not_primary().is_none()));
+}

@@ -1,0 +1,192 @@
+//! The leader of a standby follows the primary, and carries out a failover.
+
+use crate::catalog::Catalog;
+use crate::peer::Peer;
+use crate::{Context, Problems, RETRY_PAUSE, leases};
+use api_types::Call;
+use api_types::operations::{ReadSiteKeys, ReadSiteState};
+use api_types::site::SiteKeysRequest;
+use base::error::{Code, Error};
+use fleet::site::{SiteChange, SiteRole, SiteState};
+use rt::Instant;
+use state::command::Nothing;
+use state::site::{Cursor, Feed, FeedQuery, Phase, SiteStep};
+use std::time::Duration;
+
+/// Interval at which services, secrets and leases are compared, and the progress is committed.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the primary holds a request while no key changes, milliseconds.
+const WAIT_MS: u64 = 500;
+/// Pause when the standby has all keys, so that a batch has the writes of some time.
+const BATCH_PAUSE: Duration = Duration::from_millis(20);
+/// Time for the local work of a full copy, before the primary is read again.
+const WORK_TIME: Duration = Duration::from_secs(1);
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+/// A forced failover waits for this share of the lease, percent: clocks differ in speed.
+const LEASE_WAIT_PERCENT: u64 = 125;
+
+pub(crate) async fn run(context: &Context, catalog: &mut Catalog) {
+    let (clock, site) = (&context.env.clock, &context.site);
+    let mut follower = Follower::new(context, catalog);
+    let Some(promotion) = site.promotion else {
+        return follower.follow().await;
+    };
+    // The role `promoting` was committed before now, so every lease has started earlier.
+    let lease_ms = site.lease_ms.filter(|_| promotion.accept_loss).unwrap_or(0);
+    let wait = Duration::from_millis(promotion.wait_ms.max(lease_ms * LEASE_WAIT_PERCENT / 100));
+    let is_complete = clock.timeout(wait, follower.follow()).await.is_ok();
+    while context
+        .commit(SiteChange::EndPromotion { is_complete })
+        .await
+        .is_err()
+    {
+        // Perhaps a full copy must be installed first.
+        work_locally(context).await.ok();
+        clock.sleep(BATCH_PAUSE).await;
+    }
+}
+
+struct Follower<'a> {
+    context: &'a Context,
+    peer: Peer<'a>,
+    catalog: &'a mut Catalog,
+    next_checkpoint: Instant,
+    /// Whether the last batch was full. The next one has priority over local work then.
+    is_behind: bool,
+    /// Whether a step may still be applied that this follower has not seen.
+    is_uncertain: bool,
+}
+
+impl<'a> Follower<'a> {
+    fn new(context: &'a Context, catalog: &'a mut Catalog) -> Self {
+        Follower {
+            context,
+            peer: Peer::new(context, TIMEOUT_MAX),
+            catalog,
+            next_checkpoint: context.env.clock.now(),
+            is_behind: false,
+            is_uncertain: true,
+        }
+    }
+
+    /// Returns when the primary has yielded to this failover, and this site has all its changes.
+    async fn follow(&mut self) {
+        let mut problems = Problems::default();
+        loop {
+            let result = self.round().await;
+            problems.note(self.context, result.as_ref().err()).await;
+            let pause = match result {
+                Ok(true) => return,
+                Ok(false) if self.is_behind => continue,
+                Ok(false) => BATCH_PAUSE,
+                Err(error) => {
+                    self.is_uncertain |= error.outcome_unknown;
+                    self.is_behind = false;
+                    RETRY_PAUSE
+                }
+            };
+            self.context.env.clock.sleep(pause).await;
+        }
+    }
+
+    /// Applies one batch of keys, and makes a checkpoint if one is due. True if nothing can follow.
+    async fn round(&mut self) -> Result<bool, Error> {
+        let (context, clock) = (self.context, &self.context.env.clock);
+        if self.is_uncertain {
+            context.commit(SiteStep::Continue(Nothing {})).await?;
+            self.is_uncertain = false;
+        }
+        let own = match self.is_behind {
+            true => context.handle.site_feed(FeedQuery::Position).await?,
+            false => work_locally(context).await?,
+        };
+        let phase = own.phase();
+        if phase == Phase::Discarding {
+            return Ok(false);
+        }
+        let sent_ms = clock.wall_ms();
+        let Some((
+            primary,
+            Feed {
+                revision, batch, ..
+            },
+        )) = self.read_keys(&own.cursor, phase).await?
+        else {
+            self.is_behind = false;
+            return Ok(false);
+        };
+        self.is_behind = batch.revision < revision || phase == Phase::Copying;
+        if phase == Phase::Copying || !batch.events.is_empty() {
+            context.commit(SiteStep::Keys(Box::new(batch))).await?;
+        }
+        let has_keys = phase == Phase::Idle && !self.is_behind;
+        let has_yielded = primary.role == SiteRole::Yielding
+            && primary.peer_version == context.site.state.version;
+        if clock.now() < self.next_checkpoint && !(has_keys && has_yielded) {
+            return Ok(false);
+        }
+        // Services and leases are read after the keys, so they are at least as new.
+        if has_keys {
+            if !self.catalog.follow(context, &mut self.peer).await? {
+                return Ok(false);
+            }
+            leases::follow(context, &mut self.peer).await?;
+        }
+        let progress = SiteChange::Progress {
+            synced_ms: has_keys.then_some(sent_ms),
+            primary_revision: revision,
+        };
+        context.commit(progress).await?;
+        self.next_checkpoint = clock.now().plus(CHECKPOINT_INTERVAL);
+        Ok(has_keys && has_yielded)
+    }
+
+    /// The next batch. None if the primary no longer has it: then a full copy starts.
+    async fn read_keys(
+        &mut self,
+        cursor: &Cursor,
+        phase: Phase,
+    ) -> Result<Option<(SiteState, Feed)>, Error> {
+        let context = self.context;
+        let until_checkpoint = self.next_checkpoint.since(context.env.clock.now());
+        let may_wait = phase == Phase::Idle && context.site.promotion.is_none();
+        let request = SiteKeysRequest {
+            revision: cursor.revision,
+            held_events: cursor.held_events,
+            copied_key_base64: None,
+            bytes_max: context.batch_bytes_max,
+            wait_ms: if may_wait && !until_checkpoint.is_zero() {
+                WAIT_MS
+            } else {
+                0
+            },
+        };
+        let request = request.copying_after(cursor.is_copying.then_some(&cursor.copied_key));
+        match self
+            .peer
+            .call(Call::<ReadSiteKeys>::new().body(&request))
+            .await
+        {
+            Err(error) if error.code == Code::Compacted => {
+                let source = self.peer.call(Call::<ReadSiteState>::new()).await?;
+                self.peer.check_primary(&source)?;
+                context.commit(SiteStep::StartCopy(Nothing {})).await?;
+                tracing::warn!(%error, "this standby is too far behind and starts a full copy");
+                Ok(None)
+            }
+            answer => self.peer.feed(answer?).map(Some),
+        }
+    }
+}
+
+/// Continues the steps of a full copy that do not need the primary. Returns the position.
+async fn work_locally(context: &Context) -> Result<Feed, Error> {
+    let end = context.env.clock.now().plus(WORK_TIME);
+    loop {
+        let own = context.handle.site_feed(FeedQuery::Position).await?;
+        if matches!(own.phase(), Phase::Idle | Phase::Copying) || context.env.clock.now() >= end {
+            return Ok(own);
+        }
+        context.commit(SiteStep::Continue(Nothing {})).await?;
+    }
+}

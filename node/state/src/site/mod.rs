@@ -1,0 +1,171 @@
+//! The state of a cluster that is one of two sites ([`fleet::site`]).
+//!
+//! Reading order: `messages`; `feed`, what a standby reads from the primary; `follow`, how it
+//! applies that. Here: the command, and which commands a site refuses.
+
+mod feed;
+mod follow;
+mod messages;
+
+pub use feed::{FeedQuery, feed};
+pub use messages::{
+    CopiedKey, Cursor, Feed, KeyBatch, LeaseChanges, LeaseTtl, Phase, SiteCommand, SiteMeta,
+    SiteStep,
+};
+
+use crate::apply::{Abort, Batch, CommandContext, refuse};
+use crate::command::{Command, Done, Nothing, Op};
+use base::error::Refusal;
+use base::types::Term;
+use base::view::Error;
+use fleet::apply::EntryContext;
+use fleet::site::{KeySummary, Site, SiteChange, SiteRole};
+
+/// Revisions that a forced failover skips, because the former primary may have used them: 115 days
+/// at 100,000 writes per second.
+const REVISION_GAP: u64 = 1_000_000_000_000;
+/// Range of [`SiteMeta::id_offset`]. Ids stay exact in JSON.
+const ID_SPREAD: u64 = 500 * REVISION_GAP;
+
+/// Why a primary in mode `lease` refuses a request.
+pub const NO_LEASE: &str =
+    "this manager has no lease from the standby site, which may have taken over";
+
+impl Batch<'_> {
+    /// Refuses a change of the data that sites share, unless this site is the primary. This comes
+    /// before the session, which must neither store the refusal nor acknowledge a repeated write.
+    pub(crate) fn check_site(&self, command: &Command) -> Result<(), Abort> {
+        let Some(site) = &self.meta.site else {
+            return Ok(());
+        };
+        let has_lease = site.lease_epoch == 0 || site.lease_epoch == command.site_lease_epoch;
+        let reason = match site.refusal.as_str() {
+            "" if has_lease => return Ok(()),
+            "" => NO_LEASE,
+            reason => reason,
+        };
+        let is_refused = match &command.op {
+            Some(Op::Put(_) | Op::Delete(_) | Op::Txn(_)) => true,
+            Some(Op::LeaseGrant(_) | Op::LeaseRevoke(_) | Op::LeaseKeepAlive(_)) => true,
+            Some(Op::LeaseExpire(_)) => self.meta.is_passive(),
+            Some(Op::Fleet(fleet)) => {
+                fleet::Command::from_json(&fleet.json).is_ok_and(|one| one.needs_primary())
+            }
+            _ => false,
+        };
+        match is_refused {
+            true => Err(refuse(Refusal::NotPrimary, reason)),
+            false => Ok(()),
+        }
+    }
+
+    /// The id of a lease or session that this entry creates.
+    pub(crate) fn new_id(&self, context: &CommandContext) -> u64 {
+        context.index + self.meta.site.as_ref().map_or(0, |site| site.id_offset)
+    }
+
+    pub(crate) fn site_command(
+        &mut self,
+        context: &CommandContext,
+        command: &SiteCommand,
+    ) -> Result<Done, Abort> {
+        let site = self.meta.site.as_ref();
+        let version = site.map_or(0, |site| site.version);
+        if command.term != 0 && (command.term, command.version) != (self.applied.term, version) {
+            return Err(refuse(
+                Refusal::Conflict,
+                "the leader or the role of the site has changed",
+            ));
+        }
+        match &command.step {
+            Some(SiteStep::Change(json)) => {
+                let change = serde_json::from_slice(json)
+                    .map_err(|why| context.unreadable(format!("cannot read the change: {why}")))?;
+                self.change_site(context, &change)?;
+            }
+            None => return Err(context.unreadable("unknown step".to_owned())),
+            Some(_) if !site.is_some_and(|site| site.follows) => {
+                return Err(refuse(Refusal::Conflict, "this site is not a standby"));
+            }
+            Some(SiteStep::Keys(batch)) => self.follow_keys(context, batch)?,
+            Some(SiteStep::Leases(changes)) => self.follow_leases(changes)?,
+            Some(SiteStep::StartCopy(_)) => {
+                self.check_installed()?;
+                self.discard_staged(true)?;
+            }
+            Some(SiteStep::Continue(_)) => {}
+        }
+        Ok(Done::Nothing(Nothing {}))
+    }
+
+    fn change_site(&mut self, context: &CommandContext, change: &SiteChange) -> Result<(), Abort> {
+        use SiteChange::{EndPromotion, Pair, Remove};
+        if matches!(change, Pair(_) | Remove | EndPromotion { .. }) {
+            self.check_installed()?;
+        }
+        let at = EntryContext {
+            index: context.index,
+            term: Term(self.applied.term),
+            time_ms: context.time_ms,
+        };
+        let keys = KeySummary {
+            revision: self.meta.revision,
+            count: self.meta.keys,
+        };
+        let (before, result, after) = self.change_fleet(|fleet| {
+            let before = fleet.site.as_ref().map(|site| site.state.version);
+            let result = fleet.change_site(&context.user, change, keys, at);
+            (before, result, fleet.site.clone())
+        })?;
+        result.map_err(|refused| refuse(refused.why, refused.message))?;
+        self.set_site(after.as_deref())?;
+        let Some(site) = after.filter(|site| Some(site.state.version) != before) else {
+            return Ok(());
+        };
+        let has_loss = site.state.failover.is_some_and(|one| one.loss.is_some());
+        match (change, site.state.role) {
+            (Pair(_) | SiteChange::Rejoin { .. }, SiteRole::Standby) => {
+                self.discard_staged(true)?
+            }
+            (EndPromotion { .. }, SiteRole::Primary) if has_loss => {
+                // A watch that comes from the former primary may have seen lost changes. It must
+                // read the keys again.
+                self.meta.revision += REVISION_GAP;
+                self.meta.compacted = self.meta.revision;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Copies what commands for keys need to know of the fleet's site.
+    pub(crate) fn set_site(&mut self, site: Option<&Site>) -> Result<(), Error> {
+        let follows = site.is_some_and(|site| site.state.role.follows());
+        if self.site_meta().follows && !follows {
+            self.discard_staged(false)?;
+        }
+        let id_offset = REVISION_GAP + self.meta.cluster_id % ID_SPREAD;
+        let meta = self.site_meta();
+        if follows && meta.id_offset == 0 {
+            meta.id_offset = id_offset;
+        }
+        meta.follows = follows;
+        meta.version = site.map_or(0, |site| site.state.version);
+        meta.refusal = site.and_then(Site::refusal).unwrap_or_default();
+        let leased = site.filter(|site| site.needs_lease());
+        meta.lease_epoch = leased.map_or(0, |site| site.state.epoch);
+        Ok(())
+    }
+
+    fn check_installed(&self) -> Result<(), Abort> {
+        let message = "this site is installing a full copy: try again in a moment";
+        match self.meta.phase().is_installing() {
+            true => Err(refuse(Refusal::Conflict, message)),
+            false => Ok(()),
+        }
+    }
+
+    fn site_meta(&mut self) -> &mut SiteMeta {
+        self.meta.site.get_or_insert_default()
+    }
+}

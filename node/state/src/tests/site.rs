@@ -1,0 +1,232 @@
+//! Two states as primary and standby.
+
+use super::*;
+use crate::site::{FeedQuery, Phase, SiteCommand, SiteStep, feed};
+use base::view::View;
+use fleet::Fleet;
+use fleet::site::{Pairing, Promotion, SiteChange, SitePeer, SiteRole, SiteState};
+use proptest::prelude::*;
+use std::collections::BTreeMap;
+
+impl TestState {
+    fn paired(mut self, is_primary: bool, lease_ms: Option<u64>) -> Self {
+        self.site(SiteChange::Pair(Box::new(Pairing {
+            pair: 1,
+            name: "here".to_owned(),
+            is_primary,
+            peer: SitePeer {
+                name: "there".to_owned(),
+                endpoints: vec!["there:80".to_owned()],
+                authority: None,
+            },
+            lease_ms,
+            peer_key: None,
+            discard: true,
+        })));
+        self
+    }
+
+    fn try_site(&mut self, step: impl Into<SiteStep>) -> Option<Refusal> {
+        let step = Some(step.into());
+        refusal(&self.op(Op::Site(SiteCommand {
+            step,
+            ..SiteCommand::default()
+        })))
+    }
+
+    fn site(&mut self, step: impl Into<SiteStep>) {
+        assert_eq!(self.try_site(step), None);
+    }
+
+    fn site_state(&self) -> SiteState {
+        Fleet::load(&self.0).unwrap().site.unwrap().state
+    }
+
+    /// Applies the next batch of `primary`. True if this standby is complete.
+    fn pull(&mut self, primary: &TestState, bytes_max: usize) -> bool {
+        let own = feed(&self.0, &FeedQuery::Position).unwrap();
+        let (phase, from) = (own.phase(), own.cursor);
+        let step = match feed(&primary.0, &FeedQuery::Keys { from, bytes_max }) {
+            _ if phase == Phase::Discarding => SiteStep::Continue(Nothing {}),
+            Ok(next) if phase == Phase::Idle && next.revision == own.revision => return true,
+            Ok(next) => SiteStep::Keys(Box::new(next.batch)),
+            Err(_) if phase.is_installing() => SiteStep::Continue(Nothing {}),
+            Err(ReadError::Compacted { .. }) => SiteStep::StartCopy(Nothing {}),
+            Err(error) => panic!("{error}"),
+        };
+        self.site(step);
+        false
+    }
+
+    fn all_keys(&self) -> Result<(u64, Vec<KeyValue>), ReadError> {
+        let get = Get {
+            range_end: Bytes::from_static(&[0]),
+            ..Get::default()
+        };
+        read(&self.0, &get, 100).map(|(done, revision, _)| (revision.0, done.kvs))
+    }
+
+    fn start_promotion(&mut self, accept_loss: bool) {
+        self.site(SiteChange::StartPromotion(Promotion {
+            accept_loss,
+            ..Promotion::default()
+        }));
+    }
+}
+
+fn synced_pair(lease_ms: Option<u64>) -> (TestState, TestState) {
+    let mut primary = TestState::new().paired(true, lease_ms);
+    let mut standby = TestState::new().paired(false, lease_ms);
+    primary.op(Op::Put(put("a", "1")));
+    primary.site(SiteChange::Observe(standby.site_state()));
+    while !standby.pull(&primary, 100) {}
+    standby.site(SiteChange::Progress {
+        synced_ms: Some(5),
+        primary_revision: 1,
+    });
+    (primary, standby)
+}
+
+/// A change of the keys whose bits are set in `keys`.
+fn write(kind: u8, keys: u8) -> Op {
+    let names = ["a", "b", "c", "d", "e", "f", "g", "h"]
+        .into_iter()
+        .enumerate();
+    let names = names
+        .filter(|(at, _)| keys >> at & 1 == 1)
+        .map(|(_, name)| name);
+    let lease = u64::from(kind % 2);
+    match kind {
+        0 => Op::LeaseGrant(LeaseGrant { ttl_ms: 9, id: 1 }),
+        1 => Op::LeaseRevoke(LeaseRevoke { id: 1 }),
+        2 => txn(names.map(|name| TxnStep::Delete(delete(name))).collect()),
+        _ => txn(names
+            .map(|name| {
+                TxnStep::Put(Put {
+                    lease,
+                    ..put(name, "v")
+                })
+            })
+            .collect()),
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn standby_shows_only_whole_revisions_of_the_primary(
+        steps in prop::collection::vec((0..16u8, any::<u8>()), 0..150),
+        history in 1..12u64,
+    ) {
+        let mut primary = TestState(founded(3, history)).paired(true, None);
+        let mut standby = TestState(founded(3, 4)).paired(false, None);
+        let mut states = BTreeMap::from([primary.all_keys().unwrap()]);
+        for (kind, number) in steps {
+            match kind {
+                0..6 => drop(primary.op(write(kind, number))),
+                6 => drop(standby.op(Op::Compact(Compact { revision: 0 }))),
+                _ => drop(standby.pull(&primary, number.into())),
+            }
+            states.extend(primary.all_keys());
+            if let Ok((revision, keys)) = standby.all_keys() {
+                prop_assert_eq!(&keys, &states[&revision]);
+                let leased = keys.iter().filter(|kv| kv.lease == 1).count();
+                prop_assert_eq!(lease_keys(&standby.0, LeaseId(1)).unwrap().len(), leased);
+                prop_assert!(leased == 0 || lease(&standby.0, LeaseId(1)).unwrap().is_some());
+            }
+        }
+        prop_assert!((0..500).any(|_| standby.pull(&primary, 100)));
+        let (revision, keys) = standby.all_keys().unwrap();
+        prop_assert_eq!(&keys, &primary.all_keys().unwrap().1);
+        prop_assert_eq!(meta(&standby.0).unwrap().unwrap().keys, keys.len() as u64);
+        // Nothing is left over: one event for each key, and nothing staged.
+        standby.op(Op::Compact(Compact { revision }));
+        prop_assert_eq!(standby.0.scan(&[0x20], &[0x21]).count(), keys.len());
+        prop_assert_eq!(standby.0.scan(&[0x38], &[0x40]).count(), 0);
+    }
+}
+
+#[test]
+fn batch_is_applied_once_and_only_for_its_leader() {
+    let (mut primary, mut standby) = synced_pair(None);
+    primary.op(Op::Put(put("b", "1")));
+    let from = feed(&standby.0, &FeedQuery::Position).unwrap().cursor;
+    let batch = feed(
+        &primary.0,
+        &FeedQuery::Keys {
+            from,
+            bytes_max: 99,
+        },
+    )
+    .unwrap()
+    .batch;
+    let step = SiteStep::Keys(Box::new(batch));
+    let late = SiteCommand {
+        term: 9,
+        version: standby.site_state().version,
+        step: Some(step.clone()),
+    };
+    assert_eq!(
+        refusal(&standby.op(Op::Site(late))),
+        Some(Refusal::Conflict)
+    );
+    standby.site(step.clone());
+    assert_eq!(standby.try_site(step), Some(Refusal::Conflict));
+}
+
+#[test]
+fn late_observation_does_not_resume_a_primary_that_has_yielded() {
+    let (mut primary, mut standby) = synced_pair(None);
+    let old = standby.site_state();
+    standby.start_promotion(false);
+    primary.site(SiteChange::Observe(standby.site_state()));
+    primary.site(SiteChange::Observe(old));
+    assert_eq!(
+        refusal(&primary.op(Op::Put(put("a", "2")))),
+        Some(Refusal::NotPrimary)
+    );
+    standby.site(SiteChange::EndPromotion { is_complete: false });
+    primary.site(SiteChange::Observe(standby.site_state()));
+    assert_eq!(refusal(&primary.op(Op::Put(put("a", "2")))), None);
+}
+
+#[test]
+fn forced_failover_during_a_copy_keeps_the_old_keys_and_repeats_no_numbers() {
+    let (mut primary, mut standby) = synced_pair(None);
+    let lost = primary.op(write(4, 0xff)).revision;
+    standby.site(SiteStep::StartCopy(Nothing {}));
+    standby.pull(&primary, 1);
+    standby.start_promotion(true);
+    standby.site(SiteChange::EndPromotion { is_complete: false });
+    assert_eq!(standby.get("a", 0).unwrap().value, "1");
+    assert!(standby.op(Op::Put(put("a", "2"))).revision > lost + 1_000_000);
+    let opened = standby.op(Op::SessionOpen(SessionOpen {})).done;
+    assert!(matches!(opened, Some(Done::Session(SessionDone { id })) if id > 1_000_000));
+    assert_eq!(standby.0.scan(&[0x38], &[0x40]).count(), 0);
+    primary.site(SiteChange::Observe(standby.site_state()));
+    assert_eq!(primary.site_state().role, SiteRole::Fenced);
+    primary.site(SiteChange::Rejoin { epoch: 1 });
+    let early = SiteChange::StartPromotion(Promotion::default());
+    assert_eq!(primary.try_site(early), Some(Refusal::Conflict));
+}
+
+#[test]
+fn session_does_not_acknowledge_a_write_without_the_lease() {
+    let (mut primary, _) = synced_pair(Some(3_000));
+    let session = primary.op(Op::SessionOpen(SessionOpen {})).index;
+    let refusals = [0, 1, 0].map(|site_lease_epoch| {
+        let op = Some(Op::Put(put("a", "2")));
+        refusal(&primary.run(Command {
+            session,
+            seq: 1,
+            site_lease_epoch,
+            op,
+            ..Command::default()
+        }))
+    });
+    assert_eq!(
+        refusals,
+        [Some(Refusal::NotPrimary), None, Some(Refusal::NotPrimary)]
+    );
+}

@@ -1,0 +1,289 @@
+//! Two sites with real processes and TLS: `kill -9` of the primary under load, a forced failover,
+//! the export of what was lost, and a planned failover back.
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    clippy::disallowed_macros,
+    clippy::unwrap_used,
+    reason = "these tests run the program as the operating system does"
+)]
+
+mod common;
+
+use common::writers::Stop;
+use common::{PROGRAM, Server, ask, free_ports, logged, signal, three, until};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{fs, thread};
+
+/// Timeout of every wait.
+const PATIENCE: Duration = Duration::from_secs(90);
+
+/// The command line, with its contexts in this directory.
+struct Operator(PathBuf);
+
+impl Operator {
+    fn run_with(&self, line: &str, variables: &[(&str, &str)]) -> Result<Value, String> {
+        let mut command = Command::new(PROGRAM);
+        command
+            .args(line.split_whitespace())
+            .current_dir(&self.0)
+            .env_clear();
+        command.env("HOME", &self.0).env("SEAWORTHY_OUTPUT", "json");
+        let output = command.envs(variables.iter().copied()).output().unwrap();
+        match output.status.success() {
+            true => Ok(serde_json::from_slice(&output.stdout).unwrap_or_default()),
+            false => Err(String::from_utf8([output.stderr, output.stdout].concat()).unwrap()),
+        }
+    }
+
+    fn run(&self, line: &str) -> Result<Value, String> {
+        self.run_with(line, &[])
+    }
+
+    /// Repeats a command until it succeeds.
+    fn eventually(&self, line: &str) -> Value {
+        let mut last = String::new();
+        let mut note = |error: String| {
+            if std::mem::replace(&mut last, error) != last {
+                eprint!("{line}: {last}");
+            }
+        };
+        until(PATIENCE, line, || self.run(line).map_err(&mut note).ok())
+    }
+
+    /// Revisions by key.
+    fn keys(&self, site: &str) -> BTreeMap<String, u64> {
+        let all = self.eventually(&format!("kv range --context {site} --consistency local"));
+        let pair = |kv: &Value| (text(&kv["key"]), kv["mod_revision"].as_u64().unwrap());
+        all["kvs"].as_array().unwrap().iter().map(pair).collect()
+    }
+
+    /// Runs `work` while a client writes to `site`. Returns the revisions of acknowledged writes.
+    fn under_load(&self, site: &str, work: impl FnOnce(&dyn Fn())) -> BTreeMap<String, u64> {
+        let (written, done) = (Mutex::new(BTreeMap::new()), AtomicBool::new(false));
+        thread::scope(|scope| {
+            let _stop = Stop(&done);
+            scope.spawn(|| {
+                for number in (0..).take_while(|_| !done.load(Ordering::Relaxed)) {
+                    let key = format!("{site}/{number}");
+                    if let Ok(put) =
+                        self.run(&format!("kv put {key} 1 --context {site} --timeout 2s"))
+                    {
+                        written
+                            .lock()
+                            .unwrap()
+                            .insert(key, put["revision"].as_u64().unwrap());
+                    }
+                }
+            });
+            let count = || written.lock().unwrap().len();
+            work(&|| {
+                let wanted = count() + 4;
+                until(PATIENCE, "more writes", || {
+                    (count() >= wanted).then_some(())
+                });
+            });
+        });
+        written.into_inner().unwrap()
+    }
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap().to_owned()
+}
+
+/// Three managers that require authentication, and a worker.
+struct Site {
+    name: &'static str,
+    servers: Vec<Server>,
+    worker: Child,
+}
+
+impl Site {
+    fn start(operator: &Operator, name: &'static str) -> Site {
+        let home = operator.0.join(name);
+        fs::create_dir(&home).unwrap();
+        let mut servers = three(&home);
+        for server in &mut servers {
+            let file = server.home.join("node.toml");
+            let config = fs::read_to_string(&file)
+                .unwrap()
+                .replace("\"lan\"", "\"edge\"");
+            let required = "[cluster]\nauth = \"required\"\n[[cluster.members]]";
+            fs::write(&file, config.replacen("[[cluster.members]]", required, 1)).unwrap();
+            server.start();
+        }
+        set_context(operator, name, &servers);
+        let token = text(&operator.eventually("cluster token")["token"]);
+        let (join, listen, dir) = (servers[0].http, free_ports(1)[0], home.display());
+        let line = format!(
+            "worker start --join http://{join} --token {token} --name w --data-dir {dir}/w \
+             --listen {listen} --cpu 2 --memory 1GiB --secrets-dir {dir}"
+        );
+        let mut command = logged(PROGRAM, &home);
+        let worker = command
+            .args(line.split_whitespace())
+            .env("PATH", "/usr/bin:/bin")
+            .spawn()
+            .unwrap();
+        Site {
+            name,
+            servers,
+            worker,
+        }
+    }
+
+    fn is_primary(&self) -> bool {
+        self.servers
+            .iter()
+            .any(|one| ask::<Value>(one.http, "GET", "/health/primary", "").is_ok())
+    }
+
+    fn signal(&self, name: &str) {
+        self.servers
+            .iter()
+            .flat_map(|one| &one.child)
+            .for_each(|child| signal(child.id(), name));
+    }
+
+    fn wait_for_no_tasks(&self, operator: &Operator) {
+        until(PATIENCE, "a service without tasks", || {
+            let answer = operator
+                .run(&format!("service ps web --context {}", self.name))
+                .ok()?;
+            answer["tasks"].as_array()?.is_empty().then_some(())
+        });
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        drop(self.worker.kill());
+        self.worker.wait().unwrap();
+    }
+}
+
+fn set_context(operator: &Operator, name: &str, servers: &[Server]) {
+    let admin = operator.eventually(&format!("key admin --data-dir {name}/n0/data --ttl 30m"));
+    let endpoints: Vec<String> = servers.iter().map(|one| one.http.to_string()).collect();
+    let (key, authority) = (text(&admin["key"]), text(&admin["authority"]));
+    let variables = [
+        ("SEAWORTHY_API_KEY", &*key),
+        ("SEAWORTHY_AUTHORITY", &*authority),
+    ];
+    let line = format!("context set {name} --endpoints {}", endpoints.join(","));
+    operator.run_with(&line, &variables).unwrap();
+}
+
+/// Waits until the tasks so far have read these values of their secret.
+fn wait_for_starts(dir: &Path, values: &str) {
+    until(PATIENCE, values, || {
+        (fs::read_to_string(dir.join("starts")).ok()? == values).then_some(())
+    });
+}
+
+#[test]
+fn standby_takes_over_from_a_killed_site_and_hands_back() {
+    // Workers write secrets only to memory.
+    let home = tempfile::tempdir_in("/dev/shm").unwrap();
+    let (dir, operator) = (home.path(), &Operator(home.path().to_owned()));
+    let (west, mut east) = (Site::start(operator, "west"), Site::start(operator, "east"));
+    operator.eventually("secret create db --from-literal one.");
+    let log = dir.join("starts").display().to_string();
+    let script =
+        format!("cat $SEAWORTHY_SECRETS/db >> {log}; while [ -e {log} ]; do sleep 1; done");
+    let spec = json!({ "name": "web", "secrets": ["db"], "command": ["sh", "-c", script] });
+    fs::write(dir.join("web.json"), spec.to_string()).unwrap();
+    operator.eventually("service create web.json");
+    wait_for_starts(dir, "one.");
+
+    let reversed = operator
+        .run("site pair --primary west --standby east")
+        .unwrap_err();
+    assert!(reversed.contains("--discard"), "{reversed}");
+    operator.eventually("site pair --primary east --standby west");
+    operator.eventually("site status --context west");
+    west.wait_for_no_tasks(operator);
+    until(PATIENCE, "a refusal with the primary's address", || {
+        let refused = operator
+            .run("kv put a 1 --context west --timeout 1s")
+            .unwrap_err();
+        refused
+            .contains(&east.servers[0].http.to_string())
+            .then_some(())
+    });
+    assert!(!west.is_primary());
+
+    let written = operator.under_load("east", |more_writes| {
+        more_writes();
+        until(PATIENCE, "followed keys", || {
+            (!operator.keys("west").is_empty()).then_some(())
+        });
+        // So that something is certainly lost.
+        west.signal("STOP");
+        more_writes();
+        east.servers.iter_mut().for_each(Server::kill);
+        west.signal("CONT");
+    });
+    until(PATIENCE, "a cancelled failover", || {
+        let refused = operator
+            .run("site failover --to west --wait 200ms")
+            .unwrap_err();
+        refused.contains("--accept-loss").then_some(())
+    });
+    let forced = operator.eventually("site failover --to west --wait 200ms --accept-loss");
+    until(PATIENCE, "a primary", || west.is_primary().then_some(()));
+    wait_for_starts(dir, "one.one.");
+    operator.eventually("secret update db --from-literal two. --context west");
+
+    east.servers.iter_mut().for_each(Server::start);
+    east.wait_for_no_tasks(operator);
+    operator.eventually("site rejoin --context east --export lost.jsonl");
+    let (export, kept) = (
+        fs::read_to_string(dir.join("lost.jsonl")).unwrap(),
+        operator.keys("west"),
+    );
+    let last_kept = forced["failover"]["revision"].as_u64().unwrap();
+    assert!(written.values().any(|revision| *revision > last_kept));
+    for (key, revision) in &written {
+        assert_eq!(
+            kept.get(key),
+            (*revision <= last_kept).then_some(revision),
+            "{key}"
+        );
+        assert_eq!(
+            export.contains(&format!("\"{key}\"")),
+            *revision > last_kept,
+            "{key}"
+        );
+    }
+
+    operator.eventually("site status --context east");
+    let written = operator.under_load("west", |more_writes| {
+        more_writes();
+        let planned = operator.eventually("site failover --to east --wait 60s");
+        assert_eq!(
+            (&planned["failover"]["epoch"], &planned["failover"]["loss"]),
+            (&json!(3), &Value::Null)
+        );
+        println!("forced: {forced}\nplanned: {planned}");
+    });
+    wait_for_starts(dir, "one.one.two.");
+    west.wait_for_no_tasks(operator);
+    let kept = operator.keys("east");
+    assert!(
+        written
+            .iter()
+            .all(|(key, revision)| kept.get(key) == Some(revision))
+    );
+    operator.eventually("kv put back 1 --context east");
+    until(PATIENCE, "equal keys", || {
+        (operator.keys("east") == operator.keys("west")).then_some(())
+    });
+}
