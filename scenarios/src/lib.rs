@@ -10,11 +10,13 @@ mod defaults;
 mod error;
 mod live;
 mod registry;
+mod sites;
 mod step;
 
 pub use error::Error;
 pub use live::{LiveMeasure, LiveRecord, LiveRun};
 pub use registry::{all, find, with_handbook_page};
+pub use sites::{Incident, Sites};
 pub use step::{Action, Crash, CutDirection, CutShape, Step, Target, TokenKind, Trigger};
 
 use defaults::{half, is_none, is_nothing, is_one, is_yes, one, patience, yes, zero};
@@ -113,6 +115,9 @@ pub struct Scenario {
     /// If set, each seed draws its own steps, cluster and workload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub random: Option<Random>,
+    /// If set, the run has two clusters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sites: Option<Sites>,
     /// Services that run from the start, written like users' specifications. Their commands say how
     /// their tasks behave.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -359,6 +364,13 @@ impl Scenario {
         let wrong = |message: String| Err(Error::whole(format!("{}: {message}", self.name)));
         if self.cluster.nodes.is_empty() || self.cluster.profiles.is_empty() {
             return wrong("cluster.nodes and cluster.profiles need at least one choice".to_owned());
+        }
+        let has_script =
+            !self.step.is_empty() || self.random.is_some() || self.cluster.workers.high > 0.0;
+        if self.sites.is_some() && (has_script || self.workload != Workload::default()) {
+            return wrong(
+                "sites have incidents: remove step, random, workload and workers".to_owned(),
+            );
         }
         if self.one_in == 0 {
             return wrong("one_in must be at least 1".to_owned());

@@ -3,7 +3,7 @@
 use super::Scenario;
 
 /// The files, in the order of the handbook.
-const FILES: [(&str, &str); 52] = [
+const FILES: [(&str, &str); 56] = [
     ("leader-crash", include_str!("../files/leader-crash.toml")),
     (
         "follower-crash",
@@ -104,6 +104,13 @@ const FILES: [(&str, &str); 52] = [
     (
         "untrusted-but-votes",
         include_str!("../files/untrusted-but-votes.toml"),
+    ),
+    ("site-switch", include_str!("../files/site-switch.toml")),
+    ("site-lost", include_str!("../files/site-lost.toml")),
+    ("site-cut-off", include_str!("../files/site-cut-off.toml")),
+    (
+        "site-far-behind",
+        include_str!("../files/site-far-behind.toml"),
     ),
     ("chaos", include_str!("../files/chaos.toml")),
     (

@@ -254,7 +254,9 @@ pub fn check_expectations(
 /// All measures that expectations can use.
 pub fn all_measures() -> Vec<&'static str> {
     let of_nodes = MEASURES.into_iter().chain(COMMAND_MEASURES);
-    let of_nodes = of_nodes.chain(LEADER_MEASURES);
+    let of_nodes = of_nodes
+        .chain(LEADER_MEASURES)
+        .chain(crate::sites::MEASURES);
     of_nodes.chain(service_measures::MEASURES).collect()
 }
 

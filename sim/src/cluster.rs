@@ -109,7 +109,7 @@ pub struct Cluster {
 const GRACEFUL_STOP_MAX: Duration = Duration::from_secs(8);
 
 impl Cluster {
-    pub fn start(plan: &Plan, world: SimWorld, recorder: Recorder) -> Self {
+    pub fn start(plan: &Plan, prefix: &str, world: SimWorld, recorder: Recorder) -> Self {
         let ground = plan.planted_bug.map(|planted| {
             let rng = world.rngs().stream("planted");
             BugInjector::new(planted, &plan.knobs, &recorder, rng)
@@ -137,7 +137,7 @@ impl Cluster {
             levels: Levels::new(plan),
         };
         let names: Vec<String> = (1..=plan.nodes)
-            .map(|number| format!("n{number}"))
+            .map(|number| format!("{prefix}{number}"))
             .collect();
         for name in &names {
             cluster.create_machine(name);

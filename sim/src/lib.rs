@@ -9,6 +9,7 @@
 //! - `plan`: everything that a seed will do.
 //! - `cluster`, `groups`, `streams`, `workers`, `nemesis`, `operator`: managers, their groups, the
 //!   clients of topics, workers, faults and operators' commands.
+//! - `sites`: runs with two clusters.
 //! - `monitoring`: reads the nodes' metrics, as Prometheus does.
 //! - `trace`, `situations`, `key_history`, `leader_watch`, `oracle`, `checks`: recording and
 //!   checks.
@@ -61,6 +62,7 @@ mod save;
 pub mod schedule;
 pub mod seccomp;
 pub mod shrink;
+mod sites;
 pub mod situations;
 pub mod streams;
 pub mod summary;

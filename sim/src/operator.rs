@@ -19,7 +19,14 @@ impl JournalSink for NoJournal {
 
 /// Collects what a command prints.
 #[derive(Clone, Default)]
-struct OutputBuffer(Arc<Mutex<Vec<u8>>>);
+pub(crate) struct OutputBuffer(Arc<Mutex<Vec<u8>>>);
+
+impl OutputBuffer {
+    pub(crate) fn text(&self) -> String {
+        let bytes = self.0.lock().map(|bytes| bytes.clone());
+        String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
+    }
+}
 
 impl Write for OutputBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -60,12 +67,7 @@ pub async fn run(cluster: &Cluster, line: &str) -> (u8, String) {
     args.push(endpoints.join(","));
     let code = cli::run(args, &world).await;
     tasks.stop().await;
-    let bytes = paper
-        .0
-        .lock()
-        .map(|paper| paper.clone())
-        .unwrap_or_default();
-    let output = String::from_utf8_lossy(&bytes).into_owned();
+    let output = paper.text();
     for line in output.lines() {
         cluster
             .recorder

@@ -121,7 +121,10 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
             scenario.name, plan.nodes, plan.clients
         ),
     );
-    let cluster = Cluster::start(&plan, world, recorder.clone());
+    if let Some(sites) = &scenario.sites {
+        return crate::sites::simulate(&plan, sites, world, recorder).await;
+    }
+    let cluster = Cluster::start(&plan, "n", world, recorder.clone());
     let mut report = Report {
         scenario: scenario.name.clone(),
         seed,
@@ -154,7 +157,7 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
 }
 
 /// Proposes the plan's limits that all replicas share, unless they are the defaults.
-async fn set_limits(cluster: &Cluster) {
+pub(crate) async fn set_limits(cluster: &Cluster) {
     let (knobs, shipped) = (&cluster.plan.knobs, Knobs::default());
     let limits = Limits {
         sessions_max: knobs.sessions_max,
@@ -182,7 +185,7 @@ async fn set_limits(cluster: &Cluster) {
 }
 
 /// Waits for the first leader.
-async fn wait_for_leader(cluster: &Cluster, recorder: &Recorder) -> bool {
+pub(crate) async fn wait_for_leader(cluster: &Cluster, recorder: &Recorder) -> bool {
     let names = cluster.manager_names();
     recorder.founded(founders(&names));
     for name in &names {
@@ -547,7 +550,7 @@ fn start_watchers(
 }
 
 /// Copies the recorder's results into the report.
-fn finish_report(report: &mut Report, recorder: &Recorder) {
+pub(crate) fn finish_report(report: &mut Report, recorder: &Recorder) {
     report.virtual_ms = u64::try_from(recorder.now().as_millis()).unwrap_or(u64::MAX);
     copy_recording(report, recorder);
     report.hash += &format!("{:016x}", simdisk::op_hash());

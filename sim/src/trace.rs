@@ -96,6 +96,11 @@ impl Recorder {
         }
     }
 
+    /// An empty recorder with the same settings.
+    pub fn for_other_cluster(&self) -> Self {
+        Recorder::new(self.lock().text_level, self.now)
+    }
+
     pub fn now(&self) -> Duration {
         (self.now)()
     }

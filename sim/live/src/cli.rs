@@ -109,6 +109,10 @@ fn plan(args: &Live) -> Result<Plan> {
         let known: Vec<String> = scenarios::all().into_iter().map(|one| one.name).collect();
         bail!("unknown scenario '{name}'; there are: {}", known.join(", "));
     };
+    anyhow::ensure!(
+        scenario.sites.is_none(),
+        "{name} has two sites, and a live run only one"
+    );
     Ok(Plan::draw(&scenario, args.seed))
 }
 

@@ -86,6 +86,16 @@ pub enum Checker {
     GroupWrites,
     /// The feature level is raised only if all managers read it.
     FeatureLevel,
+    /// Two sites accept writes together only after a forced failover in mode `manual`.
+    OnePrimary,
+    /// A failover loses no more than it prints.
+    SiteLoss,
+    /// Lost writes are in the export.
+    SiteExport,
+    /// Both sites become equal after the faults.
+    SitesEqual,
+    /// A standby shows only whole transactions.
+    SiteTransactions,
     /// Acknowledged records are there, at their offsets.
     Records,
     /// Records of idempotent producers are there once, in order.
@@ -101,8 +111,13 @@ pub enum Checker {
 }
 
 /// The words by which failures of each checker are recognised.
-const PATTERNS: [(Checker, &str); 57] = [
+const PATTERNS: [(Checker, &str); 62] = [
     (Checker::OneLeader, "two leaders in term"),
+    (Checker::OnePrimary, "two_primaries: "),
+    (Checker::SiteLoss, "site_loss_hidden: "),
+    (Checker::SiteExport, "site_export_incomplete: "),
+    (Checker::SitesEqual, "sites_differ: "),
+    (Checker::SiteTransactions, "site_transaction_torn: "),
     (Checker::OneVote, " voted twice in term"),
     (Checker::CommitOrder, "commit index went back"),
     (Checker::ApplyOrder, " right after entry "),
@@ -218,6 +233,11 @@ impl Checker {
             Checker::GroupLeader => "groups have leaders",
             Checker::GroupWrites => "writes to groups",
             Checker::FeatureLevel => "feature level",
+            Checker::OnePrimary => "one primary",
+            Checker::SiteLoss => "printed loss",
+            Checker::SiteExport => "export of lost writes",
+            Checker::SitesEqual => "equal sites",
+            Checker::SiteTransactions => "whole transactions",
             Checker::Records => "acknowledged records",
             Checker::RecordOrder => "order of records",
             Checker::LeaderEpochs => "leader epochs",

@@ -26,6 +26,7 @@ mod kafka_bugs;
 mod kafka_proxy;
 mod peer_proxy;
 pub mod search;
+mod site_bugs;
 mod worker_bugs;
 mod worker_proxy;
 
@@ -86,6 +87,8 @@ enum Injection {
     Executor(ExecutorBug),
     /// Messages between workers and managers are changed.
     WorkerProtocol(WorkerProtocolBug),
+    /// Managers of two sites get wrong commands.
+    Site(crate::sites::bugs::SiteBug),
     /// Nothing ends with a worker's process.
     NoWatchdogs,
     /// Syncs of a worker's state file succeed, but do nothing.
@@ -156,7 +159,10 @@ impl TryFrom<PlantedBugText> for PlantedBug {
 /// All planted bugs. The first one must always be found: it shows that failures are reported at
 /// all.
 pub fn all() -> impl Iterator<Item = &'static Bug> {
-    BUGS.iter().chain(&WORKER_BUGS).chain(&KAFKA_BUGS)
+    BUGS.iter()
+        .chain(&WORKER_BUGS)
+        .chain(&site_bugs::SITE_BUGS)
+        .chain(&KAFKA_BUGS)
 }
 
 /// Bugs of managers: log, store, and connections to peers and clients.

@@ -1,0 +1,200 @@
+//! What must hold for two sites.
+
+use super::load::Write;
+use super::{NAMES, Pair, WAIT_MAX};
+use bytes::Bytes;
+use fleet::site::Failover;
+use handle::{Consistency, Handle};
+use scenarios::Incident;
+use serde_json::Value;
+use service::Spec;
+use state::command::{Get, KeyValue};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Everything that two sites share.
+pub(super) struct Data {
+    keys: Vec<KeyValue>,
+    /// Ids and times to live.
+    leases: Vec<(u64, u64)>,
+    services: BTreeMap<String, Spec>,
+    /// Versions and values.
+    secrets: BTreeMap<String, (u64, Vec<u8>)>,
+}
+
+async fn read_keys(
+    handle: &Handle,
+    start: &'static str,
+    end: &'static str,
+) -> Option<Vec<KeyValue>> {
+    let get = Get {
+        key: start.into(),
+        range_end: end.into(),
+        // Without a limit.
+        selection: Some(Default::default()),
+        ..Get::default()
+    };
+    Some(handle.read(get, Consistency::Local, None).await.ok()?.0.kvs)
+}
+
+async fn read(handle: Option<Handle>) -> Option<Data> {
+    let handle = handle?;
+    let (fleet, _) = handle
+        .read_fleet(Consistency::Linearizable, None)
+        .await
+        .ok()?;
+    let services = fleet.view.services.values().filter(|one| !one.removing);
+    let services = services.map(|one| (one.current.spec.name.clone(), (*one.current.spec).clone()));
+    let leases = handle.leases(None).await.ok()?;
+    let mut secrets = BTreeMap::new();
+    for name in fleet.secrets.keys() {
+        let (version, value) = handle.open_secret(&fleet, name).await.ok()??;
+        secrets.insert(name.clone(), (version, value.to_vec()));
+    }
+    Some(Data {
+        keys: read_keys(&handle, "a", "z").await?,
+        leases: leases.iter().map(|one| (one.id.0, one.ttl_ms)).collect(),
+        services: services.collect(),
+        secrets,
+    })
+}
+
+/// Without writes, the short leases expire, and both sites have the same data.
+pub(super) async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Data, String> {
+    let end = pair.recorder.now() + WAIT_MAX;
+    loop {
+        pair.pause(400..500).await;
+        let is_quiet = pair.notes().in_flight == 0;
+        let both = (
+            read(pair.leader(primary)).await,
+            read(pair.leader(1 - primary)).await,
+        );
+        let difference = match both {
+            (Some(a), Some(b)) if is_quiet => {
+                let differences = [
+                    (a.keys != b.keys, "the keys differ"),
+                    (a.leases != b.leases, "the leases differ"),
+                    (a.services != b.services, "the services differ"),
+                    (a.secrets != b.secrets, "the secrets differ"),
+                    (
+                        a.keys.iter().any(|kv| kv.lease != 0),
+                        "a lease does not expire",
+                    ),
+                ];
+                match differences.into_iter().find(|(differs, _)| *differs) {
+                    Some((_, what)) => what,
+                    None => return Ok(a),
+                }
+            }
+            _ => "a site cannot be read",
+        };
+        if pair.recorder.now() > end {
+            return Err(format!("sites_differ: {difference}"));
+        }
+    }
+}
+
+/// No site ever shows a part of a transaction.
+pub(super) async fn watch_transactions(pair: Pair) {
+    for site in (0..2).cycle() {
+        pair.pause(20..100).await;
+        let Some(leader) = pair.leader(site) else {
+            continue;
+        };
+        match read_keys(&leader, "t/", "t0").await.as_deref() {
+            None | Some([]) => {}
+            Some([one, two]) if one.value == two.value => {}
+            Some(_) => {
+                let name = NAMES[site];
+                return pair.recorder.fail(format!(
+                    "site_transaction_torn: t/1 and t/2 differ on {name}"
+                ));
+            }
+        }
+    }
+}
+
+/// Checks the writes of an incident against the final state. `former` was the primary before it.
+pub(super) fn check_writes(
+    pair: &Pair,
+    incident: Incident,
+    former: usize,
+    printed: Option<Failover>,
+    state: &Data,
+) -> Result<(), String> {
+    let writes = std::mem::take(&mut pair.notes().acknowledged);
+    let loss = printed.and_then(|failover| Some((failover.revision, failover.loss?)));
+    let last_old = writes.iter().rfind(|write| write.site == former);
+    if let (Some(old), Some(new)) = (last_old, writes.iter().find(|write| write.site != former)) {
+        if old.sent_ms > new.acknowledged_ms {
+            if pair.has_lease || loss.is_none() {
+                return Err(format!("two_primaries: {old:?} was sent after {new:?}"));
+            }
+            pair.recorder
+                .sometimes("both sites accepted writes in mode manual");
+        }
+        if incident == Incident::Switch {
+            let pause_ms = new.acknowledged_ms.saturating_sub(old.acknowledged_ms);
+            pair.measure("switch_write_pause_ms", Duration::from_millis(pause_ms));
+            pair.recorder.sometimes("sites switched without loss");
+        }
+    }
+    let kept: BTreeMap<&Bytes, u64> = state
+        .keys
+        .iter()
+        .map(|kv| (&kv.key, kv.mod_revision))
+        .collect();
+    let is_lost =
+        |write: &&Write| kept.get(&Bytes::from(write.key.clone())) != Some(&write.revision);
+    let lost: Vec<&Write> = writes.iter().filter(is_lost).collect();
+    for write in &lost {
+        let is_printed = loss.is_some_and(|(revision, loss)| {
+            write.site == former
+                && write.revision > revision
+                && write.acknowledged_ms >= loss.since_ms
+        });
+        if !is_printed {
+            return Err(format!(
+                "site_loss_hidden: {write:?} is lost; printed: {printed:?}"
+            ));
+        }
+        pair.recorder.sometimes("a forced failover lost a write");
+    }
+    if let (Incident::PrimaryLost, Some((_, loss)), Some(last)) = (incident, loss, last_old) {
+        // Not the writes that the former primary accepts after its restart.
+        let end_ms = printed.map_or(last.acknowledged_ms, |failover| failover.time_ms);
+        let times = writes
+            .iter()
+            .map(|write| write.acknowledged_ms)
+            .filter(|ms| *ms < end_ms);
+        let window_ms = times.max().unwrap_or(0).saturating_sub(loss.since_ms);
+        pair.measure("site_loss_ms", Duration::from_millis(window_ms));
+    }
+    check_export(pair, &lost)
+}
+
+fn check_export(pair: &Pair, lost: &[&Write]) -> Result<(), String> {
+    let export = std::mem::take(&mut pair.notes().export);
+    let lines: Vec<Value> = export
+        .lines()
+        .filter_map(|line| serde_json::from_str(line).ok())
+        .collect();
+    let history_after = lines
+        .first()
+        .and_then(|header| header["history_after"].as_u64());
+    for write in lost {
+        let has = |kind: &str, key: &str| {
+            let mut own = lines
+                .iter()
+                .filter(|line| line["revision"] == write.revision);
+            own.any(|line| line["type"] == kind && line["key"] == key)
+        };
+        let has_rest =
+            has("put", "t/1") && has("put", "t/2") && has("delete", "toggle") == write.has_deleted;
+        let is_compacted = Some(write.revision) <= history_after;
+        if !(has("put", &write.key) && (has_rest || is_compacted)) {
+            return Err(format!("site_export_incomplete: {write:?} is missing"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,279 @@
+//! A run with two clusters, a primary and its standby, which an operator controls with the
+//! production command line.
+//!
+//! Reading order: [`simulate`], here; `operator`; `incidents`; `load`, the clients; `checks`;
+//! `bugs`, planted ones. Each site has its own recorder, so the Raft checkers see one cluster.
+
+pub(crate) mod bugs;
+mod checks;
+mod incidents;
+mod load;
+mod operator;
+
+use crate::cluster::Cluster;
+use crate::plan::Plan;
+use crate::report::Report;
+use crate::run::{finish_report, set_limits, wait_for_leader};
+use crate::trace::{Level, Recorder};
+use crate::world::SimWorld;
+use fleet::site::{Site, SiteRole};
+use handle::Handle;
+use rand::Rng;
+use rand_chacha::ChaCha8Rng;
+use scenarios::Sites;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// Measures of these runs: the worst value of all failovers of a kind.
+pub(crate) const MEASURES: [&str; 4] = [
+    "switch_write_pause_ms",
+    "forced_failover_ms",
+    "site_loss_ms",
+    "sites_equal_ms",
+];
+/// Names of the sites. Their managers are `a1`, `a2`, ...
+const NAMES: [&str; 2] = ["a", "b"];
+/// Longest wait for something that must happen without faults.
+const WAIT_MAX: Duration = Duration::from_secs(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Both sites. A clone is the same pair.
+#[derive(Clone)]
+struct Pair {
+    sites: [Cluster; 2],
+    world: SimWorld,
+    recorder: Recorder,
+    has_lease: bool,
+    bug: Option<bugs::SiteBug>,
+    notes: Arc<Mutex<Notes>>,
+}
+
+struct Notes {
+    rng: ChaCha8Rng,
+    /// The site that was the primary after the last incident.
+    primary: usize,
+    /// Whether clients write.
+    is_writing: bool,
+    /// Requests of clients that have not ended.
+    in_flight: u32,
+    /// Writes that were acknowledged since the last incident.
+    acknowledged: Vec<load::Write>,
+    acknowledged_count: u64,
+    /// The last file of `site rejoin`.
+    export: String,
+    measures: BTreeMap<String, f64>,
+}
+
+pub(crate) async fn simulate(
+    plan: &Plan,
+    sites: &Sites,
+    world: SimWorld,
+    recorder: Recorder,
+) -> Report {
+    let plan = Plan {
+        groups: false,
+        streams: false,
+        two_versions: false,
+        ..plan.clone()
+    };
+    let mut rng = world.rngs().stream("sites");
+    let recorders = [recorder.clone(), recorder.for_other_cluster()];
+    let start = |at: usize| Cluster::start(&plan, NAMES[at], world.clone(), recorders[at].clone());
+    let pair = Pair {
+        sites: [0, 1].map(start),
+        has_lease: rng.random::<f64>() < sites.lease_share,
+        bug: plan
+            .planted_bug
+            .and_then(crate::planted::PlantedBug::of_sites),
+        world,
+        recorder,
+        notes: Arc::new(Mutex::new(Notes {
+            rng,
+            primary: 0,
+            is_writing: true,
+            in_flight: 0,
+            acknowledged: Vec::new(),
+            acknowledged_count: 0,
+            export: String::new(),
+            measures: BTreeMap::new(),
+        })),
+    };
+    if let Err(failure) = pair.run(sites).await {
+        pair.recorder.fail(failure);
+    }
+    for site in 0..2 {
+        pair.power_off(site).await;
+    }
+    pair.sites[0].stop_all().await;
+    pair.report(&plan)
+}
+
+impl Pair {
+    async fn run(&self, sites: &Sites) -> Result<(), String> {
+        let [a, b] = &self.sites;
+        let formed = tokio::join!(
+            wait_for_leader(a, &a.recorder),
+            wait_for_leader(b, &b.recorder)
+        );
+        if formed != (true, true) {
+            return Err("a site has no leader at the start".to_owned());
+        }
+        tokio::join!(set_limits(a), set_limits(b));
+        let delay = Duration::from_millis(sites.delay_ms.at(self.notes().rng.random()) as u64);
+        for (from, to) in self.links(0).into_iter().chain(self.links(1)) {
+            self.world
+                .network
+                .slow(&from, &to, delay, Duration::from_secs(3_600));
+        }
+        load::start(self, 0);
+        self.pause(200..1_500).await;
+        let mode = if self.has_lease {
+            "lease --lease 4s"
+        } else {
+            "manual"
+        };
+        self.command(&format!("site pair --primary a --standby b --mode {mode}"))
+            .await?;
+        load::start(self, 1);
+        madsim::task::spawn(checks::watch_transactions(self.clone()));
+        self.settle().await?;
+        madsim::task::spawn(bugs::inject(self.clone()));
+        for choices in sites.incidents.iter().filter(|choices| !choices.is_empty()) {
+            let incident = choices[self.notes().rng.random_range(0..choices.len())];
+            self.pause(1_000..2_500).await;
+            self.recorder
+                .log("storm", Level::Story, format!("incident: {incident:?}"));
+            let printed = incidents::run(self, incident).await?;
+            self.pause(500..1_500).await;
+            let former = self.notes().primary;
+            let state = self.settle().await?;
+            checks::check_writes(self, incident, former, printed, &state)?;
+        }
+        Ok(())
+    }
+
+    /// Ends all faults, lets a fenced site rejoin, and waits until both sites are equal.
+    async fn settle(&self) -> Result<checks::Data, String> {
+        self.world.network.heal_all();
+        (0..2).for_each(|site| self.power_on(site));
+        let (primary, other) = self
+            .wait_for("sites_differ: no single primary", || {
+                let roles = [self.site(0)?.state, self.site(1)?.state];
+                let primary = roles.iter().position(|one| one.role == SiteRole::Primary)?;
+                let other = roles[1 - primary].role;
+                matches!(other, SiteRole::Standby | SiteRole::Fenced).then_some((primary, other))
+            })
+            .await?;
+        self.notes().primary = primary;
+        if other == SiteRole::Fenced {
+            self.rejoin(1 - primary).await?;
+        }
+        self.wait_until_synced(1 - primary).await?;
+        self.notes().is_writing = false;
+        let began = self.recorder.now();
+        let state = checks::wait_until_equal(self, primary).await?;
+        self.measure("sites_equal_ms", self.recorder.now() - began);
+        self.notes().is_writing = true;
+        Ok(state)
+    }
+
+    /// Waits until the standby says that it has everything up to now.
+    async fn wait_until_synced(&self, standby: usize) -> Result<(), String> {
+        let now_ms = self.wall_ms();
+        let is_synced = || self.site(standby)?.synced_ms.filter(|ms| *ms > now_ms);
+        self.wait_for("sites_differ: the standby does not catch up", is_synced)
+            .await
+            .map(drop)
+    }
+
+    async fn wait_for<T>(&self, failure: &str, find: impl Fn() -> Option<T>) -> Result<T, String> {
+        let end = self.recorder.now() + WAIT_MAX;
+        while self.recorder.now() < end {
+            if let Some(found) = find() {
+                return Ok(found);
+            }
+            madsim::time::sleep(POLL_INTERVAL).await;
+        }
+        Err(format!("{failure}: {:?}", [self.site(0), self.site(1)]))
+    }
+
+    fn leader(&self, site: usize) -> Option<Handle> {
+        self.sites[site].handle(&self.sites[site].leader()?)
+    }
+
+    /// The site according to its leader, once that has applied its whole log.
+    fn site(&self, site: usize) -> Option<Arc<Site>> {
+        let leader = self.leader(site)?;
+        let status = leader.status();
+        leader
+            .site()
+            .filter(|_| status.applied_index == status.last_index)
+    }
+
+    /// The links from the managers of `site` to those of the other one.
+    fn links(&self, site: usize) -> Vec<(String, String)> {
+        let [own, other] = [site, 1 - site].map(|site| self.sites[site].manager_names());
+        let from = |from: &String| {
+            other
+                .iter()
+                .map(|to| (from.clone(), to.clone()))
+                .collect::<Vec<_>>()
+        };
+        own.iter().flat_map(from).collect()
+    }
+
+    fn endpoints(&self, site: usize) -> Vec<String> {
+        let names = self.sites[site].manager_names();
+        names.iter().map(|name| format!("{name}:8080")).collect()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        rt::Clock::new(self.world.clocks.of(crate::operator::HOST)).wall_ms()
+    }
+
+    fn draw(&self, range: std::ops::Range<u64>) -> u64 {
+        self.notes().rng.random_range(range)
+    }
+
+    async fn pause(&self, ms: std::ops::Range<u64>) {
+        madsim::time::sleep(Duration::from_millis(self.draw(ms))).await;
+    }
+
+    fn measure(&self, name: &str, value: Duration) {
+        let mut notes = self.notes();
+        let worst = notes.measures.entry(name.to_owned()).or_default();
+        *worst = worst.max(value.as_secs_f64() * 1e3);
+    }
+
+    fn notes(&self) -> MutexGuard<'_, Notes> {
+        self.notes.lock().expect("no panic under this lock")
+    }
+
+    fn report(&self, plan: &Plan) -> Report {
+        let notes = self.notes();
+        for expectation in &plan.scenario.expect {
+            let value = notes.measures.get(&expectation.key());
+            if let Some(broken) = value.and_then(|value| expectation.violation(*value)) {
+                self.recorder.fail(broken);
+            }
+        }
+        let mut report = Report {
+            scenario: plan.scenario.name.clone(),
+            seed: plan.seed,
+            nodes: plan.nodes,
+            profile: format!("{:?}", plan.profile).to_lowercase(),
+            measures: notes.measures.clone(),
+            acknowledged: notes.acknowledged_count,
+            ..Report::default()
+        };
+        let mut second = Report::default();
+        finish_report(&mut second, &self.sites[1].recorder);
+        self.recorder.log("b", Level::All, second.hash);
+        finish_report(&mut report, &self.recorder);
+        report.failures.extend(second.failures);
+        report.lines.extend(second.lines);
+        report.lines.sort_by_key(|line| line.at_us);
+        report
+    }
+}

@@ -1,0 +1,97 @@
+//! The operator of two sites, with a context for each.
+
+use super::bugs::SiteBug;
+use super::{NAMES, Pair};
+use crate::operator::{HOST, NoJournal, OutputBuffer};
+use crate::trace::Level;
+use cli::{Exit, HostCommand};
+use fleet::site::{Failover, SiteRole};
+use rt::TaskGroup;
+use serde_json::Value;
+
+/// Attempts of a command that an election may interrupt.
+const TRIES: u32 = 3;
+
+impl Pair {
+    /// Runs `seaworthy <line>`; returns its JSON, or its error.
+    pub(super) async fn command(&self, line: &str) -> Result<Value, String> {
+        let context = |site: usize| {
+            format!(
+                "[clusters.{}]\nendpoints = {:?}\n",
+                NAMES[site],
+                self.endpoints(site)
+            )
+        };
+        let contexts = [0, 1].map(context).concat().into_bytes();
+        let (env, tasks) = (self.world.env(HOST, NoJournal), TaskGroup::default());
+        let (out, err, pair) = (
+            OutputBuffer::default(),
+            OutputBuffer::default(),
+            self.clone(),
+        );
+        let context = cli::Context::new(
+            env,
+            tasks.clone(),
+            Box::new(out.clone()),
+            Box::new(err.clone()),
+        )
+        .variables([("HOME".to_owned(), "/home".to_owned())].into())
+        .reader(Box::new(move |name| {
+            match name.ends_with("contexts.toml") {
+                true => Ok(contexts.clone()),
+                false => Err(std::io::ErrorKind::NotFound.into()),
+            }
+        }))
+        .with_host(Box::new(move |command| {
+            if let HostCommand::SavePrivate { text, .. } = command {
+                pair.notes().export = match pair.bug {
+                    Some(SiteBug::ExportWithoutDeletions) => text.0.replace("\"delete\"", "null"),
+                    _ => text.0,
+                };
+            }
+            Box::pin(async { Ok(Exit::Ok) })
+        }));
+        self.recorder
+            .log(HOST, Level::Story, format!("seaworthy {line}"));
+        let args = format!("seaworthy {line} --output json");
+        let code = Box::pin(cli::run(
+            args.split(' ').map(str::to_owned).collect(),
+            &context,
+        ))
+        .await;
+        tasks.stop().await;
+        let result = match code {
+            0 => serde_json::from_str::<Value>(&out.text()).map_err(|error| error.to_string()),
+            _ => Err(format!("`{line}` failed: {}", err.text().trim())),
+        };
+        let text = result.as_ref().map_or_else(Clone::clone, Value::to_string);
+        self.recorder.log(HOST, Level::Story, text);
+        result
+    }
+
+    /// Returns what the command prints.
+    pub(super) async fn fail_over(&self, to: usize, flags: &str) -> Result<Failover, String> {
+        let line = format!("site failover --to {}{flags}", NAMES[to]);
+        let mut printed = self.command(&line).await?;
+        serde_json::from_value(printed["failover"].take()).map_err(|error| error.to_string())
+    }
+
+    pub(super) async fn rejoin(&self, site: usize) -> Result<(), String> {
+        let line = format!("site rejoin --context {} --export lost.jsonl", NAMES[site]);
+        for _ in 0..TRIES {
+            let is_done = self.command(&line).await.is_ok();
+            if is_done
+                || self
+                    .wait_for("no leader", || self.site(site))
+                    .await?
+                    .state
+                    .role
+                    == SiteRole::Standby
+            {
+                self.recorder.sometimes("a fenced site rejoined");
+                return Ok(());
+            }
+        }
+        Err(format!("sites_differ: `{line}` fails"))
+    }
+}
