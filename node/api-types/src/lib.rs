@@ -33,6 +33,7 @@ pub mod params;
 pub mod quotas;
 pub mod secrets;
 pub mod services;
+pub mod site;
 pub mod streams;
 pub mod text;
 pub mod tokens;

@@ -61,6 +61,8 @@ mod routes;
 mod runbook_paths;
 mod secrets;
 mod services;
+mod site;
+mod site_feed;
 mod slow_requests;
 mod stream_metrics;
 mod streams;

@@ -27,6 +27,7 @@ mod kafka_bugs;
 mod kafka_proxy;
 mod peer_proxy;
 pub mod search;
+mod site_bugs;
 mod worker_bugs;
 mod worker_proxy;
 
@@ -87,6 +88,8 @@ enum Injection {
     Executor(ExecutorBug),
     /// Messages between workers and managers are changed.
     WorkerProtocol(WorkerProtocolBug),
+    /// Managers of two sites get wrong commands.
+    Site(crate::sites::bugs::SiteBug),
     /// Nothing ends with a worker's process.
     NoWatchdogs,
     /// Syncs of a worker's state file succeed, but do nothing.
@@ -160,6 +163,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
     BUGS.iter()
         .chain(&etcd_bugs::ETCD_BUGS)
         .chain(&WORKER_BUGS)
+        .chain(&site_bugs::SITE_BUGS)
         .chain(&KAFKA_BUGS)
 }
 

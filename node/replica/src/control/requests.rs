@@ -137,6 +137,7 @@ impl Control {
                 reply,
             } => self.read(host, (query, consistency, reply), deadline),
             Request::History { query, reply } => self.read_history(host, query, reply),
+            Request::SiteFeed { query, reply } => self.read_site_feed(host, query, reply),
             Request::Leases { id, reply } => self.read_leases(host, id, reply),
             Request::Dispatch {
                 to,
@@ -504,7 +505,8 @@ fn prepare_forward(level: &FeatureLevel, ask: &mut PeerRequest) -> Result<(), Er
 }
 
 /// Commands that a leader accepts although its disk is nearly full: they free space, or keep the
-/// leases of active clients. Partitions need leaders to be read, and to remove old records.
+/// leases of active clients, or fence this site. Partitions need leaders to be read, and to remove
+/// old records.
 fn is_allowed_when_full(command: &Command) -> bool {
     use fleet::Command::{BrokerRegister, PartitionsBehind, PartitionsLead, TopicRemove, TopicSet};
     if let Some(Op::Fleet(command)) = &command.op {
@@ -516,6 +518,9 @@ fn is_allowed_when_full(command: &Command) -> bool {
                 | PartitionsLead { .. }
                 | PartitionsBehind { .. })
         );
+    }
+    if let Some(Op::Site(site)) = &command.op {
+        return matches!(site.step, Some(state::site::SiteStep::Change(_)));
     }
     matches!(
         command.op,
