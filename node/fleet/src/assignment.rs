@@ -30,7 +30,7 @@ pub struct Assignment {
     /// Version of the service, from 1.
     pub version: u64,
     pub desired: Desired,
-    /// The specification of that version. Many assignments share it.
+    /// The specification of that version, with the volumes of this slot. Many assignments share it.
     #[serde(with = "service::serde_arc")]
     #[schemars(with = "Spec")]
     pub spec: Arc<Spec>,

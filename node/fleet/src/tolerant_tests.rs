@@ -105,6 +105,7 @@ fn unknown_fields_in_a_specification_are_ignored_when_tolerant() {
         volume: "data".to_owned(),
         target: "/data".to_owned(),
         shared: true,
+        ..Default::default()
     }];
     let mut value = serde_json::to_value(&spec).unwrap();
     add_unknown_fields(&mut value);

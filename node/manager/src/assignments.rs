@@ -76,6 +76,10 @@ fn assignment(fleet: &Fleet, task: &Task) -> Result<Assignment, Error> {
         );
         return Err(Error::new(Code::Internal, message));
     };
+    let mut spec = Arc::clone(spec);
+    if spec.has_volumes_per_replica() {
+        Arc::make_mut(&mut spec).volumes.clone_from(&task.volumes);
+    }
     let volumes = &fleet.view.volumes;
     let first = |name: &String| volumes.get(name)?.first_task;
     let is_lost = |name: &String| volumes.get(name).is_some_and(|volume| volume.is_lost);
@@ -90,7 +94,7 @@ fn assignment(fleet: &Fleet, task: &Task) -> Result<Assignment, Error> {
             true => task.desired.max(Desired::Stop),
             false => task.desired,
         },
-        spec: Arc::clone(spec),
+        spec: Arc::clone(&spec),
         secrets: BTreeMap::new(), // Added, sealed, when the assignments are sent.
         lost_volumes: names.clone().filter(is_lost).collect(),
         ports: Vec::new(),

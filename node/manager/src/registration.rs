@@ -244,6 +244,7 @@ mod tests {
             volume: "data".to_owned(),
             target: "/data".to_owned(),
             shared: false,
+            ..Default::default()
         };
         let task = Task {
             id: TaskId(1),

@@ -171,7 +171,7 @@ impl ClusterView {
             created_ms: now_ms,
             changed_ms: now_ms,
             reservations: spec.resources.reservations,
-            volumes: spec.volumes.clone(),
+            volumes: spec.volumes_of(slot),
             ports: spec.host_ports(),
             failures,
             ..Task::default()

@@ -8,7 +8,7 @@ use super::model::{Availability, ClusterView, LeaderContext, Status, Task, Worke
 use super::usage::ClusterUsage;
 use base::types::{ServiceId, TaskId, WorkerId};
 use service::constraint::Constraint;
-use service::spec::{Amounts, Mode, Mount, SecretMount, Spec};
+use service::spec::{Amounts, Mode, Mount, Spec};
 use service::{Desired, State};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -81,7 +81,7 @@ pub struct Requirements<'a> {
     copies_max: u32,
     reservations: Amounts,
     volumes: &'a [Mount],
-    secrets: &'a [SecretMount],
+    secrets: Vec<&'a String>,
     ports: Vec<u16>,
 }
 
@@ -105,7 +105,7 @@ impl<'a> Requirements<'a> {
             copies_max: spec.placement.replicas_per_node_max,
             reservations: spec.resources.reservations,
             volumes: &spec.volumes,
-            secrets: &spec.secrets,
+            secrets: spec.secret_names().collect(),
             ports: spec.host_ports(),
         }
     }
@@ -142,9 +142,9 @@ impl<'a> Requirements<'a> {
 
     /// Whether all secrets exist. Does not depend on the worker.
     fn has_secrets(&self, view: &ClusterView) -> Result<(), Reason> {
-        let known = |mount: &&SecretMount| !view.secrets.contains_key(&mount.secret);
-        match self.secrets.iter().find(known) {
-            Some(missing) => Err(Reason::NoSecret(missing.secret.clone())),
+        let mut names = self.secrets.iter().copied();
+        match names.find(|name| !view.secrets.contains_key(*name)) {
+            Some(missing) => Err(Reason::NoSecret(missing.clone())),
             None => Ok(()),
         }
     }
@@ -157,7 +157,7 @@ impl<'a> Requirements<'a> {
         worker: &Worker,
     ) -> Result<(), Reason> {
         self.has_secrets(view)?;
-        for mount in self.volumes {
+        for mount in self.volumes.iter().filter(|mount| !mount.per_replica) {
             volume_fits(mount, view, usage, worker)?;
         }
         for port in &self.ports {
@@ -193,6 +193,9 @@ impl<'a> Requirements<'a> {
             return Err(Reason::OtherWorker);
         }
         self.is_eligible(worker)?;
+        for mount in self.volumes.iter().filter(|mount| mount.per_replica) {
+            volume_fits(&mount.of_slot(slot), view, usage, worker)?;
+        }
         self.has_capacity(view, usage, worker)
     }
 }
@@ -266,6 +269,9 @@ impl<'a> Explainer<'a> {
             return Arc::new(explain_over(self.view, &self.usage, task, None));
         }
         let (view, usage) = (self.view, &self.usage);
+        if spec.is_some_and(Spec::has_volumes_per_replica) {
+            return Arc::new(explain_over(view, usage, task, view.workers.values()));
+        }
         let known = self.known.entry((task.service, task.version));
         let explanation = known
             .or_insert_with(|| Arc::new(explain_over(view, usage, task, view.workers.values())));

@@ -122,6 +122,7 @@ pub mod place;
 pub mod reconcile;
 pub mod reconciler;
 mod rollout;
+mod schedule;
 mod slots;
 pub mod usage;
 

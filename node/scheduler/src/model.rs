@@ -419,6 +419,14 @@ impl Service {
         self.current.rolled_out |= rollout.phase == Phase::Completed;
     }
 
+    /// After each change of a service with a schedule: it has no rollouts, and its next run is the
+    /// first one after `now_ms`.
+    pub fn reset_schedule(&mut self, now_ms: u64) {
+        if self.current.spec.schedule.is_some() {
+            self.set_rollout(Rollout::started(Phase::Completed, now_ms));
+        }
+    }
+
     /// Sets a new specification. Starts a rollout if the template differs. The rollback target
     /// stays if the current version was never completely rolled out.
     pub fn set_spec(&mut self, spec: Spec, now_ms: u64) {

@@ -215,6 +215,7 @@ fn build(shape: &Shape) -> ClusterView {
                 volume: format!("v{}", index % 2),
                 target: "/v".to_owned(),
                 shared: flags & 8 > 0,
+                ..Default::default()
             }];
         }
         if flags & 18 == 18 {
@@ -409,6 +410,7 @@ fn task_waits_for_a_volume_on_a_down_worker_and_says_so() {
         volume: "data".to_owned(),
         target: "/data".to_owned(),
         shared: false,
+        ..Default::default()
     }];
     add(&mut view, 1, db, 2);
     assert_eq!(place(&view, &context()), vec![]);

@@ -149,15 +149,19 @@ impl<'a> Round<'a> {
         for task in surplus {
             self.set_desired(task, Desired::Remove);
         }
-        let stages: [fn(&mut Self, &'a Service, &[Slot<'a>]); 7] = [
-            Self::check_failures,
-            Self::finish_jobs,
-            Self::resolve,
-            Self::advance,
-            Self::fill,
-            Self::rebalance,
-            Self::prune,
-        ];
+        let stages: &[fn(&mut Self, &'a Service, &[Slot<'a>])] = match service.current.spec.schedule
+        {
+            Some(_) => &[Self::run_on_schedule, Self::prune],
+            None => &[
+                Self::check_failures,
+                Self::finish_jobs,
+                Self::resolve,
+                Self::advance,
+                Self::fill,
+                Self::rebalance,
+                Self::prune,
+            ],
+        };
         for stage in stages {
             if self.changes.len() > before {
                 return;
@@ -203,9 +207,18 @@ impl<'a> Round<'a> {
     /// Creates a task of `version` in `slot`, unless its back-off has not passed yet.
     pub(super) fn create_task(&mut self, service: &'a Service, slot: &Slot<'a>, version: u64) {
         let (failures, ready_ms) = backoff(service, slot, version);
-        if !self.is_due(ready_ms) {
-            return;
+        if self.is_due(ready_ms) {
+            self.add_task(service, slot, version, failures);
         }
+    }
+
+    pub(super) fn add_task(
+        &mut self,
+        service: &Service,
+        slot: &Slot<'_>,
+        version: u64,
+        failures: u32,
+    ) {
         let task = self.next_task;
         self.next_task = TaskId(task.0 + 1);
         self.changes.push(Change::Create {

@@ -40,6 +40,31 @@ fn good_rollout_has_no_failure_and_no_missing_copy() {
 }
 
 #[test]
+fn each_replica_returns_to_its_own_volume() {
+    let mut world = SimulatedCluster::new(7, 3);
+    let mut db = with_volume(spec("db", 3), "data");
+    db.volumes[0].per_replica = true;
+    world.create(db);
+    let places = |world: &mut SimulatedCluster| {
+        world.converge(120_000);
+        let tasks = world.view.tasks.values().filter(|task| task.is_live());
+        let mut places =
+            Vec::from_iter(tasks.map(|task| (task.volumes[0].volume.clone(), task.worker)));
+        places.sort_unstable();
+        places
+    };
+    let first = places(&mut world);
+    assert_eq!((homes(&world), &*first[2].0), (vec![1, 2, 3], "data-3"));
+    world.join(WorkerId(4));
+    world.revise(WEB, |spec| spec.restarts += 1);
+    assert_eq!(places(&mut world), first);
+    world.revise(WEB, |spec| spec.replicas = 1);
+    world.step(1); // The removed tasks still run.
+    world.revise(WEB, |spec| spec.replicas = 2);
+    assert_eq!(places(&mut world), first[..2]);
+}
+
+#[test]
 fn setting_the_clock_ahead_neither_fails_nor_proves_a_task() {
     let mut world = web(3, 3);
     world.revise(WEB, |spec| {

@@ -190,6 +190,9 @@ pub(super) fn wanted<'a>(
     });
     let in_use: Vec<Slot<'a>> = in_use.collect();
     let (wanted, surplus) = match service.current.spec.mode {
+        Mode::Replicated if service.current.spec.has_volumes_per_replica() => {
+            numbered(service, slots, in_use)
+        }
         Mode::Replicated => replicated(service, slots, in_use),
         Mode::Global => global(view, service, in_use),
     };
@@ -200,6 +203,22 @@ pub(super) fn wanted<'a>(
             .filter(|task| task.desired != Desired::Remove)
             .collect(),
     )
+}
+
+/// Exactly the slots from 1 to the number of replicas, because each one has its own data.
+fn numbered<'a>(
+    service: &Service,
+    slots: &BTreeMap<u64, Vec<&'a Task>>,
+    mut in_use: Vec<Slot<'a>>,
+) -> (Vec<Slot<'a>>, Vec<Slot<'a>>) {
+    let count = u64::from(service.current.spec.replicas);
+    // Tasks that are being removed count too: their slot waits until they have ended.
+    let slot = |number| Slot {
+        number,
+        tasks: slots.get(&number).cloned().unwrap_or_default(),
+    };
+    in_use.retain(|slot| slot.number > count);
+    ((1..=count).map(slot).collect(), in_use)
 }
 
 fn replicated<'a>(

@@ -100,6 +100,7 @@ pub(super) fn with_volume(mut spec: Spec, volume: &str) -> Spec {
         volume: volume.to_owned(),
         target: "/v".to_owned(),
         shared: false,
+        ..Default::default()
     }];
     spec
 }
@@ -510,6 +511,9 @@ impl SimulatedCluster {
         else {
             return;
         };
+        if self.service(service.0).current.spec.schedule.is_some() {
+            return;
+        }
         let done = |task: &&Task| {
             let same = (task.slot, task.version) == (slot, version);
             same && task.state == State::Complete && task.desired == Desired::Run

@@ -7,12 +7,15 @@ use super::Spec;
 use super::ports::{PORT_VARIABLE, PORT_VARIABLE_PREFIX};
 use super::spec::{Amounts, Health, HealthCheck, PortMode};
 use crate::constraint::Constraint;
+use crate::container::is_target;
 use std::collections::BTreeSet;
 
 /// Maximum number of tasks of a service.
 pub const REPLICAS_MAX: u32 = 10_000;
 /// Longest name of a service, volume or worker, characters.
 pub const NAME_LEN_MAX: usize = 63;
+/// Leaves room for a dash and any slot.
+const PER_REPLICA_NAME_LEN_MAX: usize = NAME_LEN_MAX - 21;
 /// Names of services and volumes, for the schema; [`name`] decides.
 pub const NAME_PATTERN: &str = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$";
 /// Names of secrets, for the schema; [`secret_name`] decides.
@@ -31,6 +34,8 @@ impl Spec {
         }
         self.check_stack(&mut faults);
         self.check_program(&mut faults);
+        self.check_container(&mut faults);
+        self.check_schedule(&mut faults);
         self.check_amounts(&mut faults);
         self.check_times(&mut faults);
         if let Some(health) = &self.health {
@@ -196,6 +201,12 @@ impl Spec {
             if let Err(fault) = name("the volume's name", &mount.volume) {
                 faults.push(fault);
             }
+            if mount.per_replica && mount.volume.len() > PER_REPLICA_NAME_LEN_MAX {
+                faults.push(format!(
+                    "volume `{}` is `per_replica`: its name may have at most {PER_REPLICA_NAME_LEN_MAX} characters",
+                    mount.volume
+                ));
+            }
             if !names.insert(&mount.volume) {
                 faults.push(format!(
                     "volume `{}` is mounted twice: mount it only once",
@@ -224,9 +235,10 @@ impl Spec {
             if let Err(fault) = secret_name(&mount.secret) {
                 faults.push(fault);
             }
-            if secret_name(target).is_err() {
+            let is_path = self.image.is_some() && is_target(target);
+            if secret_name(target).is_err() && !is_path {
                 faults.push(format!(
-                    "secret `{name}` has the target `{}`: it must be a file name without `/`",
+                    "secret `{name}` has the target `{}`: it must be a file name without `/` or, with an image, an absolute path",
                     target.escape_debug()
                 ));
             } else if !targets.insert(target) {
@@ -340,7 +352,7 @@ fn not_too_long(what: &str, ms: u64, faults: &mut Vec<String>) {
     }
 }
 
-fn not_too_many(what: &str, count: usize, faults: &mut Vec<String>) {
+pub(crate) fn not_too_many(what: &str, count: usize, faults: &mut Vec<String>) {
     if count > LIST_LEN_MAX {
         faults.push(format!(
             "`{what}` has {count} entries: at most {LIST_LEN_MAX}"
@@ -391,6 +403,7 @@ mod tests {
             volume: volume.to_owned(),
             target: target.to_owned(),
             shared: false,
+            ..Default::default()
         }
     }
 

@@ -7,17 +7,27 @@
 //!
 //! Map: this module has the top level of the file; `service`, the keys of a service; `deploy`, the
 //! keys of `deploy`; `value`, strings, lists and maps in the notations of Compose; `mounts`, ports
-//! and volumes; `secrets`.
+//! and shared volumes; `volumes`; `secrets`, also configs; `local`, files beside the Compose file;
+//! `variables`; `container`; `networks`; `dependencies`.
 
+mod container;
+mod dependencies;
 mod deploy;
+mod local;
 mod mounts;
+mod networks;
 mod secrets;
 mod service;
 #[cfg(test)]
+mod stack_tests;
+#[cfg(test)]
 mod tests;
 mod value;
+mod variables;
+mod volumes;
 
 use super::file::ParsedFile;
+use super::project::{Entry, Project, STACK_NAME_LEN_MAX, Stack};
 use super::yaml::{Key, Node, Value};
 use std::collections::BTreeMap;
 
@@ -33,40 +43,48 @@ pub(super) fn is_compose(root: &Node) -> bool {
 pub(super) fn read(
     name: &str,
     mut root: Node,
-    ignore_unsupported: bool,
+    project: &Project<'_>,
 ) -> Result<ParsedFile, Vec<String>> {
     let mut report = Report {
         file: name.to_owned(),
-        ignore_unsupported,
+        project: project.clone(),
+        stack: None,
+        expansion_bytes_left: variables::EXPANSION_BYTES_MAX,
         errors: Vec::new(),
         notes: Vec::new(),
     };
-    report.unescape_dollars(&mut root);
+    variables::load(&mut report);
+    variables::interpolate(&mut root, &mut report);
+    if project.is_stack {
+        let stack = named_stack(&root, &report).map_err(|why| vec![format!("{name}: {why}")])?;
+        report.stack = Some(stack);
+    }
+    let defined = Defined {
+        volumes: volumes::top_level(&root, &mut report),
+        secrets: secrets::top_level(&root, secrets::Kind::Secret, &mut report),
+        configs: secrets::top_level(&root, secrets::Kind::Config, &mut report),
+        networks: networks::names(&root),
+    };
     let mut specs = Vec::new();
-    let volumes = volumes(&root, &mut report);
-    let secrets = secrets::top_level(&root, &mut report);
     for (key, node) in report.map("the file", &root) {
         let path = key.name.as_str();
         match path {
             "services" => {
-                for (key, node) in report.map(path, node) {
-                    let named = (&volumes, &secrets);
-                    specs.push(service::read(key, node, named, &mut report));
+                let services = report.map(path, node);
+                report.check_distinct(path, services);
+                for (key, node) in services {
+                    specs.push(service::read(key, node, &defined, &mut report));
                 }
+                dependencies::order(&mut specs, services, &mut report);
             }
-            // `volumes` and `secrets` were read above. `version` has no effect in Compose either.
-            "volumes" | "secrets" | "version" => {}
+            // These were read above. `version` has no effect in Compose either.
+            "volumes" | "secrets" | "configs" | "version" => {}
+            "name" if project.is_stack => {}
             "name" => {
-                let why = "ignored: service names get no project prefix";
+                let why = "ignored: only `seaworthy apply` gives names a prefix";
                 report.note(key.line, path, why);
             }
-            "networks" => {
-                report.unsupported(key.line, path, "networks between tasks do not exist yet");
-            }
-            "configs" => {
-                let why = "pass files or variables to tasks in another way";
-                report.unsupported(key.line, path, why);
-            }
+            "networks" => networks::top_level(key, node, &mut report),
             "include" | "models" => {
                 report.unsupported(key.line, path, "put everything into one file")
             }
@@ -83,54 +101,98 @@ pub(super) fn read(
         true => Ok(ParsedFile {
             specs,
             notes: report.notes,
+            stack: report.stack,
         }),
         false => Err(report.errors),
     }
 }
 
-/// The volumes of the file: their names in the file and in the cluster.
-fn volumes(root: &Node, report: &mut Report) -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
-    let top = match &root.value {
-        Value::Map(fields) => fields.iter().find(|(key, _)| key.name == "volumes"),
-        _ => None,
+/// An empty stack, with its name from the same sources as in Compose.
+fn named_stack(root: &Node, report: &Report) -> Result<Stack, String> {
+    let project = &report.project;
+    let variable = project
+        .variables
+        .get("COMPOSE_PROJECT_NAME")
+        .map(String::as_str);
+    let given = project
+        .name
+        .or(variable)
+        .or_else(|| field(root, "name")?.text());
+    let name = match (given, local::inspect(".", report)) {
+        (Some(name), _) => dashed(name),
+        (None, Ok(Entry::Dir { name, .. })) if report.file != "-" => dashed(&name),
+        _ => return Err("the stack has no name: set `name` in the file, or use --name".to_owned()),
     };
-    let Some((_, node)) = top else {
-        return found;
-    };
-    for (volume, node) in report.map("volumes", node) {
-        let path = format!("volumes.{}", volume.name);
-        let mut name = volume.name.clone();
-        for (key, node) in report.map(&path, node) {
-            let path = format!("{path}.{}", key.name);
-            match key.name.as_str() {
-                "name" => name = report.text(&path, node),
-                "external" => {}
-                "driver" if node.text() == Some("local") => {}
-                "labels" => report.note(key.line, &path, "ignored: volumes have no labels"),
-                other if other.starts_with("x-") => {}
-                _ => {
-                    let why = "a volume is always a directory on its worker";
-                    report.unsupported(key.line, &path, why);
-                }
-            }
-        }
-        found.insert(volume.name.clone(), name);
+    crate::check::name("the stack's name", &name).map_err(|why| why + "; use --name")?;
+    match name.len() <= STACK_NAME_LEN_MAX {
+        true => Ok(Stack {
+            name,
+            is_name_guessed: given.is_none(),
+            ..Stack::default()
+        }),
+        false => Err(format!(
+            "the stack's name {name} has more than {STACK_NAME_LEN_MAX} characters: use --name"
+        )),
     }
-    found
 }
 
-/// Errors and notes that are collected while reading.
-struct Report {
+/// A name of Compose as a name of the cluster.
+fn dashed(name: &str) -> String {
+    name.to_ascii_lowercase().replace(['_', '.'], "-")
+}
+
+/// The value of a key, if `node` is a map that has it.
+fn field<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
+    let Value::Map(fields) = &node.value else {
+        return None;
+    };
+    let found = fields.iter().find(|(key, _)| key.name == name);
+    found.map(|(_, node)| node)
+}
+
+/// What the top level defines, by the names in the file.
+struct Defined {
+    /// Mounts without a target.
+    volumes: BTreeMap<String, crate::spec::Mount>,
+    /// Names in the cluster.
+    secrets: BTreeMap<String, String>,
+    configs: BTreeMap<String, String>,
+    networks: Vec<String>,
+}
+
+/// What is collected while reading: errors, notes, and the parts of the stack.
+struct Report<'p> {
     file: String,
-    /// Whether unsupported keys are ignored with a note.
-    ignore_unsupported: bool,
+    project: Project<'p>,
+    stack: Option<Stack>,
+    /// What the values of variables may still add to the file.
+    expansion_bytes_left: usize,
     errors: Vec<String>,
     /// Settings that were interpreted differently or ignored.
     notes: Vec<String>,
 }
 
-impl Report {
+impl Report<'_> {
+    /// The name of a service or volume in the cluster.
+    fn full_name(&self, name: &str) -> String {
+        match &self.stack {
+            Some(stack) => format!("{}-{}", stack.name, dashed(name)),
+            None => dashed(name),
+        }
+    }
+
+    /// Refuses names that differ in the file, but not in the cluster.
+    fn check_distinct(&mut self, path: &str, fields: &[(Key, Node)]) {
+        let mut seen = BTreeMap::new();
+        for (key, _) in fields {
+            let full = self.full_name(&key.name);
+            if let Some(other) = seen.insert(full.clone(), &key.name) {
+                let why = format!("{other} and {} would both be {full}: rename one", key.name);
+                self.error(key.line, path, &why);
+            }
+        }
+    }
+
     /// Adds an error.
     fn error(&mut self, line: usize, path: &str, why: &str) {
         let file = &self.file;
@@ -145,7 +207,7 @@ impl Report {
 
     /// Reports a Compose setting that is not supported here.
     fn unsupported(&mut self, line: usize, path: &str, why: &str) {
-        match self.ignore_unsupported {
+        match self.project.ignore_unsupported {
             true => self.note(line, path, &format!("ignored: {why}")),
             false => self.error(line, path, &format!("not supported: {why}")),
         }
@@ -222,25 +284,20 @@ impl Report {
         })
     }
 
-    /// Compose replaces `$VARIABLE` by variables of the shell. This is not supported here and
-    /// therefore an error. `$$` is a dollar sign.
-    fn unescape_dollars(&mut self, node: &mut Node) {
-        match &mut node.value {
-            Value::List(items) => items
-                .iter_mut()
-                .for_each(|item| self.unescape_dollars(item)),
-            Value::Map(fields) => fields
-                .iter_mut()
-                .for_each(|(_, node)| self.unescape_dollars(node)),
-            Value::Scalar { text, .. } if text.contains('$') => {
-                if text.replace("$$", "").contains('$') {
-                    let why = "shell variables are not supported: write the value, or $$ for a dollar sign";
-                    let what = format!("\"{text}\"");
-                    self.error(node.line, &what, why);
-                }
-                *text = text.replace("$$", "$");
-            }
-            Value::Scalar { .. } => {}
+    /// A boolean. False after an error.
+    fn switch(&mut self, path: &str, node: &Node) -> bool {
+        let parse = |text: &str| {
+            let parsed = text.to_ascii_lowercase().parse();
+            parsed.map_err(|_| format!("\"{text}\" is not true or false"))
+        };
+        self.parsed(path, node, parse).unwrap_or(false)
+    }
+
+    /// The items of a list, or a single string.
+    fn items<'a>(&mut self, path: &str, node: &'a Node) -> &'a [Node] {
+        match node.text() {
+            Some(_) => std::slice::from_ref(node),
+            None => self.list(path, node),
         }
     }
 }

@@ -2,17 +2,20 @@
 //!
 //! An unknown key is an error that has its line.
 
+use super::project::{Project, Stack};
 use super::spec::Spec;
 use super::{compose, yaml};
 
 /// The contents of a file.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ParsedFile {
-    /// The services in the file, in its order.
+    /// The services in the file, in its order, but each one after those that it depends on.
     pub specs: Vec<Spec>,
     /// Settings that are interpreted differently than in Compose, or ignored: one sentence each,
     /// with the line.
     pub notes: Vec<String>,
+    /// Only for a Compose file that was read as a stack.
+    pub stack: Option<Stack>,
 }
 
 /// Format of a file.
@@ -41,9 +44,18 @@ fn format_of(name: &str) -> Option<Format> {
 /// Parses the file `name` with the contents `text`, or returns all errors. Compose settings that
 /// are not supported here are errors too, unless `ignore_unsupported` is set: then they are notes.
 pub fn read(name: &str, text: &str, ignore_unsupported: bool) -> Result<ParsedFile, Vec<String>> {
+    let project = Project {
+        ignore_unsupported,
+        ..Project::default()
+    };
+    read_in(name, text, &project)
+}
+
+/// As [`read`], with the variables and files that a Compose file may refer to.
+pub fn read_in(name: &str, text: &str, project: &Project<'_>) -> Result<ParsedFile, Vec<String>> {
     let one = |spec: Spec| ParsedFile {
         specs: vec![spec],
-        notes: Vec::new(),
+        ..ParsedFile::default()
     };
     let named = |fault: String| vec![format!("{name}: {}", fault.trim_end())];
     match format_of(name).unwrap_or_else(|| guess(text)) {
@@ -56,7 +68,7 @@ pub fn read(name: &str, text: &str, ignore_unsupported: bool) -> Result<ParsedFi
         Format::Yaml => {
             let root = yaml::parse(text).map_err(|fault| named(fault.to_string()))?;
             if compose::is_compose(&root) {
-                return compose::read(name, root, ignore_unsupported);
+                return compose::read(name, root, project);
             }
             yaml::read(&root)
                 .map(one)

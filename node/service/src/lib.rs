@@ -7,6 +7,7 @@
 //! Reading order: [`spec`], what an operator writes; [`check`], validation that reports all errors;
 //! [`constraint`], placement constraints; [`ports`];
 //! [`traffic`], limits for connections; [`mod@file`], file formats, with `yaml` and `compose`;
+//! [`project`], the surroundings of a Compose file; [`container`]; [`schedule`], times of jobs;
 //! [`units`], parsers for amounts; [`task`], the states of a task.
 //!
 //! Pure: no clock, no disk, no network. Not here: scheduling (crate `scheduler`) and running tasks
@@ -15,11 +16,16 @@
 pub mod check;
 mod compose;
 pub mod constraint;
+pub mod container;
 pub mod file;
 #[cfg(test)]
 mod level_tests;
+mod mount;
 pub mod ports;
+pub mod project;
+pub mod schedule;
 pub mod serde_arc;
+mod signal;
 pub mod spec;
 pub mod task;
 pub mod traffic;

@@ -11,7 +11,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use crate::container::Container;
+pub use crate::mount::Mount;
 pub use crate::ports::{Port, PortMode};
+pub use crate::signal::StopSignal;
 pub use crate::traffic::{Breaker, Traffic};
 
 /// The specification of a service.
@@ -46,6 +49,9 @@ pub struct Spec {
     /// Working directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub working_dir: Option<String>,
+    /// Settings that need an image.
+    #[serde(default, skip_serializing_if = "Container::is_default")]
+    pub container: Box<Container>,
     /// Resource limits and reservations of a task.
     #[serde(default)]
     pub resources: Resources,
@@ -55,6 +61,14 @@ pub struct Spec {
     /// What to do when a task's process ends.
     #[serde(default)]
     pub restart: Restart,
+    /// Number of restarts that operators have requested. A higher number replaces all tasks. An
+    /// update with a lower number keeps the current one.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub restarts: u32,
+    /// Runs the tasks only at these times: the five fields of cron, in UTC, such as `30 2 * * *`.
+    /// Needs the restart condition `never` or `on-failure`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<String>,
     /// How a new version replaces the old one.
     #[serde(default)]
     pub update: Update,
@@ -90,99 +104,6 @@ pub struct Spec {
     /// For people and tools. Changes start no rollout.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-}
-
-/// A signal that stops a program.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "&'static str")]
-pub enum StopSignal {
-    /// Many programs reload their configuration instead.
-    Hup,
-    /// PostgreSQL disconnects its clients and stops immediately.
-    Int,
-    /// nginx and PHP-FPM finish their current requests first.
-    Quit,
-    /// HAProxy finishes its current requests first.
-    Usr1,
-    /// Depends on the program.
-    Usr2,
-    /// Most programs expect this signal.
-    Term,
-    /// Apache finishes its current requests first.
-    Winch,
-}
-
-impl StopSignal {
-    /// All signals with their names and their numbers on Linux.
-    const ALL: [(StopSignal, &str, i32); 7] = [
-        (StopSignal::Hup, "SIGHUP", 1),
-        (StopSignal::Int, "SIGINT", 2),
-        (StopSignal::Quit, "SIGQUIT", 3),
-        (StopSignal::Usr1, "SIGUSR1", 10),
-        (StopSignal::Usr2, "SIGUSR2", 12),
-        (StopSignal::Term, "SIGTERM", 15),
-        (StopSignal::Winch, "SIGWINCH", 28),
-    ];
-
-    pub fn names() -> [&'static str; 7] {
-        Self::ALL.map(|(_, name, _)| name)
-    }
-
-    /// Parses a signal like Docker: `SIGINT`, `int` or `2`.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let upper = text.to_ascii_uppercase();
-        let mut all = Self::ALL.into_iter();
-        let found = all.find(|(_, name, number)| {
-            upper == *name
-                || Some(&*upper) == name.strip_prefix("SIG")
-                || text == number.to_string()
-        });
-        found.map(|(signal, ..)| signal).ok_or_else(|| {
-            let names = Self::names().join(", ");
-            format!("\"{text}\" is not a supported stop signal: use one of {names}")
-        })
-    }
-
-    /// Such as `SIGINT`.
-    pub fn name(self) -> &'static str {
-        self.entry().0
-    }
-
-    /// The number on Linux.
-    pub fn number(self) -> i32 {
-        self.entry().1
-    }
-
-    fn entry(self) -> (&'static str, i32) {
-        let mut all = Self::ALL.into_iter();
-        let found = all.find(|(signal, ..)| *signal == self);
-        let (_, name, number) = found.expect("the table has every signal");
-        (name, number)
-    }
-}
-
-impl JsonSchema for StopSignal {
-    fn schema_name() -> Cow<'static, str> {
-        "StopSignal".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "type": "string", "enum": StopSignal::names() })
-    }
-}
-
-impl TryFrom<String> for StopSignal {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        StopSignal::parse(&text)
-    }
-}
-
-impl From<StopSignal> for &'static str {
-    fn from(signal: StopSignal) -> Self {
-        signal.name()
-    }
 }
 
 /// Number of tasks of a service.
@@ -404,26 +325,12 @@ pub enum Rebalance {
     OnJoin,
 }
 
-/// A volume in a task.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Mount {
-    #[schemars(pattern(NAME_PATTERN))]
-    pub volume: String,
-    /// Path in the task.
-    #[schemars(pattern("^/"))]
-    pub target: String,
-    /// Whether several tasks may use it at the same time, all on its worker. Otherwise it has a
-    /// single writer.
-    #[serde(default)]
-    pub shared: bool,
-}
-
 /// A secret in a task, written as a name or as a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SecretMount {
     pub secret: String,
-    /// File name in the task's directory of secrets. Default: the name of the secret.
+    /// File name in the task's directory of secrets, or an absolute path in its container.
+    /// Default: the name of the secret.
     pub target: String,
     /// File mode. Default: 0400.
     pub mode: u32,
@@ -459,8 +366,7 @@ impl JsonSchema for SecretMount {
                 "secret": name,
                 "target": {
                     "type": "string",
-                    "pattern": SECRET_NAME_PATTERN,
-                    "description": "File name in the task's directory of secrets. Default: the name of the secret.",
+                    "description": "File name in the task's directory of secrets, or an absolute path in its container. Default: the name of the secret.",
                 },
                 "mode": {
                     "type": "integer",
@@ -543,9 +449,12 @@ impl Spec {
             command: command.iter().map(|&word| word.to_owned()).collect(),
             env: BTreeMap::new(),
             working_dir: None,
+            container: Box::default(),
             resources: Resources::default(),
             health: None,
             restart: Restart::default(),
+            restarts: 0,
+            schedule: None,
             update: Update::default(),
             stop_grace_ms: stop_grace_ms(),
             stop_signal: None,
@@ -557,6 +466,18 @@ impl Spec {
             traffic: Traffic::default(),
             labels: BTreeMap::new(),
         }
+    }
+
+    /// What is stored when `self` replaces `current`. A file does not know about restarts.
+    pub fn replacing(mut self, current: &Spec) -> Spec {
+        self.restarts = self.restarts.max(current.restarts);
+        self
+    }
+
+    /// The secrets that a worker needs for a task: its files, and the registry's credentials.
+    pub fn secret_names(&self) -> impl Iterator<Item = &String> {
+        let files = self.secrets.iter().map(|mount| &mount.secret);
+        files.chain(&self.container.registry_secret)
     }
 
     /// Whether two tasks of one slot may never run at the same time, whatever the update policy
@@ -628,6 +549,10 @@ impl Default for Update {
 
 fn is_unlimited(traffic: &Traffic) -> bool {
     *traffic == Traffic::default()
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 fn one() -> u32 {

@@ -594,6 +594,7 @@ mod tests {
             volume: "data".to_owned(),
             target: "/data".to_owned(),
             shared: false,
+            ..Default::default()
         };
         assert_eq!(given(|_| {}, vec![mount]), [Rule::TaskPlace]);
     }

@@ -210,9 +210,9 @@ impl Fleet {
         let Some(spec) = self.specs.get(&(task.service, task.version)) else {
             return;
         };
-        for mount in &spec.secrets {
-            if let Some(&newest) = self.view.secrets.get(&mount.secret) {
-                task.secrets.insert(mount.secret.clone(), newest);
+        for name in spec.secret_names() {
+            if let Some(&newest) = self.view.secrets.get(name) {
+                task.secrets.insert(name.clone(), newest);
             }
         }
     }

@@ -37,9 +37,9 @@ impl Fleet {
             return refuse(Refusal::Conflict, message);
         }
         let id = ServiceId(at.index);
-        self.view
-            .services
-            .insert(id, Service::new(id, spec.clone()));
+        let mut service = Service::new(id, spec.clone());
+        service.reset_schedule(at.time_ms);
+        self.view.services.insert(id, service);
         let times = ServiceTimes {
             created_ms: at.time_ms,
             updated_ms: at.time_ms,
@@ -67,6 +67,12 @@ impl Fleet {
         }
         let service = self.present_service(name)?;
         let id = service.id;
+        if spec.schedule.is_some() != service.current.spec.schedule.is_some() {
+            let message = format!(
+                "service {name} cannot get or lose a schedule: remove the service and create it again"
+            );
+            return refuse(Refusal::Invalid, message);
+        }
         if spec.mode != service.current.spec.mode {
             let message = format!(
                 "the mode of service {name} (replicated or global) cannot be changed: remove the service and create it again"
@@ -75,8 +81,9 @@ impl Fleet {
         }
         check(spec)?;
         self.check_ports(spec)?;
-        if *spec != *service.current.spec {
-            self.set_spec(id, spec.clone(), "service.updated", at);
+        let spec = spec.clone().replacing(&service.current.spec);
+        if spec != *service.current.spec {
+            self.set_spec(id, spec, "service.updated", at);
         }
         self.service_done(id)
     }
@@ -312,6 +319,7 @@ impl Fleet {
     }
 
     fn specification_changed(&mut self, id: ServiceId, at: EntryContext) {
+        self.with_service(id, |service| service.reset_schedule(at.time_ms));
         if let Some(times) = self.service_times.get_mut(&id) {
             times.updated_ms = at.time_ms;
         }

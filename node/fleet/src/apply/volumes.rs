@@ -66,7 +66,11 @@ impl Fleet {
         let has = |mounts: &[service::spec::Mount]| mounts.iter().any(|mount| mount.volume == name);
         let user = self.view.services.values().find(|service| {
             let mut both = std::iter::once(&service.current).chain(&service.previous);
-            both.any(|revision| has(&revision.spec.volumes))
+            both.any(|revision| {
+                revision
+                    .spec
+                    .uses_volume(name, service.current.spec.replicas)
+            })
         });
         if let Some(user) = user.filter(|_| !orphan) {
             let user = &user.current.spec.name;

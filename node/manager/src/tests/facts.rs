@@ -28,6 +28,7 @@ fn writer() -> Command {
         volume: "data".to_owned(),
         target: "/data".to_owned(),
         shared: false,
+        ..Default::default()
     });
     Command::ServiceCreate { spec }
 }
@@ -536,6 +537,7 @@ async fn a_thousand_heartbeats_with_leases_need_few_reads() {
                     volume: format!("v{number}"),
                     target: "/v".to_owned(),
                     shared: false,
+                    ..Default::default()
                 }],
                 ..scheduler::model::Task::default()
             };

@@ -15,7 +15,7 @@ pub(super) fn read(path: &str, node: &Node, spec: &mut Spec, report: &mut Report
         match key.name.as_str() {
             "mode" => mode(&path, node, spec, report),
             "replicas" => spec.replicas = report.number(&path, node).unwrap_or(spec.replicas),
-            "labels" => spec.labels.extend(value::pairs(&path, node, None, report)),
+            "labels" => spec.labels.extend(value::pairs(&path, node, report)),
             "resources" => resources(&path, node, spec, report),
             "restart_policy" => restart(&path, node, spec, report),
             "placement" => placement(&path, node, spec, report),
@@ -28,6 +28,13 @@ pub(super) fn read(path: &str, node: &Node, spec: &mut Spec, report: &mut Report
             _ => report.unknown(key, &path),
         }
     }
+    let mode = super::field(node, "mode").and_then(Node::text);
+    // As in Swarm, a job that has succeeded is never restarted.
+    if mode.is_some_and(|mode| mode.ends_with("-job"))
+        && spec.restart.condition == RestartCondition::Always
+    {
+        spec.restart.condition = RestartCondition::OnFailure;
+    }
     // Needs the number of replicas, so it comes last.
     if let Some((_, node)) = fields.iter().find(is_update) {
         update(&format!("{path}.update_config"), node, spec, report);
@@ -36,13 +43,13 @@ pub(super) fn read(path: &str, node: &Node, spec: &mut Spec, report: &mut Report
 
 fn mode(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
     match node.text() {
-        Some("replicated") => spec.mode = Mode::Replicated,
-        Some("global") => spec.mode = Mode::Global,
-        Some("replicated-job" | "global-job") => {
-            let why = "jobs do not exist yet: use restart_policy.condition: on-failure instead";
-            report.unsupported(node.line, path, why);
-        }
-        _ => report.error(node.line, path, "must be replicated or global"),
+        Some("replicated" | "replicated-job") => spec.mode = Mode::Replicated,
+        Some("global" | "global-job") => spec.mode = Mode::Global,
+        _ => report.error(
+            node.line,
+            path,
+            "must be replicated, global, replicated-job or global-job",
+        ),
     }
 }
 

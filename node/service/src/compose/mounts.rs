@@ -1,13 +1,10 @@
-//! Ports and volumes of a service.
+//! The ports of a service, and the volumes that services share.
 
 use super::Report;
 use crate::Spec;
-use crate::spec::{Mode, Mount, Port, PortMode};
+use crate::spec::{Mode, Port, PortMode};
 use crate::yaml::{Node, Value};
 use std::collections::BTreeMap;
-
-/// Reason why host directories are refused.
-const BIND: &str = "host directories differ between workers: use a volume";
 
 /// Parses one entry of `ports`.
 pub(super) fn port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
@@ -128,98 +125,6 @@ fn long_port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
     Some(Port { mode, ..port })
 }
 
-/// Parses one entry of a service's `volumes`.
-pub(super) fn mount(
-    path: &str,
-    node: &Node,
-    volumes: &BTreeMap<String, String>,
-    report: &mut Report,
-) -> Option<Mount> {
-    let (source, target) = match node.value {
-        Value::Map(_) => long_mount(path, node, report)?,
-        _ => short_mount(path, node, report)?,
-    };
-    let Some(volume) = volumes.get(&source) else {
-        let why = format!("volume {source} is not defined: add it to the top-level `volumes`");
-        report.error(node.line, path, &why);
-        return None;
-    };
-    Some(Mount {
-        volume: volume.clone(),
-        target,
-        shared: false,
-    })
-}
-
-fn short_mount(path: &str, node: &Node, report: &mut Report) -> Option<(String, String)> {
-    let text = report.text(path, node);
-    let parts: Vec<&str> = text.split(':').collect();
-    let (source, target) = match parts[..] {
-        [source, target] | [source, target, "rw"] => (source, target),
-        [source, target, _] => {
-            let why = "tasks can always write to their volumes: use mode rw";
-            report.unsupported(node.line, path, why);
-            (source, target)
-        }
-        _ => {
-            let why = "anonymous volumes are not supported: write NAME:TARGET";
-            report.unsupported(node.line, path, why);
-            return None;
-        }
-    };
-    if source.starts_with(['/', '.', '~']) {
-        report.unsupported(node.line, path, BIND);
-        return None;
-    }
-    Some((source.to_owned(), target.to_owned()))
-}
-
-fn long_mount(path: &str, node: &Node, report: &mut Report) -> Option<(String, String)> {
-    let (mut source, mut target) = (None, None);
-    let fields = report.map(path, node);
-    let kind = fields.iter().find(|(key, _)| key.name == "type");
-    match kind.and_then(|(_, node)| node.text()) {
-        None | Some("volume") => {}
-        Some("bind") => {
-            report.unsupported(node.line, path, BIND);
-            return None;
-        }
-        Some(other) => {
-            report.unsupported(
-                node.line,
-                path,
-                &format!("mounts of type {other} do not exist here: use a volume"),
-            );
-            return None;
-        }
-    }
-    for (key, node) in fields {
-        let path = format!("{path}.{}", key.name);
-        match key.name.as_str() {
-            "type" => {}
-            "source" => source = Some(report.text(&path, node)),
-            "target" => target = Some(report.text(&path, node)),
-            "read_only" if node.switch() == Some(false) => {}
-            "read_only" => {
-                report.unsupported(key.line, &path, "tasks can always write to their volumes");
-            }
-            "volume" | "consistency" | "bind" | "tmpfs" | "image" => {
-                report.unsupported(
-                    key.line,
-                    &path,
-                    "a volume is always a directory on its worker",
-                );
-            }
-            name if name.starts_with("x-") => {}
-            _ => report.unknown(key, &path),
-        }
-    }
-    if source.is_none() || target.is_none() {
-        report.error(node.line, path, "`source` and `target` are required");
-    }
-    Some((source?, target?))
-}
-
 /// Containers of a Compose file may always share a volume. Here a volume is shared only if more
 /// than one task uses it. A volume with one task keeps a single writer, so that the task never runs
 /// twice.
@@ -231,6 +136,7 @@ pub(super) fn share_volumes(specs: &mut [Spec], report: &mut Report) {
             Mode::Replicated => spec.replicas as usize,
         };
         for mount in &spec.volumes {
+            let tasks = if mount.per_replica { 1 } else { tasks };
             *users.entry(mount.volume.clone()).or_default() += tasks;
         }
     }

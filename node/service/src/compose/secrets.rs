@@ -1,62 +1,77 @@
-//! Secrets. All secrets of a Compose file must be external: they exist in the cluster already.
+//! Secrets and configs. Both are secrets in the cluster; they differ in their default targets.
 
-use super::Report;
+use super::{Report, field, local};
+use crate::container::normal_path;
 use crate::spec::SecretMount;
 use crate::yaml::{Node, Value};
 use std::collections::BTreeMap;
 
 /// Prefix that a target may have: the directory where containers find secrets anyway.
 const SECRETS_DIR: &str = "/run/secrets/";
+/// Default mode in Compose. Many images read their secrets after a change of the user.
+const MODE: u32 = 0o444;
 
-/// The secrets of the file: their names in the file and in the cluster.
-pub(super) fn top_level(root: &Node, report: &mut Report) -> BTreeMap<String, String> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Secret,
+    Config,
+}
+
+impl Kind {
+    fn noun(self) -> &'static str {
+        match self {
+            Kind::Secret => "secret",
+            Kind::Config => "config",
+        }
+    }
+}
+
+/// The secrets or configs of the file: their names in the file and in the cluster.
+pub(super) fn top_level(root: &Node, kind: Kind, report: &mut Report) -> BTreeMap<String, String> {
+    let top = format!("{}s", kind.noun());
     let mut found = BTreeMap::new();
-    let top = match &root.value {
-        Value::Map(fields) => fields.iter().find(|(key, _)| key.name == "secrets"),
-        _ => None,
-    };
-    let Some((_, node)) = top else {
-        return found;
-    };
-    for (secret, node) in report.map("secrets", node) {
-        let path = format!("secrets.{}", secret.name);
-        let (mut name, mut is_external, mut is_told) = (secret.name.clone(), false, false);
-        for (key, node) in report.map(&path, node) {
-            let path = format!("{path}.{}", key.name);
-            match key.name.as_str() {
-                "name" => name = report.text(&path, node),
-                "external" => is_external = node.switch() == Some(true),
-                "labels" => report.note(key.line, &path, "ignored: secrets have no labels"),
-                "file" => {
-                    let file = report.text(&path, node);
-                    let why = format!(
-                        "secret values cannot come with the file: run `secret create {} --from-file {file}` and write `external: true` here",
-                        secret.name
-                    );
-                    report.error(key.line, &path, &why);
-                    is_told = true;
-                }
-                other if other.starts_with("x-") => {}
-                _ => {
-                    let why = "secrets must exist in the cluster: write `external: true`";
-                    report.error(key.line, &path, why);
-                    is_told = true;
-                }
-            }
-        }
-        if !is_external && !is_told {
-            let why = "secrets must exist in the cluster: create it with `secret create` and write `external: true` here";
-            report.error(secret.line, &path, why);
-        }
-        found.insert(secret.name.clone(), name);
+    for (secret, node) in field(root, &top).map_or(&[][..], |node| report.map(&top, node)) {
+        let path = format!("{top}.{}", secret.name);
+        let name = define(&path, &secret.name, node, report);
+        let name = name.inspect_err(|why| report.error(secret.line, &path, why));
+        found.insert(secret.name.clone(), name.unwrap_or_default());
     }
     found
 }
 
-/// Parses one entry of a service's `secrets`.
+/// The name of one secret or config in the cluster.
+fn define(path: &str, name: &str, node: &Node, report: &mut Report) -> Result<String, String> {
+    let (mut name, mut is_external, mut values) = (name.to_owned(), false, Vec::new());
+    for (key, node) in report.map(path, node) {
+        let path = format!("{path}.{}", key.name);
+        match key.name.as_str() {
+            "name" => name = report.text(&path, node),
+            "external" => is_external = report.switch(&path, node),
+            "labels" => report.note(key.line, &path, "ignored: secrets have no labels"),
+            "file" => values.push(local::contents(&report.text(&path, node), report)?),
+            "content" => values.push(report.text(&path, node).into_bytes()),
+            "environment" => {
+                let variable = report.text(&path, node);
+                let value = report.project.variables.get(&variable);
+                let value = value.ok_or_else(|| format!("variable {variable} is not set"))?;
+                values.push(value.clone().into_bytes());
+            }
+            other if other.starts_with("x-") => {}
+            _ => report.unknown(key, &path),
+        }
+    }
+    match (values.pop(), is_external) {
+        (None, true) => Ok(name),
+        (Some(value), false) if values.is_empty() => local::upload(&name, value, report),
+        _ => Err("set one of `file`, `environment`, `content` and `external: true`".to_owned()),
+    }
+}
+
+/// Parses one entry of a service's `secrets` or `configs`.
 pub(super) fn mount(
     path: &str,
     node: &Node,
+    kind: Kind,
     secrets: &BTreeMap<String, String>,
     report: &mut Report,
 ) -> Option<SecretMount> {
@@ -66,10 +81,7 @@ pub(super) fn mount(
             let path = format!("{path}.{}", key.name);
             match key.name.as_str() {
                 "source" => source = Some(report.text(&path, node)),
-                "target" => {
-                    let text = report.text(&path, node);
-                    target = Some(text.strip_prefix(SECRETS_DIR).unwrap_or(&text).to_owned());
-                }
+                "target" => target = Some(report.text(&path, node)),
                 "mode" => mode = report.parsed(&path, node, octal),
                 "uid" | "gid" => {
                     let why = "the files of secrets belong to the user of the task";
@@ -86,14 +98,24 @@ pub(super) fn mount(
         return None;
     };
     let Some(secret) = secrets.get(&source) else {
-        let why = format!("secret {source} is not defined: add it to the top-level `secrets`");
+        let noun = kind.noun();
+        let why = format!("{noun} {source} is not defined: add it to the top-level `{noun}s`");
         report.error(node.line, path, &why);
         return None;
     };
-    let mut mount = SecretMount::new(secret);
-    mount.target = target.unwrap_or(source);
-    mount.mode = mode.unwrap_or(mount.mode);
-    Some(mount)
+    let target = target.unwrap_or(source);
+    let target = match kind {
+        Kind::Secret => normal_path(&target),
+        Kind::Config => normal_path(&format!("/{target}")),
+    };
+    Some(SecretMount {
+        secret: secret.clone(),
+        target: target
+            .strip_prefix(SECRETS_DIR)
+            .unwrap_or(&target)
+            .to_owned(),
+        mode: mode.unwrap_or(MODE),
+    })
 }
 
 /// Parses a file mode in octal digits.

@@ -1,24 +1,21 @@
 //! The keys of a service.
 
-use super::{Report, deploy, mounts, value};
+use super::secrets::{self, Kind};
+use super::{
+    Defined, Report, container, dependencies, deploy, mounts, networks, value, variables, volumes,
+};
 use crate::Spec;
 use crate::spec::{Health, HealthCheck, RestartCondition, StopSignal};
 use crate::units::{bytes, cpu, time_ms};
 use crate::yaml::{Key, Node, Value};
-use std::collections::BTreeMap;
 
 /// Compose keys of a service that are not supported here, with the reason or the alternative.
 pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("annotations", "use labels"),
     ("attach", "read the output with `service logs`"),
     ("blkio_config", "only CPU and memory can be limited"),
-    ("build", "images are not built here: set `image`"),
-    ("cap_add", "tasks have the worker's privileges"),
-    ("cap_drop", "tasks have the worker's privileges"),
     ("cgroup", "every task has its own cgroup"),
     ("cgroup_parent", "every task has its own cgroup"),
-    ("configs", "pass files to the task in another way"),
-    ("container_name", "tasks are named after service and slot"),
     ("cpu_count", "use deploy.resources.limits.cpus"),
     ("cpu_percent", "use deploy.resources.limits.cpus"),
     ("cpu_period", "use deploy.resources.limits.cpus"),
@@ -28,37 +25,29 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("cpu_shares", "use deploy.resources"),
     ("cpuset", "tasks cannot be bound to CPUs"),
     ("credential_spec", "there are no such credentials here"),
-    (
-        "depends_on",
-        "services start in any order: they must tolerate missing dependencies",
-    ),
     ("develop", "only for local development"),
     ("device_cgroup_rules", "tasks cannot use devices"),
     ("devices", "tasks cannot use devices"),
-    ("dns", "tasks have the worker's network"),
-    ("dns_opt", "tasks have the worker's network"),
-    ("dns_search", "tasks have the worker's network"),
-    ("domainname", "tasks have the worker's network"),
-    ("env_file", "put the variables under `environment`"),
-    ("expose", "tasks have the worker's network"),
+    ("dns", "the worker sets up the network of tasks"),
+    ("dns_opt", "the worker sets up the network of tasks"),
+    ("dns_search", "the worker sets up the network of tasks"),
+    ("domainname", "the worker sets up the network of tasks"),
     ("extends", "copy the settings, or use a YAML anchor"),
-    ("external_links", "networks between tasks do not exist yet"),
-    ("extra_hosts", "tasks have the worker's network"),
+    ("external_links", "use the name of the service"),
+    ("extra_hosts", "the worker sets up the network of tasks"),
     ("gpus", "tasks cannot use devices"),
-    ("group_add", "tasks have the worker's privileges"),
-    ("hostname", "tasks have the worker's network"),
+    ("group_add", "set one group with `user: USER:GROUP`"),
     ("init", "the worker ends remaining processes of a task"),
-    ("ipc", "tasks have the worker's namespaces"),
-    ("isolation", "tasks have the worker's namespaces"),
+    ("ipc", "the worker sets up the namespaces of tasks"),
+    ("isolation", "the worker sets up the namespaces of tasks"),
     ("label_file", "put the labels under `labels`"),
-    ("links", "networks between tasks do not exist yet"),
+    ("links", "use the name of the service"),
     ("logging", "the worker stores the output, up to a limit"),
-    ("mac_address", "tasks have the worker's network"),
+    ("mac_address", "the worker sets up the network of tasks"),
     ("mem_swappiness", "only CPU and memory can be limited"),
     ("memswap_limit", "only CPU and memory can be limited"),
     ("models", "there are no models here"),
-    ("network_mode", "tasks have the worker's network"),
-    ("networks", "networks between tasks do not exist yet"),
+    ("network_mode", "the worker sets up the network of tasks"),
     (
         "oom_kill_disable",
         "a task that exceeds its memory limit is killed",
@@ -67,7 +56,7 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
         "oom_score_adj",
         "a task that exceeds its memory limit is killed",
     ),
-    ("pid", "tasks have the worker's namespaces"),
+    ("pid", "the worker sets up the namespaces of tasks"),
     ("pids_limit", "only CPU and memory can be limited"),
     ("platform", "use a constraint: node.platform == linux/amd64"),
     ("post_start", "do it in the command"),
@@ -75,49 +64,38 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
         "pre_stop",
         "do it in the command when it gets the stop signal",
     ),
-    ("privileged", "tasks have the worker's privileges"),
+    ("privileged", "name the capabilities under `cap_add`"),
     ("profiles", "use one file per profile"),
     ("provider", "there are no providers here"),
     ("pull_policy", "an image is pulled if it is missing"),
-    (
-        "read_only",
-        "a task can write where its user has permission",
-    ),
     ("runtime", "the worker chooses the runtime"),
-    ("security_opt", "tasks have the worker's privileges"),
-    ("shm_size", "only CPU and memory can be limited"),
     ("stdin_open", "tasks have no standard input"),
     ("storage_opt", "only CPU and memory can be limited"),
-    ("sysctls", "tasks have the worker's namespaces"),
-    ("tmpfs", "a task can write where its user has permission"),
+    ("sysctls", "the worker sets up the namespaces of tasks"),
     ("tty", "tasks have no terminal"),
-    ("ulimits", "only CPU and memory can be limited"),
     ("use_api_socket", "there is no such socket here"),
-    ("user", "tasks have the worker's privileges"),
-    ("userns_mode", "tasks have the worker's namespaces"),
-    ("uts", "tasks have the worker's namespaces"),
+    ("userns_mode", "the worker sets up the namespaces of tasks"),
+    ("uts", "the worker sets up the namespaces of tasks"),
     ("volumes_from", "list the volumes under `volumes`"),
 ];
 
 /// Converts one service.
-pub(super) fn read(
-    name: &Key,
-    node: &Node,
-    (volumes, secrets): (&BTreeMap<String, String>, &BTreeMap<String, String>),
-    report: &mut Report,
-) -> Spec {
+pub(super) fn read(name: &Key, node: &Node, defined: &Defined, report: &mut Report) -> Spec {
     let mut reading = ServiceReader {
         path: format!("services.{}", name.name),
         spec: Spec {
             update: deploy::default_update(),
-            ..Spec::new(&*name.name, &[])
+            stack: report.stack.as_ref().map(|stack| stack.name.clone()),
+            ..Spec::new(report.full_name(&name.name), &[])
         },
-        entrypoint: Vec::new(),
-        volumes,
-        secrets,
+        entrypoint: None,
+        defined,
         report,
     };
     let fields = reading.report.map(&reading.path, node);
+    if super::field(node, "x-schedule").is_some() {
+        reading.spec.restart.condition = RestartCondition::Never;
+    }
     let is_deploy = |field: &&(Key, Node)| field.0.name == "deploy";
     for (key, node) in fields.iter().filter(|field| !is_deploy(field)) {
         reading.key(key, node, fields);
@@ -127,37 +105,67 @@ pub(super) fn read(
         let path = format!("{}.deploy", reading.path);
         deploy::read(&path, node, &mut reading.spec, reading.report);
     }
+    // The error about `build` already asks for an image.
+    let is_told =
+        super::field(node, "build").is_some() && !reading.report.project.ignore_unsupported;
+    let needs_image =
+        super::field(node, "build").is_some() || super::field(node, "extends").is_some();
+    let has_command = reading.entrypoint.is_some() || !reading.spec.command.is_empty();
+    if reading.spec.image.is_none() && !is_told && (needs_image || !has_command) {
+        let why = if needs_image {
+            "`image` is required"
+        } else {
+            "`image` or `command` is required"
+        };
+        reading.report.error(name.line, &reading.path, why);
+    }
     reading.finish(name.line)
 }
 
 /// A service that is being converted.
-struct ServiceReader<'a> {
+struct ServiceReader<'a, 'p> {
     /// Path in the file, for messages.
     path: String,
     /// The settings so far.
     spec: Spec,
-    /// Comes before the command.
-    entrypoint: Vec<String>,
-    /// The volumes of the file.
-    volumes: &'a BTreeMap<String, String>,
-    /// The secrets of the file.
-    secrets: &'a BTreeMap<String, String>,
-    report: &'a mut Report,
+    /// Comes before the command. None: that of the image.
+    entrypoint: Option<Vec<String>>,
+    defined: &'a Defined,
+    report: &'a mut Report<'p>,
 }
 
-impl ServiceReader<'_> {
+impl ServiceReader<'_, '_> {
     fn key(&mut self, key: &Key, node: &Node, fields: &[(Key, Node)]) {
         let path = format!("{}.{}", self.path, key.name);
         let (spec, report) = (&mut self.spec, &mut *self.report);
         match key.name.as_str() {
             "image" => spec.image = Some(report.text(&path, node)),
             "command" => spec.command = value::command(&path, node, report),
-            "entrypoint" => self.entrypoint = value::command(&path, node, report),
-            "environment" => {
-                let bare = "has no value, and shell variables are not supported: write the value";
-                spec.env = value::pairs(&path, node, Some(bare), report);
+            "entrypoint" if node.is_null() => {}
+            "entrypoint" => self.entrypoint = Some(value::command(&path, node, report)),
+            "environment" => spec.env.extend(value::environment(&path, node, report)),
+            "env_file" => {
+                for (name, value) in variables::env_files(&path, node, report) {
+                    spec.env.entry(name).or_insert(value); // `environment` overrides it.
+                }
             }
-            "labels" => spec.labels.extend(value::pairs(&path, node, None, report)),
+            "build" => {
+                let why = container::build_advice(&spec.name, node, report);
+                report.unsupported(key.line, &path, &why);
+            }
+            "depends_on" => dependencies::read(&path, node, &spec.name, report),
+            "networks" => networks::of_service(&path, node, &self.defined.networks, report),
+            "expose" => {
+                for item in report.list(&path, node) {
+                    spec.expose.extend(networks::exposed(&path, item, report));
+                }
+            }
+            "container_name" => {
+                let why = "ignored: commands and other services must use the name of the service";
+                report.note(key.line, &path, why);
+            }
+            "x-schedule" => spec.schedule = Some(report.text(&path, node)),
+            "labels" => spec.labels.extend(value::pairs(&path, node, report)),
             "working_dir" => spec.working_dir = Some(report.text(&path, node)),
             "ports" => {
                 for item in report.list(&path, node) {
@@ -166,13 +174,16 @@ impl ServiceReader<'_> {
             }
             "volumes" => {
                 for item in report.list(&path, node) {
-                    let mount = mounts::mount(&path, item, self.volumes, report);
-                    spec.volumes.extend(mount);
+                    volumes::mount(&path, item, &self.defined.volumes, spec, report);
                 }
             }
-            "secrets" => {
+            name @ ("secrets" | "configs") => {
+                let (kind, defined) = match name {
+                    "secrets" => (Kind::Secret, &self.defined.secrets),
+                    _ => (Kind::Config, &self.defined.configs),
+                };
                 for item in report.list(&path, node) {
-                    let mount = super::secrets::mount(&path, item, self.secrets, report);
+                    let mount = secrets::mount(&path, item, kind, defined, report);
                     spec.secrets.extend(mount);
                 }
             }
@@ -189,6 +200,7 @@ impl ServiceReader<'_> {
                 Ok(signal) => spec.stop_signal = Some(signal),
                 Err(why) => report.unsupported(node.line, &path, &why),
             },
+            _ if container::read(&path, key, node, &mut spec.container, report) => {}
             _ => self.amount(&path, key, node),
         }
     }
@@ -219,28 +231,18 @@ impl ServiceReader<'_> {
         }
     }
 
-    /// Joins entrypoint and command, because `command` is the whole program here.
+    /// Joins entrypoint and command. Without an entrypoint, the command goes to that of the image.
     fn finish(self, line: usize) -> Spec {
         let mut spec = self.spec;
-        let entrypoint = self.entrypoint;
-        let parts = (
-            spec.image.is_some(),
-            entrypoint.is_empty(),
-            spec.command.is_empty(),
-        );
-        match parts {
-            (true, true, false) => {
-                let why = "`command` replaces the image's entrypoint too";
-                self.report.note(line, &self.path, why);
-            }
-            (false, true, true) => {
-                let why = "`image` or `command` is required";
-                self.report.error(line, &self.path, why);
-            }
-            _ => {}
-        }
         let command = std::mem::take(&mut spec.command);
-        spec.command = entrypoint.into_iter().chain(command).collect();
+        match self.entrypoint {
+            None if spec.image.is_some() => spec.container.args = command,
+            Some(entrypoint) if entrypoint.is_empty() && command.is_empty() => {
+                self.report
+                    .error(line, &self.path, "an empty `entrypoint` needs a `command`");
+            }
+            entrypoint => spec.command = entrypoint.into_iter().flatten().chain(command).collect(),
+        }
         let path = format!("{}.ports", self.path);
         mounts::keep_own_ports(&path, line, &mut spec, self.report);
         spec
@@ -298,7 +300,7 @@ fn health(path: &str, node: &Node, report: &mut Report) -> Option<Health> {
                 set_if_some(&mut health.start_period_ms, period);
             }
             "retries" => set_if_some(&mut health.retries, report.number(&path, node)),
-            "disable" => disabled = node.switch().unwrap_or(true),
+            "disable" => disabled = report.switch(&path, node),
             "start_interval" => {
                 let why = "checks run at short intervals until the first one succeeds";
                 report.unsupported(key.line, &path, why);

@@ -147,13 +147,10 @@ fn unsupported_keys_are_refused_with_their_line() {
 /// Text after the image of the service `web`, the line of the error, and a part of its message.
 const WRONG: &[(&str, usize, &str)] = &[
     ("    imgae: b\n", 4, "unknown key"),
-    ("    environment: [A]\n", 4, "has no value"),
-    ("    environment:\n      A:\n", 5, "has no value"),
-    (
-        "    environment: {A: '${B}'}\n",
-        4,
-        "shell variables are not supported",
-    ),
+    ("    environment: {A: '${B:?why}'}\n", 4, "B must be set"),
+    ("    environment: {A: '${B'}\n", 4, "no closing }"),
+    ("    environment: {A: '${B/x}'}\n", 4, "invalid variable"),
+    ("    depends_on: [web]\n", 4, "`seaworthy apply`"),
     ("    ports: ['80']\n", 4, "random host ports"),
     (
         "    ports: ['127.0.0.1:80:80']\n",
@@ -183,7 +180,7 @@ const WRONG: &[(&str, usize, &str)] = &[
         4,
         "`published` and `target` are required",
     ),
-    ("    volumes: ['./src:/src']\n", 4, "host directories"),
+    ("    volumes: ['./src:/src']\n", 4, "use a named volume"),
     ("    volumes: ['/cache']\n", 4, "anonymous volumes"),
     (
         "    volumes: ['lost:/data']\n",
@@ -191,9 +188,9 @@ const WRONG: &[(&str, usize, &str)] = &[
         "volume lost is not defined",
     ),
     (
-        "    volumes: [{type: tmpfs, target: /t}]\n",
+        "    volumes: [{type: npipe, source: a, target: /t}]\n",
         4,
-        "mounts of type tmpfs",
+        "mounts of type npipe",
     ),
     (
         "    healthcheck: {interval: 5s}\n",
@@ -214,11 +211,7 @@ const WRONG: &[(&str, usize, &str)] = &[
     ("    stop_signal: SIGSTOP\n", 4, "SIGTERM"),
     ("    restart: sometimes\n", 4, "must be no, always"),
     ("    command: \"a 'b\"\n", 4, "missing closing"),
-    (
-        "    deploy: {mode: replicated-job}\n",
-        4,
-        "jobs do not exist yet",
-    ),
+    ("    deploy: {mode: job}\n", 4, "must be replicated"),
     (
         "    deploy: {replicas: three}\n",
         4,
@@ -264,12 +257,12 @@ const WRONG: &[(&str, usize, &str)] = &[
         4,
         "is not a ratio",
     ),
-    ("networks: {a: {}}\n", 4, "networks between tasks"),
+    ("networks: {a: {internal: true}}\n", 4, "share one network"),
     ("secrets: {a: {}}\n", 4, "`external: true`"),
     (
         "secrets:\n  a: {file: ./a.txt}\n",
         5,
-        "`secret create a --from-file ./a.txt`",
+        "./a.txt does not exist",
     ),
     ("    secrets: [a]\n", 4, "secret a is not defined"),
     (
@@ -277,7 +270,7 @@ const WRONG: &[(&str, usize, &str)] = &[
         4,
         "the user of the task",
     ),
-    ("configs: {a: {}}\n", 4, "in another way"),
+    ("configs: {a: {}}\n", 4, "set one of `file`"),
     (
         "volumes:\n  a: {driver: nfs}\n",
         5,
@@ -311,7 +304,7 @@ fn external_secrets_become_files() {
         .collect();
     assert_eq!(
         secrets,
-        [("key", "key", 0o400), ("db-pass", "p.txt", 0o440)]
+        [("key", "key", 0o444), ("db-pass", "p.txt", 0o440)]
     );
     assert!(file.specs[0].check().is_ok());
 }

@@ -47,15 +47,37 @@ fn quoted(letters: &mut std::str::Chars<'_>, quote: char, word: &mut String) -> 
     Err(format!("missing closing {quote}"))
 }
 
-/// A map of strings, or a list of `KEY=VALUE`. `bare` is the error for keys without a value. If it
-/// is None, their value is empty.
-pub(super) fn pairs(
+/// A map of strings, or a list of `KEY=VALUE`. A key without a value has an empty one.
+pub(super) fn pairs(path: &str, node: &Node, report: &mut Report) -> BTreeMap<String, String> {
+    let given = entries(path, node, report).into_iter();
+    given
+        .map(|(key, value, _)| (key, value.unwrap_or_default()))
+        .collect()
+}
+
+/// As [`pairs`], but a key without a value has that of the variable with its name.
+pub(super) fn environment(
     path: &str,
     node: &Node,
-    bare: Option<&str>,
     report: &mut Report,
 ) -> BTreeMap<String, String> {
-    let mut given: Vec<(String, Option<String>, usize)> = Vec::new();
+    let mut found = BTreeMap::new();
+    for (key, value, line) in entries(path, node, report) {
+        match value.or_else(|| report.project.variables.get(&key).cloned()) {
+            Some(value) => drop(found.insert(key, value)),
+            None => report.note(
+                line,
+                path,
+                &format!("variable {key} is not set, and left out"),
+            ),
+        }
+    }
+    found
+}
+
+/// Keys with their values and lines.
+fn entries(path: &str, node: &Node, report: &mut Report) -> Vec<(String, Option<String>, usize)> {
+    let mut given = Vec::new();
     if let Value::List(items) = &node.value {
         for item in items {
             let text = report.text(path, item);
@@ -74,13 +96,5 @@ pub(super) fn pairs(
             given.push((key.name.clone(), value, node.line));
         }
     }
-    let mut found = BTreeMap::new();
-    for (key, value, line) in given {
-        match (value, bare) {
-            (Some(value), _) => drop(found.insert(key, value)),
-            (None, None) => drop(found.insert(key, String::new())),
-            (None, Some(why)) => report.error(line, &format!("{path}.{key}"), why),
-        }
-    }
-    found
+    given
 }

@@ -291,6 +291,7 @@ fn with_volume(mut spec: Spec, volume: &str) -> Spec {
         volume: volume.to_owned(),
         target: "/data".to_owned(),
         shared: false,
+        ..Default::default()
     }];
     spec
 }

@@ -1,0 +1,111 @@
+//! The keys of a service that configure its container.
+
+use super::{Report, field};
+use crate::container::{Container, Tmpfs, Ulimit, capability};
+use crate::units::bytes;
+use crate::yaml::{Key, Node};
+
+/// Converts `key`. Returns false if it is not a key of the container.
+pub(super) fn read(
+    path: &str,
+    key: &Key,
+    node: &Node,
+    to: &mut Container,
+    report: &mut Report,
+) -> bool {
+    let capabilities = |report: &mut Report| {
+        let items = report.list(path, node).iter();
+        items
+            .map(|item| capability(&report.text(path, item)))
+            .collect()
+    };
+    match key.name.as_str() {
+        "user" => to.user = Some(report.text(path, node)),
+        "hostname" => {
+            to.hostname = Some(report.text(path, node));
+            report.note(key.line, path, "only the container itself knows this name");
+        }
+        "read_only" => to.read_only = report.switch(path, node),
+        "cap_add" => to.cap_add = capabilities(report),
+        "cap_drop" => to.cap_drop = capabilities(report),
+        "x-registry-secret" => to.registry_secret = Some(report.text(path, node)),
+        "tmpfs" => {
+            for item in report.items(path, node) {
+                to.tmpfs.extend(report.parsed(path, item, Tmpfs::parse));
+            }
+        }
+        "shm_size" => to.tmpfs.push(Tmpfs {
+            target: "/dev/shm".to_owned(),
+            size_bytes: report.parsed(path, node, bytes).unwrap_or(0),
+        }),
+        "ulimits" => {
+            for (key, node) in report.map(path, node) {
+                let limit = ulimit(&format!("{path}.{}", key.name), node, report);
+                to.ulimits
+                    .extend(limit.map(|limit| (key.name.clone(), limit)));
+            }
+        }
+        "security_opt" => {
+            for item in report.list(path, node) {
+                match report.text(path, item).replace('=', ":").as_str() {
+                    "seccomp:unconfined" => to.unconfined = true,
+                    // True of every container.
+                    "no-new-privileges"
+                    | "no-new-privileges:true"
+                    | "apparmor:unconfined"
+                    | "label:disable" => {}
+                    _ => report.unsupported(
+                        item.line,
+                        path,
+                        "containers cannot have their own security profiles",
+                    ),
+                }
+            }
+        }
+        _ => return false,
+    }
+    true
+}
+
+/// One number, or `soft` and `hard`.
+fn ulimit(path: &str, node: &Node, report: &mut Report) -> Option<Ulimit> {
+    let (soft, hard) = match (field(node, "soft"), field(node, "hard")) {
+        _ if node.text().is_some() => (node, node),
+        (Some(soft), Some(hard)) if report.map(path, node).len() == 2 => (soft, hard),
+        _ => {
+            report.error(
+                node.line,
+                path,
+                "must be a number, or have `soft` and `hard`",
+            );
+            return None;
+        }
+    };
+    let number = |text: &str| {
+        text.parse()
+            .map_err(|_| format!("\"{text}\" is not a whole number"))
+    };
+    Some(Ulimit {
+        soft: report.parsed(path, soft, number)?,
+        hard: report.parsed(path, hard, number)?,
+    })
+}
+
+/// The commands that build and push the image of `service`, whose key `build` is `node`.
+pub(super) fn build_advice(service: &str, node: &Node, report: &Report) -> String {
+    let text = |name: &str| field(node, name).and_then(Node::text);
+    let context = node.text().or(text("context")).unwrap_or(".");
+    let context = match context.contains("://") {
+        true => context.to_owned(),
+        false => super::local::resolve(context, report),
+    };
+    let image = format!("REGISTRY/{service}:1");
+    let mut options = String::new();
+    options.extend(text("dockerfile").map(|file| format!(" -f {context}/{file}")));
+    options.extend(text("target").map(|target| format!(" --target {target}")));
+    // Their values may be credentials.
+    options.extend(field(node, "args").map(|_| " --build-arg ..."));
+    format!(
+        "images are not built here: run `docker build -t {image}{options} {context} && docker push {image}`, and replace `build` by `image: {image}`"
+    )
+}

@@ -1,0 +1,183 @@
+//! Compose files as stacks: with their variables, files and dependencies.
+
+use crate::file::{ParsedFile, read_in};
+use crate::project::{Entry, Files, Project};
+use crate::spec::RestartCondition;
+use std::collections::BTreeSet;
+
+/// Files in the directory `My_Shop`.
+struct Memory<'a>(&'a [(&'a str, &'a str)]);
+
+impl Files for Memory<'_> {
+    fn read(&self, path: &str) -> Result<Option<Vec<u8>>, String> {
+        let found = self
+            .0
+            .iter()
+            .find(|(name, _)| path == format!("My_Shop/{name}"));
+        Ok(found.map(|(_, text)| text.as_bytes().to_vec()))
+    }
+
+    fn inspect(&self, path: &str) -> Result<Entry, String> {
+        if let Some(bytes) = self.read(path)? {
+            return Ok(Entry::File {
+                bytes: bytes.len() as u64,
+                is_executable: path.ends_with(".sh"),
+            });
+        }
+        let dir = format!("{}/", path.strip_prefix("My_Shop/").unwrap());
+        let below = self
+            .0
+            .iter()
+            .filter_map(|(name, _)| name.strip_prefix(&dir)?.split('/').next());
+        let entries = Vec::from_iter(below.map(str::to_owned).collect::<BTreeSet<_>>());
+        Ok(match entries.is_empty() && dir != "./" {
+            true => Entry::Missing,
+            false => Entry::Dir {
+                name: "My_Shop".to_owned(),
+                entries,
+            },
+        })
+    }
+}
+
+fn stack(text: &str, files: &[(&str, &str)]) -> Result<ParsedFile, String> {
+    let project = Project {
+        is_stack: true,
+        variables: [("SHELL".to_owned(), "shell".to_owned())].into(),
+        files: Some(&Memory(files)),
+        ..Project::default()
+    };
+    let file = read_in("My_Shop/c.yaml", text, &project).map_err(|all| all.join("\n"))?;
+    file.specs.iter().for_each(|spec| spec.check().unwrap());
+    Ok(file)
+}
+
+#[test]
+fn variables_have_the_values_that_compose_gives_them() {
+    let env = "# note\r\nSHELL=file\nexport A = a # note\nEMPTY=\nRAW='$A #\\n'\nTWO=\"$A\\t\\$A\nb\" # note\nHASH=a#b\n";
+    for (text, value) in [
+        ("$SHELL/${A}x", "shell/ax"),
+        ("$$A $1 $", "$A $1 $"),
+        ("${NO}", ""),
+        ("${EMPTY:-x},${EMPTY-x},${NO-x}", "x,,x"),
+        ("${EMPTY:+x},${EMPTY+x},${NO+x}", ",x,"),
+        ("${NO:-${NO:-$A}}${A:-${NO:?}}", "aa"),
+        ("$RAW", "$A #\\n"),
+        ("$TWO $HASH", "a\t$A\nb a#b"),
+    ] {
+        let file = format!("services:\n  a:\n    image: a\n    environment:\n      V: {text}\n");
+        let file = stack(&file, &[(".env", env)]).unwrap();
+        assert_eq!(file.specs[0].env["V"], value, "{text}");
+        assert_eq!(file.notes.len(), usize::from(text == "${NO}"), "{text}");
+    }
+}
+
+#[test]
+fn variables_cannot_grow_without_limit() {
+    let env = format!("A=a\n{}", "A=$A$A\n".repeat(64));
+    let error = stack("services: {a: {image: a}}", &[(".env", &env)]).unwrap_err();
+    assert!(error.contains("too long"), "{error}");
+}
+
+#[test]
+fn environment_overrides_env_files() {
+    let text = "services: {a: {image: a, environment: [A=own, SHELL], env_file: [x, y, {path: z, required: false}]}}";
+    let file = stack(text, &[("x", "A=x\nB=x\nC=x"), ("y", "B=y")]).unwrap();
+    assert_eq!(
+        Vec::from_iter(file.specs[0].env.values()),
+        ["own", "y", "x", "shell"]
+    );
+}
+
+#[test]
+fn services_get_the_prefix_and_follow_their_dependencies() {
+    let text = "services:
+  web: {image: a, command: -v, depends_on: {set_up: {condition: service_completed_successfully}}}
+  set_up: {image: a, entrypoint: [], command: run, depends_on: [db]}
+  db: {image: a, expose: [5432], volumes: ['db_data:/a/', 'old:/b:ro']}
+volumes: {db_data: , old: {external: true}}";
+    let file = stack(text, &[]).unwrap();
+    let [db, set_up, web] = &file.specs[..] else {
+        panic!("{file:?}")
+    };
+    assert_eq!(
+        [&db.name, &set_up.name, &web.name],
+        ["my-shop-db", "my-shop-set-up", "my-shop-web"]
+    );
+    assert_eq!(set_up.restart.condition, RestartCondition::Never);
+    assert!(set_up.command == ["run"] && web.command.is_empty() && web.container.args == ["-v"]);
+    let volumes = db.volumes.iter().map(|one| (&*one.volume, one.read_only));
+    assert_eq!(
+        Vec::from_iter(volumes),
+        [("my-shop-db-data", false), ("old", true)]
+    );
+    assert_eq!(db.expose, [5432]);
+}
+
+#[test]
+fn local_files_become_uploads() {
+    let text = "services: {a: {image: a, secrets: [s], configs: [c], volumes: ['./d:/etc/d']}}
+secrets: {s: {file: s.txt}}
+configs: {c: {content: $SHELL}}";
+    let file = stack(text, &[("s.txt", "1"), ("d/x/a.sh", "2"), ("d/b", "3")]).unwrap();
+    let uploads = file.stack.unwrap().uploads;
+    let mounts = file.specs[0].secrets.iter();
+    let mounts = mounts.map(|one| {
+        format!(
+            "{} {:o} {}",
+            one.target,
+            one.mode,
+            uploads[&one.secret].value.escape_ascii()
+        )
+    });
+    assert_eq!(
+        Vec::from_iter(mounts),
+        [
+            "s 444 1",
+            "/c 444 shell",
+            "/etc/d/b 444 3",
+            "/etc/d/x/a.sh 555 2"
+        ]
+    );
+    assert_eq!(file.specs[0].container.secret_dirs, ["/etc/d"]);
+}
+
+#[test]
+fn impossible_stacks_are_refused() {
+    for (services, says) in [
+        (
+            "a_b: {image: a}, a-b: {image: a}",
+            "would both be my-shop-a-b",
+        ),
+        ("a: {image: a, depends_on: [b]}", "not a service"),
+        (
+            "a: {image: a, depends_on: [b]}, b: {image: a, depends_on: [a]}",
+            "cycle",
+        ),
+        (
+            "a: {image: a, depends_on: {b: {condition: service_healthy}}}, b: {image: a}",
+            "no `healthcheck`",
+        ),
+        ("a: {image: a, env_file: x}", "My_Shop/x does not exist"),
+        (
+            "a: {image: a, volumes: ['./data:/data']}",
+            "use a named volume",
+        ),
+        (
+            "a: {build: {context: b, target: c}}",
+            "docker build -t REGISTRY/my-shop-a:1 --target c My_Shop/b && docker push",
+        ),
+    ] {
+        let error = stack(&format!("services: {{{services}}}"), &[]).unwrap_err();
+        assert!(
+            error.contains(says) && error.lines().count() == 1,
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn ignoring_build_never_runs_the_command_on_the_worker() {
+    let read = crate::file::read("c.yaml", "services: {a: {build: ., command: x}}", true);
+    assert!(read.unwrap_err()[0].contains("`image` is required"));
+}
