@@ -22,6 +22,7 @@ pub mod call;
 pub mod cluster;
 pub mod etag;
 pub mod events;
+pub mod exec;
 pub mod explain;
 pub mod header;
 pub mod kv;
@@ -38,6 +39,7 @@ pub mod tokens;
 pub mod traffic;
 pub mod txn;
 pub mod upgrade;
+pub mod usage;
 pub mod volumes;
 
 pub use call::{Call, CallParts};

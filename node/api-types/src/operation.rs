@@ -198,6 +198,10 @@ pub enum ExtraRight {
     Spec,
     /// The same for the specification to which the service returns.
     PreviousSpec,
+    /// `exec` for the service of the task, and the rights for what the task has got.
+    Exec,
+    /// `secret-values` for the secret.
+    SecretValue,
     /// `forced-removal`, if the request has `force`.
     ForcedRemoval,
     /// `read` for the topic in the body; without one, for all topics.

@@ -31,6 +31,7 @@ use crate::cluster::{
     StatsAnswer, TransferRequest,
 };
 use crate::events::EventsAnswer;
+use crate::exec::{ExecOutput, ExecRequest, ExecStarted};
 use crate::explain::{ExplainAnswer, PlanAnswer};
 use crate::header::WriteHeader;
 use crate::kv::{
@@ -44,7 +45,9 @@ use crate::operation::{
     Request, Response, Role, Route, Stored,
 };
 use crate::params::*;
-use crate::secrets::{SecretAnswer, SecretRequest, SecretValue, SecretWritten, SecretsAnswer};
+use crate::secrets::{
+    SecretAnswer, SecretCompared, SecretRequest, SecretValue, SecretWritten, SecretsAnswer,
+};
 use crate::services::{
     ScaleRequest, ServiceAnswer, ServiceWritten, ServicesAnswer, TaskAnswer, TasksAnswer,
 };
@@ -58,6 +61,7 @@ use crate::tokens::{TokenCreated, TokenRequest, TokensAnswer};
 use crate::traffic::TrafficAnswer;
 use crate::txn::{TxnAnswer, TxnRequest};
 use crate::upgrade::{RestartAnswer, UpgradeAnswer, UpgradeRequest};
+use crate::usage::UsageAnswer;
 use crate::volumes::{VolumeAnswer, VolumeRequest, VolumesAnswer};
 use base::error::Code;
 use fleet::command::WorkerReports;
@@ -230,6 +234,9 @@ operations! {
     /// evenly.
     RebalanceService: POST "/v1/services/{name}/rebalance" -> Json<ServiceWritten>,
         Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
+    /// Replaces all tasks of a service step by step, as a rollout does. Runs a job again.
+    RestartService: POST "/v1/services/{name}/restart" -> Json<ServiceWritten>,
+        Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict, PreconditionFailed];
     /// Explains why tasks of a service are pending, moved or failed.
     ExplainService: GET "/v1/services/{name}/explain" -> Json<ExplainAnswer>,
         Read, Read(Service), [SERVICE], [NotFound];
@@ -254,6 +261,17 @@ operations! {
     /// Returns a part of a task's output, read from its worker.
     ShowTaskLogs: GET "/v1/tasks/{id}/logs" -> Json<LogsAnswer>,
         Read, Read(Service), [TASK, STREAM, TAIL, SINCE_OFFSET, SINCE_MS_AGO], [NotFound, Unreachable];
+    /// Starts a program in a running task, without input. It is killed when nobody has asked for
+    /// its output for 30 s.
+    StartExec: POST "/v1/tasks/{id}/exec" (Json<ExecRequest>) -> Json<ExecStarted>,
+        Write, Operate(Service) + Exec, [TASK], [NotFound, Conflict, Unreachable];
+    /// Returns the next output of such a program, and finally its exit code.
+    ShowExec: GET "/v1/tasks/{id}/exec/{exec}" -> Json<ExecOutput>,
+        Read, Operate(Service) + Exec, [TASK, EXEC, STDOUT_OFFSET, STDERR_OFFSET],
+        [NotFound, Conflict, Unreachable];
+    /// Returns the processor time and memory of tasks, read from their workers.
+    ShowUsage: GET "/v1/usage" -> Json<UsageAnswer>,
+        Read, Read(Service), [OF_SERVICE, ON_NODE], [];
 
     // Nodes, volumes, secrets, tokens and events.
 
@@ -303,6 +321,9 @@ operations! {
     /// Sets a new value for a secret. Only tasks assigned afterwards receive it.
     UpdateSecret: PUT "/v1/secrets/{name}" (Json<SecretValue>) -> Json<SecretWritten>,
         Write, Operate(Secret), [SECRET], [NotFound, Conflict];
+    /// Tells whether a secret has this value.
+    CompareSecret: POST "/v1/secrets/{name}/compare" (Json<SecretValue>) -> Json<SecretCompared>,
+        Read, Operate(Secret) + SecretValue, [SECRET], [NotFound];
     /// Removes a secret that no service uses.
     RemoveSecret: DELETE "/v1/secrets/{name}" -> Json<WriteHeader>,
         Write, Operate(Secret), [SECRET], [NotFound, Conflict];

@@ -327,6 +327,8 @@ params! {
     SECRET: String = Path "name", example("key");
     /// Id of the task.
     TASK: TaskId = Path "id", example("7");
+    /// Id of the program, from the response to its start.
+    EXEC: u64 = Path "exec", example("1");
     /// Id of the token.
     TOKEN: u64 = Path "id", example("5");
     /// Id of the API key.
@@ -435,6 +437,10 @@ params! {
     /// Start with output written this many milliseconds ago, by the clock of the task's node. May
     /// include up to 5 s of older output.
     SINCE_MS_AGO: u64 = Query "since_ms_ago";
+    /// Bytes of standard output that were already received.
+    STDOUT_OFFSET: u64 = Query "stdout_offset";
+    /// Bytes of standard error that were already received.
+    STDERR_OFFSET: u64 = Query "stderr_offset";
 
     /// Only events after this log entry: the last `index` received.
     AFTER_EVENT: u64 = Query "after";

@@ -36,6 +36,12 @@ pub struct SecretWritten {
     pub version: u64,
 }
 
+/// The result of a comparison with the newest value of a secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SecretCompared {
+    pub equal: bool,
+}
+
 /// A secret, without its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretInfo {

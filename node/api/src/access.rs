@@ -361,6 +361,20 @@ fn check_extra_right(fleet: &Fleet, call: &ApiRequest, caller: &Caller<'_>) -> R
                 None => Ok(()),
             }
         }
+        ExtraRight::Exec => {
+            let task = fleet.view.tasks.get(&call.required(&TASK));
+            let spec = task.and_then(|task| fleet.specs.get(&(task.service, task.version)));
+            // A task that this node does not know yet may be any task.
+            let Some(spec) = spec else {
+                return check_all_rights(caller);
+            };
+            caller.check(&Needed::Right(Right::Exec, spec.name.as_bytes()))?;
+            check_spec(spec, caller)
+        }
+        ExtraRight::SecretValue => {
+            let name = call.required(&SECRET);
+            caller.check(&Needed::Right(Right::SecretValues, name.as_bytes()))
+        }
         ExtraRight::ForcedRemoval => match call.flag(&FORCE) {
             true => caller.check(&Needed::Right(Right::ForcedRemoval, b"")),
             false => Ok(()),
@@ -410,6 +424,15 @@ fn check_spec(spec: &Spec, caller: &Caller<'_>) -> Result<(), Error> {
                 caller.check(&Needed::Right(Right::HostPaths, path.as_bytes()))?;
             }
         }
+    }
+    for bind in &spec.container.binds {
+        caller.check(&Needed::Right(Right::HostPaths, bind.source.as_bytes()))?;
+    }
+    if spec.container.controls_host() {
+        caller.check(&Needed::Right(Right::HostCommands, spec.name.as_bytes()))?;
+    }
+    if let Some(name) = &spec.container.registry_secret {
+        caller.check(&Needed::Right(Right::SecretValues, name.as_bytes()))?;
     }
     for mount in &spec.volumes {
         let volume = Object::Named(Kind::Volume, mount.volume.as_bytes());

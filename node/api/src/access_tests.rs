@@ -267,6 +267,9 @@ async fn no_role_includes_rights_over_machines_and_people() {
         ("POST", "/v1/cluster/members", "{}", "host-commands"),
         ("DELETE", "/v1/nodes/w2?force", "", "forced-removal"),
         ("DELETE", "/v1/tokens/1", "", "tokens"),
+        ("POST", "/v1/tasks/7/exec", "{}", "exec:web"),
+        ("GET", "/v1/tasks/7/exec/1", "", "exec:web"),
+        ("POST", "/v1/secrets/key/compare", "{}", "secret-values:key"),
         ("DELETE", "/v1/api-keys/shop", "", "tokens"),
         ("DELETE", "/v1/cluster/members/2", "", "tokens"),
         ("PUT", "/v1/auth", r#"{"mode":"off"}"#, "host-commands"),
@@ -279,6 +282,38 @@ async fn no_role_includes_rights_over_machines_and_people() {
             status == 403 && text.contains(&said),
             "{method} {target}: {text}"
         );
+    }
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn containers_need_rights_for_what_they_get_from_their_worker() {
+    let world = TestServer::new().await;
+    load_sample_fleet(&world).await;
+    let key = set_up(&world, AuthMode::Required, &["admin", "host-paths:/srv"]);
+    let headers = format!("content-type: application/json\r\nauthorization: Bearer {key}\r\n");
+    for (container, missing) in [
+        (
+            r#""binds":[{"source":"/etc","target":"/a","read_only":true}]"#,
+            "host-paths:/etc",
+        ),
+        (
+            r#""binds":[{"source":"/srv/a","target":"/a"}]"#,
+            "host-commands:new",
+        ),
+        (r#""cap_add":["SYS_ADMIN"]"#, "host-commands:new"),
+        (r#""unconfined":true"#, "host-commands:new"),
+        (r#""registry_secret":"hub""#, "secret-values:hub"),
+        (
+            r#""cap_add":["CHOWN"],"binds":[{"source":"/srv/a","target":"/a","read_only":true}]"#,
+            "",
+        ),
+    ] {
+        let body = format!(r#"{{"name":"new","image":"a","container":{{{container}}}}}"#);
+        let answer = world.request_with_headers("POST", "/v1/services", &headers, body.as_bytes());
+        let (status, text) = answer.await;
+        assert_eq!(status, if missing.is_empty() { 201 } else { 403 }, "{text}");
+        assert!(text.contains(missing), "{text}");
     }
     world.stop().await;
 }

@@ -223,7 +223,10 @@ fn summary(
     if service.removing {
         lines.push("being removed: waiting for its tasks to stop".to_owned());
     }
-    lines.extend(rollout(service));
+    match &service.current.spec.schedule {
+        Some(schedule) => lines.push(format!("runs on the schedule `{schedule}` (UTC)")),
+        None => lines.extend(rollout(service)),
+    }
     let mut reasons: BTreeMap<&str, usize> = BTreeMap::new();
     for one in tasks.iter().filter(|one| one.task.state == State::Pending) {
         *reasons.entry(&one.reason).or_default() += 1;

@@ -29,7 +29,11 @@ pub(super) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
         u64::try_from(found).unwrap_or(u64::MAX)
     };
     let right = |task: &Task| task.version == current.template_version;
-    let desired_tasks = count_desired(&fleet.view, service);
+    let is_scheduled = current.spec.schedule.is_some();
+    let desired_tasks = match is_scheduled {
+        true => count(&Task::is_live),
+        false => count_desired(&fleet.view, service),
+    };
     let updated = count(&|task| task.is_available() && right(task));
     let completed = u64::try_from(count_done(service, &tasks)).unwrap_or(u64::MAX);
     let unfinished = count(&|task| !task.state.is_end());
@@ -49,8 +53,7 @@ pub(super) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
             && !service.rebalancing
             && !rollout.is_moving()
             && rollout.phase != Phase::Paused
-            && updated == unfinished
-            && updated + completed == desired_tasks,
+            && (is_scheduled || updated == unfinished && updated + completed == desired_tasks),
         removing: service.removing,
         rebalancing: service.rebalancing,
         rollout: RolloutInfo {
@@ -217,6 +220,15 @@ impl<'a> VolumeUsers<'a> {
         let tasks = fleet.view.tasks.values();
         for task in tasks.filter(|task| task.state.is_on_worker()) {
             for mount in &task.volumes {
+                if let Some(service) = fleet
+                    .view
+                    .services
+                    .get(&task.service)
+                    .filter(|_| mount.per_replica)
+                {
+                    let services = users.services.entry(&mount.volume).or_default();
+                    services.insert(&service.current.spec.name);
+                }
                 users
                     .tasks
                     .entry(&mount.volume)

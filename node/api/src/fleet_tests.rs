@@ -27,6 +27,9 @@ pub(super) async fn load_sample_fleet(world: &TestServer) {
     let address = listener.local_address();
     world.fleet(|fleet| {
         *fleet = sample_fleet();
+        let task = &fleet.view.tasks[&TaskId(7)];
+        let spec = fleet.view.services[&task.service].current.spec.clone();
+        fleet.specs.insert((task.service, task.version), spec);
         let w1 = fleet.worker_details.get_mut(&WorkerId(1)).unwrap();
         w1.address.clone_from(&address);
         let key = sample_api_key();
@@ -39,6 +42,10 @@ pub(super) async fn load_sample_fleet(world: &TestServer) {
             let asked = String::from_utf8_lossy(&part[..count]).into_owned();
             let line = match asked.lines().next().unwrap_or_default() {
                 list if list.starts_with("GET /v1/tasks HTTP") => r#"{"tasks":[]}"#.to_owned(),
+                start if start.contains("/exec ") => r#"{"exec":1}"#.to_owned(),
+                read if read.contains("/exec/") => {
+                    r#"{"stdout_base64":"","stderr_base64":""}"#.to_owned()
+                }
                 other => other.to_owned(),
             };
             let length = line.len();
@@ -187,6 +194,7 @@ fn sample_fleet() -> Fleet {
         volume: "data".to_owned(),
         target: "/data".to_owned(),
         shared: true,
+        ..Default::default()
     });
     let web = scheduler::model::Service::new(ServiceId(3), spec.clone());
     fleet.view.services.insert(web.id, web);

@@ -27,6 +27,22 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest accepted response of a worker, bytes. A worker's pages are shorter.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
+/// A request to a worker.
+pub(super) struct WorkerRequest {
+    pub(super) head: http::request::Builder,
+    pub(super) body: Bytes,
+}
+
+/// A `GET` of this path and query.
+impl From<String> for WorkerRequest {
+    fn from(target: String) -> Self {
+        WorkerRequest {
+            head: Request::get(target),
+            body: Bytes::new(),
+        }
+    }
+}
+
 /// The response of a worker.
 struct WorkerResponse {
     status: StatusCode,
@@ -52,7 +68,7 @@ pub(super) async fn logs(call: ApiRequest) -> Result<Reply<LogsAnswer>, Error> {
         let message = format!("the output of task {id} is gone: its node {node} was removed");
         return Err(Error::new(Code::NotFound, message));
     };
-    let page = ask(&call, worker, (&node, &address), target(&call, id)).await?;
+    let page = ask(&call, worker, (&node, &address), target(&call, id).into()).await?;
     answer(id, node, page)
 }
 
@@ -71,9 +87,12 @@ pub(super) async fn worker_tasks(call: ApiRequest) -> Result<Reply<WorkerTasksAn
 pub(super) async fn ask_json<T: DeserializeOwned>(
     call: &ApiRequest,
     (worker, name, address): (WorkerId, &str, &str),
-    target: String,
+    target: impl Into<WorkerRequest>,
 ) -> Result<T, Error> {
-    let response = check(name, ask(call, worker, (name, address), target).await?)?;
+    let response = check(
+        name,
+        ask(call, worker, (name, address), target.into()).await?,
+    )?;
     serde_json::from_slice(&response.body).map_err(|error| {
         let reason = format!("its response cannot be decoded: {error}");
         worker_unreachable(name, address, &reason)
@@ -85,7 +104,7 @@ async fn ask(
     call: &ApiRequest,
     worker: WorkerId,
     (node, address): (&str, &str),
-    target: String,
+    target: WorkerRequest,
 ) -> Result<WorkerResponse, Error> {
     let asking = request(call, (worker, address), target);
     match call.api.clock.timeout(WORKER_TIMEOUT, asking).await {
@@ -110,12 +129,13 @@ fn target(call: &ApiRequest, id: TaskId) -> String {
 async fn request(
     call: &ApiRequest,
     (worker, address): (WorkerId, &str),
-    target: String,
+    target: WorkerRequest,
 ) -> Result<WorkerResponse, String> {
     let mut connection = connect(call, Expected::Worker(worker), address).await?;
-    let request = Request::get(target)
+    let request = target
+        .head
         .header(http::header::HOST, address)
-        .body(Outgoing::default())
+        .body(Outgoing::new(target.body))
         .map_err(|error| error.to_string())?;
     let started = connection.start(request).await;
     let (head, body) = started.map_err(|failure| failure.reason)?.into_parts();

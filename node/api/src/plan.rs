@@ -77,6 +77,9 @@ impl DryRun {
         let mut copy = fleet.clone();
         let name = spec.name.clone();
         let before = fleet.service(&name).map(|service| &service.current.spec);
+        let spec = before
+            .into_iter()
+            .fold(spec, |spec, before| spec.replacing(before));
         let action = match before {
             None => "create",
             Some(before) if **before == spec => "none",
@@ -100,6 +103,17 @@ impl DryRun {
                     current: None,
                 })
             })?;
+        }
+        // Future runs of scheduled jobs are no effect of this change.
+        let scheduled = copy
+            .view
+            .services
+            .values()
+            .filter(|one| one.current.spec.schedule.is_some());
+        for id in Vec::from_iter(scheduled.map(|one| one.id)) {
+            if let Some(service) = copy.view.services.get_mut(&id) {
+                service.reset_schedule(u64::MAX);
+            }
         }
         let service = copy.service(&name);
         let (service, version) =

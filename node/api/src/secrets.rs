@@ -11,7 +11,9 @@ use super::responses::write_header;
 use super::services::{not_found, read};
 use api_types::header::WriteHeader;
 use api_types::params::{NAME_PREFIX, SECRET};
-use api_types::secrets::{SecretAnswer, SecretRequest, SecretValue, SecretWritten, SecretsAnswer};
+use api_types::secrets::{
+    SecretAnswer, SecretCompared, SecretRequest, SecretValue, SecretWritten, SecretsAnswer,
+};
 use base::error::Error;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -36,11 +38,7 @@ async fn put(
     value: String,
     is_new: bool,
 ) -> Result<Reply<SecretWritten>, Error> {
-    let value = Zeroizing::new(value);
-    let clear = STANDARD.decode(value.as_bytes());
-    let clear =
-        clear.map_err(|_| invalid(format!("the value of secret {name} is not valid base64")))?;
-    let (clear, timeout) = (Zeroizing::new(clear), call.timeout());
+    let (clear, timeout) = (decode(&name, value)?, call.timeout());
     let handle = handle_for(call);
     let (version, outcome) = handle.put_secret(&name, &clear, is_new, timeout).await?;
     reply(SecretWritten {
@@ -48,6 +46,31 @@ async fn put(
         name,
         version,
     })
+}
+
+pub(super) async fn compare(call: ApiRequest) -> Result<Reply<SecretCompared>, Error> {
+    let name = call.required(&SECRET);
+    let value = decode(&name, body::<SecretValue>(&call)?.value)?;
+    let (fleet, _) = read(&call).await?;
+    let names = || fleet.secrets.keys().map(|key| &**key);
+    let secret = fleet
+        .secrets
+        .get(&name)
+        .ok_or_else(|| not_found("secret", &name, names()))?;
+    let newest = (name.as_str(), secret.newest());
+    let equal = call
+        .api
+        .handle
+        .secret_equals(&fleet, newest, &value)
+        .await?;
+    reply(SecretCompared { equal })
+}
+
+fn decode(name: &str, value: String) -> Result<Zeroizing<Vec<u8>>, Error> {
+    let clear = STANDARD
+        .decode(Zeroizing::new(value).as_bytes())
+        .map(Zeroizing::new);
+    clear.map_err(|_| invalid(format!("the value of secret {name} is not valid base64")))
 }
 
 /// Parses the JSON body. The error has only the position: a parser's message could contain a part

@@ -88,6 +88,32 @@ pub(super) async fn rebalance(call: ApiRequest) -> Result<Reply<ServiceWritten>,
     write_service(&call, name, command).await
 }
 
+pub(super) async fn restart(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
+    let name = call.required(&SERVICE);
+    let (fleet, _) = call
+        .api
+        .handle
+        .read_fleet(handle::Consistency::Linearizable, call.timeout())
+        .await?;
+    let service = find(&fleet, &name)?;
+    let mut spec = Spec::clone(&service.current.spec);
+    if spec.schedule.is_some() {
+        let error = Error::new(
+            Code::Conflict,
+            format!("service {name} runs only on its schedule"),
+        );
+        return Err(error.hint("to end a run, scale the service to 0 and back"));
+    }
+    // With the number of the previous version, its remaining tasks would be up to date again.
+    let previous = service.previous.as_ref().map_or(0, |one| one.spec.restarts);
+    let restarts = spec.restarts.max(previous).checked_add(1);
+    spec.restarts = restarts
+        .ok_or_else(|| invalid(format!("`restarts` of service {name} is at its maximum")))?;
+    let (id, version) = (service.id, service.current.version);
+    let condition = PutCondition::Version { id, version };
+    write_service(&call, name, Command::ServicePut { spec, condition }).await
+}
+
 pub(super) async fn pause(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
     set_paused(call, true).await
 }

@@ -1,7 +1,7 @@
 //! Stores a value: encrypts it before anything is proposed, and acknowledges it only when a
 //! majority of the managers can decrypt it.
 
-use crate::vault::{Vault, no_share};
+use crate::vault::{Vault, no_share, open_value};
 use crate::{Consistency, Handle, Status};
 use base::error::{Code, Error};
 use base::types::Role;
@@ -63,6 +63,22 @@ impl Handle {
                 Err(error) if error.code == Code::Conflict && tries < TRIES => {}
                 Err(error) => return Err(error),
             }
+        }
+    }
+
+    /// Whether a version of a secret can be read and has this value.
+    pub async fn secret_equals(
+        &self,
+        fleet: &Fleet,
+        (name, version): (&str, u64),
+        value: &Plaintext,
+    ) -> Result<bool, Error> {
+        let vault = self.vault()?;
+        let pair = vault.pair().await?;
+        match vault.data_key(&pair, fleet, self.status().id) {
+            Some(key) => Ok(open_value(fleet, &key, name, version).as_ref() == Some(value)),
+            None if fleet.keyring.is_empty() => Ok(false),
+            None => Err(no_share()),
         }
     }
 

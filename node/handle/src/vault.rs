@@ -226,12 +226,10 @@ impl Vault {
         key: &DataKey,
         (name, version): (&str, u64),
     ) -> Option<Version> {
-        let stored = fleet.secrets.get(name)?.versions.get(&version)?;
-        let old = key_of(&fleet.keyring, key, stored.key)?;
-        let clear = old.open(&stored.sealed, SealContext::Value { name, version })?;
+        let clear = open_value(fleet, key, name, version)?;
         Some(Version {
             key: fleet.keyring.id,
-            bytes: stored.bytes,
+            bytes: clear.len() as u64,
             sealed: self.seal(key, name, version, &clear),
         })
     }
@@ -293,7 +291,7 @@ impl Vault {
         assignments: &mut Assignments,
     ) -> Result<(), Error> {
         let wanted = |task: &fleet::assignment::Assignment| {
-            task.desired == Desired::Run && !task.spec.secrets.is_empty()
+            task.desired == Desired::Run && task.spec.secret_names().next().is_some()
         };
         if !assignments.tasks.iter().any(wanted) {
             return Ok(());
@@ -373,6 +371,18 @@ fn key_of(keyring: &Keyring, key: &DataKey, id: u64) -> Option<DataKey> {
         .filter(|previous| previous.id == id)?;
     let clear = key.open(&previous.sealed, SealContext::PreviousKey { id })?;
     DataKey::from_plaintext(&clear)
+}
+
+/// Decrypts a stored value with the current data key; none if it is gone or unreadable.
+pub(crate) fn open_value(
+    fleet: &Fleet,
+    key: &DataKey,
+    name: &str,
+    version: u64,
+) -> Option<secrets::Plaintext> {
+    let stored = fleet.secrets.get(name)?.versions.get(&version)?;
+    let key = key_of(&fleet.keyring, key, stored.key)?;
+    key.open(&stored.sealed, SealContext::Value { name, version })
 }
 
 /// The error while this manager has no share of the data key.

@@ -47,7 +47,8 @@ pub enum Kind {
 /// A right that no role includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
-    /// Run commands directly on workers, without a container. Limited by the service's name.
+    /// Run commands directly on workers, or containers that can take control of them.
+    /// Limited by the service's name.
     HostCommands,
     /// Give tasks access to paths of their worker. Limited by path.
     HostPaths,
@@ -58,6 +59,8 @@ pub enum Right {
     /// Create join tokens, and API keys and certificates for others. A join token for managers
     /// gives everything.
     Tokens,
+    /// Run programs in the tasks of a service. Limited by the service's name.
+    Exec,
 }
 
 /// The object of a request.
@@ -122,12 +125,13 @@ const KINDS: [(Kind, &str); 6] = [
     (Kind::Group, "group"),
     (Kind::Volume, "volume"),
 ];
-const RIGHTS: [(Right, &str); 5] = [
+const RIGHTS: [(Right, &str); 6] = [
     (Right::HostCommands, "host-commands"),
     (Right::HostPaths, "host-paths"),
     (Right::SecretValues, "secret-values"),
     (Right::ForcedRemoval, "forced-removal"),
     (Right::Tokens, "tokens"),
+    (Right::Exec, "exec"),
 ];
 
 /// Checks whether `grants` permit what is needed. The refusal names the missing right.

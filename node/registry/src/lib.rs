@@ -40,6 +40,8 @@ const MANIFESTS: [&str; 4] = [
 #[derive(Clone)]
 struct Registries {
     file: Option<PathBuf>,
+    /// Clients with the credentials of one service. They are used instead of the file.
+    own: Option<Arc<Clients>>,
     /// Clients for the current contents of that file. Created at the first pull, because many
     /// workers never pull, and again when the file has changed.
     cached: Arc<Mutex<Option<Arc<Clients>>>>,
@@ -84,6 +86,7 @@ pub fn images(file: Option<&Path>) -> Result<Images, String> {
     credentials(&read(file)?).map_err(|why| with_file_name(file, &why))?;
     Ok(Images::new(Registries {
         file: file.map(Path::to_owned),
+        own: None,
         cached: Arc::default(),
     }))
 }
@@ -122,6 +125,9 @@ struct ImageClient {
 impl Registries {
     /// The clients for the current contents of the credentials file.
     fn clients(&self) -> Result<Arc<Clients>, Error> {
+        if let Some(own) = &self.own {
+            return Ok(Arc::clone(own));
+        }
         let text = read(self.file.as_deref()).map_err(Error::Unreachable)?;
         let mut kept = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(clients) = kept.as_ref().filter(|clients| clients.text == text) {
@@ -160,6 +166,14 @@ impl Registries {
 }
 
 impl ImagesDriver for Registries {
+    fn with_credentials(&self, text: &str) -> Result<Images, String> {
+        let own = Some(Arc::new(Clients::new(text.to_owned())?));
+        Ok(Images::new(Registries {
+            own,
+            ..self.clone()
+        }))
+    }
+
     fn manifest(&self, image: &str) -> BoxFuture<'static, Result<Bytes, Error>> {
         let (found, image) = (self.find(image), image.to_owned());
         Box::pin(async move {
@@ -197,7 +211,7 @@ impl ImagesDriver for Registries {
 fn refusal(what: &str, error: &OciDistributionError) -> Error {
     use OciDistributionError as Oci;
     let why = format!("cannot pull {what}: {error}");
-    let private = "; give the worker credentials with --registry-credentials, or copy the image into an OCI layout (oci:/path)";
+    let private = "; give the service credentials with --registry-secret, or the worker with --registry-credentials, or copy the image into an OCI layout (oci:/path)";
     match error {
         Oci::UnauthorizedError { .. } | Oci::AuthenticationFailure(_) => {
             Error::Refused(why + private)

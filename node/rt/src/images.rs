@@ -29,6 +29,10 @@ pub trait ImagesDriver: Send + Sync {
     fn manifest(&self, image: &str) -> BoxFuture<'static, Result<Bytes, Error>>;
     /// The blob with `digest` in the repository of `image`.
     fn blob(&self, image: &str, digest: &str) -> BoxFuture<'static, Result<Blob, Error>>;
+    /// The same registries with other credentials, in the format of Docker's `config.json`.
+    fn with_credentials(&self, _text: &str) -> Result<Images, String> {
+        Err("these registries accept no credentials".to_owned())
+    }
 }
 
 /// Access to all registries.
@@ -43,6 +47,11 @@ impl Images {
     /// An environment without registries.
     pub fn none() -> Self {
         Images::new(Nowhere)
+    }
+
+    /// See [`ImagesDriver::with_credentials`].
+    pub fn with_credentials(&self, text: &str) -> Result<Images, String> {
+        self.0.with_credentials(text)
     }
 
     /// The manifest or index of `image`.

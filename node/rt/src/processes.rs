@@ -133,6 +133,16 @@ pub struct MarkedProcess {
     pub mark: String,
 }
 
+/// What a process and its descendants use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Processor time since the start, with that of children that have ended.
+    pub cpu_ms: u64,
+    /// Resident memory. Files and shared memory count only for the process that has most of them.
+    pub memory_bytes: u64,
+    pub processes: u64,
+}
+
 /// Implementation of the processes.
 pub trait ProcessesDriver: Send + Sync {
     /// Starts a process in its own process group. After an error there is no process.
@@ -150,6 +160,13 @@ pub trait ProcessesDriver: Send + Sync {
     /// character that is not a letter, digit, `-`, `_` or `.`. The first process with a marker is
     /// the one that was started with it; the others are its descendants.
     fn marked(&self, prefix: &str) -> BoxFuture<'static, io::Result<Vec<MarkedProcess>>>;
+    /// The usage of those of `roots` that can be measured.
+    fn usage(
+        &self,
+        _roots: Vec<ProcessId>,
+    ) -> BoxFuture<'static, io::Result<BTreeMap<ProcessId, Usage>>> {
+        Box::pin(async { Ok(BTreeMap::new()) })
+    }
 }
 
 #[derive(Clone)]
@@ -183,6 +200,11 @@ impl Processes {
     /// See [`ProcessesDriver::wait`].
     pub async fn wait(&self, process: ProcessId) -> ExitInfo {
         self.0.wait(process).await
+    }
+
+    /// See [`ProcessesDriver::usage`].
+    pub async fn usage(&self, roots: Vec<ProcessId>) -> io::Result<BTreeMap<ProcessId, Usage>> {
+        self.0.usage(roots).await
     }
 
     /// See [`ProcessesDriver::marked`].

@@ -8,7 +8,8 @@
     reason = "a part of the production implementation, which uses the operating system directly"
 )]
 
-use super::processes::ProcessId;
+use super::processes::{ProcessId, Usage};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -18,6 +19,8 @@ use tokio::sync::{Mutex, oneshot};
 
 /// The environment variable with the marker.
 pub(super) const MARK: &str = "SEAWORTHY_MARK";
+/// Length of a clock tick in `/proc`.
+const TICK_MS: u64 = 10;
 /// Maximum reads of the environment of a process that is executing a new program.
 const EXEC_LOOKS: u32 = 100;
 /// Pause between these reads.
@@ -39,6 +42,8 @@ pub(super) struct Stat {
     pub(super) group: u32,
     /// Start time, clock ticks since boot.
     pub(super) started: u64,
+    /// Processor time of the process and of the children that it has awaited.
+    cpu_ticks: u64,
     /// Whether it has memory but no environment yet: it is executing a new program.
     is_executing: bool,
 }
@@ -70,6 +75,11 @@ impl Stat {
             parent: words.get(1)?.parse().ok()?,
             group: words.get(2)?.parse().ok()?,
             started: words.get(19)?.parse().ok()?,
+            cpu_ticks: words
+                .get(11..15)?
+                .iter()
+                .flat_map(|word| word.parse::<u64>())
+                .sum(),
             is_executing: words.get(20) != Some(&"0") && words.get(48) == Some(&"0"),
         })
     }
@@ -104,6 +114,47 @@ pub(super) fn all() -> io::Result<Vec<u32>> {
         pids.extend(name.to_str().and_then(|name| name.parse::<u32>().ok()));
     }
     Ok(pids)
+}
+
+/// What each of `roots` and its descendants use.
+pub(super) fn usage(roots: &[ProcessId]) -> io::Result<BTreeMap<ProcessId, Usage>> {
+    let mut children: BTreeMap<u32, Vec<(u32, u64)>> = BTreeMap::new();
+    for pid in all()? {
+        // An unreadable process, such as one of another user, is left out.
+        if let Ok(Some(stat)) = Stat::of(pid) {
+            children
+                .entry(stat.parent)
+                .or_default()
+                .push((pid, stat.cpu_ticks));
+        }
+    }
+    let (mut found, boot) = (BTreeMap::new(), boot());
+    for &root in roots {
+        let Ok(Some(stat)) = Stat::of_process(root, boot) else {
+            continue;
+        };
+        let (mut usage, mut shared_bytes) = (Usage::default(), 0);
+        let mut open = vec![(root.pid, stat.cpu_ticks)];
+        while let Some((pid, cpu_ticks)) = open.pop() {
+            let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+            let bytes = |name: &str| {
+                let line = status
+                    .lines()
+                    .find_map(|line| line.strip_prefix(name)?.strip_suffix("kB"));
+                line.and_then(|kib| kib.trim().parse::<u64>().ok())
+                    .unwrap_or(0)
+                    << 10
+            };
+            usage.cpu_ms += cpu_ticks * TICK_MS;
+            usage.memory_bytes += bytes("RssAnon:");
+            usage.processes += 1;
+            shared_bytes = shared_bytes.max(bytes("RssFile:") + bytes("RssShmem:"));
+            open.extend(children.remove(&pid).unwrap_or_default());
+        }
+        usage.memory_bytes += shared_bytes;
+        found.insert(root, usage);
+    }
+    Ok(found)
 }
 
 /// The id of a process, and the marker in its environment.
@@ -192,7 +243,7 @@ mod tests {
         let line = "7 (a) b) S 1 77 7 0 -1 4194560 93 0 0 0 250 50 0 0 20 0 1 0 345 8 1";
         let stat = Stat::parse(line).unwrap();
         assert_eq!((stat.state, stat.parent, stat.group), ('S', 1, 77));
-        assert_eq!(stat.started, 345);
+        assert_eq!((stat.started, stat.cpu_ticks), (345, 300));
         assert!(Stat::parse("nonsense").is_none());
     }
 

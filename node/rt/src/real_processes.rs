@@ -21,7 +21,7 @@
 use super::clock::Instant;
 use super::net::BoxFuture;
 use super::processes::{
-    Command, ExitInfo, KillWith, Limits, MarkedProcess, ProcessId, ProcessesDriver, Signal,
+    Command, ExitInfo, KillWith, Limits, MarkedProcess, ProcessId, ProcessesDriver, Signal, Usage,
 };
 use super::real_cgroup::{self, Cgroup, Groups};
 use super::real_keeper;
@@ -133,6 +133,13 @@ impl ProcessesDriver for OsProcesses {
     fn marked(&self, prefix: &str) -> BoxFuture<'static, io::Result<Vec<MarkedProcess>>> {
         let (this, prefix) = (Arc::clone(&self.0), prefix.to_owned());
         Box::pin(async move { this.marked(&prefix).await })
+    }
+
+    fn usage(
+        &self,
+        roots: Vec<ProcessId>,
+    ) -> BoxFuture<'static, io::Result<BTreeMap<ProcessId, Usage>>> {
+        Box::pin(real_proc::on_thread(move || real_proc::usage(&roots)))
     }
 }
 

@@ -498,7 +498,13 @@ impl Agent {
         let assignment = Arc::new(task.assignment().clone());
         match effect {
             task_types::Effect::Prepare => {
-                let prepared = around.executor.prepare(Arc::clone(&assignment));
+                let worker = self.worker.saved().identity().worker;
+                let prepared = super::secret_files::prepare(
+                    &*around.executor,
+                    &around.pair,
+                    worker,
+                    &assignment,
+                );
                 let ports = around.ports.clone();
                 around.spawn_input(async move {
                     let result = match prepared.await {

@@ -9,17 +9,30 @@ use super::logs::{LogPage, LogQuery};
 use super::secret_files::SecretFile;
 use super::task_types::{ExecutorError, ProcessHandle, Signal};
 use super::worker_types::RunningAttempt;
+use api_types::exec::ExecOutput;
+use base::error::{Code, Error};
 use base::types::TaskId;
 use fleet::assignment::Assignment;
 use fleet::report::Exit;
 use rt::Instant;
 use rt::net::BoxFuture;
+use rt::processes::Usage;
+use secrets::Plaintext;
 use std::sync::Arc;
 
 pub trait Executor: Send + Sync {
     /// Fetches what a task needs, so that it can start without delay. Idempotent.
     fn prepare(&self, assignment: Arc<Assignment>)
     -> BoxFuture<'static, Result<(), ExecutorError>>;
+
+    /// As [`Executor::prepare`], with the value of the service's registry secret.
+    fn prepare_with_credentials(
+        &self,
+        assignment: Arc<Assignment>,
+        _credentials: Plaintext,
+    ) -> BoxFuture<'static, Result<(), ExecutorError>> {
+        self.prepare(assignment)
+    }
 
     /// Starts an attempt. Returns as soon as the process exists; after an error there is no
     /// process.
@@ -74,6 +87,39 @@ pub trait Executor: Send + Sync {
     /// Returns true if space was freed.
     fn free_space(&self) -> BoxFuture<'static, bool> {
         Box::pin(async { false })
+    }
+
+    /// Starts an operator's program in a running attempt, and returns its id.
+    fn start_exec(
+        &self,
+        _assignment: Arc<Assignment>,
+        _attempt: u32,
+        _words: Vec<String>,
+    ) -> BoxFuture<'static, Result<u64, Error>> {
+        Box::pin(async {
+            Err(Error::new(
+                Code::Conflict,
+                "this executor runs no other programs",
+            ))
+        })
+    }
+
+    /// The output of such a program after these offsets of stdout and stderr.
+    fn exec_output(
+        &self,
+        task: TaskId,
+        exec: u64,
+        _offsets: [u64; 2],
+    ) -> BoxFuture<'static, Result<ExecOutput, Error>> {
+        Box::pin(async move { Err(super::exec::not_found(task, exec)) })
+    }
+
+    /// What each of these attempts uses, if it can be measured.
+    fn usage(
+        &self,
+        handles: Vec<ProcessHandle>,
+    ) -> BoxFuture<'static, std::io::Result<Vec<Option<Usage>>>> {
+        Box::pin(async move { Ok(vec![None; handles.len()]) })
     }
 
     /// Reads a part of a task's log. A permanent error means that this worker has no such log.

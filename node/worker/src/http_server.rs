@@ -10,7 +10,7 @@ use super::logs::{LogPage, LogQuery, LogStream, Since};
 use super::running::WorkerHandle;
 use super::security::Security;
 use super::status::Status;
-use super::traffic_report;
+use super::{exec_routes, traffic_report, usage};
 use base::browsers::CrossSiteGuard;
 use base::error::{Code, Error};
 use base::types::TaskId;
@@ -43,7 +43,7 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Default number of log lines.
 const TAIL_LINES: usize = 100;
 /// The paths of this server, for hints in errors.
-const ROUTES: &str = "/health, /metrics, /v1/tasks, /v1/tasks/{id}/logs and /v1/traffic";
+const ROUTES: &str = "/health, /metrics, /v1/tasks, /v1/tasks/{id}/logs, /v1/usage and /v1/traffic";
 
 type HttpResponse = Response<Full<Bytes>>;
 
@@ -95,7 +95,7 @@ async fn connection(server: Arc<Server>, stream: Stream) {
     let peer = peer.map(Arc::new);
     let service = service_fn(move |request| {
         let (server, peer) = (Arc::clone(&server), peer.clone());
-        async move { Ok::<_, Infallible>(answer(&server, peer.as_deref(), &request).await) }
+        async move { Ok::<_, Infallible>(answer(&server, peer.as_deref(), request).await) }
     });
     let mut builder = http1::Builder::new();
     builder
@@ -110,9 +110,13 @@ async fn connection(server: Arc<Server>, stream: Stream) {
     }
 }
 
-async fn answer(server: &Server, peer: Option<&Peer>, request: &Request<Incoming>) -> HttpResponse {
+async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>) -> HttpResponse {
     if let Err(error) = server.guard.check(request.uri(), request.headers()) {
         return refused(&error);
+    }
+    if let Some(route) = exec_routes::route(&request) {
+        let served = exec_routes::serve(server, peer, route, request).await;
+        return served.map_or_else(|error| refused(&error), |json| json_answer(&json));
     }
     let path = request.uri().path();
     if request.method() != Method::GET {
@@ -137,6 +141,9 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: &Request<Incoming
         ["health"] => health(server).await,
         ["metrics"] => metrics(server).await,
         ["v1", "tasks"] => tasks(server).await,
+        ["v1", "usage"] => usage::measure(server)
+            .await
+            .map(|usage| json_answer(&json!(usage))),
         ["v1", "traffic"] => Ok(json_answer(&json!(traffic_report::report(&server.proxy)))),
         ["v1", "tasks", id, "logs"] => logs(server, id, query).await,
         _ => {
@@ -178,6 +185,7 @@ async fn tasks(server: &Server) -> Result<HttpResponse, Error> {
 /// `GET /metrics`, in the Prometheus text format.
 async fn metrics(server: &Server) -> Result<HttpResponse, Error> {
     let mut page = page(&worker_status(server).await?);
+    page += &usage::metrics(&usage::measure(server).await.unwrap_or_default());
     page += &traffic_report::metrics(&traffic_report::report(&server.proxy));
     Ok(response(
         StatusCode::OK,
@@ -255,7 +263,7 @@ fn log_query(text: &str) -> Result<LogQuery, Error> {
 }
 
 /// The worker's status, or an error if it does not answer.
-async fn worker_status(server: &Server) -> Result<Status, Error> {
+pub(super) async fn worker_status(server: &Server) -> Result<Status, Error> {
     server.worker.status().await.ok_or_else(|| {
         Error::new(
             Code::Overloaded,

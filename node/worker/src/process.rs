@@ -13,18 +13,22 @@
     reason = "task directories; runs on an I/O thread, and on a simulated disk in the simulator"
 )]
 
+use super::exec::{Execs, Launch};
 use super::executor::Executor;
 use super::logs::{self, LogPage, LogQuery};
 use super::secret_files::{self, SecretDir, SecretFile};
 use super::task_types::{ExecutorError, ProcessHandle, Signal};
 use super::volumes;
 use super::worker_types::RunningAttempt;
+use api_types::exec::ExecOutput;
+use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::TaskId;
 use fleet::assignment::Assignment;
 use fleet::report::Exit;
 use rt::net::BoxFuture;
 use rt::processes;
+use rt::processes::Usage;
 use rt::processes::{Command, KillWith, ProcessId};
 use rt::{Clock, Env, Instant, IoThread, Net, Processes};
 use service::ports::{PORT_VARIABLE, PORT_VARIABLE_PREFIX};
@@ -46,12 +50,12 @@ const ANSWER_BYTES: usize = 12;
 
 #[derive(Clone)]
 pub struct ProcessExecutor {
-    processes: Processes,
+    pub(super) processes: Processes,
     /// For health checks.
     net: Net,
-    clock: Clock,
+    pub(super) clock: Clock,
     /// For creating directories and rotating logs.
-    io_thread: IoThread,
+    pub(super) io_thread: IoThread,
     /// For removing directories, which may take long and must not delay starts.
     removals: IoThread,
     /// The worker's directory.
@@ -66,6 +70,7 @@ pub struct ProcessExecutor {
     logs_kept: usize,
     /// Number of health checks started.
     checks: Arc<AtomicU64>,
+    pub(super) execs: Execs,
 }
 
 impl ProcessExecutor {
@@ -84,6 +89,7 @@ impl ProcessExecutor {
             log_bytes: knobs.task_log_bytes,
             logs_kept: knobs.task_logs_kept,
             checks: Arc::default(),
+            execs: Execs::new(env.tasks()),
         }
     }
 
@@ -209,7 +215,8 @@ impl ProcessExecutor {
     fn volumes(&self, assignment: &Assignment) -> Result<BTreeMap<String, PathBuf>, ExecutorError> {
         let paths = volumes::paths(&self.dir, assignment)?.into_iter();
         Ok(paths
-            .map(|(name, path)| (volume_variable(name), path))
+            .zip(&assignment.spec.volumes)
+            .map(|((_, path), mount)| (volume_variable(mount.declared_name()), path))
             .collect())
     }
 
@@ -296,6 +303,21 @@ impl ProcessExecutor {
         if let Err(error) = self.processes.signal(process, processes::Signal::Kill) {
             tracing::warn!(%process, %error, "cannot kill a process");
         }
+    }
+
+    /// What each of these processes and its descendants use.
+    pub(super) async fn measure(
+        self,
+        roots: Vec<Option<ProcessId>>,
+    ) -> io::Result<Vec<Option<Usage>>> {
+        let found = self
+            .processes
+            .usage(roots.iter().flatten().copied().collect())
+            .await?;
+        Ok(roots
+            .into_iter()
+            .map(|root| found.get(&root?).copied())
+            .collect())
     }
 
     /// The number of a new health check.
@@ -486,6 +508,7 @@ impl Executor for ProcessExecutor {
                 Ok(process) => this.processes.wait(process).await,
                 Err(_) => processes::ExitInfo::default(), // Not a handle of this executor.
             };
+            this.end_execs(task).await;
             if !ended.all_ended {
                 this.kill_marked(&this.mark(task, attempt)).await;
             }
@@ -606,6 +629,49 @@ impl Executor for ProcessExecutor {
                 Ok(Ok(None)) | Err(_) => false,
             }
         })
+    }
+
+    fn start_exec(
+        &self,
+        assignment: Arc<Assignment>,
+        attempt: u32,
+        words: Vec<String>,
+    ) -> BoxFuture<'static, Result<u64, Error>> {
+        let (this, task, id) = (self.clone(), assignment.task, self.next_exec());
+        Box::pin(async move {
+            let command = this.command(&assignment, attempt);
+            let mut command = command.map_err(|error| Error::new(Code::Conflict, error.message))?;
+            let mark = format!("{}exec.{task}.{id}", this.mark_prefix());
+            (command.words, command.mark) = (words, mark.clone());
+            command.kill_with = this.check_kill_with(&assignment);
+            this.launch_exec(
+                (task, id),
+                Launch {
+                    command,
+                    mark,
+                    file: None,
+                },
+            )
+            .await
+        })
+    }
+
+    fn exec_output(
+        &self,
+        task: TaskId,
+        exec: u64,
+        offsets: [u64; 2],
+    ) -> BoxFuture<'static, Result<ExecOutput, Error>> {
+        let this = self.clone();
+        Box::pin(async move { this.read_exec((task, exec), offsets).await })
+    }
+
+    fn usage(
+        &self,
+        handles: Vec<ProcessHandle>,
+    ) -> BoxFuture<'static, std::io::Result<Vec<Option<Usage>>>> {
+        let roots = handles.iter().map(|handle| handle.0.parse().ok());
+        Box::pin(self.clone().measure(roots.collect()))
     }
 
     fn logs(

@@ -4,25 +4,29 @@
 //! Managers seal each value for the worker's public key. Only the sealed form is on the worker's
 //! disk, next to the key file that opens it (`secrets::keyfile`), so attempts start without
 //! managers too. The plaintext exists in this process until the files are written, and then only in
-//! the files. They are on an in-memory file system, in one directory per task with mode 0700. They
-//! are removed when the attempt ends, and leftovers when the worker starts. A worker without an
-//! in-memory file system starts no task with secrets, rather than write them to a disk.
+//! the files. They are on an in-memory file system, in a directory that only the worker can open.
+//! They are removed when the attempt ends, and leftovers when the worker starts. A worker without
+//! an in-memory file system starts no task with secrets, rather than write them to a disk.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
     reason = "files in memory for tasks; runs on the executor's I/O thread"
 )]
 
+use super::executor::Executor;
 use super::process::{permanent_error, temporary_error};
 use super::task_types::ExecutorError;
 use base::types::{TaskId, WorkerId};
 use fleet::assignment::Assignment;
+use rt::net::BoxFuture;
 use secrets::seal::{KeyPair, Plaintext, SealContext};
+use service::spec::SecretMount;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Default directory of the files.
 pub const BASE: &str = "/dev/shm";
@@ -49,40 +53,72 @@ pub fn open(
     assignment: &Assignment,
 ) -> Result<Vec<SecretFile>, ExecutorError> {
     let mounts = assignment.spec.secrets.iter();
-    let open = |mount: &service::spec::SecretMount| {
-        let name = &*mount.secret;
-        let Some(given) = assignment.secrets.get(name) else {
-            return Err(temporary_error(format!(
-                "managers have not sent secret {name}"
-            )));
-        };
-        let version = given.version;
-        let Some(sealed) = &given.sealed else {
-            let why = given
-                .reason
-                .as_deref()
-                .unwrap_or("managers could not send it");
-            return Err(temporary_error(format!("secret {name} is missing: {why}")));
-        };
-        let about = SealContext::Delivery {
-            worker: worker.0,
-            name,
-            version,
-        };
-        let value = pair.open(sealed, about).ok_or_else(|| {
+    mounts
+        .map(|mount| open_one(pair, worker, assignment, mount))
+        .collect()
+}
+
+/// Prepares a task, with the credentials for its registry if its service has some.
+pub(super) fn prepare(
+    executor: &dyn Executor,
+    pair: &KeyPair,
+    worker: WorkerId,
+    assignment: &Arc<Assignment>,
+) -> BoxFuture<'static, Result<(), ExecutorError>> {
+    let Some(name) = &assignment.spec.container.registry_secret else {
+        return executor.prepare(Arc::clone(assignment));
+    };
+    match open_one(pair, worker, assignment, &SecretMount::new(name)) {
+        Ok(file) => executor.prepare_with_credentials(Arc::clone(assignment), file.value),
+        Err(error) => Box::pin(async { Err(error) }),
+    }
+}
+
+/// Where the file or directory for `target` is, below the directory of a task's secrets.
+pub(super) fn path_of(dir: &Path, target: &str) -> PathBuf {
+    match target.strip_prefix('/') {
+        Some(path) => dir.join(".mounted").join(path),
+        None => dir.join(target),
+    }
+}
+
+fn open_one(
+    pair: &KeyPair,
+    worker: WorkerId,
+    assignment: &Assignment,
+    mount: &SecretMount,
+) -> Result<SecretFile, ExecutorError> {
+    let name = &*mount.secret;
+    let Some(given) = assignment.secrets.get(name) else {
+        return Err(temporary_error(format!(
+            "managers have not sent secret {name}"
+        )));
+    };
+    let version = given.version;
+    let Some(sealed) = &given.sealed else {
+        let why = given
+            .reason
+            .as_deref()
+            .unwrap_or("managers could not send it");
+        return Err(temporary_error(format!("secret {name} is missing: {why}")));
+    };
+    let about = SealContext::Delivery {
+        worker: worker.0,
+        name,
+        version,
+    };
+    let value = pair.open(sealed, about).ok_or_else(|| {
             temporary_error(format!(
                 "version {version} of secret {name} is sealed for an old key of this worker: waiting for managers to send it again"
             ))
         })?;
-        Ok(SecretFile {
-            secret: name.to_owned(),
-            version,
-            target: mount.target.clone(),
-            mode: mount.mode,
-            value,
-        })
-    };
-    mounts.map(open).collect()
+    Ok(SecretFile {
+        secret: name.to_owned(),
+        version,
+        target: mount.target.clone(),
+        mode: mount.mode,
+        value,
+    })
 }
 
 /// The directory with the secrets of a worker's tasks. All functions block: call them on an I/O
@@ -130,7 +166,8 @@ impl SecretDir {
         let write = || {
             make_dir(&dir)?;
             for file in files {
-                let path = dir.join(&file.target);
+                let path = path_of(&dir, &file.target);
+                make_parents(&dir, &path, file.mode)?;
                 let mut options = fs::OpenOptions::new();
                 let options = options.write(true).create_new(true).mode(0o600);
                 let mut open = options.open(&path)?;
@@ -202,6 +239,22 @@ impl SecretDir {
         }
         Ok(())
     }
+}
+
+/// Creates the directories between `dir` and a file. If all users of a container may read the file,
+/// they may enter `dir` too. The directory above it keeps the other users of the machine out.
+fn make_parents(dir: &Path, file: &Path, mode: u32) -> io::Result<()> {
+    for parent in file
+        .ancestors()
+        .skip(1)
+        .take_while(|parent| parent.starts_with(dir))
+    {
+        if parent != dir || mode & 0o004 != 0 {
+            fs::create_dir_all(parent)?;
+            fs::set_permissions(parent, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+        }
+    }
+    Ok(())
 }
 
 /// Creates a directory that only its owner can access.

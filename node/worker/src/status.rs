@@ -110,6 +110,8 @@ pub struct TaskStatus {
     /// Its volumes, each with the name of its directory.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<String, String>,
+    #[serde(skip)]
+    pub assignment: fleet::assignment::Assignment,
 }
 
 impl TaskStatus {
@@ -123,6 +125,7 @@ impl TaskStatus {
             slot: assignment.slot,
             version: assignment.version,
             desired: assignment.desired,
+            assignment: assignment.clone(),
             observation: task.observation(),
             process: task.handle().cloned(),
             volumes: volumes

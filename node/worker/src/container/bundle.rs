@@ -29,23 +29,6 @@ const HOST_NAME_BYTES_MAX: usize = 63;
 const PERIOD_US: u64 = 100_000;
 /// Minimum CPU quota that the kernel accepts, microseconds.
 const QUOTA_US_MIN: u64 = 1_000;
-/// Capabilities of a container's root.
-const CAPABILITIES: [&str; 14] = [
-    "CAP_AUDIT_WRITE",
-    "CAP_CHOWN",
-    "CAP_DAC_OVERRIDE",
-    "CAP_FOWNER",
-    "CAP_FSETID",
-    "CAP_KILL",
-    "CAP_MKNOD",
-    "CAP_NET_BIND_SERVICE",
-    "CAP_NET_RAW",
-    "CAP_SETFCAP",
-    "CAP_SETGID",
-    "CAP_SETPCAP",
-    "CAP_SETUID",
-    "CAP_SYS_CHROOT",
-];
 /// Kernel files that are hidden from containers.
 const MASKED: [&str; 9] = [
     "/proc/acpi",
@@ -86,9 +69,7 @@ impl User {
         };
         let number = |text: &str, file: &str| {
             text.parse::<u32>().map_err(|_| {
-                permanent_error(format!(
-                    "the image runs as {wish:?}, which is not in its {file}"
-                ))
+                permanent_error(format!("the user {wish:?} is not in the image's {file}"))
             })
         };
         let (name, team) = wish.split_once(':').unwrap_or((wish, ""));
@@ -113,6 +94,9 @@ impl User {
 
 /// Host name of a container: `SERVICE-SLOT`, with the service name cut if it is too long.
 pub(super) fn host_name(assignment: &Assignment) -> String {
+    if let Some(name) = &assignment.spec.container.hostname {
+        return name.clone();
+    }
     let slot = format!("-{}", assignment.slot);
     let room = HOST_NAME_BYTES_MAX.saturating_sub(slot.len());
     let service = assignment.spec.name.chars().take(room);
@@ -152,7 +136,7 @@ impl Bundle<'_> {
         Ok(json!({
             "ociVersion": "1.0.2",
             "process": self.process(&self.command()?, self.mark)?,
-            "root": { "path": super::store::ROOTFS, "readonly": false },
+            "root": { "path": super::store::ROOTFS, "readonly": self.spec().container.read_only },
             "hostname": host_name(self.assignment),
             "mounts": self.mounts()?,
             "annotations": { STOP_SIGNAL: stop },
@@ -179,28 +163,42 @@ impl Bundle<'_> {
                 "the working directory {cwd:?} of a container must be an absolute path"
             )));
         }
+        let container = &self.spec().container;
+        let bounding = Vec::from_iter(
+            container
+                .capabilities()
+                .iter()
+                .map(|name| format!("CAP_{name}")),
+        );
+        let rlimits = container.ulimits.iter().map(|(name, limit)| {
+            let kind = format!("RLIMIT_{}", name.to_ascii_uppercase());
+            json!({ "type": kind, "soft": limit.soft.cast_unsigned(), "hard": limit.hard.cast_unsigned() })
+        });
         Ok(json!({
             "terminal": false,
             "user": { "uid": uid, "gid": gid },
             "args": args,
             "env": self.env(mark),
             "cwd": cwd,
-            "capabilities": { "bounding": CAPABILITIES, "effective": CAPABILITIES, "permitted": CAPABILITIES },
+            "capabilities": { "bounding": bounding, "effective": bounding, "permitted": bounding },
+            "rlimits": Vec::from_iter(rlimits),
             "noNewPrivileges": true,
         }))
     }
 
     /// The command of the service, or else that of the image.
     fn command(&self) -> Result<Vec<String>, ExecutorError> {
-        let image_config = [&self.image_config.entrypoint, &self.image_config.cmd];
-        let own = image_config
-            .into_iter()
-            .flatten()
-            .flatten()
-            .cloned()
-            .collect();
-        let given = Some(self.spec().command.clone()).filter(|words| !words.is_empty());
-        let words: Vec<String> = given.unwrap_or(own);
+        let (command, args) = (&self.spec().command[..], &self.spec().container.args[..]);
+        let entrypoint = self.image_config.entrypoint.as_deref().unwrap_or_default();
+        let words = match (command, args) {
+            ([], []) => [
+                entrypoint,
+                self.image_config.cmd.as_deref().unwrap_or_default(),
+            ]
+            .concat(),
+            ([], _) => [entrypoint, args].concat(),
+            _ => [command, args].concat(),
+        };
         match words.is_empty() {
             true => Err(permanent_error(
                 "the image has no command: set one in the service",
@@ -231,7 +229,7 @@ impl Bundle<'_> {
             ),
         ]);
         for mount in &self.spec().volumes {
-            env.insert(volume_variable(&mount.volume), mount.target.clone());
+            env.insert(volume_variable(mount.declared_name()), mount.target.clone());
         }
         if !self.spec().secrets.is_empty() {
             env.insert(VARIABLE.to_owned(), IN_CONTAINER.to_owned());
@@ -287,7 +285,13 @@ impl Bundle<'_> {
             let options = ["rbind", "ro", "nosuid", "nodev", "noexec"];
             mounts.push(bind(self.secrets, IN_CONTAINER, &options));
         }
-        for Mount { volume, target, .. } in &self.spec().volumes {
+        for Mount {
+            volume,
+            target,
+            read_only,
+            ..
+        } in &self.spec().volumes
+        {
             if !target.starts_with('/')
                 || target == "/"
                 || target.split('/').any(|part| part == "..")
@@ -297,8 +301,10 @@ impl Bundle<'_> {
                 )));
             }
             let source = self.volumes.join(self.assignment.volume_dir(volume));
-            mounts.push(bind(&source, target, &["rbind", "rw"]));
+            let access = if *read_only { "ro" } else { "rw" };
+            mounts.push(bind(&source, target, &["rbind", access]));
         }
+        super::mounts::add(&mut mounts, self.spec(), self.secrets);
         Ok(mounts)
     }
 
@@ -314,6 +320,10 @@ impl Bundle<'_> {
             let map = |host: u32| json!([{ "containerID": 0, "hostID": host, "size": 1 }]);
             linux["uidMappings"] = map(self.runtime.uid);
             linux["gidMappings"] = map(self.runtime.gid);
+        }
+        let container = &self.spec().container;
+        if !container.unconfined {
+            linux["seccomp"] = super::seccomp::profile(&container.capabilities());
         }
         linux["namespaces"] = json!(namespaces);
         linux
@@ -456,6 +466,7 @@ mod tests {
             volume: "d".to_owned(),
             target: target.to_owned(),
             shared: false,
+            ..Default::default()
         };
         spec.volumes = vec![mount("/data")];
         let made = config(spec.clone(), &ImageConfig::default(), 0).unwrap();

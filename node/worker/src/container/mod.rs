@@ -19,7 +19,8 @@
 //! Map: `image`, manifests and configurations (pure); `tree`, path lookup that stays inside a
 //! directory; `layers`, archives to directories; `store`, the cache, with `download`, `usage` and
 //! `files`; `locks`, limits on parallel pulls; `bundle`, the runtime's configuration (pure); `key`,
-//! names of containers; `start` and `health`, starts and health checks of containers.
+//! names of containers; `start` and `health`, starts and health checks of containers; `exec`,
+//! programs of operators; `mounts`; `seccomp`, the filter for system calls.
 //!
 //! Caveats:
 //! - A container uses its worker's network. Files that it writes outlive the attempt, but not the
@@ -42,12 +43,15 @@
 mod archive_tests;
 mod bundle;
 mod download;
+mod exec;
 mod files;
 mod health;
 mod image;
 mod key;
 mod layers;
 mod locks;
+mod mounts;
+mod seccomp;
 mod start;
 mod store;
 #[cfg(test)]
@@ -63,6 +67,8 @@ use super::secret_files::SecretFile;
 use super::task_types::{ExecutorError, ProcessHandle, Signal};
 use super::volumes;
 use super::worker_types::RunningAttempt;
+use api_types::exec::ExecOutput;
+use base::error::Error;
 use base::knobs::Knobs;
 use base::types::TaskId;
 use bundle::{Bundle, STOP_SIGNAL, host_name};
@@ -74,6 +80,7 @@ use locks::{ImageLocks, Preparing};
 use rt::net::BoxFuture;
 use rt::process::ContainerRuntime;
 use rt::processes;
+use rt::processes::Usage;
 use rt::processes::{Command, ExitInfo, ProcessId};
 use rt::{Clock, Env, Images, Instant, IoThread, Processes, TaskGroup};
 use service::spec::HealthCheck;
@@ -147,6 +154,7 @@ impl ContainerExecutor {
             is_root: runtime.is_root(),
             bytes_max: IMAGE_BYTES_MAX,
             locks: ImageLocks::default(),
+            secret: None,
         };
         ContainerExecutor {
             process: ProcessExecutor::new(env, dir.clone(), knobs),
@@ -288,8 +296,9 @@ impl ContainerExecutor {
         match is_there.await? {
             true => Ok(()),
             false => {
+                let wishes = store::Wishes::of(&self.dir, assignment)?;
                 let gone = self.preparing.begin(assignment.task);
-                let provided = self.store.create_bundle(image, bundle, &gone).await;
+                let provided = self.store.create_bundle(image, bundle, wishes, &gone).await;
                 self.preparing.end(assignment.task);
                 if gone.is_cancelled() {
                     // The copy may have finished after the task's other data was removed.
@@ -314,6 +323,7 @@ impl ContainerExecutor {
                 // Ignored: if a file cannot be removed, the runtime reports it.
                 drop(fs::remove_file(dir.join(old)));
             }
+            mounts::check_binds(&assignment.spec)?;
             let (id, mark) = (this.id(key), this.mark(key));
             let (config, user) = this.with_bundle(&assignment, &id, &mark, |bundle| {
                 let user = (bundle.user.uid, bundle.user.gid);
@@ -494,6 +504,30 @@ impl Executor for ContainerExecutor {
         }
     }
 
+    fn prepare_with_credentials(
+        &self,
+        assignment: Arc<Assignment>,
+        credentials: secrets::Plaintext,
+    ) -> BoxFuture<'static, Result<(), ExecutorError>> {
+        let mut this = self.clone();
+        Box::pin(async move {
+            let name = assignment
+                .spec
+                .container
+                .registry_secret
+                .clone()
+                .unwrap_or_default();
+            let images = this
+                .store
+                .images
+                .with_credentials(&String::from_utf8_lossy(&credentials));
+            this.store.images =
+                images.map_err(|why| permanent_error(format!("secret {name}: {why}")))?;
+            this.store.secret = Some(name);
+            this.prepare(assignment).await
+        })
+    }
+
     fn lease(&self, until: Instant) {
         self.process.lease(until);
     }
@@ -590,6 +624,38 @@ impl Executor for ContainerExecutor {
             this.process.tidy().await;
             this.store.tidy().await;
         })
+    }
+
+    fn start_exec(
+        &self,
+        assignment: Arc<Assignment>,
+        attempt: u32,
+        words: Vec<String>,
+    ) -> BoxFuture<'static, Result<u64, Error>> {
+        match assignment.spec.image {
+            None => self.process.start_exec(assignment, attempt, words),
+            Some(_) => Box::pin(self.clone().launch_exec(assignment, attempt, words)),
+        }
+    }
+
+    fn exec_output(
+        &self,
+        task: TaskId,
+        exec: u64,
+        offsets: [u64; 2],
+    ) -> BoxFuture<'static, Result<ExecOutput, Error>> {
+        self.process.exec_output(task, exec, offsets)
+    }
+
+    fn usage(
+        &self,
+        handles: Vec<ProcessHandle>,
+    ) -> BoxFuture<'static, std::io::Result<Vec<Option<Usage>>>> {
+        let roots = handles.iter().map(|handle| match parse_handle(handle) {
+            Some((_, runtime)) => Some(runtime),
+            None => handle.0.parse().ok(),
+        });
+        Box::pin(self.process.clone().measure(roots.collect()))
     }
 
     fn logs(

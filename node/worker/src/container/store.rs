@@ -88,6 +88,37 @@ pub(super) struct Store {
     pub(super) bytes_max: u64,
     /// Limits and locks.
     pub(super) locks: ImageLocks,
+    /// The secret whose credentials `images` has, if not those of the worker.
+    pub(super) secret: Option<String>,
+}
+
+/// What a task needs from the files of its image, before its first container can change them.
+pub(super) struct Wishes {
+    /// Replaces the user of the image.
+    user: Option<String>,
+    /// Targets and directories of its writable volumes.
+    volumes: Vec<(String, PathBuf)>,
+}
+
+impl Wishes {
+    /// `dir` is the worker's directory.
+    pub(super) fn of(
+        dir: &Path,
+        assignment: &fleet::assignment::Assignment,
+    ) -> Result<Self, ExecutorError> {
+        let volumes = assignment
+            .spec
+            .volumes
+            .iter()
+            .zip(crate::volumes::paths(dir, assignment)?);
+        let volumes = volumes.filter(|(mount, _)| !mount.read_only);
+        Ok(Wishes {
+            user: assignment.spec.container.user.clone(),
+            volumes: volumes
+                .map(|(mount, (_, path))| (mount.target.clone(), path))
+                .collect(),
+        })
+    }
 }
 
 /// The record of an unpacked image.
@@ -113,6 +144,7 @@ impl Store {
         &self,
         image: &str,
         bundle: PathBuf,
+        wishes: Wishes,
         gone: &CancellationToken,
     ) -> Result<(), ExecutorError> {
         let source = Source::parse(image)?;
@@ -135,7 +167,7 @@ impl Store {
             .expect("the semaphore is never closed");
         let io_thread = self.io_threads.open("image-copy");
         on_io_thread(&io_thread, move || {
-            assemble_bundle(&image, &from, &kept, &bundle, is_root, budget)
+            assemble_bundle(&image, &from, &kept, &wishes, &bundle, is_root, budget)
         })
         .await
     }
@@ -234,7 +266,11 @@ impl Store {
     /// The manifest for this platform from a registry, or the last known one if the registry does
     /// not respond.
     async fn pulled(&self, reference: &str) -> Result<Bytes, ExecutorError> {
-        let name = Digest::of(reference.as_bytes());
+        // A service without the secret must not get a private image from the cache.
+        let name = match &self.secret {
+            Some(secret) => Digest::of(format!("{reference} {secret}").as_bytes()),
+            None => Digest::of(reference.as_bytes()),
+        };
         let file = self.dir.join("refs").join(name.hex());
         let (look, pinned) = (file.clone(), image::pinned(reference).transpose()?);
         let last = on_io_thread(&self.io_thread, move || Ok(read_manifest(&look))).await?;
@@ -434,13 +470,14 @@ fn assemble_bundle(
     image: &str,
     from: &Path,
     kept: &CachedImage,
+    wishes: &Wishes,
     bundle: &Path,
     is_root: bool,
     budget: Budget,
 ) -> Result<(), ExecutorError> {
     let tmp = bundle.with_extension("tmp");
     remove_dir(&tmp);
-    let made = fill_bundle(image, from, kept, &tmp, is_root, budget).and_then(|()| {
+    let made = fill_bundle(image, from, kept, wishes, &tmp, is_root, budget).and_then(|()| {
         fs::rename(&tmp, bundle).map_err(|error| disk_error("create", bundle, &error))
     });
     if made.is_err() {
@@ -454,6 +491,7 @@ fn fill_bundle(
     image: &str,
     from: &Path,
     kept: &CachedImage,
+    wishes: &Wishes,
     tmp: &Path,
     is_root: bool,
     mut budget: Budget,
@@ -469,9 +507,14 @@ fn fill_bundle(
         }
     };
     laid.map_err(|error| unpacking(image, tmp, &error))?;
+    for (target, volume) in &wishes.volumes {
+        super::mounts::fill_volume(&root, (target, volume), is_root, &mut budget)
+            .map_err(|error| disk_error("copy the image's files to", volume, &error))?;
+    }
+    let wish = wishes.user.as_deref().or(kept.config.user.as_deref());
     let own = TaskImage {
         config: kept.config.clone(),
-        user: user(image, &root, kept)?,
+        user: user(image, &root, wish.unwrap_or_default())?,
     };
     write_record(tmp, &own)?;
     sync_tree(tmp)
@@ -518,7 +561,7 @@ fn assemble(
 
 /// The user of the image's first process, looked up in the image's files before any container can
 /// change them.
-fn user(image: &str, root: &Path, kept: &CachedImage) -> Result<User, ExecutorError> {
+fn user(image: &str, root: &Path, wish: &str) -> Result<User, ExecutorError> {
     let read = |name: &str| -> Result<String, ExecutorError> {
         let tree = Tree::open(root).map_err(|error| disk_error("open", root, &error))?;
         let bytes = tree.read(Path::new(name), USERS_BYTES_MAX);
@@ -527,7 +570,6 @@ fn user(image: &str, root: &Path, kept: &CachedImage) -> Result<User, ExecutorEr
         // Without a readable file, users must be given as numbers.
         Ok(String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default())
     };
-    let wish = kept.config.user.as_deref().unwrap_or_default();
     User::find(wish, &read("etc/passwd")?, &read("etc/group")?)
 }
 

@@ -198,6 +198,7 @@ fn data() -> Mount {
         volume: "data".to_owned(),
         target: "/data".to_owned(),
         shared: false,
+        ..Default::default()
     }
 }
 

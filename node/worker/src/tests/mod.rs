@@ -49,6 +49,7 @@ pub(super) fn writer(volume: &str) -> Spec {
         volume: volume.to_owned(),
         target: "/data".to_owned(),
         shared: false,
+        ..Default::default()
     });
     spec
 }

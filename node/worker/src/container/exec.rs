@@ -1,0 +1,45 @@
+//! Starts an operator's program in a container, with the user and the variables of the task.
+
+use super::key::Key;
+use super::{ContainerExecutor, on_io_thread};
+use crate::exec::Launch;
+use base::error::{Code, Error};
+use fleet::assignment::Assignment;
+use std::sync::Arc;
+
+impl ContainerExecutor {
+    pub(super) async fn launch_exec(
+        self,
+        assignment: Arc<Assignment>,
+        attempt: u32,
+        words: Vec<String>,
+    ) -> Result<u64, Error> {
+        let key = Key {
+            task: assignment.task,
+            attempt,
+        };
+        let (this, exec) = (self.clone(), (key.task, self.process.next_exec()));
+        let launch = on_io_thread(&self.io_thread, move || {
+            let (id, mark) = (
+                this.id(key),
+                format!("{}exec.{key}.{}", this.mark_prefix(), exec.1),
+            );
+            let process = this.with_bundle(&assignment, &id, &mark, |bundle| {
+                bundle.process(&words, &mark)
+            })?;
+            let file = this.process.exec_dir(exec).join("process.json");
+            let path = file.display().to_string();
+            let mut command = this.plain(this.runtime_command(&["exec", "--process", &path, &id]));
+            command.kill_with = this.process.check_kill_with(&assignment);
+            Ok(Launch {
+                command,
+                mark,
+                file: Some((file, process.to_string())),
+            })
+        });
+        let launch = launch
+            .await
+            .map_err(|error| Error::new(Code::Conflict, error.message))?;
+        self.process.launch_exec(exec, launch).await
+    }
+}

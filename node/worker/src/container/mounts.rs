@@ -1,0 +1,133 @@
+//! What a service mounts besides volumes, and the first contents of volumes.
+
+use super::layers::{self, Budget};
+use super::tree::{Missing, Tree};
+use super::{permanent_error, temporary_error};
+use crate::process::remove_dir;
+use crate::secret_files::path_of;
+use crate::task_types::ExecutorError;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use serde_json::{Value, json};
+use service::Spec;
+use service::container::is_below;
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::Path;
+use std::{fs, io};
+
+/// Directories whose symbolic links belong to the system: `/lib`, `/var/run`, `/etc/localtime`.
+const SYSTEM_DIRS: [&str; 3] = ["/", "/var", "/etc"];
+
+/// Adds the service's tmpfs, paths of the worker, and secrets with their own paths.
+pub(super) fn add(mounts: &mut Vec<Value>, spec: &Spec, secrets: &Path) {
+    let container = &spec.container;
+    let mut add = |kind: &str, source: &Path, target: &str, options: &[&str]| {
+        let options = [options, &["nosuid", "nodev"]].concat();
+        mounts.retain(|mount| mount["destination"] != target); // Such as the default /dev/shm.
+        mounts.push(
+            json!({ "destination": target, "type": kind, "source": source, "options": options }),
+        );
+    };
+    for tmpfs in &container.tmpfs {
+        let size = match tmpfs.size_bytes {
+            0 => "size=50%".to_owned(),
+            bytes => format!("size={bytes}"),
+        };
+        add(
+            "tmpfs",
+            Path::new("tmpfs"),
+            &tmpfs.target,
+            &["noexec", "mode=1777", &size],
+        );
+    }
+    for bind in &container.binds {
+        // With `rbind`, other file systems below a read-only source would be writable.
+        let options = if bind.read_only {
+            ["bind", "ro"]
+        } else {
+            ["rbind", "rw"]
+        };
+        add("bind", Path::new(&bind.source), &bind.target, &options);
+    }
+    let dirs = &container.secret_dirs;
+    let files = spec.secrets.iter().map(|mount| &mount.target);
+    let files =
+        files.filter(|file| file.starts_with('/') && !dirs.iter().any(|dir| is_below(file, dir)));
+    for target in files.chain(dirs) {
+        add("bind", &path_of(secrets, target), target, &["bind", "ro"]);
+    }
+    // A mount hides earlier ones below it.
+    mounts.sort_by_key(|mount| {
+        mount["destination"]
+            .as_str()
+            .map(|path| Path::new(path).components().count())
+    });
+}
+
+/// Checks that the worker's paths exist and lead nowhere else: rights are given by path.
+pub(super) fn check_binds(spec: &Spec) -> Result<(), ExecutorError> {
+    for bind in &spec.container.binds {
+        let source = &bind.source;
+        for path in Path::new(source).ancestors() {
+            let found = fs::symlink_metadata(path).map_err(|error| {
+                temporary_error(format!(
+                    "cannot mount {source}: {error}; create it on this worker, or use a constraint"
+                ))
+            })?;
+            let is_system = SYSTEM_DIRS
+                .iter()
+                .any(|dir| path.parent() == Some(Path::new(dir)));
+            if found.is_symlink() && !is_system {
+                let link = path.display();
+                return Err(permanent_error(format!(
+                    "cannot mount {source}: {link} is a symbolic link; use the path that it leads to"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Gives an empty volume the files, the owner and the mode that the image has at `target`, as
+/// Docker does. No container has run in `root` yet.
+pub(super) fn fill_volume(
+    root: &Path,
+    (target, volume): (&str, &Path),
+    is_root: bool,
+    budget: &mut Budget,
+) -> io::Result<()> {
+    // The runtime reports a target that is not a directory.
+    let Ok(Some(dir)) = Tree::open(root)?.dir(Path::new(target), Missing::Skip) else {
+        return Ok(());
+    };
+    // The copy is made outside of the volume, where no other task can replace its paths by links.
+    let name = volume.file_name().unwrap_or_default().display();
+    let copy = volume.with_file_name(format!(".new-{name}"));
+    let is_mounted = fs::metadata(volume)?.dev() != fs::metadata(volume.join(".."))?.dev();
+    // Tasks that share the volume are prepared at the same time.
+    let lock = rustix::fs::open(
+        volume.join(".."),
+        rustix::fs::OFlags::CLOEXEC,
+        rustix::fs::Mode::empty(),
+    )?;
+    rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive)?;
+    if is_mounted || fs::read_dir(volume)?.next().is_some() {
+        return Ok(());
+    }
+    remove_dir(&copy);
+    layers::copy(&root.join(&dir.path), &copy, is_root, budget)?;
+    rustix::fs::syncfs(&lock)?;
+    let metadata = fs::metadata(&copy)?;
+    // Some file systems have no owners; the task may be able to write anyway.
+    if !is_root || chown(volume, Some(metadata.uid()), Some(metadata.gid())).is_ok() {
+        fs::set_permissions(volume, metadata.permissions())?;
+    }
+    for entry in fs::read_dir(&copy)?.collect::<io::Result<Vec<_>>>()? {
+        let to = volume.join(entry.file_name());
+        match renameat_with(CWD, entry.path(), CWD, to, RenameFlags::NOREPLACE) {
+            Ok(()) | Err(rustix::io::Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    remove_dir(&copy);
+    Ok(())
+}

@@ -1,0 +1,284 @@
+//! Programs that operators run in tasks (`seaworthy service exec`).
+//!
+//! The output goes to files in the task's directory, and the client asks for it part by part. A
+//! program ends with its task, and when its client stops asking.
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "files in task directories; runs on an I/O thread"
+)]
+
+use super::process::{ProcessExecutor, remove_dir};
+use api_types::exec::ExecOutput;
+use base::error::{Code, Error};
+use base::types::TaskId;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rt::processes::{Command, ProcessId};
+use rt::{Instant, TaskGroup};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Maximum number of running programs on a worker.
+const RUNNING_MAX: usize = 16;
+/// The same with those that have ended, and whose output is still kept.
+const KEPT_MAX: usize = 1024;
+/// A program is killed when the output of all programs together has this size.
+const OUTPUT_BYTES_MAX: u64 = 256 << 20;
+/// Maximum part of each stream in one response.
+const PAGE_BYTES_MAX: u64 = 512 << 10;
+/// After this time without a request, a program is killed and its output is deleted.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+/// Time between two checks of these limits.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const STREAMS: [&str; 2] = ["stdout", "stderr"];
+
+type Key = (TaskId, u64);
+
+/// The programs of a worker.
+#[derive(Clone)]
+pub(super) struct Execs {
+    all: Arc<Mutex<BTreeMap<Key, Exec>>>,
+    tasks: TaskGroup,
+}
+
+struct Exec {
+    /// Marker of its processes.
+    mark: String,
+    asked: Instant,
+    output_bytes: u64,
+    /// The exit code, or why the program was killed.
+    end: Option<Result<i32, Error>>,
+}
+
+/// How a program is started.
+pub(super) struct Launch {
+    pub(super) command: Command,
+    /// Marker of its processes.
+    pub(super) mark: String,
+    /// A file that the command needs, in [`ProcessExecutor::exec_dir`].
+    pub(super) file: Option<(PathBuf, String)>,
+}
+
+impl Execs {
+    pub(super) fn new(tasks: TaskGroup) -> Self {
+        Execs {
+            all: Arc::default(),
+            tasks,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Exec>> {
+        self.all.lock().expect("no holder of the lock panics")
+    }
+
+    fn add(&self, key: Key, mark: String, asked: Instant) -> Result<(), Error> {
+        let mut all = self.lock();
+        let running = all.values().filter(|exec| exec.end.is_none()).count();
+        if running >= RUNNING_MAX || all.len() >= KEPT_MAX {
+            let error = Error::new(
+                Code::Overloaded,
+                "this worker runs too many programs for `exec`",
+            );
+            return Err(error.hint("retry when some have ended"));
+        }
+        all.insert(
+            key,
+            Exec {
+                mark,
+                asked,
+                output_bytes: 0,
+                end: None,
+            },
+        );
+        Ok(())
+    }
+}
+
+impl ProcessExecutor {
+    /// A new id. It contains the time, so that a restarted worker does not use it again.
+    pub(super) fn next_exec(&self) -> u64 {
+        self.clock.wall_ms() * 1_000 + self.next_check() % 1_000
+    }
+
+    pub(super) fn exec_dir(&self, (task, id): Key) -> PathBuf {
+        self.task_dir(task).join(format!("exec-{id}"))
+    }
+
+    /// Starts a program, and returns its id.
+    pub(super) async fn launch_exec(&self, key: Key, launch: Launch) -> Result<u64, Error> {
+        self.execs.add(key, launch.mark.clone(), self.clock.now())?;
+        let (this, (sender, started)) = (self.clone(), oneshot::channel());
+        // The request may be dropped at any time, but the cleanup must happen.
+        self.execs.tasks.spawn(async move {
+            let (dir, mark) = (this.exec_dir(key), launch.mark.clone());
+            match this.spawn_exec(dir.clone(), launch).await {
+                Ok(process) => {
+                    drop(sender.send(Ok(key.1)));
+                    this.supervise_exec(key, process, &mark).await;
+                }
+                Err(error) => drop(sender.send(Err(error))),
+            }
+            this.execs.lock().remove(&key);
+            this.io_thread
+                .run(move || remove_dir(&dir))
+                .await
+                .unwrap_or(());
+        });
+        let started = started
+            .await
+            .unwrap_or_else(|closed| Err(io::Error::other(closed)));
+        started.map_err(|error| {
+            Error::new(Code::Conflict, format!("cannot start the program: {error}"))
+        })
+    }
+
+    async fn spawn_exec(&self, dir: PathBuf, launch: Launch) -> io::Result<ProcessId> {
+        let [stdout, stderr] = STREAMS.map(|name| Some(dir.join(name)));
+        let create = move || {
+            fs::DirBuilder::new().mode(0o700).create(dir)?;
+            launch
+                .file
+                .map_or(Ok(()), |(path, text)| fs::write(path, text))
+        };
+        self.io_thread
+            .run(create)
+            .await
+            .map_err(io::Error::other)??;
+        self.processes
+            .start(Command {
+                stdout,
+                stderr,
+                ..launch.command
+            })
+            .await
+    }
+
+    /// Returns when the program has ended and its client has stopped asking.
+    async fn supervise_exec(&self, key: Key, process: ProcessId, mark: &str) {
+        let mut ending = Box::pin(self.processes.wait(process));
+        let end = loop {
+            let ended = self.clock.timeout(CHECK_INTERVAL, &mut ending).await;
+            match (ended, self.check_exec(key).await) {
+                (Ok(exit), _) => break Ok(exit.code.unwrap_or(128 + exit.signal.unwrap_or(0))),
+                (Err(_), Ok(())) => {}
+                (Err(_), Err(error)) => {
+                    self.kill_marked(mark).await;
+                    self.kill(process);
+                    ending.await;
+                    break Err(error);
+                }
+            }
+        };
+        self.kill_marked(mark).await;
+        let is_killed = end.is_err();
+        self.execs.lock().entry(key).and_modify(|exec| {
+            exec.output_bytes = if is_killed { 0 } else { exec.output_bytes };
+            exec.end = Some(end);
+        });
+        if is_killed {
+            let dir = self.exec_dir(key);
+            self.io_thread
+                .run(move || remove_dir(&dir))
+                .await
+                .unwrap_or(());
+        }
+        while !self.is_exec_idle(key) {
+            self.clock.sleep(IDLE_MAX / 10).await;
+        }
+    }
+
+    fn is_exec_idle(&self, key: Key) -> bool {
+        let asked = self.execs.lock().get(&key).map(|exec| exec.asked);
+        asked.is_none_or(|asked| self.clock.now() >= asked.plus(IDLE_MAX))
+    }
+
+    /// An error if the program must be killed.
+    async fn check_exec(&self, key: Key) -> Result<(), Error> {
+        if self.is_exec_idle(key) {
+            return Err(not_found(key.0, key.1));
+        }
+        let files = STREAMS.map(|name| self.exec_dir(key).join(name));
+        let measure = move || {
+            files
+                .iter()
+                .flat_map(fs::metadata)
+                .map(|file| file.len())
+                .sum()
+        };
+        let bytes: u64 = self.io_thread.run(measure).await.unwrap_or(0);
+        let mut all = self.execs.lock();
+        all.entry(key).and_modify(|exec| exec.output_bytes = bytes);
+        let total: u64 = all.values().map(|exec| exec.output_bytes).sum();
+        // A program with little output is not killed because of another one.
+        if total > OUTPUT_BYTES_MAX && bytes > PAGE_BYTES_MAX {
+            let message = format!(
+                "the program was killed: a worker keeps only {} MiB of output",
+                OUTPUT_BYTES_MAX >> 20
+            );
+            return Err(Error::new(Code::Conflict, message).hint("write the output to a volume"));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn read_exec(&self, key: Key, offsets: [u64; 2]) -> Result<ExecOutput, Error> {
+        // Before the files are read: after the end they are complete.
+        let end = self.execs.lock().get_mut(&key).map(|exec| {
+            exec.asked = self.clock.now();
+            exec.end.clone()
+        });
+        let code = end.ok_or_else(|| not_found(key.0, key.1))?.transpose()?;
+        let dir = self.exec_dir(key);
+        let read = move || {
+            let [out, err] = [0, 1].map(|at| page(&dir.join(STREAMS[at]), offsets[at]));
+            let (out, err) = (out?, err?);
+            Ok(ExecOutput {
+                exit_code: code.filter(|_| (out.len().max(err.len()) as u64) < PAGE_BYTES_MAX),
+                stdout_base64: STANDARD.encode(out),
+                stderr_base64: STANDARD.encode(err),
+            })
+        };
+        let read = self
+            .io_thread
+            .run(read)
+            .await
+            .unwrap_or_else(|closed| Err(io::Error::other(closed)));
+        read.map_err(|error| Error::new(Code::Conflict, format!("cannot read the output: {error}")))
+    }
+
+    /// Kills the programs in a task whose attempt has ended: the next task may get its volumes.
+    pub(super) async fn end_execs(&self, task: TaskId) {
+        let running = || {
+            let all = self.execs.lock();
+            let mut own = all
+                .range((task, 0)..=(task, u64::MAX))
+                .map(|(_, exec)| exec);
+            own.find(|exec| exec.end.is_none())
+                .map(|exec| exec.mark.clone())
+        };
+        while let Some(mark) = running() {
+            self.kill_marked(&mark).await;
+            self.clock.sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+pub(super) fn not_found(task: TaskId, id: u64) -> Error {
+    let error = Error::new(Code::NotFound, format!("task {task} has no program {id}"));
+    error.hint(
+        "a program is forgotten when its worker restarts, or nobody reads its output for 30 s",
+    )
+}
+
+fn page(file: &Path, offset: u64) -> io::Result<Vec<u8>> {
+    let (mut file, mut bytes) = (File::open(file)?, Vec::new());
+    file.seek(SeekFrom::Start(offset))?;
+    file.take(PAGE_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}

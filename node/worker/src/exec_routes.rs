@@ -1,0 +1,83 @@
+//! The worker's routes for programs in tasks. Only managers may use them.
+
+use super::http_server::{Server, worker_status};
+use api_types::exec::{ExecRequest, ExecStarted, INCARNATION_HEADER};
+use base::error::{Code, Error};
+use base::types::TaskId;
+use http::{Method, Request};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use identity::Peer;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// Maximum size of the request with a command.
+const BODY_BYTES_MAX: usize = 128 << 10;
+
+/// The task in `/v1/tasks/{id}/exec`, and the program in `/v1/tasks/{id}/exec/{exec}`.
+pub(super) fn route(request: &Request<Incoming>) -> Option<(TaskId, Option<u64>)> {
+    let (task, rest) = request
+        .uri()
+        .path()
+        .strip_prefix("/v1/tasks/")?
+        .split_once("/exec")?;
+    let exec = match *request.method() {
+        Method::POST if rest.is_empty() => None,
+        Method::GET => Some(rest.strip_prefix('/')?.parse().ok()?),
+        _ => return None,
+    };
+    Some((TaskId(task.parse().ok()?), exec))
+}
+
+pub(super) async fn serve(
+    server: &Server,
+    peer: Option<&Peer>,
+    (task, exec): (TaskId, Option<u64>),
+    request: Request<Incoming>,
+) -> Result<Value, Error> {
+    server.security.check_reader(peer)?;
+    // Without auth, this port may be open to those who cannot reach a manager, such as containers.
+    let status = worker_status(server).await?;
+    let shown = request.headers().get(INCARNATION_HEADER);
+    if shown.and_then(|value| value.to_str().ok()?.parse().ok())
+        != Some(status.identity.incarnation.0)
+    {
+        let error = Error::new(Code::Forbidden, "only managers may run programs in tasks");
+        return Err(error.hint("use `seaworthy service exec`"));
+    }
+    if let Some(exec) = exec {
+        let offsets = ["stdout_offset=", "stderr_offset="].map(|name| {
+            let mut pairs = request.uri().query().unwrap_or_default().split('&');
+            pairs
+                .find_map(|pair| pair.strip_prefix(name)?.parse().ok())
+                .unwrap_or(0)
+        });
+        return Ok(json!(
+            server.executor.exec_output(task, exec, offsets).await?
+        ));
+    }
+    let body = Limited::new(request.into_body(), BODY_BYTES_MAX)
+        .collect()
+        .await
+        .ok();
+    let Some(ExecRequest { command }) =
+        body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok())
+    else {
+        let message = format!("the command must be JSON of at most {BODY_BYTES_MAX} bytes");
+        return Err(Error::new(Code::InvalidArgument, message));
+    };
+    // The task may have ended while the body was read.
+    let mut tasks = worker_status(server).await?.tasks.into_iter();
+    let Some(found) = tasks.find(|one| {
+        one.task == task && one.process.is_some() && one.desired == service::Desired::Run
+    }) else {
+        let error = Error::new(Code::Conflict, format!("task {task} is not running"));
+        return Err(error.hint("`seaworthy service ps` lists the running tasks"));
+    };
+    let (assignment, attempt) = (Arc::new(found.assignment), found.observation.attempts);
+    let exec = server
+        .executor
+        .start_exec(assignment, attempt, command)
+        .await?;
+    Ok(json!(ExecStarted { exec }))
+}
