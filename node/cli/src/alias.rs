@@ -20,6 +20,7 @@ pub const ALIASES: &[(&[&str], &[&str])] = &[
     (&["cluster", "health-score"], &["cluster", "health"]),
     (&["cluster", "check-partition"], &["cluster", "health"]),
     (&["site", "set-readonly"], &["cluster", "read-only", "on"]),
+    (&["exec"], &["service", "exec"]),
     (&["node", "remove"], &["node", "rm"]),
     (&["raft", "status"], &["cluster", "info"]),
     (&["raft", "leader"], &["cluster", "info"]),

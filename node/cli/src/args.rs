@@ -104,6 +104,13 @@ Signals:
     /// Manage services
     #[command(subcommand)]
     Service(args_fleet::Service),
+    /// Create, change and remove services until a stack matches its Compose file
+    Apply(super::args_stack::ApplyStack),
+    /// Manage stacks: the services of one Compose file
+    #[command(subcommand)]
+    Stack(super::args_stack::Stack),
+    /// Show the processor time and memory that tasks use
+    Top(super::args_stack::Top),
     /// Manage nodes: managers and workers
     #[command(subcommand)]
     Node(args_fleet::Node),

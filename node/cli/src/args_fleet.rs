@@ -70,6 +70,15 @@ fails if somebody else changes the service at the same time.")]
         #[command(flatten)]
         wait: Wait,
     },
+    /// Replace all tasks step by step, as a rollout does; run a job again
+    Restart {
+        /// The service
+        name: String,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Run a program in a running task
+    Exec(super::args_stack::Exec),
     /// Move tasks, one at a time, until they are spread evenly
     Rebalance {
         /// The service

@@ -7,6 +7,8 @@ use ::backup::Storage;
 use base::config::{Config, TokenText};
 use rt::net::BoxFuture;
 use rt::{Env, TaskGroup};
+pub use service::project::Entry;
+use service::project::{Files, Project};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::sync::{Mutex, MutexGuard};
@@ -23,6 +25,9 @@ const INPUT_BYTES: usize = 256 << 10;
 
 /// Reads a whole file; `-` is standard input.
 pub type FileReader = Box<dyn Fn(&str) -> io::Result<Vec<u8>> + Send + Sync>;
+
+/// Tells what is at a path, without following a symbolic link there.
+pub type FileInspector = fn(&str) -> io::Result<Entry>;
 
 /// Opens the storage at a location, with the environment variables; creates it if the flag is set.
 pub type StorageOpener =
@@ -83,6 +88,7 @@ pub struct Context {
     err: Mutex<OutputStream>,
     input: Mutex<InputStream>,
     reader: FileReader,
+    inspector: FileInspector,
     storage: StorageOpener,
     host: Host,
 }
@@ -105,6 +111,7 @@ impl Context {
             err: Mutex::new(err),
             input: Mutex::new(Box::new(io::empty())),
             reader: Box::new(|_| Err(io::ErrorKind::NotFound.into())),
+            inspector: |_| Ok(Entry::Missing),
             storage: Box::new(|_, _, _| Err("this program has no storage for backups".to_owned())),
             host: Box::new(|_| Box::pin(async { Err(no_host()) })),
         }
@@ -126,6 +133,21 @@ impl Context {
     pub fn reader(mut self, reader: FileReader) -> Self {
         self.reader = reader;
         self
+    }
+
+    pub fn inspector(mut self, inspector: FileInspector) -> Self {
+        self.inspector = inspector;
+        self
+    }
+
+    /// The variables and files that a Compose file may use.
+    pub(super) fn project(&self, ignore_unsupported: bool) -> Project<'_> {
+        Project {
+            ignore_unsupported,
+            variables: self.variables.clone(),
+            files: Some(self),
+            ..Project::default()
+        }
     }
 
     /// Sets the access to storages of backups.
@@ -212,6 +234,22 @@ impl Context {
         match output {
             Output::Json => self.out(&format!("{:#}\n", answer.json)),
             Output::Table => self.out(&answer.text),
+        }
+    }
+}
+
+impl Files for Context {
+    fn read(&self, path: &str) -> Result<Option<Vec<u8>>, String> {
+        match (self.reader)(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.map(Some).map_err(|error| error.to_string()),
+        }
+    }
+
+    fn inspect(&self, path: &str) -> Result<Entry, String> {
+        match (self.inspector)(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Entry::Missing),
+            found => found.map_err(|error| error.to_string()),
         }
     }
 }

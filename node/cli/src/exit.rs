@@ -22,6 +22,8 @@ pub enum Exit {
     Unknown,
     /// A check found a problem: an unhealthy cluster, an invalid configuration, a damaged log.
     CheckFailed,
+    /// The exit code of the program that `service exec` has run.
+    Program(u8),
 }
 
 impl Exit {
@@ -35,6 +37,7 @@ impl Exit {
             Exit::Unavailable => 5,
             Exit::Unknown => 6,
             Exit::CheckFailed => 7,
+            Exit::Program(code) => code,
         }
     }
 }

@@ -91,13 +91,17 @@ async fn spec_diff(spec: &Spec, remote: &Remote) -> Result<String, Error> {
         Err(Error::Remote(error)) if error.code == Code::NotFound => return Ok(String::new()),
         Err(error) => return Err(error),
     };
+    Ok(diff(&now, &spec.clone().replacing(&now)))
+}
+
+pub(super) fn diff(now: &Spec, spec: &Spec) -> String {
     let (mut before, mut after) = (Vec::new(), Vec::new());
     flatten(String::new(), &json!(now), &mut before);
     flatten(String::new(), &json!(spec), &mut after);
     let gone = before.iter().filter(|line| !after.contains(line));
     let new = after.iter().filter(|line| !before.contains(line));
     let gone = gone.map(|line| format!("- {line}\n"));
-    Ok(gone.chain(new.map(|line| format!("+ {line}\n"))).collect())
+    gone.chain(new.map(|line| format!("+ {line}\n"))).collect()
 }
 
 /// The leaves of `value`, each as `path = value`.

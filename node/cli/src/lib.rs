@@ -12,22 +12,26 @@
 
 mod adopt;
 pub mod alias;
+mod apply;
 pub mod archive;
 pub mod args;
 pub mod args_backup;
 pub mod args_fleet;
 pub mod args_secret;
+pub mod args_stack;
 pub mod args_stream;
 pub mod backup;
 pub mod bench;
 pub mod cluster;
 pub mod config;
 mod consume;
+mod container_flags;
 pub mod context;
 mod contexts;
 mod daemon_args;
 mod diagnose;
 pub mod events;
+mod exec;
 pub mod exit;
 mod explain;
 pub mod group;
@@ -44,8 +48,11 @@ mod restart_lock;
 pub mod secret;
 pub mod service;
 mod spec_flags;
+mod stack;
+mod stack_secrets;
 pub mod table;
 mod token;
+mod top;
 pub mod topic;
 mod traffic;
 mod traffic_flags;
@@ -140,6 +147,11 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         Command::Lease(command) => lease::run(command, &remote()?, output, context).await,
         Command::Cluster(command) => cluster::run(command, &remote()?, output, context).await,
         Command::Service(command) => service::run(command, &remote()?, output, context).await,
+        Command::Apply(options) => {
+            Box::pin(apply::run(&options, &remote()?, output, context)).await
+        }
+        Command::Stack(command) => stack::run(command, &remote()?, output, context).await,
+        Command::Top(options) => top::run(&options, &remote()?, output, context).await,
         Command::Node(command) => node::run(command, &remote()?, output, context).await,
         Command::Volume(command) => volume::run(command, &remote()?, output, context).await,
         Command::Secret(command) => secret::run(command, &remote()?, output, context).await,

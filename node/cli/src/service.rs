@@ -10,7 +10,8 @@ use super::{explain, logs, spec_flags, traffic};
 use api_types::etag::{ETag, IfMatch};
 use api_types::operations::{
     ContinueService, CreateService, ListServiceTasks, ListServices, ListTasks, PauseService,
-    PutService, RebalanceService, RemoveService, RollBackService, ScaleService, ShowService,
+    PutService, RebalanceService, RemoveService, RestartService, RollBackService, ScaleService,
+    ShowService,
 };
 use api_types::params::{IF_MATCH, SERVICE};
 use api_types::services::{ScaleRequest, ServiceInfo, TaskInfo};
@@ -26,7 +27,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Poll interval of `--wait`.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub async fn run(
     verb: Service,
@@ -52,6 +53,12 @@ pub async fn run(
             let written = vec![(name, json)];
             return print_and_wait(written, text, wait, remote, output, context).await;
         }
+        Service::Restart { name, wait } => {
+            let json = remote.send(of::<RestartService>(&name)).await?;
+            let text = format!("restarting {name} (version {})\n", field(&json, "version"));
+            return print_and_wait(vec![(name, json)], text, wait, remote, output, context).await;
+        }
+        Service::Exec(options) => return super::exec::run(options, remote, output, context).await,
         Service::Logs(options) => return logs::run(&options, remote, output, context).await,
         Service::Traffic { name } => traffic::traffic(&name, remote).await?,
         Service::Explain(options) => explain::explain(&options, remote).await?,
@@ -81,7 +88,7 @@ pub async fn run(
 }
 
 /// A request for the service `name`.
-fn of<O: Operation>(name: &str) -> Call<O> {
+pub(super) fn of<O: Operation>(name: &str) -> Call<O> {
     Call::new().with(&SERVICE, name)
 }
 
@@ -91,15 +98,23 @@ pub(super) fn read_specs(
     ignore_unsupported: bool,
     context: &Context,
 ) -> Result<Vec<Spec>, Error> {
+    Ok(read_file(name, &context.project(ignore_unsupported), context)?.specs)
+}
+
+pub(super) fn read_file(
+    name: &str,
+    project: &service::project::Project<'_>,
+    context: &Context,
+) -> Result<file::ParsedFile, Error> {
     let bytes = context.read(name)?;
     let text = String::from_utf8(bytes)
         .map_err(|_| Error::usage(format!("{name} is not text"), "use a file in UTF-8"))?;
-    let read = file::read(name, &text, ignore_unsupported)
+    let read = file::read_in(name, &text, project)
         .map_err(|faults| Error::usage(faults.join("\n       "), "nothing was changed"))?;
     for note in &read.notes {
         context.err(&format!("note: {note}\n"));
     }
-    Ok(read.specs)
+    Ok(read)
 }
 
 /// The specification file on the command line, if any.
@@ -214,7 +229,7 @@ async fn update(
         Some(file) => {
             let mut specs = read_specs(file, options.files.ignore_unsupported, context)?;
             select_service(&mut specs, name)?;
-            specs.swap_remove(0)
+            specs.swap_remove(0).replacing(&now.spec)
         }
         None => now.spec.clone(),
     };
@@ -304,7 +319,11 @@ async fn remove(
 }
 
 /// Waits until the last task of a removed service has ended.
-async fn wait_until_removed(name: &str, deadline: Instant, remote: &Remote) -> Result<(), Error> {
+pub(super) async fn wait_until_removed(
+    name: &str,
+    deadline: Instant,
+    remote: &Remote,
+) -> Result<(), Error> {
     loop {
         match remote.send(of::<ShowService>(name)).await {
             Err(error) if error.code == error::Code::NotFound => return Ok(()),
@@ -353,7 +372,7 @@ async fn print_and_wait(
 /// Waits until `name` has converged to `version`, and prints each change of its progress on
 /// standard error. No rollout has watched the tasks of a new service, so they must also run for its
 /// monitor time.
-async fn wait_until_converged(
+pub(super) async fn wait_until_converged(
     name: &str,
     version: u64,
     deadline: Instant,
@@ -370,13 +389,14 @@ async fn wait_until_converged(
             told = line;
         }
         let monitor_ms = match now.rollout.phase {
-            Phase::None => now.spec.update.monitor_ms,
+            Phase::None if now.completed_tasks < now.desired_tasks => now.spec.update.monitor_ms,
             _ => 0,
         };
         if now.converged {
             let since = *converged_since.get_or_insert(remote.clock.now());
             if remote.clock.now() >= since.plus(Duration::from_millis(monitor_ms)) {
-                return check_rolled_back(&now, version);
+                check_rolled_back(&now, version)?;
+                return check_job(&now, remote).await;
             }
         } else {
             converged_since = None;
@@ -394,6 +414,25 @@ async fn wait_until_converged(
             return Err(Error::local(message, hint));
         }
         remote.clock.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// A job that is never restarted has also converged if it has failed.
+pub(super) async fn check_job(now: &ServiceInfo, remote: &Remote) -> Result<(), Error> {
+    if now.completed_tasks == 0 || now.spec.schedule.is_some() {
+        return Ok(());
+    }
+    let name = &now.name;
+    let (answer, _) = remote.list(of::<ListServiceTasks>(name)).await?;
+    let mut tasks = visible_tasks(answer.tasks, false).into_iter();
+    match tasks.find(|task| task.state == service::State::Failed) {
+        Some(task) => Err(Error::local(
+            format!("{name} has failed: {}", exit_text(&task)),
+            format!(
+                "see `seaworthy service logs {name} --all`; to run it again: seaworthy service restart {name}"
+            ),
+        )),
+        None => Ok(()),
     }
 }
 
@@ -441,7 +480,7 @@ fn phase(phase: Phase) -> Option<&'static str> {
     }
 }
 
-async fn show(name: &str, remote: &Remote) -> Result<ServiceInfo, Error> {
+pub(super) async fn show(name: &str, remote: &Remote) -> Result<ServiceInfo, Error> {
     let (answer, _) = remote.call(of::<ShowService>(name)).await?;
     Ok(answer.service)
 }
@@ -481,6 +520,7 @@ fn state_text(one: &ServiceInfo) -> &'static str {
     match one.rollout.phase {
         _ if one.removing => "removing",
         _ if one.rebalancing => "rebalancing",
+        _ if one.spec.schedule.is_some() => "scheduled",
         _ if one.converged => "converged",
         Phase::Running | Phase::Paused | Phase::RollingBack => {
             phase(one.rollout.phase).unwrap_or("converging")
@@ -492,7 +532,9 @@ fn state_text(one: &ServiceInfo) -> &'static str {
 /// Image and command, for a table cell.
 fn image_and_command(spec: &Spec) -> String {
     let image = spec.image.clone().into_iter();
-    let words: Vec<String> = image.chain(spec.command.iter().cloned()).collect();
+    let words: Vec<String> = image
+        .chain(spec.command.iter().chain(&spec.container.args).cloned())
+        .collect();
     table::cell(Some(words.join(" ").into_bytes()))
 }
 
@@ -522,6 +564,11 @@ async fn inspect(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {
         ("created", table::time(one.created_ms)),
         ("updated", table::time(one.updated_ms)),
     ];
+    if let Some(schedule) = &one.spec.schedule {
+        let schedule = service::schedule::Schedule::parse(schedule).ok();
+        let next_ms = schedule.and_then(|schedule| schedule.next_ms(remote.clock.wall_ms()));
+        rows.extend(next_ms.map(|at_ms| ("next run", table::time(at_ms))));
+    }
     if let Some(version) = one.previous_version {
         rows.push(("rollback to", format!("version {version}")));
     }
@@ -545,7 +592,7 @@ async fn tasks(
 }
 
 /// Tasks that have not ended; for slots where all have ended, the newest one.
-fn visible_tasks(tasks: Vec<TaskInfo>, all: bool) -> Vec<TaskInfo> {
+pub(super) fn visible_tasks(tasks: Vec<TaskInfo>, all: bool) -> Vec<TaskInfo> {
     let slot = |task: &TaskInfo| (task.service_id, task.slot);
     let alive = tasks.iter().filter(|task| !task.state.is_end());
     let mut seen: BTreeSet<_> = alive.map(slot).collect();

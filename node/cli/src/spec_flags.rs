@@ -38,6 +38,9 @@ pub struct SpecFlags {
     /// Working directory
     #[arg(long, value_name = "DIR", help_heading = SERVICE_HEADING)]
     pub workdir: Option<String>,
+    /// Run only at these times (cron, UTC), such as "30 2 * * *"
+    #[arg(long, value_name = "TIMES", help_heading = SERVICE_HEADING)]
+    pub schedule: Option<String>,
     /// Set a label; repeat for several
     #[arg(long, short, value_name = "KEY=VALUE", value_parser = pair, help_heading = SERVICE_HEADING)]
     pub label: Vec<(String, String)>,
@@ -49,8 +52,9 @@ pub struct SpecFlags {
     #[arg(long, short, value_name = "PORT[:TARGET|/host]", value_parser = port, help_heading = PLACEMENT_HEADING)]
     pub publish: Vec<Port>,
     /// Mount a volume for one task at a time or, with :shared, for all tasks of its worker. Without
-    /// an image, the task finds it at the path in SEAWORTHY_VOLUME_NAME instead
-    #[arg(long, value_name = "NAME:TARGET[:shared]", value_parser = mount, help_heading = PLACEMENT_HEADING)]
+    /// an image, the task finds it at the path in SEAWORTHY_VOLUME_NAME instead. Other options:
+    /// ro, and per-replica for a volume NAME-SLOT for each replica
+    #[arg(long, value_name = "NAME:TARGET[:OPTION,...]", value_parser = mount, help_heading = PLACEMENT_HEADING)]
     pub volume: Vec<service::spec::Mount>,
     /// Provide a secret to the tasks as a file [default name: the name of the secret]
     #[arg(long, value_name = "NAME[:FILE]", value_parser = secret, help_heading = PLACEMENT_HEADING)]
@@ -147,6 +151,8 @@ pub struct SpecFlags {
     #[arg(long, value_name = "PERCENT,...", value_delimiter = ',', help_heading = ROLLOUT_HEADING)]
     pub update_canary: Vec<u32>,
     #[command(flatten)]
+    pub container: super::container_flags::ContainerFlags,
+    #[command(flatten)]
     pub traffic: TrafficFlags,
     /// Command and arguments; with an image, they replace those of the image
     #[arg(last = true, value_name = "COMMAND", help_heading = SERVICE_HEADING)]
@@ -156,6 +162,7 @@ pub struct SpecFlags {
 /// Applies `flags` to `spec`. Fields without a flag stay unchanged.
 pub(super) fn apply(flags: &SpecFlags, spec: &mut Spec) -> Result<(), Error> {
     apply_task(flags, spec);
+    flags.container.apply(&mut spec.container);
     apply_placement(flags, spec);
     flags.traffic.apply(&mut spec.traffic);
     apply_health(flags, spec)?;
@@ -173,8 +180,15 @@ fn apply_task(flags: &SpecFlags, spec: &mut Spec) {
     if let Some(dir) = &flags.workdir {
         spec.working_dir = Some(dir.clone());
     }
+    if flags.schedule.is_some() {
+        spec.schedule.clone_from(&flags.schedule);
+        if spec.restart.condition == RestartCondition::Always {
+            spec.restart.condition = RestartCondition::Never;
+        }
+    }
     if !flags.command.is_empty() {
         spec.command.clone_from(&flags.command);
+        spec.container.args.clear();
     }
     spec.env.extend(flags.env.iter().cloned());
     spec.env.retain(|key, _| !flags.env_rm.contains(key));
@@ -319,7 +333,7 @@ fn set<T>(field: &mut T, value: Option<T>) {
     }
 }
 
-fn replace<T: Clone>(list: &mut Vec<T>, given: &[T]) {
+pub(super) fn replace<T: Clone>(list: &mut Vec<T>, given: &[T]) {
     if !given.is_empty() {
         *list = given.to_vec();
     }
@@ -360,25 +374,29 @@ fn port(text: &str) -> Result<Port, String> {
     })
 }
 
-/// Parses `NAME:TARGET` or `NAME:TARGET:shared`.
+/// Parses `NAME:TARGET` or `NAME:TARGET:OPTION,...`.
 fn mount(text: &str) -> Result<service::spec::Mount, String> {
     let parts: Vec<&str> = text.split(':').collect();
-    let (volume, target, shared) = match parts[..] {
-        [volume, target] => (volume, target, false),
-        [volume, target, "shared"] => (volume, target, true),
+    let is_option = |word| matches!(word, "shared" | "ro" | "per-replica");
+    let (volume, target, options) = match parts[..] {
+        [volume, target] => (volume, target, ""),
+        [volume, target, options] if options.split(',').all(is_option) => (volume, target, options),
         _ => {
             return Err(format!(
-                "\"{text}\" is not NAME:TARGET or NAME:TARGET:shared"
+                "\"{text}\" is not NAME:TARGET or NAME:TARGET:shared; other options are ro and per-replica"
             ));
         }
     };
     if volume.is_empty() || target.is_empty() {
         return Err(format!("\"{text}\" has no volume name or no target"));
     }
+    let has = |option| options.split(',').any(|word| word == option);
     Ok(service::spec::Mount {
         volume: volume.to_owned(),
         target: target.to_owned(),
-        shared,
+        shared: has("shared"),
+        read_only: has("ro"),
+        per_replica: has("per-replica"),
     })
 }
 

@@ -21,9 +21,11 @@ mod start;
 mod wal;
 mod worker;
 
+use cli::context::Entry;
 use cli::{Context, HostCommand};
 use rt::{TaskGroup, real};
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -72,6 +74,7 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     .variables(std::env::vars_os().filter_map(text).collect())
     .input(Box::new(io::stdin()))
     .reader(Box::new(read))
+    .inspector(inspect)
     .with_storage(Box::new(restore::open_storage))
     .with_host(Box::new(|command| Box::pin(host(command))));
     let has_private_copies = has_command(&args, &["backup"]);
@@ -146,6 +149,30 @@ fn read(name: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     io::stdin().read_to_end(&mut bytes)?;
     Ok(bytes)
+}
+
+fn inspect(path: &str) -> io::Result<Entry> {
+    let found = std::fs::symlink_metadata(path)?;
+    if found.is_file() {
+        return Ok(Entry::File {
+            bytes: found.len(),
+            is_executable: found.mode() & 0o100 != 0,
+        });
+    }
+    if !found.is_dir() {
+        return Ok(Entry::Special);
+    }
+    let absolute = std::fs::canonicalize(path)?;
+    let entries =
+        std::fs::read_dir(path)?.map(|entry| Ok(entry?.file_name().display().to_string()));
+    Ok(Entry::Dir {
+        name: absolute
+            .file_name()
+            .unwrap_or_default()
+            .display()
+            .to_string(),
+        entries: entries.collect::<io::Result<_>>()?,
+    })
 }
 
 async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {

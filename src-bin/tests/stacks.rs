@@ -1,0 +1,217 @@
+//! A stack and the daily commands, with real processes. `ci/containers` does this with containers.
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    clippy::disallowed_macros,
+    clippy::unwrap_used,
+    reason = "these tests run the program as the operating system does"
+)]
+
+mod common;
+
+use common::{PROGRAM, Server, ask, free_ports, logged, signal, three, whole};
+use serde_json::Value;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::{Child, Command};
+
+/// `web` fails unless `set_up` has ended before it starts.
+const COMPOSE: &str = r#"
+x-fast: &fast {update_config: {monitor: 100ms, parallelism: 2}}
+secrets: {password: {file: password}}
+volumes: {data: {x-per-replica: true}}
+services:
+  web:
+    command: sh -c 'test -e $HERE/done && exec sleep 1000'
+    restart: 'no'
+    environment: [GREETING]
+    secrets: [password]
+    volumes: ['data:/data']
+    deploy: {<<: *fast, replicas: 2}
+    depends_on: {set_up: {condition: service_completed_successfully}}
+  set_up:
+    command: sh -c 'sleep 0.5; test -e $HERE/allowed && touch $HERE/done'
+    deploy: *fast
+"#;
+const EXTRA: &str = "  extra: {command: date, x-schedule: '0 0 29 2 *'}\n";
+
+/// The command line, in the directory of the project.
+struct Shell {
+    dir: PathBuf,
+    manager: SocketAddr,
+}
+
+impl Shell {
+    /// Both outputs of a command that must exit with `code`. After ` -- ` comes a shell script.
+    #[track_caller]
+    fn run(&self, line: &str, code: i32) -> String {
+        let mut command = Command::new(PROGRAM);
+        command
+            .env_clear()
+            .current_dir(&self.dir)
+            .env("HERE", &self.dir)
+            .env("SEAWORTHY_TIMEOUT", "60s");
+        command.env("SEAWORTHY_ENDPOINTS", format!("http://{}", self.manager));
+        match line.split_once(" -- ") {
+            Some((words, script)) => command
+                .args(words.split(' '))
+                .args(["--", "sh", "-c", script]),
+            None => command.args(line.split(' ')),
+        };
+        let done = command.output().unwrap();
+        let text = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
+        assert_eq!(done.status.code(), Some(code), "{line}: {text}");
+        text
+    }
+
+    #[track_caller]
+    fn says(&self, line: &str, code: i32, part: &str) {
+        let text = self.run(line, code);
+        assert!(text.contains(part), "{line}: {text}");
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        fs::write(self.dir.join(file), text).unwrap();
+    }
+}
+
+struct Worker(Child);
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        signal(self.0.id(), "QUIT");
+        self.0.wait().unwrap();
+    }
+}
+
+#[test]
+fn a_stack_follows_its_file() {
+    let root = tempfile::tempdir().unwrap();
+    let mut servers = three(root.path());
+    servers.iter_mut().for_each(Server::start);
+    whole(&servers);
+    let (manager, listen) = (servers[0].http, free_ports(1)[0]);
+    let token: Value = ask(manager, "POST", "/v1/tokens", "{}").unwrap();
+    let token = token["token"].as_str().unwrap();
+    let line = format!(
+        "worker start --join http://{manager} --token {token} --name w1 --listen {listen} --data-dir"
+    );
+    let mut worker = logged(PROGRAM, root.path());
+    let _worker = Worker(
+        worker
+            .args(line.split(' '))
+            .arg(root.path().join("w1"))
+            .spawn()
+            .unwrap(),
+    );
+    let shell = Shell {
+        dir: root.path().join("shop"),
+        manager,
+    };
+    fs::create_dir(&shell.dir).unwrap();
+    creates(&shell);
+    runs_daily_commands(&shell, listen);
+    changes_and_removes(&shell);
+}
+
+fn creates(shell: &Shell) {
+    shell.write("c.yaml", &[COMPOSE, EXTRA].concat());
+    shell.write(".env", "GREETING=hello\n");
+    shell.write("password", "one");
+    shell.run("service create shop-web -n 0 -- true", 0);
+    shell.says("apply -f c.yaml", 4, "belongs to no stack");
+    shell.run("service rm shop-web", 0);
+    shell.says("apply -f c.yaml --dry-run", 0, "shop-web would be created");
+    shell.run("stack rm shop", 3);
+    shell.says("apply -f c.yaml", 1, "shop-set-up has failed");
+    shell.run("service inspect shop-web", 3);
+    shell.write("allowed", "");
+    shell.run("service restart shop-set-up", 0);
+    shell.says("apply -f c.yaml --wait", 0, "shop-web created");
+    shell.says("stack ls", 0, "2/2");
+    shell.says("service ls", 0, "scheduled");
+    let tasks = shell.run("stack ps shop", 0);
+    assert!(
+        tasks.contains("shop-web") && !tasks.contains("shop-extra"),
+        "{tasks}"
+    );
+}
+
+fn runs_daily_commands(shell: &Shell, worker: SocketAddr) {
+    assert_eq!(
+        shell.run("exec shop-web -- echo $GREETING; echo no >&2; exit 9", 9),
+        "hello\nno\n"
+    );
+    assert_eq!(
+        shell
+            .run("exec shop-web -- head -c 1200000 /dev/zero", 0)
+            .len(),
+        1_200_000
+    );
+    let task = || shell.run("exec shop-web.2 -- printf $SEAWORTHY_TASK", 0);
+    let before = task();
+    let direct = ask::<Value>(
+        worker,
+        "POST",
+        &format!("/v1/tasks/{before}/exec"),
+        r#"{"command":["true"]}"#,
+    );
+    assert!(direct.unwrap_err().to_string().contains("only managers"));
+    shell.run(
+        "exec shop-web.2 -- touch $SEAWORTHY_VOLUME_SHOP_DATA/two",
+        0,
+    );
+    // A program must not use the volume beside the next task.
+    std::thread::scope(|scope| {
+        let started = shell.dir.join("started");
+        let line = format!(
+            "exec shop-web.2 -- touch {}; exec sleep 200",
+            started.display()
+        );
+        scope.spawn(move || shell.run(&line, 137));
+        common::until(std::time::Duration::from_secs(90), "exec", || {
+            started.exists().then_some(())
+        });
+        shell.run("service restart shop-web --wait", 0);
+    });
+    assert_ne!(task(), before);
+    let files = [1, 2].map(|slot| {
+        shell.run(
+            &format!("exec shop-web.{slot} -- ls $SEAWORTHY_VOLUME_SHOP_DATA"),
+            0,
+        )
+    });
+    assert_eq!(files, ["", "two\n"]);
+    let top: Value = serde_json::from_str(&shell.run("top --by service --output json", 0)).unwrap();
+    assert_eq!(top["usage"][0]["tasks"], 2, "{top}");
+    assert!(
+        top["usage"][0]["memory_bytes"].as_u64() > Some(100_000),
+        "{top}"
+    );
+}
+
+fn changes_and_removes(shell: &Shell) {
+    assert_eq!(
+        shell.run("apply -f c.yaml", 0).matches("unchanged").count(),
+        3
+    );
+    shell.run("service create shop-other -n 0 -- true", 0);
+    shell.write("c.yaml", COMPOSE);
+    shell.write("password", "two");
+    shell.says("apply -f c.yaml", 2, "would remove shop-extra,");
+    shell.says(
+        "apply -f c.yaml --name shop --wait",
+        0,
+        "shop-extra removed",
+    );
+    let password = || shell.run("exec shop-web -- cat $SEAWORTHY_SECRETS/password", 0);
+    assert_eq!(password(), "two");
+    shell.run("service rollback shop-web --wait", 0);
+    assert_eq!(password(), "one");
+    shell.run("stack rm shop", 0);
+    shell.run("service inspect shop-web", 3);
+    shell.run("service inspect shop-other", 0);
+    assert!(!shell.run("secret ls", 0).contains("shop"));
+    shell.says("volume ls", 0, "shop-data-2");
+}
