@@ -125,9 +125,9 @@ fn creates(shell: &Shell) {
     shell.says("apply -f c.yaml --dry-run", 0, "shop-web would be created");
     shell.run("stack rm shop", 3);
     shell.says("apply -f c.yaml", 1, "shop-set-up has failed");
+    shell.says("apply -f c.yaml", 1, "shop-set-up restarted");
     shell.run("service inspect shop-web", 3);
     shell.write("allowed", "");
-    shell.run("service restart shop-set-up", 0);
     shell.says("apply -f c.yaml --wait", 0, "shop-web created");
     shell.says("stack ls", 0, "2/2");
     shell.says("service ls", 0, "scheduled");
@@ -199,12 +199,9 @@ fn changes_and_removes(shell: &Shell) {
     shell.run("service create shop-other -n 0 -- true", 0);
     shell.write("c.yaml", COMPOSE);
     shell.write("password", "two");
-    shell.says("apply -f c.yaml", 2, "would remove shop-extra,");
-    shell.says(
-        "apply -f c.yaml --name shop --wait",
-        0,
-        "shop-extra removed",
-    );
+    shell.write("other.yaml", COMPOSE);
+    shell.says("apply -f other.yaml", 2, "may be another project");
+    shell.says("apply -f c.yaml --wait", 0, "shop-extra removed");
     let password = || shell.run("exec shop-web -- cat $SEAWORTHY_SECRETS/password", 0);
     assert_eq!(password(), "two");
     shell.run("service rollback shop-web --wait", 0);

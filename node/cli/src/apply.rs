@@ -9,13 +9,14 @@ use super::context::Context;
 use super::exit::{Error, Exit};
 use super::remote::Remote;
 use super::service::{
-    POLL_INTERVAL, check, check_job, of, read_file, show, wait_until_converged, wait_until_removed,
+    POLL_INTERVAL, check, check_job, failed_task, of, read_file, show, wait_until_converged,
+    wait_until_removed,
 };
 use super::stack::{remove_service, services_with_prefix, unchanged};
 use super::{explain, stack_secrets};
 use api_types::Call;
 use api_types::operations::{
-    CreateSecret, CreateService, PlanService, PutService, ShowSecret, ShowVolume,
+    CreateSecret, CreateService, PlanService, PutService, RestartService, ShowSecret, ShowVolume,
 };
 use api_types::params::{IF_MATCH, SECRET, VOLUME};
 use api_types::services::ServiceInfo;
@@ -28,6 +29,8 @@ use service::Spec;
 use service::project::{Condition, Dependency, Project, Stack};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The label with [`Stack::origin`].
+const ORIGIN_LABEL: &str = "seaworthy.compose-file";
 /// Services that `--wait` watches at the same time.
 const WATCHED_MAX: usize = 16;
 
@@ -102,13 +105,22 @@ fn read(options: &ApplyStack, context: &Context) -> Result<(Stack, Vec<Spec>), E
             }
         }
     }
-    Ok((file.stack.unwrap_or_default(), file.specs))
+    let (stack, mut specs) = (file.stack.unwrap_or_default(), file.specs);
+    for spec in &mut specs {
+        spec.labels.extend(
+            stack
+                .origin
+                .clone()
+                .map(|path| (ORIGIN_LABEL.to_owned(), path)),
+        );
+    }
+    Ok((stack, specs))
 }
 
 impl Run<'_> {
     async fn apply(&mut self, specs: &mut [Spec]) -> Result<(), Error> {
         self.load(specs).await?;
-        self.check_removals()?;
+        self.check_origin()?;
         self.check_volumes(specs).await?;
         self.check_external(specs).await?;
         let secrets = stack_secrets::resolve(&self.stack, specs, self.remote).await?;
@@ -162,6 +174,9 @@ impl Run<'_> {
                 }
                 Some(spec) => {
                     *spec = spec.clone().replacing(&old.spec);
+                    if !self.stack.name.is_empty() {
+                        keep_settings_without_keys(spec, &old.spec);
+                    }
                     self.existing.push(old);
                 }
                 None if old.spec.stack.as_ref() == Some(&self.stack.name) => self.surplus.push(old),
@@ -171,22 +186,21 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The name of a directory, such as `app`, is too little evidence to remove services.
-    fn check_removals(&self) -> Result<(), Error> {
-        let names = self.surplus.iter().filter(|old| !old.removing);
-        let (names, stack) = (
-            Vec::from_iter(names.map(|old| &*old.name)).join(", "),
-            &self.stack.name,
-        );
-        if names.is_empty() || !self.stack.is_name_guessed || self.options.dry_run {
+    /// The name of a directory, such as `app`, is too little evidence to replace services.
+    fn check_origin(&self) -> Result<(), Error> {
+        let Stack { name, origin, .. } = &self.stack;
+        let mut own = self.existing.iter().chain(&self.surplus);
+        if origin.is_none()
+            || own.all(|old| old.removing || old.spec.labels.get(ORIGIN_LABEL) == origin.as_ref())
+        {
             return Ok(());
         }
         Err(Error::usage(
             format!(
-                "this would remove {names}, and only the directory says that the file is stack {stack}"
+                "stack {name} exists, and may be another project: it was applied from another path, or by name"
             ),
             format!(
-                "nothing was changed; to confirm, use --name {stack}, or write `name: {stack}` in the file"
+                "to change it, use --name {name} or write `name: {name}` in the file; otherwise use another name"
             ),
         ))
     }
@@ -264,6 +278,19 @@ impl Run<'_> {
         let name = &spec.name;
         let old = self.existing.iter().find(|old| old.name == *name);
         let (action, version, diff) = match old {
+            Some(old) if old.spec == *spec && self.is_failed_dependency(old).await? => {
+                let mut version = old.version;
+                if !self.options.dry_run {
+                    self.wait_for_dependencies(name).await?;
+                    version = self
+                        .remote
+                        .call(of::<RestartService>(name))
+                        .await?
+                        .0
+                        .version;
+                }
+                ("restarted", version, String::new())
+            }
             Some(old) if old.spec == *spec => ("unchanged", old.version, String::new()),
             Some(old) if self.options.dry_run => ("updated", 0, explain::diff(&old.spec, spec)),
             None if self.options.dry_run => ("created", 0, String::new()),
@@ -289,6 +316,14 @@ impl Run<'_> {
         self.versions.insert(name.clone(), version);
         self.report("service", name, action, &diff);
         Ok(())
+    }
+
+    /// Whether `job` has failed, and another service needs its success.
+    async fn is_failed_dependency(&self, job: &ServiceInfo) -> Result<bool, Error> {
+        let mut all = self.stack.dependencies.iter();
+        let is_needed =
+            all.any(|one| one.needs == job.name && one.condition == Condition::Completed);
+        Ok(is_needed && failed_task(job, self.remote).await?.is_some())
     }
 
     async fn remove(&mut self, is_chosen: impl Fn(&Spec) -> bool) -> Result<(), Error> {
@@ -332,7 +367,10 @@ impl Run<'_> {
                 Condition::Completed => ("completed", now.converged && now.running_tasks == 0),
             };
             let why = match now.rollout.phase {
-                Phase::Paused => "its rollout is paused",
+                Phase::Paused => {
+                    check_job(&now, self.remote).await?;
+                    "its rollout is paused"
+                }
                 Phase::RollingBack | Phase::RolledBack
                     if self.versions.get(needs) != Some(&now.version) =>
                 {
@@ -393,6 +431,13 @@ impl Run<'_> {
                     .out(&format!("{kind} {name} {would}{action}\n{diff}")),
             );
         }
+    }
+}
+
+/// Keeps what operators have set with `service update`, and what a Compose file cannot say.
+fn keep_settings_without_keys(new: &mut Spec, old: &Spec) {
+    if new.published_ports().next().is_some() {
+        new.traffic.clone_from(&old.traffic);
     }
 }
 

@@ -11,8 +11,7 @@ Examples:
   seaworthy apply -f compose.yaml --name shop --wait
 
 The service `db` of the stack `shop` is called shop-db. Services of the stack that are no longer in
-the file are removed, if the file or --name names the stack. Volumes are never removed. After an
-interruption, run the command again.")]
+the file are removed; volumes never are. After an interruption, run the command again.")]
 pub struct ApplyStack {
     /// Compose file, or the specification of one service; - for standard input
     #[arg(long, short, value_name = "FILE")]

@@ -417,15 +417,24 @@ pub(super) async fn wait_until_converged(
     }
 }
 
+/// A task of a job that has failed and is not tried again.
+pub(super) async fn failed_task(
+    job: &ServiceInfo,
+    remote: &Remote,
+) -> Result<Option<TaskInfo>, Error> {
+    if job.completed_tasks == 0 && job.rollout.phase != Phase::Paused || job.spec.schedule.is_some()
+    {
+        return Ok(None);
+    }
+    let (answer, _) = remote.list(of::<ListServiceTasks>(&job.name)).await?;
+    let mut tasks = visible_tasks(answer.tasks, false).into_iter();
+    Ok(tasks.find(|task| task.state == service::State::Failed))
+}
+
 /// A job that is never restarted has also converged if it has failed.
 pub(super) async fn check_job(now: &ServiceInfo, remote: &Remote) -> Result<(), Error> {
-    if now.completed_tasks == 0 || now.spec.schedule.is_some() {
-        return Ok(());
-    }
     let name = &now.name;
-    let (answer, _) = remote.list(of::<ListServiceTasks>(name)).await?;
-    let mut tasks = visible_tasks(answer.tasks, false).into_iter();
-    match tasks.find(|task| task.state == service::State::Failed) {
+    match failed_task(now, remote).await? {
         Some(task) => Err(Error::local(
             format!("{name} has failed: {}", exit_text(&task)),
             format!(

@@ -442,7 +442,7 @@ mod tests {
         assert!(port("0").is_err() && port("a:1").is_err() && port("70000").is_err());
         assert!(mount("data:/d").is_ok_and(|mount| !mount.shared));
         assert!(mount("data:/d:shared").is_ok_and(|mount| mount.shared));
-        assert!(mount("data").is_err() && mount(":/d").is_err() && mount("a:b:ro").is_err());
+        assert!(mount("data").is_err() && mount(":/d").is_err() && mount("a:b:xx").is_err());
         assert_eq!(http("8080/a/b"), Ok((8080, "/a/b".to_owned())));
         assert_eq!(http("8080"), Ok((8080, "/".to_owned())));
         assert!(http("/health").is_err());

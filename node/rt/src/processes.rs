@@ -160,6 +160,10 @@ pub trait ProcessesDriver: Send + Sync {
     /// character that is not a letter, digit, `-`, `_` or `.`. The first process with a marker is
     /// the one that was started with it; the others are its descendants.
     fn marked(&self, prefix: &str) -> BoxFuture<'static, io::Result<Vec<MarkedProcess>>>;
+    /// Kills the descendants of a process, whichever cgroups and variables they have.
+    fn kill_descendants(&self, _root: ProcessId) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
+    }
     /// The usage of those of `roots` that can be measured.
     fn usage(
         &self,
@@ -200,6 +204,11 @@ impl Processes {
     /// See [`ProcessesDriver::wait`].
     pub async fn wait(&self, process: ProcessId) -> ExitInfo {
         self.0.wait(process).await
+    }
+
+    /// See [`ProcessesDriver::kill_descendants`].
+    pub async fn kill_descendants(&self, root: ProcessId) -> io::Result<()> {
+        self.0.kill_descendants(root).await
     }
 
     /// See [`ProcessesDriver::usage`].

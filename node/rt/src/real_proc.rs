@@ -9,6 +9,7 @@
 )]
 
 use super::processes::{ProcessId, Usage};
+use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -116,8 +117,8 @@ pub(super) fn all() -> io::Result<Vec<u32>> {
     Ok(pids)
 }
 
-/// What each of `roots` and its descendants use.
-pub(super) fn usage(roots: &[ProcessId]) -> io::Result<BTreeMap<ProcessId, Usage>> {
+/// The children of each process, with their processor time in ticks.
+fn children() -> io::Result<BTreeMap<u32, Vec<(u32, u64)>>> {
     let mut children: BTreeMap<u32, Vec<(u32, u64)>> = BTreeMap::new();
     for pid in all()? {
         // An unreadable process, such as one of another user, is left out.
@@ -128,6 +129,26 @@ pub(super) fn usage(roots: &[ProcessId]) -> io::Result<BTreeMap<ProcessId, Usage
                 .push((pid, stat.cpu_ticks));
         }
     }
+    Ok(children)
+}
+
+pub(super) fn kill_descendants(root: ProcessId) -> io::Result<()> {
+    let mut children = children()?;
+    let mut open = Vec::from_iter(Stat::of_process(root, boot())?.map(|_| root.pid));
+    while let Some(parent) = open.pop() {
+        for (pid, _) in children.remove(&parent).unwrap_or_default() {
+            open.push(pid);
+            if let Some(pid) = Pid::from_raw(pid.cast_signed()) {
+                kill_process(pid, Signal::KILL).unwrap_or(()); // It may have ended.
+            }
+        }
+    }
+    Ok(())
+}
+
+/// What each of `roots` and its descendants use.
+pub(super) fn usage(roots: &[ProcessId]) -> io::Result<BTreeMap<ProcessId, Usage>> {
+    let mut children = children()?;
     let (mut found, boot) = (BTreeMap::new(), boot());
     for &root in roots {
         let Ok(Some(stat)) = Stat::of_process(root, boot) else {

@@ -135,6 +135,12 @@ impl ProcessesDriver for OsProcesses {
         Box::pin(async move { this.marked(&prefix).await })
     }
 
+    fn kill_descendants(&self, root: ProcessId) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(real_proc::on_thread(move || {
+            real_proc::kill_descendants(root)
+        }))
+    }
+
     fn usage(
         &self,
         roots: Vec<ProcessId>,

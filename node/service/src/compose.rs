@@ -118,16 +118,20 @@ fn named_stack(root: &Node, report: &Report) -> Result<Stack, String> {
         .name
         .or(variable)
         .or_else(|| field(root, "name")?.text());
-    let name = match (given, local::inspect(".", report)) {
-        (Some(name), _) => dashed(name),
-        (None, Ok(Entry::Dir { name, .. })) if report.file != "-" => dashed(&name),
+    let (name, origin) = match (given, local::inspect(".", report)) {
+        (Some(name), _) => (dashed(name), None),
+        (None, Ok(Entry::Dir { path, .. })) if report.file != "-" => {
+            let [dir, file] =
+                [&path, &report.file].map(|path| path.rsplit('/').next().unwrap_or_default());
+            (dashed(dir), Some(format!("{path}/{file}")))
+        }
         _ => return Err("the stack has no name: set `name` in the file, or use --name".to_owned()),
     };
     crate::check::name("the stack's name", &name).map_err(|why| why + "; use --name")?;
     match name.len() <= STACK_NAME_LEN_MAX {
         true => Ok(Stack {
             name,
-            is_name_guessed: given.is_none(),
+            origin,
             ..Stack::default()
         }),
         false => Err(format!(

@@ -40,9 +40,9 @@ pub enum Entry {
         bytes: u64,
         is_executable: bool,
     },
-    /// A directory, with the last part of its absolute path.
+    /// A directory, with its absolute path.
     Dir {
-        name: String,
+        path: String,
         entries: Vec<String>,
     },
     /// A symbolic link, a socket or a device.
@@ -53,8 +53,9 @@ pub enum Entry {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Stack {
     pub name: String,
-    /// Whether the name is only that of the file's directory, which other projects may have too.
-    pub is_name_guessed: bool,
+    /// The absolute path of the file, if the name is only that of its directory. Other projects may
+    /// have directories of the same name.
+    pub origin: Option<String>,
     /// Values that must be stored as secrets, by the provisional names in the specifications.
     pub uploads: BTreeMap<String, Upload>,
     pub dependencies: Vec<Dependency>,

@@ -169,6 +169,10 @@ impl ProcessExecutor {
                 (Ok(exit), _) => break Ok(exit.code.unwrap_or(128 + exit.signal.unwrap_or(0))),
                 (Err(_), Ok(())) => {}
                 (Err(_), Err(error)) => {
+                    // In a container, programs such as `su` remove the marker.
+                    if let Err(error) = self.processes.kill_descendants(process).await {
+                        tracing::warn!(%process, %error, "cannot kill a program of `exec`");
+                    }
                     self.kill_marked(mark).await;
                     self.kill(process);
                     ending.await;

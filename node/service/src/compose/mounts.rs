@@ -21,7 +21,7 @@ pub(super) fn port(path: &str, node: &Node, report: &mut Report) -> Option<Port>
     let [host, target] = parts[..] else {
         let why = match parts.len() {
             1 => "random host ports are not supported: write HOST:TARGET",
-            _ => "the task itself chooses its listen address",
+            _ => "a port cannot be published on one address: use `expose`",
         };
         report.unsupported(node.line, path, why);
         return None;
@@ -107,7 +107,7 @@ fn long_port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
                 report.unsupported(
                     key.line,
                     &path,
-                    "the task itself chooses its listen address",
+                    "a port cannot be published on one address: use `expose`",
                 );
             }
             _ => report.unknown(key, &path),

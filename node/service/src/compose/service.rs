@@ -79,6 +79,10 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("volumes_from", "list the volumes under `volumes`"),
 ];
 
+/// Default of `start_period`. Docker Compose never stops an unhealthy container, so files do not
+/// allow for the first start of a database. The first successful check ends this time.
+const START_PERIOD_MS: u64 = 300_000;
+
 /// Converts one service.
 pub(super) fn read(name: &Key, node: &Node, defined: &Defined, report: &mut Report) -> Spec {
     let mut reading = ServiceReader {
@@ -288,6 +292,7 @@ fn health(path: &str, node: &Node, report: &mut Report) -> Option<Health> {
     let mut health = Health::new(HealthCheck::Exec {
         command: Vec::new(),
     });
+    health.start_period_ms = START_PERIOD_MS;
     let fields = report.map(path, node);
     for (key, node) in fields {
         let path = format!("{path}.{}", key.name);

@@ -33,7 +33,7 @@ impl Files for Memory<'_> {
         Ok(match entries.is_empty() && dir != "./" {
             true => Entry::Missing,
             false => Entry::Dir {
-                name: "My_Shop".to_owned(),
+                path: "/a/My_Shop".to_owned(),
                 entries,
             },
         })

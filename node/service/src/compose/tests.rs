@@ -81,6 +81,7 @@ fn supported_keys_are_converted() {
     assert_eq!(mounts, [("data", true), ("shared-cache", true)]);
     let health = web.health.as_ref().unwrap();
     assert_eq!((health.interval_ms, health.retries), (90_000, 5));
+    assert_eq!(health.start_period_ms, 300_000);
     let HealthCheck::Exec { command } = &health.check else {
         panic!("{health:?}")
     };
@@ -155,7 +156,7 @@ const WRONG: &[(&str, usize, &str)] = &[
     (
         "    ports: ['127.0.0.1:80:80']\n",
         4,
-        "chooses its listen address",
+        "cannot be published on one address",
     ),
     ("    ports: ['53:53/udp']\n", 4, "only TCP"),
     ("    ports: ['3000-3005:3000-3005']\n", 4, "port ranges"),

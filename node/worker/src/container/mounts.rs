@@ -101,7 +101,8 @@ pub(super) fn fill_volume(
     };
     // The copy is made outside of the volume, where no other task can replace its paths by links.
     let name = volume.file_name().unwrap_or_default().display();
-    let copy = volume.with_file_name(format!(".new-{name}"));
+    let [part, copy] =
+        ["part", "copy"].map(|kind| volume.with_file_name(format!(".{kind}-{name}")));
     let is_mounted = fs::metadata(volume)?.dev() != fs::metadata(volume.join(".."))?.dev();
     // Tasks that share the volume are prepared at the same time.
     let lock = rustix::fs::open(
@@ -110,12 +111,16 @@ pub(super) fn fill_volume(
         rustix::fs::Mode::empty(),
     )?;
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive)?;
-    if is_mounted || fs::read_dir(volume)?.next().is_some() {
-        return Ok(());
+    // A complete copy is left if the worker ended while it moved the files.
+    if !copy.exists() {
+        if is_mounted || fs::read_dir(volume)?.next().is_some() {
+            return Ok(());
+        }
+        remove_dir(&part);
+        layers::copy(&root.join(&dir.path), &part, is_root, budget)?;
+        rustix::fs::syncfs(&lock)?;
+        fs::rename(&part, &copy)?;
     }
-    remove_dir(&copy);
-    layers::copy(&root.join(&dir.path), &copy, is_root, budget)?;
-    rustix::fs::syncfs(&lock)?;
     let metadata = fs::metadata(&copy)?;
     // Some file systems have no owners; the task may be able to write anyway.
     if !is_root || chown(volume, Some(metadata.uid()), Some(metadata.gid())).is_ok() {

@@ -162,15 +162,10 @@ fn inspect(path: &str) -> io::Result<Entry> {
     if !found.is_dir() {
         return Ok(Entry::Special);
     }
-    let absolute = std::fs::canonicalize(path)?;
     let entries =
         std::fs::read_dir(path)?.map(|entry| Ok(entry?.file_name().display().to_string()));
     Ok(Entry::Dir {
-        name: absolute
-            .file_name()
-            .unwrap_or_default()
-            .display()
-            .to_string(),
+        path: std::fs::canonicalize(path)?.display().to_string(),
         entries: entries.collect::<io::Result<_>>()?,
     })
 }

@@ -29,7 +29,7 @@ async fn a_failed_copy_of_an_image_leaves_nothing_behind() {
     let image_config = json!({ "User": "nobody" });
     yard.shelf.put("h/web:1", &image_config, ("a", "1"));
     let refusal = yard.prepare("h/web:1").await.unwrap_err();
-    let says = refusal.message.contains("not in its /etc/passwd");
+    let says = refusal.message.contains("not in the image's /etc/passwd");
     assert!(says && refusal.is_permanent, "{refusal:?}");
     assert!(!yard.path("tasks/9/bundle.tmp").exists());
 }
