@@ -49,7 +49,8 @@ pub enum Kind {
 /// A right that no role includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
-    /// Run commands directly on workers, without a container. Limited by the service's name.
+    /// Run commands directly on workers, or containers that can take control of them.
+    /// Limited by the service's name.
     HostCommands,
     /// Give tasks access to paths of their worker. Limited by path.
     HostPaths,
@@ -62,6 +63,8 @@ pub enum Right {
     Tokens,
     /// Read all keys, services and values of secrets, as a standby site does.
     Replicate,
+    /// Run programs in the tasks of a service. Limited by the service's name.
+    Exec,
 }
 
 /// The object of a request.
@@ -127,13 +130,14 @@ const KINDS: [(Kind, &str); 7] = [
     (Kind::Transaction, "transaction"),
     (Kind::Volume, "volume"),
 ];
-const RIGHTS: [(Right, &str); 6] = [
+const RIGHTS: [(Right, &str); 7] = [
     (Right::HostCommands, "host-commands"),
     (Right::HostPaths, "host-paths"),
     (Right::SecretValues, "secret-values"),
     (Right::ForcedRemoval, "forced-removal"),
     (Right::Tokens, "tokens"),
     (Right::Replicate, "replicate"),
+    (Right::Exec, "exec"),
 ];
 
 /// Checks whether `grants` permit what is needed. The refusal names the missing right.
