@@ -29,6 +29,7 @@ impl Spec {
         if let Err(fault) = name("the service's name", &self.name) {
             faults.push(fault);
         }
+        self.check_stack(&mut faults);
         self.check_program(&mut faults);
         self.check_amounts(&mut faults);
         self.check_times(&mut faults);
@@ -48,6 +49,17 @@ impl Spec {
         match faults.is_empty() {
             true => Ok(()),
             false => Err(faults),
+        }
+    }
+
+    fn check_stack(&self, faults: &mut Vec<String>) {
+        let Some(stack) = &self.stack else { return };
+        if let Err(fault) = name("`stack`", stack) {
+            faults.push(fault);
+        } else if !self.name.starts_with(&format!("{stack}-")) {
+            faults.push(format!(
+                "`stack` is `{stack}`: the service's name must begin with `{stack}-`"
+            ));
         }
     }
 
@@ -233,6 +245,10 @@ impl Spec {
 
     fn check_ports(&self, faults: &mut Vec<String>) {
         not_too_many("ports", self.ports.len(), faults);
+        not_too_many("expose", self.expose.len(), faults);
+        if self.expose.contains(&0) {
+            faults.push("`expose` has the port 0: it must be 1 to 65535".to_owned());
+        }
         let mut hosts = BTreeSet::new();
         for port in &self.ports {
             if port.host == 0 {

@@ -23,6 +23,10 @@ pub struct Spec {
     /// or digit.
     #[schemars(pattern(NAME_PATTERN))]
     pub name: String,
+    /// The stack that the service belongs to. The service's name is then `STACK-NAME`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(pattern(NAME_PATTERN))]
+    pub stack: Option<String>,
     /// Replicated (default) or global.
     #[serde(default)]
     pub mode: Mode,
@@ -76,6 +80,10 @@ pub struct Spec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub ports: Vec<Port>,
+    /// Ports that other services reach under the service's name, without being published.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = LIST_LEN_MAX), inner(range(min = 1)))]
+    pub expose: Vec<u16>,
     /// Limits for the connections to published ports.
     #[serde(default, skip_serializing_if = "is_unlimited")]
     pub traffic: Traffic,
@@ -528,6 +536,7 @@ impl Spec {
     pub fn new(name: impl Into<String>, command: &[&str]) -> Self {
         Spec {
             name: name.into(),
+            stack: None,
             mode: Mode::default(),
             replicas: one(),
             image: None,
@@ -544,6 +553,7 @@ impl Spec {
             volumes: Vec::new(),
             secrets: Vec::new(),
             ports: Vec::new(),
+            expose: Vec::new(),
             traffic: Traffic::default(),
             labels: BTreeMap::new(),
         }
