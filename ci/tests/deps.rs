@@ -56,12 +56,15 @@ fn the_simulator_pulls_no_images() {
     let nodes = metadata["resolve"]["nodes"].as_array().expect("a graph");
     let users = nodes.iter().filter(|node| {
         let deps = node["deps"].as_array().into_iter().flatten();
-        deps.into_iter()
-            .any(|dep| dep["name"] == "registry" || dep["name"] == "object_storage")
+        deps.into_iter().any(|dep| {
+            ["registry", "object_storage", "bridge"]
+                .iter()
+                .any(|name| dep["name"] == *name)
+        })
     });
     let users: Vec<_> = users.map(|node| node["id"].to_string()).collect();
     assert!(
         users.is_empty(),
-        "{users:?} link registry or object-storage, which open real connections"
+        "{users:?} link registry, object-storage or bridge, which open real connections"
     );
 }

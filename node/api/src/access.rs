@@ -415,6 +415,9 @@ fn check_spec(spec: &Spec, caller: &Caller<'_>) -> Result<(), Error> {
         let volume = Object::Named(Kind::Volume, mount.volume.as_bytes());
         caller.check(&Needed::Role(rights::Role::Operate, volume))?;
     }
+    for name in spec.certificates() {
+        caller.check(&Needed::Right(Right::SecretValues, name.as_bytes()))?;
+    }
     let mut secrets = spec.secrets.iter();
     secrets.try_for_each(|mount| {
         caller.check(&Needed::Right(Right::SecretValues, mount.secret.as_bytes()))

@@ -174,7 +174,13 @@ pub(super) async fn endpoints(call: ApiRequest) -> Result<Reply<EndpointsAnswer>
     let mut waited = call.api.clock.sleep(Duration::from_millis(wait));
     loop {
         let fleet = fleets.borrow_and_update().clone();
-        if let Some(answer) = newer_endpoints(&call, &fleet, worker, after) {
+        if let Some(mut answer) = newer_endpoints(&call, &fleet, worker, after) {
+            if let Ok(vault) = handle.vault() {
+                let node = handle.status().id;
+                vault
+                    .add_certificates(&fleet, (node, worker), &mut answer)
+                    .await;
+            }
             return reply(answer);
         }
         tokio::select! {

@@ -48,6 +48,13 @@ pub struct SpecFlags {
     /// workers of the tasks answer, and the task listens on the port itself
     #[arg(long, short, value_name = "PORT[:TARGET|/host]", value_parser = port, help_heading = PLACEMENT_HEADING)]
     pub publish: Vec<Port>,
+    /// Forward HTTP requests from every worker to the port TARGET; HTTPS with a SECRET that has
+    /// the certificate and its key
+    #[arg(long, value_name = "HOST[:PORT][/PATH]=TARGET[,SECRET]", help_heading = PLACEMENT_HEADING)]
+    pub route: Vec<service::spec::Route>,
+    /// Give tasks without an image the address of a service: db:5432 sets SEAWORTHY_ADDRESS_DB_5432
+    #[arg(long, value_name = "SERVICE:PORT", help_heading = PLACEMENT_HEADING)]
+    pub upstream: Vec<String>,
     /// Mount a volume for one task at a time or, with :shared, for all tasks of its worker. Without
     /// an image, the task finds it at the path in SEAWORTHY_VOLUME_NAME instead
     #[arg(long, value_name = "NAME:TARGET[:shared]", value_parser = mount, help_heading = PLACEMENT_HEADING)]
@@ -183,6 +190,8 @@ fn apply_task(flags: &SpecFlags, spec: &mut Spec) {
 }
 
 fn apply_placement(flags: &SpecFlags, spec: &mut Spec) {
+    replace(&mut spec.routes, &flags.route);
+    replace(&mut spec.upstreams, &flags.upstream);
     if !flags.publish.is_empty() {
         spec.ports.clone_from(&flags.publish);
     }

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use worker::WorkerConfig;
+use worker::network::{Ipv4Net, NetworkConfig, NetworkMode};
 
 /// Environment variable with a join token.
 pub(super) const TOKEN_VARIABLE: &str = "SEAWORTHY_TOKEN";
@@ -72,6 +73,14 @@ pub struct Start {
     /// Ports for tasks behind published ports; other workers must reach them
     #[arg(long, value_name = "FIRST-LAST", value_parser = port_range, default_value = "20000-29999")]
     pub task_ports: RangeInclusive<u16>,
+    /// Networks that may connect to the task ports of containers, besides the advertised addresses
+    /// of workers
+    #[arg(long, value_delimiter = ',', value_name = "CIDR,...")]
+    pub task_ports_from: Vec<Ipv4Net>,
+    /// Addresses for containers; needs root, ip and nft. host: containers share the network of the
+    /// machine. auto: 10.212.0.0/15 if possible, otherwise host
+    #[arg(long, value_name = "CIDR|host|auto", default_value = "auto")]
+    pub container_network: NetworkMode,
     /// Initial label; repeat for several
     #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
     pub label: Vec<(String, String)>,
@@ -109,6 +118,7 @@ pub struct WorkerOptions {
     pub config: WorkerConfig,
     /// Whether the tasks stop with the worker.
     pub stop_tasks: bool,
+    pub network: NetworkConfig,
     /// Container runtime, if given.
     pub runtime: Option<PathBuf>,
     /// File with registry credentials.
@@ -200,6 +210,10 @@ fn worker_options(start: Start, token: Option<String>) -> Result<WorkerOptions, 
             task_ports: start.task_ports,
         },
         stop_tasks: start.stop_tasks,
+        network: NetworkConfig {
+            mode: start.container_network,
+            trusted: start.task_ports_from,
+        },
         runtime: start.runtime,
         registry_credentials: start.registry_credentials,
         image_bytes_max: start

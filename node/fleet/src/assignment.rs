@@ -4,8 +4,10 @@ use base::types::{Epoch, ServiceId, TaskId};
 use schemars::JsonSchema;
 use secrets::Sealed;
 use serde::{Deserialize, Serialize};
+use service::upstreams::Upstream;
 use service::{Desired, Spec};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 /// All assignments of a worker.
@@ -43,18 +45,61 @@ pub struct Assignment {
     /// Volumes whose data was on an earlier disk of this worker.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lost_volumes: BTreeSet<String>,
-    /// Ports on which the task listens, for each of [`Spec::port_targets`]. Chosen by the worker:
-    /// managers send none.
+    /// Ports of the worker: one for each of [`Spec::port_targets`], then one for each further port
+    /// of the image or for each upstream. Chosen by the worker: managers send none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
+    /// Chosen with `ports`, for a container with its own network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<ContainerAddress>,
+}
+
+/// Where a container listens, as seen from its machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ContainerAddress {
+    pub address: Ipv4Addr,
+    /// Ports that the image exposes and the specification does not name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exposed: Vec<u16>,
+}
+
+/// Each target of a task with the port of its worker that leads to it.
+pub fn port_map(
+    spec: &Spec,
+    ports: &[u16],
+    container: Option<&ContainerAddress>,
+) -> Vec<(u16, u16)> {
+    let mut targets = spec.port_targets();
+    targets.extend(container.iter().flat_map(|container| &container.exposed));
+    let kept = spec.host_ports().into_iter().map(|port| (port, port));
+    kept.chain(targets.into_iter().zip(ports.iter().copied()))
+        .collect()
 }
 
 impl Assignment {
-    /// The port on which the task listens instead of `target`, as its specification calls it.
-    pub fn real_port(&self, target: u16) -> u16 {
-        let targets = self.spec.port_targets().into_iter().zip(&self.ports);
-        let mut ports = targets.filter(|(named, _)| *named == target);
-        ports.next().map_or(target, |(_, port)| *port)
+    /// See [`port_map`].
+    pub fn port_map(&self) -> Vec<(u16, u16)> {
+        port_map(&self.spec, &self.ports, self.container.as_ref())
+    }
+
+    /// Where its worker reaches the port that the specification calls `target`: `host:port`.
+    pub fn local_address(&self, target: u16) -> String {
+        if let Some(container) = &self.container {
+            return format!("{}:{target}", container.address);
+        }
+        let found = self
+            .port_map()
+            .into_iter()
+            .rfind(|(named, _)| *named == target);
+        format!("127.0.0.1:{}", found.map_or(target, |(_, port)| port))
+    }
+
+    /// Each upstream with the loopback port that leads to it.
+    pub fn upstreams(&self) -> impl Iterator<Item = (Upstream<'_>, u16)> {
+        let named = &self.spec.upstreams;
+        let ports = &self.ports[self.ports.len().saturating_sub(named.len())..];
+        let both = named.iter().zip(ports);
+        both.filter_map(|(text, port)| Some((Upstream::parse(text)?, *port)))
     }
 
     /// Directory name of a volume of this task.

@@ -454,6 +454,7 @@ impl WorkerReports {
             exit: None,
             message: String::new(),
             ports: Vec::new(),
+            container: None,
         };
         WorkerReports {
             worker: WorkerId(1),

@@ -115,6 +115,8 @@ pub struct TaskDetails {
     /// See [`report::Observation::ports`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<assignment::ContainerAddress>,
 }
 
 /// Status of a worker that the scheduler does not need.

@@ -1,5 +1,6 @@
 //! What a worker tells managers: who it is, and the status of its tasks.
 
+use crate::assignment::ContainerAddress;
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -120,8 +121,10 @@ pub struct Observation {
     pub exit: Option<Exit>,
     /// Reason for the state; may be empty.
     pub message: String,
-    /// Ports on which it listens, for each of [`Spec::port_targets`](service::Spec::port_targets).
-    /// Empty until its process has started.
+    /// Ports that its worker has chosen for it. Empty until its process has started.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
+    /// Set with `ports`, for a container with its own network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<ContainerAddress>,
 }

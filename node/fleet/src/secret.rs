@@ -101,7 +101,10 @@ impl Fleet {
         let services = self.view.services.values();
         let users = services.filter(|service| {
             let mut both = std::iter::once(&service.current).chain(&service.previous);
-            both.any(|revision| revision.spec.secrets.iter().any(|one| one.secret == name))
+            both.any(|revision| {
+                revision.spec.secrets.iter().any(|one| one.secret == name)
+                    || revision.spec.certificates().any(|one| one == name)
+            })
         });
         users.map(|service| &*service.current.spec.name).collect()
     }

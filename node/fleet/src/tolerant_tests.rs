@@ -59,6 +59,7 @@ fn unknown_fields_in_stored_and_sent_types_are_ignored() {
         volumes: BTreeMap::new(),
         lost_volumes: BTreeSet::new(),
         ports: Vec::new(),
+        container: None,
     });
     let machine = MachineInfo {
         name: "w1".to_owned(),

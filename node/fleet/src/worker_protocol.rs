@@ -6,13 +6,13 @@
 
 use super::access::AuthMode;
 use super::command::{MachineInfo, WorkerReports};
-use crate::assignment::Assignments;
+use crate::assignment::{Assignments, SealedSecret};
 use crate::report::{Identity, Registration};
 use base::types::{ClusterId, Epoch, Incarnation, ServiceId, TaskId, WorkerId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service::spec::Traffic;
-use std::collections::BTreeMap;
+use service::spec::{Route, Traffic};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A call to a manager: of a worker, or of another manager.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -203,8 +203,11 @@ pub struct EndpointsAnswer {
     pub index: u64,
     /// The services that changed.
     pub changed: Vec<ServiceEndpoints>,
-    /// All services with published ports. A service that is missing here was removed.
+    /// All services that may have ports. A service that is missing here was removed.
     pub services: Vec<ServiceId>,
+    /// The hosts of all workers, which may connect to containers. None: unchanged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workers: Option<BTreeSet<String>>,
 }
 
 /// The published ports of a service, and its healthy tasks.
@@ -220,17 +223,30 @@ pub struct ServiceEndpoints {
     #[serde(default)]
     pub version: u64,
     pub tasks: Vec<Endpoint>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
+    /// Number of slots of a replicated service.
+    #[serde(default)]
+    pub replicas: u32,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<Route>,
+    /// The newest certificates of the routes, by secret, sealed for this worker.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub certificates: BTreeMap<String, SealedSecret>,
 }
 
 /// A healthy task behind published ports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Endpoint {
     pub task: TaskId,
+    #[serde(default)]
+    pub slot: u64,
     /// The version whose template it has.
     #[serde(default)]
     pub version: u64,
     pub worker: WorkerId,
-    /// Host name or IP address of its worker.
+    /// Host name or IP address of its worker. If that is a loopback address, all workers share a
+    /// machine, and a container has its own address here.
     pub host: String,
     /// Each target with the port on which the task listens instead.
     pub ports: Vec<(u16, u16)>,

@@ -326,6 +326,35 @@ impl Vault {
         Ok(())
     }
 
+    /// Seals the certificates of routes for a worker. A failure must not delay the endpoints: the
+    /// certificate stays without a value, and the worker asks again.
+    pub async fn add_certificates(
+        &self,
+        fleet: &Fleet,
+        (node, worker): (NodeId, WorkerId),
+        answer: &mut fleet::worker_protocol::EndpointsAnswer,
+    ) {
+        if answer.changed.iter().all(|one| one.certificates.is_empty()) {
+            return;
+        }
+        let Ok(pair) = self.pair().await else { return };
+        let Some(key) = self.data_key(&pair, fleet, node) else {
+            return;
+        };
+        let details = fleet.worker_details.get(&worker);
+        let public = details.and_then(|details| details.public_key);
+        for (name, given) in answer
+            .changed
+            .iter_mut()
+            .flat_map(|one| &mut one.certificates)
+        {
+            match self.reseal(fleet, Some(&key), (worker, public), (name, given.version)) {
+                Ok(sealed) => given.sealed = Some(sealed),
+                Err(why) => given.reason = Some(why),
+            }
+        }
+    }
+
     /// Decrypts one secret and encrypts it for a worker. The error is the reason for the task.
     fn reseal(
         &self,

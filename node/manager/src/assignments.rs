@@ -94,6 +94,7 @@ fn assignment(fleet: &Fleet, task: &Task) -> Result<Assignment, Error> {
         secrets: BTreeMap::new(), // Added, sealed, when the assignments are sent.
         lost_volumes: names.clone().filter(is_lost).collect(),
         ports: Vec::new(),
+        container: None,
         volumes: names
             .filter_map(|name| first(&name).map(|first| (name, first)))
             .collect(),

@@ -1,23 +1,28 @@
-//! Where the healthy tasks behind published ports listen, read from the fleet.
+//! Where the healthy tasks of services listen, read from the fleet.
 //!
 //! Each manager derives this from its own applied state and notes at which entry it saw a service
 //! change. Another manager may have seen the same change earlier, never before the entry that made
 //! it. So a worker can continue with any manager: it gets everything that changed after the index
 //! of its last answer, and perhaps something twice.
 
+use base::config::is_loopback_address;
 use base::types::{ServiceId, WorkerId};
 use fleet::Fleet;
+use fleet::assignment::{SealedSecret, port_map};
 use fleet::worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
 use scheduler::model::{Service, Task};
-use std::collections::BTreeMap;
+use service::spec::Mode;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Tasks of a service that one worker learns. Of a larger service, each worker learns another part.
 const TASKS_MAX: usize = 256;
 
-/// The published services, with the entry at which each was seen to change.
+/// The services that may have ports, with the entry at which each was seen to change.
 #[derive(Debug, Default)]
 pub struct Endpoints {
     services: BTreeMap<ServiceId, (u64, ServiceEndpoints)>,
+    /// The hosts of the workers, and the entry at which they were seen to change.
+    workers: (u64, BTreeSet<String>),
     /// The newest entry that it contains.
     index: u64,
     /// The last entry at which a service changed or disappeared.
@@ -36,7 +41,7 @@ impl Endpoints {
         }
         let mut before = std::mem::take(&mut self.services);
         for service in fleet.view.services.values() {
-            if service.removing || service.current.spec.published_ports().next().is_none() {
+            if service.removing || !service.current.spec.is_reachable() {
                 continue;
             }
             let now = of_service(fleet, service);
@@ -48,6 +53,11 @@ impl Endpoints {
             self.services.insert(service.id, entry);
         }
         if !before.is_empty() {
+            self.changed = fleet.index;
+        }
+        let hosts = worker_hosts(fleet);
+        if self.index == 0 || !self.workers.1.iter().eq(hosts.iter().copied()) {
+            self.workers = (fleet.index, hosts.into_iter().map(str::to_owned).collect());
             self.changed = fleet.index;
         }
         self.index = fleet.index;
@@ -63,8 +73,20 @@ impl Endpoints {
             index: self.index,
             changed: changed.map(|(_, one)| part(one, worker)).collect(),
             services: self.services.keys().copied().collect(),
+            workers: (self.workers.0 > after).then(|| self.workers.1.clone()),
         })
     }
+}
+
+/// The hosts that may connect to containers. Without containers, a new worker wakes no other one.
+fn worker_hosts(fleet: &Fleet) -> BTreeSet<&str> {
+    if fleet.specs.values().all(|spec| spec.image.is_none()) {
+        return BTreeSet::new();
+    }
+    let workers = fleet.worker_details.values();
+    workers
+        .filter_map(|one| Some(one.address.rsplit_once(':')?.0))
+        .collect()
 }
 
 /// The service with at most [`TASKS_MAX`] tasks, those that are the turn of `worker`.
@@ -78,7 +100,10 @@ fn part(service: &ServiceEndpoints, worker: WorkerId) -> ServiceEndpoints {
     ServiceEndpoints {
         tasks: tasks.cloned().collect(),
         name: service.name.clone(),
+        stack: service.stack.clone(),
         ports: service.ports.clone(),
+        routes: service.routes.clone(),
+        certificates: service.certificates.clone(),
         ..*service
     }
 }
@@ -87,29 +112,54 @@ fn of_service(fleet: &Fleet, service: &Service) -> ServiceEndpoints {
     let spec = &service.current.spec;
     let tasks = fleet.view.tasks.of_service(service.id);
     let healthy = tasks.filter(|task| task.is_available());
+    // Sealed for each worker when the answer is sent.
+    let certificate = |name: &str| {
+        let secret = SealedSecret {
+            version: *fleet.view.secrets.get(name)?,
+            sealed: None,
+            reason: None,
+        };
+        Some((name.to_owned(), secret))
+    };
     ServiceEndpoints {
         service: service.id,
         name: spec.name.clone(),
+        stack: spec.stack.clone(),
         ports: spec.published_ports().collect(),
         traffic: spec.traffic,
         version: service.current.template_version,
         tasks: healthy.filter_map(|task| endpoint(fleet, task)).collect(),
+        replicas: match spec.mode {
+            Mode::Replicated => spec.replicas,
+            Mode::Global => 0,
+        },
+        routes: spec.routes.clone(),
+        certificates: spec.certificates().filter_map(certificate).collect(),
     }
 }
 
 /// None for a task that has reported no ports.
 fn endpoint(fleet: &Fleet, task: &Task) -> Option<Endpoint> {
-    let ports = &fleet.task_details.get(&task.id)?.ports;
+    let details = fleet.task_details.get(&task.id)?;
     let spec = fleet.specs.get(&(task.service, task.version))?;
     let worker = task.worker?;
     let address = &fleet.worker_details.get(&worker)?.address;
     let (host, _) = address.rsplit_once(':')?;
-    let ports: Vec<(u16, u16)> = spec.port_targets().into_iter().zip(ports.clone()).collect();
-    (!ports.is_empty()).then(|| Endpoint {
+    let mut ports = port_map(spec, &details.ports, details.container.as_ref());
+    let host = match &details.container {
+        // The kernel forwards nothing from a loopback address to a container.
+        Some(container) if is_loopback_address(address) => {
+            ports.iter_mut().for_each(|(target, port)| *port = *target);
+            container.address.to_string()
+        }
+        _ => host.to_owned(),
+    };
+    (!ports.is_empty()).then_some(Endpoint {
         task: task.id,
+        slot: task.slot,
         version: task.version,
         worker,
-        host: host.to_owned(),
+        host,
         ports,
     })
 }

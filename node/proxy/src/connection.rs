@@ -2,7 +2,8 @@
 
 use crate::breaker::Outcome;
 use crate::listener::{Proxy, Shared};
-use crate::pool::{Choice, Nobody};
+use crate::pool::{Choice, Nobody, Target};
+use base::types::TaskId;
 use futures::future;
 use rt::{Backoff, Clock, Stream};
 use std::collections::BTreeSet;
@@ -20,21 +21,21 @@ const HALF_CLOSED_MAX: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
 /// A connection to a task, counted there until this value is dropped.
-struct Place {
+pub(crate) struct Place {
     shared: Arc<Shared>,
     clock: Clock,
-    choice: Choice,
+    pub(crate) choice: Choice,
     /// Whether its outcome is recorded.
     is_judged: AtomicBool,
     /// Bytes from the client.
-    received: AtomicU64,
+    pub(crate) received: AtomicU64,
     /// Bytes to the client.
-    sent: AtomicU64,
+    pub(crate) sent: AtomicU64,
 }
 
 impl Place {
     /// Records the outcome, once.
-    fn judge(&self, outcome: Outcome) {
+    pub(crate) fn judge(&self, outcome: Outcome) {
         if self.is_judged.load(Ordering::Relaxed) || self.is_judged.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -55,12 +56,12 @@ impl Drop for Place {
 }
 
 /// Forwards the connection of a client to a task that listens on `target`.
-pub(crate) async fn forward(proxy: Proxy, shared: Arc<Shared>, target: u16, client: Stream) {
+pub(crate) async fn forward(proxy: Proxy, shared: Arc<Shared>, target: Target, client: Stream) {
     let (clock, limits) = (&proxy.clock, &proxy.limits);
     let Some(_admitted) = shared.admission.enter(clock, limits.wait_max).await else {
         return;
     };
-    let Some((place, server)) = connect(&proxy, &shared, target).await else {
+    let Some((place, server)) = connect(&proxy, &shared, target, BTreeSet::new()).await else {
         shared.unserved.fetch_add(1, Ordering::Relaxed);
         return;
     };
@@ -71,8 +72,13 @@ pub(crate) async fn forward(proxy: Proxy, shared: Arc<Shared>, target: u16, clie
 }
 
 /// Connects to the first task that answers. None if there is none for too long, or if breakers
-/// protect all tasks.
-async fn connect(proxy: &Proxy, shared: &Arc<Shared>, target: u16) -> Option<(Place, Stream)> {
+/// protect all tasks. The tasks that have `failed` are left out of the first round.
+pub(crate) async fn connect(
+    proxy: &Proxy,
+    shared: &Arc<Shared>,
+    target: Target,
+    mut failed: BTreeSet<TaskId>,
+) -> Option<(Place, Stream)> {
     let until = proxy.clock.now().plus(proxy.limits.wait_max);
     let mut backoff = Backoff::new(RETRY_PAUSE.0, RETRY_PAUSE.1);
     let mut changes = shared.changed.subscribe();
@@ -83,7 +89,7 @@ async fn connect(proxy: &Proxy, shared: &Arc<Shared>, target: u16) -> Option<(Pl
         changes.mark_unchanged();
         if may_try {
             tried_at = proxy.clock.now();
-            match try_all(proxy, shared, target).await {
+            match try_all(proxy, shared, target, std::mem::take(&mut failed)).await {
                 Ok(connected) => return Some(connected),
                 Err(Nobody::Broken) => return None,
                 Err(Nobody::Wait) => {}
@@ -115,9 +121,9 @@ async fn connect(proxy: &Proxy, shared: &Arc<Shared>, target: u16) -> Option<(Pl
 async fn try_all(
     proxy: &Proxy,
     shared: &Arc<Shared>,
-    target: u16,
+    target: Target,
+    mut tried: BTreeSet<TaskId>,
 ) -> Result<(Place, Stream), Nobody> {
-    let mut tried = BTreeSet::new();
     loop {
         let began = proxy.clock.now();
         let choice = {
@@ -222,7 +228,7 @@ async fn half_closed(place: &Place, server_ended: &AtomicBool) {
 }
 
 /// Completes when nothing was forwarded for `longest`, or for up to twice as long.
-async fn idle(place: &Place, longest: Duration) {
+pub(crate) async fn idle(place: &Place, longest: Duration) {
     let moved = || place.received.load(Ordering::Relaxed) + place.sent.load(Ordering::Relaxed);
     let mut seen = moved();
     loop {

@@ -19,27 +19,34 @@
 //! Reading order: [`table`], what the proxy knows. The pure machines: [`pool`], the choice of a
 //! task, with [`breaker`], [`retry`] and [`share`]; [`rate`] and [`gate`], the limits of a service.
 //! Then `listener`, the ports; `admission`, the wait for a place; `connection`, the life of one
-//! connection.
+//! connection. For HTTP: `http_routes`, with `http_headers`, `metered` and `tls`.
 //!
 //! The proxy knows neither workers nor managers, so that it can become a process of its own. It
 //! uses only the runtime interface ([`rt`]).
 //!
-//! Caveats: only TCP. Tasks see the address of the proxy, not that of the client. If a task resets
+//! Caveats: only TCP, and HTTP/1 for routes. Tasks see the address of the proxy. If a task resets
 //! its connection, the client sees an ordinary end, because the runtime interface cannot reset.
 
 mod admission;
 pub mod breaker;
 mod connection;
 pub mod gate;
+mod http_headers;
+mod http_routes;
 mod listener;
+mod metered;
 pub mod pool;
 pub mod rate;
 pub mod retry;
 pub mod share;
 pub mod table;
+mod tls;
 
 pub use listener::{Limits, Proxy, ServiceCounts};
-pub use table::{Backend, Service, Table};
+pub use table::{Backend, Named, Service, Table};
+pub use tls::Certificate;
 
+#[cfg(test)]
+mod http_tests;
 #[cfg(test)]
 mod tests;

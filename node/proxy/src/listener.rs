@@ -1,13 +1,13 @@
-//! One listener for each published port.
+//! One listener for each port of the table.
 
 use crate::admission::Admission;
-use crate::connection;
-use crate::pool::{Listed, Pool};
-use crate::table::{Service, Table};
+use crate::pool::{Listed, Pool, Target};
+use crate::table::{Frontend, Named, Service, Table};
+use crate::{connection, http_routes};
 use base::types::ServiceId;
 use rand_chacha::ChaCha8Rng;
-use rt::net::{LimitedListener, Listener};
-use rt::{Clock, Env, Net, TaskGroup};
+use rt::net::{Accepted, LimitedListener, Listener};
+use rt::{Clock, Env, Net, Stream, TaskGroup};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -21,6 +21,9 @@ const LISTEN_PAUSE: Duration = Duration::from_millis(1_000);
 /// Most connections, however many file descriptors there are. Each one needs 32 KiB for buffers.
 const CONNECTIONS_MAX: usize = 16_384;
 
+/// [`Limits::idle_max`] between services: pools keep connections to databases for hours.
+const NAMED_IDLE_MAX: Duration = Duration::from_secs(24 * 3_600);
+
 /// Limits of the proxy.
 #[derive(Clone, Debug)]
 pub struct Limits {
@@ -33,6 +36,8 @@ pub struct Limits {
     pub wait_max: Duration,
     /// A connection without a byte in either direction for this long is closed.
     pub idle_max: Duration,
+    /// An HTTP request fails if nothing is sent for this long before the response begins.
+    pub response_max: Duration,
 }
 
 impl Default for Limits {
@@ -43,6 +48,7 @@ impl Default for Limits {
             connect_max: Duration::from_millis(1_500),
             wait_max: Duration::from_secs(10),
             idle_max: Duration::from_secs(3_600),
+            response_max: Duration::from_secs(120),
         }
     }
 }
@@ -91,18 +97,18 @@ pub struct ServiceCounts {
     pub tasks: Vec<Listed>,
 }
 
-/// Where the connections to a port go.
-type Route = (Arc<Shared>, u16);
+/// Host and port of a listener.
+type Address = (String, u16);
 
 /// A port on which the proxy listens, or tries to.
 struct Port {
-    route: watch::Sender<Route>,
+    frontend: watch::Sender<Frontend>,
     /// Ends the listener.
     _stop: DropGuard,
 }
 
 /// Why the proxy cannot listen on some ports.
-type Problems = Arc<Mutex<BTreeMap<u16, String>>>;
+type Problems = Arc<Mutex<BTreeMap<Address, String>>>;
 /// The published services.
 type Services = Arc<Mutex<BTreeMap<ServiceId, Arc<Shared>>>>;
 
@@ -111,7 +117,9 @@ type Services = Arc<Mutex<BTreeMap<ServiceId, Arc<Shared>>>>;
 pub struct Proxy {
     pub(crate) clock: Clock,
     pub(crate) net: Net,
-    tasks: TaskGroup,
+    pub(crate) tasks: TaskGroup,
+    /// The table that is in effect.
+    table: watch::Sender<Arc<Table>>,
     /// The address on which published ports answer.
     host: String,
     pub(crate) limits: Limits,
@@ -129,6 +137,7 @@ impl Proxy {
             clock: env.clock.clone(),
             net: env.net.clone(),
             tasks: tasks.clone(),
+            table: watch::Sender::default(),
             host,
             places: Arc::new(Semaphore::new(limits.connections_max)),
             limits,
@@ -160,15 +169,50 @@ impl Proxy {
         self.places.add_permits(more);
     }
 
-    /// Ports on which the proxy cannot listen, one sentence each.
+    /// Ports and routes that do not work, one sentence each.
     pub fn problems(&self) -> Vec<String> {
-        self.lock_problems().values().cloned().collect()
+        let table = self.table();
+        self.lock_problems()
+            .values()
+            .chain(&table.problems)
+            .cloned()
+            .collect()
     }
 
-    /// The connections to each service.
+    /// The table that is in effect.
+    pub fn table(&self) -> Arc<Table> {
+        Arc::clone(&self.table.borrow())
+    }
+
+    /// Each table that takes effect.
+    pub fn tables(&self) -> watch::Receiver<Arc<Table>> {
+        self.table.subscribe()
+    }
+
+    /// Forwards a connection that the caller has accepted. Waits while there are too many.
+    pub async fn adopt(&self, named: Named, client: Stream) {
+        let place = Arc::clone(&self.places).acquire_owned().await;
+        let this = self.clone();
+        self.tasks.spawn(async move {
+            this.forward_named(named, client).await;
+            drop(place);
+        });
+    }
+
+    pub(crate) fn service(&self, id: ServiceId) -> Option<Arc<Shared>> {
+        self.lock_services().get(&id).cloned()
+    }
+
+    /// The connections to each service that is published, or that was called through this proxy.
     pub fn counts(&self) -> Vec<ServiceCounts> {
-        let services = self.lock_services();
-        let counts = services.iter().map(|(id, shared)| {
+        let (table, services) = (self.table(), self.lock_services());
+        let shown = services.iter().filter(|(id, shared)| {
+            let known = table.services.get(id);
+            known.is_some_and(|one| !one.ports.is_empty() || !one.routes.is_empty())
+                || shared.unserved.load(Ordering::Relaxed) > 0
+                || shared.pool().is_used()
+        });
+        let counts = shown.map(|(id, shared)| {
             let (waiting, refused) = shared.admission.counts();
             let name = shared.name.lock();
             ServiceCounts {
@@ -190,79 +234,110 @@ impl Proxy {
         services.expect("no code panics while it holds this lock")
     }
 
-    fn lock_problems(&self) -> MutexGuard<'_, BTreeMap<u16, String>> {
+    fn lock_problems(&self) -> MutexGuard<'_, BTreeMap<Address, String>> {
         let problems = self.problems.lock();
         problems.expect("no code panics while it holds this lock")
     }
 
-    fn update(&self, table: &Table, ports: &mut BTreeMap<u16, Port>) {
+    fn update(&self, table: &Arc<Table>, ports: &mut BTreeMap<Address, Port>) {
         let mut services = self.lock_services();
         services.retain(|id, _| table.services.contains_key(id));
         for (id, service) in &table.services {
             let shared = services.entry(*id).or_default();
             shared.update(service);
         }
-        let wanted = table.ports();
+        self.table.send_replace(Arc::clone(table));
+        let wanted = table.frontends(&self.host);
         ports.retain(|port, _| wanted.contains_key(port));
         self.lock_problems()
             .retain(|port, _| wanted.contains_key(port));
-        for (port, (id, target)) in wanted {
-            let Some(shared) = services.get(&id) else {
-                continue;
-            };
-            let route = (Arc::clone(shared), target);
-            match ports.get(&port) {
-                Some(known) => drop(known.route.send_replace(route)),
-                None => drop(ports.insert(port, self.open(port, route))),
+        for (address, frontend) in wanted {
+            match ports.get(&address) {
+                Some(known) => drop(known.frontend.send_replace(frontend)),
+                None => drop(ports.insert(address.clone(), self.open(address, frontend))),
             }
         }
     }
 
     /// Starts a listener.
-    fn open(&self, port: u16, route: Route) -> Port {
+    fn open(&self, address: Address, frontend: Frontend) -> Port {
         let stop = CancellationToken::new();
-        let (route, routes) = watch::channel(route);
+        let (frontend, frontends) = watch::channel(frontend);
         let (this, stopped) = (self.clone(), stop.clone());
         self.tasks.spawn(async move {
             tokio::select! {
                 biased; // A port that is no longer published accepts nothing.
                 () = stopped.cancelled() => {}
-                () = this.serve(port, routes) => {}
+                () = this.serve(address, frontends) => {}
             }
         });
         Port {
-            route,
+            frontend,
             _stop: stop.drop_guard(),
         }
     }
 
-    async fn serve(self, port: u16, routes: watch::Receiver<Route>) {
+    async fn serve(self, address: Address, frontends: watch::Receiver<Frontend>) {
         let places = Arc::clone(&self.places);
         let mut listener =
-            LimitedListener::new(self.listen(port).await, places, self.clock.clone());
+            LimitedListener::new(self.listen(&address).await, places, self.clock.clone());
         loop {
             match listener.accept().await {
                 Ok(accepted) => {
-                    let (shared, target) = routes.borrow().clone();
-                    let client = accepted.stream;
-                    let forwarded = connection::forward(self.clone(), shared, target, client);
-                    self.tasks.spawn(async move {
-                        forwarded.await;
-                        drop(accepted.place);
-                    });
+                    let frontend = frontends.borrow().clone();
+                    self.tasks.spawn(self.clone().handle(frontend, accepted));
                 }
-                Err(error) => tracing::debug!(port, %error, "cannot accept a connection"),
+                Err(error) => tracing::debug!(?address, %error, "cannot accept a connection"),
             }
         }
     }
 
+    async fn handle(self, frontend: Frontend, accepted: Accepted) {
+        match frontend {
+            Frontend::Published(id, port) => {
+                if let Some(shared) = self.service(id) {
+                    connection::forward(self, shared, Target::any(port), accepted.stream).await;
+                }
+            }
+            Frontend::Named(named) => self.forward_named(named, accepted.stream).await,
+            Frontend::Routes { port, is_tls } => {
+                Box::pin(http_routes::serve(self, port, is_tls, accepted)).await;
+            }
+        }
+    }
+
+    async fn forward_named(mut self, Named { name, stack, port }: Named, client: Stream) {
+        let table = self.table();
+        let found = table.resolve(&name, stack.as_deref());
+        let Some(((id, slot), shared)) = found.zip(found.and_then(|(id, _)| self.service(id)))
+        else {
+            return tracing::debug!(name, "a task has called a service that does not exist");
+        };
+        let tasks = &table.services[&id].tasks;
+        if !tasks.is_empty() && !tasks.values().any(|task| task.ports.contains_key(&port)) {
+            // Only now and then, however often the caller tries.
+            if (shared.unserved.fetch_add(1, Ordering::Relaxed) + 1).is_power_of_two() {
+                tracing::warn!(
+                    name,
+                    port,
+                    "a task has called a port that the service does not have: add it to `expose`"
+                );
+            }
+            return;
+        }
+        drop(table);
+        self.limits.idle_max = NAMED_IDLE_MAX;
+        connection::forward(self, shared, Target { port, slot }, client).await;
+    }
+
     /// Listens on a port, and retries until it is free.
-    async fn listen(&self, port: u16) -> Box<dyn Listener> {
-        let address = format!("{}:{port}", self.host);
+    async fn listen(&self, key: &Address) -> Box<dyn Listener> {
+        let (host, port) = key;
+        let address = format!("{host}:{port}");
         loop {
             let error = match self.net.listen(&address).await {
                 Ok(listener) => {
-                    self.lock_problems().remove(&port);
+                    self.lock_problems().remove(key);
                     return listener;
                 }
                 Err(error) => error,
@@ -270,7 +345,7 @@ impl Proxy {
             let problem = format!(
                 "the published port {port} does not answer here: cannot listen on {address}: {error}"
             );
-            if self.lock_problems().insert(port, problem.clone()) != Some(problem.clone()) {
+            if self.lock_problems().insert(key.clone(), problem.clone()) != Some(problem.clone()) {
                 tracing::warn!(port, "{problem}");
             }
             self.clock.sleep(LISTEN_PAUSE).await;

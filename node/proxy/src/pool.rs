@@ -74,6 +74,26 @@ pub struct Counts {
     pub connect_max: Duration,
 }
 
+/// The tasks that may serve a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Target {
+    pub port: u16,
+    /// None: any slot.
+    pub slot: Option<u64>,
+}
+
+impl Target {
+    /// This port of any task.
+    pub fn any(port: u16) -> Self {
+        Target { port, slot: None }
+    }
+
+    fn real_port(self, backend: &Backend) -> Option<&u16> {
+        let fits = self.slot.is_none_or(|slot| slot == backend.slot);
+        backend.ports.get(&self.port).filter(|_| fits)
+    }
+}
+
 /// A task to connect to. It counts as open until [`Pool::closed`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
@@ -137,7 +157,7 @@ impl Pool {
     /// The next task for a connection to `target` that has `tried` others.
     pub fn choose(
         &mut self,
-        target: u16,
+        target: Target,
         tried: &BTreeSet<TaskId>,
         now: Instant,
     ) -> Result<Choice, Nobody> {
@@ -149,7 +169,7 @@ impl Pool {
             let Some(backend) = member.backend.as_ref().filter(|_| !tried.contains(task)) else {
                 continue;
             };
-            let Some(port) = backend.ports.get(&target) else {
+            let Some(port) = target.real_port(backend) else {
                 continue;
             };
             let is_allowed = member.breaker.allows(&rules, now);
@@ -184,15 +204,27 @@ impl Pool {
 
     /// Whether this connection belongs to the current version. None if the service does not divide
     /// its traffic, or only one kind of task is there.
-    fn turn_of_current(&mut self, target: u16, tried: &BTreeSet<TaskId>) -> Option<bool> {
+    fn turn_of_current(&mut self, target: Target, tried: &BTreeSet<TaskId>) -> Option<bool> {
         let percent = self.limits.current_percent.filter(|_| tried.is_empty())?;
         let backends = self
             .members
             .values()
             .filter_map(|member| member.backend.as_ref());
-        let usable = backends.filter(|backend| backend.ports.contains_key(&target));
+        let usable = backends.filter(|backend| target.real_port(backend).is_some());
         let kinds: BTreeSet<bool> = usable.map(|one| one.version == self.version).collect();
         (kinds.len() == 2).then(|| self.share.next(percent))
+    }
+
+    /// Whether a connection to `task` may carry another request.
+    pub fn is_serving(&self, task: TaskId) -> bool {
+        self.members.get(&task).is_some_and(|member| {
+            member.backend.is_some() && matches!(member.breaker.state(), State::Closed { .. })
+        })
+    }
+
+    /// Whether any task was ever chosen.
+    pub fn is_used(&self) -> bool {
+        self.turn > 0
     }
 
     /// The task has accepted a connection.
@@ -260,6 +292,7 @@ mod tests {
         let backend = |&(id, is_local, version): &(u64, bool, u64)| {
             let backend = Backend {
                 host: format!("h{id}"),
+                slot: id,
                 is_local,
                 version,
                 ports: BTreeMap::from([(80, 1_000 + id as u16)]),
@@ -275,7 +308,8 @@ mod tests {
 
     fn next(pool: &mut Pool, tried: &[u64]) -> Result<u64, Nobody> {
         let tried = tried.iter().copied().map(TaskId).collect();
-        pool.choose(80, &tried, NOW).map(|choice| choice.task.0)
+        pool.choose(Target::any(80), &tried, NOW)
+            .map(|choice| choice.task.0)
     }
 
     fn open(pool: &Pool) -> Vec<(u64, u64)> {
@@ -296,7 +330,7 @@ mod tests {
         assert_eq!(next(&mut pool, &[2]), Ok(3));
         assert_eq!(next(&mut pool, &[2, 3]), Ok(1));
         assert_eq!(next(&mut pool, &[1, 2, 3]), Err(Nobody::Wait));
-        let other_port = pool.choose(81, &BTreeSet::new(), NOW);
+        let other_port = pool.choose(Target::any(81), &BTreeSet::new(), NOW);
         assert_eq!(other_port, Err(Nobody::Wait));
     }
 
@@ -321,7 +355,7 @@ mod tests {
     /// Lets `count` connections to the next task fail.
     fn fail(pool: &mut Pool, count: usize) {
         for _ in 0..count {
-            let choice = pool.choose(80, &BTreeSet::new(), NOW).unwrap();
+            let choice = pool.choose(Target::any(80), &BTreeSet::new(), NOW).unwrap();
             pool.judge(&choice, Outcome::Failure, NOW);
             pool.closed(choice.task, (0, 0));
         }

@@ -1,24 +1,62 @@
-//! What the proxy knows: published ports, and the tasks behind them.
+//! What the proxy knows: services with their names, ports and routes, and the tasks behind them.
 
+use crate::tls::Certificate;
 use base::types::{ServiceId, TaskId};
-use service::spec::Traffic;
-use std::collections::BTreeMap;
+use service::spec::{Route, Traffic};
+use service::upstreams::slot_and_service;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// All published services. If two of them publish the same port, it belongs to the older one.
+/// All services. If two of them publish the same port, it belongs to the older one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
     pub services: BTreeMap<ServiceId, Service>,
+    /// Ports of this machine that lead to its containers.
+    pub host_ports: BTreeMap<u16, Named>,
+    /// Loopback ports on which tasks of this machine call services.
+    pub upstreams: BTreeMap<u16, Named>,
+    /// Certificates of routes, by secret.
+    pub certificates: BTreeMap<String, Certificate>,
+    /// Why certificates are missing or outdated, one sentence each.
+    pub problems: BTreeSet<String>,
+    /// The hosts of all proxies.
+    pub peers: BTreeSet<String>,
 }
 
-/// A service with published ports.
+/// A port of a service, as a caller names it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Named {
+    /// `web` or `2.web`.
+    pub name: String,
+    /// The stack of the caller.
+    pub stack: Option<String>,
+    pub port: u16,
+}
+
+/// What a listener does with its connections.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Frontend {
+    /// Forwards them to this target.
+    Published(ServiceId, u16),
+    Named(Named),
+    Routes {
+        port: u16,
+        is_tls: bool,
+    },
+}
+
+/// A service that may have ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Service {
     pub name: String,
+    pub stack: Option<String>,
     pub limits: Traffic,
     /// The version whose template new tasks have.
     pub version: u64,
     /// Published ports, each with its target.
     pub ports: Vec<(u16, u16)>,
+    pub routes: Vec<Route>,
+    /// Number of slots of a replicated service.
+    pub replicas: u32,
     /// Tasks that accept new connections.
     pub tasks: BTreeMap<TaskId, Backend>,
 }
@@ -27,6 +65,7 @@ pub struct Service {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backend {
     pub host: String,
+    pub slot: u64,
     /// Whether it runs on this machine.
     pub is_local: bool,
     /// The version whose template it has.
@@ -36,14 +75,120 @@ pub struct Backend {
 }
 
 impl Table {
-    /// The service and the target of each published port.
-    pub(crate) fn ports(&self) -> BTreeMap<u16, (ServiceId, u16)> {
-        let mut ports = BTreeMap::new();
+    /// The service and the slot that a host name means for a task of `stack`.
+    pub fn resolve(&self, name: &str, stack: Option<&str>) -> Option<(ServiceId, Option<u64>)> {
+        let name = name.to_ascii_lowercase().replace('_', "-");
+        let (slot, name) = slot_and_service(&name)?;
+        let find = |name: &str| self.services.iter().find(|(_, one)| one.name == name);
+        let own = stack.and_then(|stack| find(&format!("{stack}-{name}")));
+        let own = own.filter(|(_, one)| one.stack.as_deref() == stack);
+        let (id, service) = own.or_else(|| find(name))?;
+        let exists = |slot| {
+            slot <= u64::from(service.replicas)
+                || service.tasks.values().any(|one| one.slot == slot)
+        };
+        slot.is_none_or(exists).then_some((*id, slot))
+    }
+
+    /// The route of a request: the most specific host, then the longest path.
+    pub(crate) fn route(&self, port: u16, host: &str, path: &str) -> Option<(ServiceId, &Route)> {
+        let ranked = self.routes(port).filter_map(|(id, route)| {
+            Some((
+                (route.match_host(host)?, route.match_path(path)?),
+                (id, route),
+            ))
+        });
+        Some(ranked.max_by_key(|(rank, _)| *rank)?.1)
+    }
+
+    /// The certificate for a client that asks for `host`, with the name of its secret.
+    pub(crate) fn certificate(&self, port: u16, host: &str) -> Option<(String, Certificate)> {
+        let ranked = self
+            .routes(port)
+            .filter_map(|(_, route)| Some((route.match_host(host)?, route.certificate.as_ref()?)));
+        let (_, secret) = ranked.max_by_key(|(rank, _)| *rank)?;
+        Some((secret.clone(), self.certificates.get(secret)?.clone()))
+    }
+
+    /// The oldest service comes last, so that it wins among equal routes.
+    fn routes(&self, port: u16) -> impl Iterator<Item = (ServiceId, &Route)> {
+        let services = self.services.iter().rev();
+        let all = services.flat_map(|(id, one)| one.routes.iter().map(move |route| (*id, route)));
+        all.filter(move |(_, route)| route.port() == port)
+    }
+
+    /// The listeners by address, if published ports answer on `host`.
+    pub(crate) fn frontends(&self, host: &str) -> BTreeMap<(String, u16), Frontend> {
+        let mut all = BTreeMap::new();
+        let mut add = |host: &str, port: u16, frontend| {
+            all.entry((host.to_owned(), port)).or_insert(frontend);
+        };
         for (id, service) in &self.services {
             for (port, target) in &service.ports {
-                ports.entry(*port).or_insert((*id, *target));
+                add(host, *port, Frontend::Published(*id, *target));
+            }
+            for route in &service.routes {
+                let (port, is_tls) = (route.port(), route.certificate.is_some());
+                add(host, port, Frontend::Routes { port, is_tls });
             }
         }
-        ports
+        for (host, ports) in [(host, &self.host_ports), ("127.0.0.1", &self.upstreams)] {
+            for (port, named) in ports {
+                add(host, *port, Frontend::Named(named.clone()));
+            }
+        }
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn table(services: &[(&str, &str)]) -> Table {
+        let service = |(name, route): &(&str, &str)| Service {
+            name: (*name).to_owned(),
+            routes: route.parse().into_iter().collect(),
+            stack: name.starts_with("shop").then(|| "shop".to_owned()),
+            replicas: 2,
+            ..Service::default()
+        };
+        Table {
+            services: (0..)
+                .map(ServiceId)
+                .zip(services.iter().map(service))
+                .collect(),
+            ..Table::default()
+        }
+    }
+
+    #[test]
+    fn names_of_the_own_stack_come_first() {
+        let table = table(&[("my-db", ""), ("shop-my-db", "")]);
+        let resolve = |name, stack| table.resolve(name, stack).map(|(id, slot)| (id.0, slot));
+        assert_eq!(resolve("My_DB", Some("shop")), Some((1, None)));
+        assert_eq!(resolve("2.my-db", Some("blog")), Some((0, Some(2))));
+        assert_eq!(resolve("shop-my-db", None), Some((1, None)));
+        assert_eq!(resolve("db", Some("shop-my")), None, "of another stack");
+        for unknown in ["3.my-db", "0.my-db", "my-db.com", "www.my-db", ""] {
+            assert_eq!(resolve(unknown, Some("shop")), None, "{unknown}");
+        }
+    }
+
+    #[test]
+    fn the_most_specific_route_wins() {
+        let table = table(&[
+            ("", "*/x=1"),
+            ("", "*.b=1"),
+            ("", "a.b=1"),
+            ("", "a.b/x/=1"),
+        ]);
+        let route = |host, path| table.route(80, host, path).map(|(id, _)| id.0);
+        assert_eq!(route("a.b", "/x"), Some(3));
+        assert_eq!(route("a.b", "/xy"), Some(2));
+        assert_eq!(route("c.b", "/x"), Some(1));
+        assert_eq!(route("d.c.b", "/x/y"), Some(0));
+        assert_eq!(route("b", "/"), None);
+        assert_eq!(table.route(81, "a.b", "/"), None);
     }
 }

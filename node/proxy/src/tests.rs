@@ -8,7 +8,7 @@ use crate::{Backend, Limits, Proxy, Service, Table};
 use base::types::{ServiceId, TaskId};
 use rt::net::Listener;
 use rt::{Env, Stream, TaskGroup, real};
-use service::spec::{Breaker, Traffic};
+use service::spec::{Breaker, Route, Traffic};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,25 +16,27 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
 /// A proxy with one published port.
-struct World {
-    env: Env,
-    tasks: TaskGroup,
+pub(crate) struct World {
+    pub(crate) env: Env,
+    pub(crate) tasks: TaskGroup,
     tables: watch::Sender<Arc<Table>>,
     proxy: Proxy,
-    port: u16,
+    pub(crate) port: u16,
+    /// With routes, the port serves them and is not published.
+    pub(crate) routes: Vec<Route>,
 }
 
 async fn free_port(env: &Env) -> u16 {
     port(&*env.net.listen("127.0.0.1:0").await.unwrap())
 }
 
-fn port(listener: &dyn Listener) -> u16 {
+pub(crate) fn port(listener: &dyn Listener) -> u16 {
     let address = listener.local_address();
     address.rsplit_once(':').unwrap().1.parse().unwrap()
 }
 
 impl World {
-    async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         let env = real::env("test").unwrap();
         let (tasks, port) = (env.tasks(), free_port(&env).await);
         let (tables, received) = watch::channel(Arc::default());
@@ -50,11 +52,12 @@ impl World {
             tables,
             proxy,
             port,
+            routes: Vec::new(),
         }
     }
 
     /// Publishes tasks that listen on these ports, the first one as the only local one.
-    fn publish(&self, ports: &[u16]) {
+    pub(crate) fn publish(&self, ports: &[u16]) {
         self.publish_with(ports, Traffic::default());
     }
 
@@ -62,6 +65,7 @@ impl World {
         let backend = |(at, port): (usize, &u16)| {
             let backend = Backend {
                 host: "127.0.0.1".to_owned(),
+                slot: at as u64 + 1,
                 is_local: at == 0,
                 version: 1,
                 ports: BTreeMap::from([(80, *port)]),
@@ -72,11 +76,16 @@ impl World {
             name: "web".to_owned(),
             limits,
             version: 1,
-            ports: vec![(self.port, 80)],
+            ports: Vec::from_iter(self.routes.is_empty().then_some((self.port, 80))),
+            routes: self.routes.clone(),
             tasks: ports.iter().enumerate().map(backend).collect(),
+            ..Service::default()
         };
         let services = BTreeMap::from([(ServiceId(1), service)]);
-        self.tables.send_replace(Arc::new(Table { services }));
+        self.tables.send_replace(Arc::new(Table {
+            services,
+            ..Table::default()
+        }));
     }
 
     /// A task that answers with its own port and what it has received, once the client has sent
@@ -97,7 +106,7 @@ impl World {
         port
     }
 
-    async fn connect(&self) -> Stream {
+    pub(crate) async fn connect(&self) -> Stream {
         let address = format!("127.0.0.1:{}", self.port);
         loop {
             match self.env.net.connect(&address).await {

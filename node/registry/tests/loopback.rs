@@ -194,6 +194,7 @@ async fn prepare_with(
         volumes: std::collections::BTreeMap::new(),
         lost_volumes: std::collections::BTreeSet::new(),
         ports: Vec::new(),
+        container: None,
     };
     executor.prepare(Arc::new(assignment)).await
 }

@@ -41,8 +41,9 @@ impl Spec {
         self.check_volumes(&mut faults);
         self.check_secrets(&mut faults);
         self.check_ports(&mut faults);
-        let is_published = self.published_ports().next().is_some();
-        self.traffic.check(is_published, &mut faults);
+        self.check_routes(&mut faults);
+        self.check_upstreams(&mut faults);
+        self.traffic.check(self.is_reachable(), &mut faults);
         if self.labels.keys().any(String::is_empty) {
             faults.push("`labels` has an empty key: set it or remove the label".to_owned());
         }
@@ -270,16 +271,6 @@ impl Spec {
     }
 
     fn check_published(&self, faults: &mut Vec<String>) {
-        let own = self.host_ports();
-        for (host, _) in self
-            .published_ports()
-            .filter(|(host, _)| own.contains(host))
-        {
-            faults.push(format!(
-                "`ports` publishes port {host} on every worker, but a container listens on port {host} of its worker itself: publish another port, such as {}, or set `mode` to host",
-                host.checked_add(8000).unwrap_or(8080)
-            ));
-        }
         let targets = self.port_targets();
         let chosen = |name: &&String| {
             let target = name.strip_prefix(PORT_VARIABLE_PREFIX);
@@ -340,7 +331,7 @@ fn not_too_long(what: &str, ms: u64, faults: &mut Vec<String>) {
     }
 }
 
-fn not_too_many(what: &str, count: usize, faults: &mut Vec<String>) {
+pub(crate) fn not_too_many(what: &str, count: usize, faults: &mut Vec<String>) {
     if count > LIST_LEN_MAX {
         faults.push(format!(
             "`{what}` has {count} entries: at most {LIST_LEN_MAX}"
@@ -470,13 +461,6 @@ mod tests {
                     }];
                 },
                 "without forwarding",
-            ),
-            (
-                |s| {
-                    s.image = Some("web:1".to_owned());
-                    s.ports = vec![port(80, 0)];
-                },
-                "publish another port, such as 8080",
             ),
             (
                 |s| {

@@ -5,7 +5,7 @@
 //! defines all terms.
 //!
 //! Reading order: [`spec`], what an operator writes; [`check`], validation that reports all errors;
-//! [`constraint`], placement constraints; [`ports`];
+//! [`constraint`], placement constraints; [`ports`], [`routes`] and [`upstreams`];
 //! [`traffic`], limits for connections; [`mod@file`], file formats, with `yaml` and `compose`;
 //! [`units`], parsers for amounts; [`task`], the states of a task.
 //!
@@ -19,11 +19,13 @@ pub mod file;
 #[cfg(test)]
 mod level_tests;
 pub mod ports;
+pub mod routes;
 pub mod serde_arc;
 pub mod spec;
 pub mod task;
 pub mod traffic;
 pub mod units;
+pub mod upstreams;
 mod yaml;
 
 pub use spec::Spec;

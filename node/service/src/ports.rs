@@ -36,8 +36,8 @@ pub enum PortMode {
     /// All workers. Each one forwards connections to healthy tasks, to its own ones first.
     #[default]
     Ingress,
-    /// Only the workers of the tasks. Nothing is forwarded: each task listens on the port itself,
-    /// and no other task of its worker can use it.
+    /// Only the workers of the tasks. Each task listens on this port number, and no other task of
+    /// its worker can use it.
     Host,
 }
 
@@ -64,33 +64,31 @@ impl Spec {
         ports.map(|port| (port.host, port.target()))
     }
 
-    /// Ports of its worker that a task uses exclusively. Containers use the network of their
-    /// worker, so they also need the targets of their published ports.
+    /// Ports of its worker that a task uses exclusively.
     pub fn host_ports(&self) -> Vec<u16> {
-        let mut ports: Vec<u16> = Vec::new();
-        for port in &self.ports {
-            let needed = match port.mode {
-                PortMode::Host => port.host,
-                PortMode::Ingress if self.image.is_some() => port.target(),
-                PortMode::Ingress => continue,
-            };
-            if !ports.contains(&needed) {
-                ports.push(needed);
-            }
-        }
-        ports
+        let kept = self.ports.iter().filter(|port| !port.mode.is_ingress());
+        kept.map(|port| port.host).collect()
     }
 
-    /// The distinct targets of the published ports. A worker reports the real ports of a task in
-    /// this order.
+    /// The distinct targets of published ports and routes, and the exposed ports. A worker reports
+    /// the real ports of a task in this order.
     pub fn port_targets(&self) -> Vec<u16> {
+        let published = self.published_ports().map(|(_, target)| target);
+        let routed = self.routes.iter().map(|route| route.target);
+        let kept = self.host_ports();
+        let others = routed.chain(self.expose.iter().copied());
         let mut targets: Vec<u16> = Vec::new();
-        for (_, target) in self.published_ports() {
+        for target in published.chain(others.filter(|port| !kept.contains(port))) {
             if !targets.contains(&target) {
                 targets.push(target);
             }
         }
         targets
+    }
+
+    /// Whether its tasks may have ports. Only workers know which ports an image exposes.
+    pub fn is_reachable(&self) -> bool {
+        self.image.is_some() || !self.ports.is_empty() || !self.port_targets().is_empty()
     }
 
     /// The ports as far as tasks depend on them: not the numbers under which they are published.
@@ -108,15 +106,12 @@ impl Spec {
     /// A port that the two services cannot both have: published by one of them, and used by the
     /// other one on some workers or all.
     pub fn port_conflict(&self, other: &Spec) -> Option<u16> {
-        let has = |spec: &Spec, port: u16| {
-            spec.published_ports().any(|(host, _)| host == port)
-                || spec.host_ports().contains(&port)
+        let taken = |all: &Spec, some: &Spec| {
+            let published = all.published_ports().map(|(host, _)| host);
+            let mut everywhere = published.chain(all.routes.iter().map(|route| route.port()));
+            everywhere.find(|port| some.ports.iter().any(|one| one.host == *port))
         };
-        let own = self.published_ports().map(|(host, _)| host);
-        let mut own = own.filter(|port| has(other, *port));
-        let theirs = other.published_ports().map(|(host, _)| host);
-        let mut theirs = theirs.filter(|port| has(self, *port));
-        own.next().or_else(|| theirs.next())
+        taken(self, other).or_else(|| taken(other, self))
     }
 }
 
@@ -135,14 +130,14 @@ mod tests {
     }
 
     #[test]
-    fn only_containers_need_the_targets_of_published_ports() {
+    fn only_host_ports_are_exclusive() {
         let ports = [
             (8080, 80, PortMode::Ingress),
             (8081, 80, PortMode::Ingress),
             (53, 0, PortMode::Host),
         ];
         assert_eq!(spec(false, &ports).host_ports(), [53]);
-        assert_eq!(spec(true, &ports).host_ports(), [80, 53]);
+        assert_eq!(spec(true, &ports).host_ports(), [53]);
         assert_eq!(spec(false, &ports).port_targets(), [80]);
     }
 
@@ -162,7 +157,11 @@ mod tests {
         let published = spec(false, &[(8080, 80, PortMode::Ingress)]);
         let host = spec(false, &[(8080, 0, PortMode::Host)]);
         let container = spec(true, &[(9090, 8080, PortMode::Ingress)]);
-        for other in [&published, &host, &container] {
+        assert_eq!(published.port_conflict(&container), None);
+        let mut routed = spec(false, &[]);
+        routed.routes = vec!["a:8080=80".parse().unwrap()];
+        assert_eq!(routed.port_conflict(&routed), None);
+        for other in [&published, &host, &routed] {
             assert_eq!(published.port_conflict(other), Some(8080));
             assert_eq!(other.port_conflict(&published), Some(8080));
         }

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 pub use crate::ports::{Port, PortMode};
+pub use crate::routes::Route;
 pub use crate::traffic::{Breaker, Traffic};
 
 /// The specification of a service.
@@ -84,7 +85,15 @@ pub struct Spec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX), inner(range(min = 1)))]
     pub expose: Vec<u16>,
-    /// Limits for the connections to published ports.
+    /// HTTP requests that every worker forwards to the service, by host name and path.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = LIST_LEN_MAX))]
+    pub routes: Vec<Route>,
+    /// Services that a task without an image calls: `db:5432` sets `SEAWORTHY_ADDRESS_DB_5432`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = LIST_LEN_MAX))]
+    pub upstreams: Vec<String>,
+    /// Limits for the connections to the service.
     #[serde(default, skip_serializing_if = "is_unlimited")]
     pub traffic: Traffic,
     /// For people and tools. Changes start no rollout.
@@ -247,7 +256,7 @@ pub struct Health {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase", deny_unknown_fields)]
 pub enum HealthCheck {
-    /// `GET` to the loopback address of the worker. Healthy if the status is below 400.
+    /// `GET` to a port of the task. Healthy if the status is below 400.
     Http {
         #[schemars(range(min = 1))]
         port: u16,
@@ -255,7 +264,7 @@ pub enum HealthCheck {
         #[schemars(pattern("^/"))]
         path: String,
     },
-    /// TCP connection to the loopback address of the worker.
+    /// TCP connection to a port of the task.
     Tcp {
         #[schemars(range(min = 1))]
         port: u16,
@@ -554,6 +563,8 @@ impl Spec {
             secrets: Vec::new(),
             ports: Vec::new(),
             expose: Vec::new(),
+            routes: Vec::new(),
+            upstreams: Vec::new(),
             traffic: Traffic::default(),
             labels: BTreeMap::new(),
         }
@@ -574,6 +585,7 @@ impl Spec {
             update: Update::default(),
             labels: BTreeMap::new(),
             ports: spec.template_ports(),
+            routes: Vec::new(),
             traffic: Traffic::default(),
             placement: Placement {
                 rebalance: Rebalance::default(),

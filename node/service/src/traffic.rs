@@ -69,10 +69,10 @@ fn is_zero(number: &u32) -> bool {
 
 impl Traffic {
     /// Adds all errors, one sentence each.
-    pub(crate) fn check(&self, is_published: bool, faults: &mut Vec<String>) {
+    pub(crate) fn check(&self, is_reachable: bool, faults: &mut Vec<String>) {
         let mut fault = |text: &str| faults.push(text.to_owned());
-        if *self != Traffic::default() && !is_published {
-            fault("`traffic` needs a published port: add one to `ports`, or remove `traffic`");
+        if *self != Traffic::default() && !is_reachable {
+            fault("`traffic` needs a port: add one to `ports` or `expose`, or remove `traffic`");
         }
         if self.waiting_max > 0 && self.connections_max == 0 && self.rate_max == 0 {
             fault(
@@ -111,7 +111,7 @@ mod tests {
             ..Traffic::default()
         };
         let faults = spec.check().unwrap_err().join("\n");
-        for part in ["published port", "waiting_max", "burst_max"] {
+        for part in ["needs a port", "waiting_max", "burst_max"] {
             assert!(faults.contains(part), "{part}: {faults}");
         }
         spec.ports = vec![Port {

@@ -26,7 +26,7 @@ use super::outbox::{Heartbeat, Outbox};
 use super::ports::TaskPorts;
 use super::status::{ConnectionStatus, Status, TaskStatus};
 use super::task_types::{self, ExecutorError, NO_LEASE_NEEDED};
-use super::traffic::LocalTask;
+use super::traffic::Local;
 use super::worker_types::{Effect, Input, RunningAttempt};
 use base::types::TaskId;
 use fleet::assignment::Assignment;
@@ -127,7 +127,7 @@ pub(super) struct Context {
     /// Chooses the ports of tasks.
     pub(super) ports: TaskPorts,
     /// The healthy tasks behind published ports.
-    pub(super) serving: watch::Sender<Vec<LocalTask>>,
+    pub(super) serving: watch::Sender<Local>,
     pub(super) proxy: Proxy,
     /// Cancelled when the worker must stop.
     pub(super) stop: CancellationToken,
@@ -199,9 +199,7 @@ pub(super) async fn run(
     // Read before any task starts: everything on disk now is from earlier runs.
     let kept = around.executor.tasks_with_data().await;
     let (worker, effects) = Worker::resume(saved, found.clone(), timing);
-    worker
-        .tasks()
-        .for_each(|task| around.ports.keep(task.assignment()));
+    around.ports.resume(&worker, &around.proxy).await;
     let mut shell = Agent {
         time: WorkerTime::new(&around.clock, worker.time_ms()),
         retry: Deadline::new(&around.clock),
@@ -369,10 +367,7 @@ impl Agent {
 
     /// Tells the proxy which tasks serve, before any of them gets a signal.
     fn update_proxy(&self) {
-        let serving = self.worker.tasks().filter(|task| task.is_serving());
-        let serving = serving
-            .map(|task| LocalTask::of(task.assignment()))
-            .collect();
+        let serving = Local::of(self.worker.tasks());
         self.context.serving.send_if_modified(|known| {
             let is_news = *known != serving;
             *known = serving;
@@ -499,6 +494,7 @@ impl Agent {
         match effect {
             task_types::Effect::Prepare => {
                 let prepared = around.executor.prepare(Arc::clone(&assignment));
+                around.ports.release_ended(&self.worker);
                 let ports = around.ports.clone();
                 around.spawn_input(async move {
                     let result = match prepared.await {
@@ -661,7 +657,7 @@ impl Agent {
             effects_held: self.held.len(),
             unsaved: self.unsaved.clone(),
             refused: self.rejected.clone(),
-            unpublished: self.context.proxy.problems(),
+            unpublished: [self.context.proxy.problems(), self.context.ports.problems()].concat(),
             tasks: self.worker.tasks().map(TaskStatus::of).collect(),
         };
         // The caller may have stopped waiting.

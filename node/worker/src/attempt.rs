@@ -6,17 +6,18 @@
 use super::health::{HealthAction, Probe};
 use super::restart;
 use super::task::{Phase, StopCause, Task};
-use super::task_types::{Effect, ExecutorError, ProcessHandle, Signal, Timing};
+use super::task_types::{Effect, ExecutorError, Listening, ProcessHandle, Signal, Timing};
 use fleet::report::Exit;
 use service::State;
 use service::spec::RestartCondition;
 
 impl Task {
     /// Handles the result of the preparation.
-    pub(super) fn prepared(&mut self, result: Result<Vec<u16>, ExecutorError>, now_ms: u64) {
+    pub(super) fn prepared(&mut self, result: Result<Listening, ExecutorError>, now_ms: u64) {
         let policy = self.assignment.spec.restart;
         match result {
-            Ok(ports) => {
+            Ok(Listening { ports, container }) => {
+                self.assignment.container = container;
                 self.assignment.ports = ports;
                 self.recent_failures = 0;
                 self.phase = Phase::Waiting { at_ms: now_ms };
@@ -120,7 +121,9 @@ impl Task {
     ) {
         // Proxies on other workers may still send connections to the task.
         let drain_ms = match cause {
-            StopCause::Requested if self.is_serving() => timing.drain_ms,
+            StopCause::Requested if self.is_serving() && !self.assignment.ports.is_empty() => {
+                timing.drain_ms
+            }
             _ => 0,
         };
         let signal_at_ms = now_ms.saturating_add(drain_ms);

@@ -415,6 +415,7 @@ impl Worker {
             exit: Some(Exit::UNKNOWN),
             message: "killed: this worker had no record of the task".to_owned(),
             ports: Vec::new(),
+            container: None,
         };
         self.report(task, observation, effects);
     }

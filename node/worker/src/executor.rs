@@ -6,6 +6,7 @@
 //! marker on their processes.
 
 use super::logs::{LogPage, LogQuery};
+use super::network::Networking;
 use super::secret_files::SecretFile;
 use super::task_types::{ExecutorError, ProcessHandle, Signal};
 use super::worker_types::RunningAttempt;
@@ -20,6 +21,16 @@ pub trait Executor: Send + Sync {
     /// Fetches what a task needs, so that it can start without delay. Idempotent.
     fn prepare(&self, assignment: Arc<Assignment>)
     -> BoxFuture<'static, Result<(), ExecutorError>>;
+
+    /// How its containers are connected.
+    fn networking(&self) -> Networking {
+        Networking::default()
+    }
+
+    /// The TCP ports that the image of a prepared task exposes.
+    fn exposed_ports(&self, _task: TaskId) -> BoxFuture<'static, Result<Vec<u16>, ExecutorError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 
     /// Starts an attempt. Returns as soon as the process exists; after an error there is no
     /// process.

@@ -76,7 +76,8 @@
 //! [`executor`], the interface; [`process`] with [`logs`]; [`container`]; `volumes`;
 //! [`secret_files`]. The program: [`config`]; `running`, start and stop; `agent`, the main loop;
 //! `manager_client` with `outbox`, `managers` and `security`, the connections to managers; `ports`
-//! and `traffic`, the tasks behind published ports, for the proxy (crate `proxy`);
+//! and `traffic`, the tasks behind published ports, for the proxy (crate `proxy`), with
+//! `certificates`; [`network`], the interface to the network of containers;
 //! `http_server` with [`status`], the HTTP server.
 //!
 //! # Caveats
@@ -103,6 +104,7 @@
 
 mod agent;
 mod attempt;
+mod certificates;
 pub mod config;
 pub mod container;
 pub mod core;
@@ -115,6 +117,7 @@ mod log_index;
 pub mod logs;
 mod manager_client;
 mod managers;
+pub mod network;
 mod outbox;
 mod ports;
 pub mod process;

@@ -148,6 +148,7 @@ mod tests {
                 exit: None,
                 message: String::new(),
                 ports: Vec::new(),
+                container: None,
             },
         }
     }

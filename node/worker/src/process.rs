@@ -242,6 +242,9 @@ impl ProcessExecutor {
             }
             env.insert(format!("{PORT_VARIABLE_PREFIX}{target}"), port.to_string());
         }
+        for (upstream, port) in assignment.upstreams() {
+            env.insert(upstream.variable(), format!("127.0.0.1:{port}"));
+        }
         for (name, path) in self.volumes(assignment)? {
             env.insert(name, path.display().to_string());
         }
@@ -341,17 +344,19 @@ impl ProcessExecutor {
     }
 
     /// Whether a port accepts connections.
-    async fn connect(&self, port: u16) -> io::Result<bool> {
-        self.net.connect(&format!("127.0.0.1:{port}")).await?;
+    async fn connect(&self, address: &str) -> io::Result<bool> {
+        self.net.connect(address).await?;
         Ok(true)
     }
 
     /// Whether `GET` returns a status below 400.
-    async fn get(&self, port: u16, path: &str) -> io::Result<bool> {
+    async fn get(&self, address: &str, path: &str) -> io::Result<bool> {
         if !path.starts_with('/') || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Ok(false);
         }
-        let mut stream = self.net.connect(&format!("127.0.0.1:{port}")).await?;
+        let mut stream = self.net.connect(address).await?;
+        // Many programs accept only known host names, and the address of a container is none.
+        let (_, port) = address.rsplit_once(':').unwrap_or_default();
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
@@ -522,12 +527,12 @@ impl Executor for ProcessExecutor {
             let tried = match &health.check {
                 HealthCheck::Exec { command } => this.run_check(&assignment, command, span).await,
                 HealthCheck::Tcp { port } => {
-                    let port = assignment.real_port(*port);
-                    this.within(span, this.connect(port)).await
+                    let address = assignment.local_address(*port);
+                    this.within(span, this.connect(&address)).await
                 }
                 HealthCheck::Http { port, path } => {
-                    let port = assignment.real_port(*port);
-                    this.within(span, this.get(port, path)).await
+                    let address = assignment.local_address(*port);
+                    this.within(span, this.get(&address, path)).await
                 }
             };
             tried.unwrap_or(false)

@@ -4,6 +4,7 @@
 //! ([`Env`]) and an executor.
 
 use super::agent::{self, Context, Inputs, Request};
+use super::certificates::Certificates;
 use super::config::WorkerConfig;
 use super::disk::{self, DirLock, Disk};
 use super::executor::Executor;
@@ -196,7 +197,7 @@ fn begin(
     let outbox = Arc::new(Outbox::default());
     let view = WorkerHandle(asks);
     let (catalog, known) = watch::channel(opening.catalog);
-    let (serving, healthy) = watch::channel(Vec::new());
+    let (serving, healthy) = watch::channel(traffic::Local::default());
     let (tables, followed) = watch::channel(Arc::default());
     let host = config.publish_host;
     let proxy = Proxy::new(env, &tasks, host.clone(), Limits::default());
@@ -205,7 +206,8 @@ fn begin(
         opening.disk.clone(),
         known.clone(),
     ));
-    tasks.spawn(traffic::make_tables(known, healthy, tables));
+    let certificates = Certificates::new(Arc::clone(&opening.pair));
+    tasks.spawn(traffic::make_tables(known, healthy, certificates, tables));
     tasks.spawn(proxy.clone().run(followed));
     let around = Context {
         clock: env.clock.clone(),
@@ -215,7 +217,12 @@ fn begin(
         outbox: Arc::clone(&outbox),
         results,
         pair: opening.pair,
-        ports: TaskPorts::new(env.net.clone(), host, config.task_ports),
+        ports: TaskPorts::new(
+            env.net.clone(),
+            Arc::clone(&executor),
+            host,
+            config.task_ports,
+        ),
         serving,
         proxy: proxy.clone(),
         stop: stop.clone(),
@@ -302,6 +309,7 @@ impl RunningWorker {
     pub async fn stop(self) {
         self.stop_tasks(false, Duration::MAX).await;
         self.stop_loop().await;
+        self.executor.networking().close().await;
     }
 
     /// Stops all tasks, each with its grace period but at most `grace_max`, and then the worker.
@@ -312,6 +320,7 @@ impl RunningWorker {
         for found in self.executor.list_running().await.unwrap_or_default() {
             self.executor.end_orphan(found.task, found.attempt).await;
         }
+        self.executor.networking().close().await;
     }
 
     /// Stops the tasks that must end before the worker. Does not wait for a task that survives its

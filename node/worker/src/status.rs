@@ -32,7 +32,7 @@ pub struct Status {
     /// Why the worker rejected a registration; reset at the next successful registration.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
-    /// Published ports that do not answer on this worker, one sentence each.
+    /// Ports, routes and networks that do not work on this worker, one sentence each.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unpublished: Vec<String>,
     pub tasks: Vec<TaskStatus>,

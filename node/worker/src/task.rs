@@ -154,23 +154,28 @@ impl Task {
 
     /// What the worker reports to managers.
     pub fn observation(&self) -> Observation {
+        let listens = matches!(
+            self.state,
+            State::Starting | State::Running | State::Stopping
+        );
         Observation {
             state: self.state,
             restarting: self.is_restarting && self.state == State::Running,
             attempts: self.attempts,
             exit: self.exit,
             message: self.message.clone(),
-            ports: match self.state {
-                State::Starting | State::Running | State::Stopping => self.assignment.ports.clone(),
-                _ => Vec::new(),
+            ports: match listens {
+                true => self.assignment.ports.clone(),
+                false => Vec::new(),
             },
+            container: self.assignment.container.clone().filter(|_| listens),
         }
     }
 
-    /// Whether clients may reach it through published ports.
+    /// Whether clients may reach it through proxies.
     pub(super) fn is_serving(&self) -> bool {
         let runs = matches!(self.phase, Phase::Running { .. }) && self.state == State::Running;
-        runs && !self.is_restarting && !self.assignment.ports.is_empty()
+        runs && !self.is_restarting && self.assignment.spec.is_reachable()
     }
 
     /// The handle of the process, if known.

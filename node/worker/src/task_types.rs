@@ -2,6 +2,7 @@
 //! inputs and effects.
 
 use base::knobs::Knobs;
+use fleet::assignment::ContainerAddress;
 use fleet::report::Exit;
 use fleet::report::Observation;
 use serde::{Deserialize, Serialize};
@@ -78,7 +79,7 @@ pub enum Input {
     },
     /// Result of preparing the task (image, volumes, directories), with its ports
     /// ([`Assignment::ports`](fleet::assignment::Assignment::ports)).
-    Prepared(Result<Vec<u16>, ExecutorError>),
+    Prepared(Result<Listening, ExecutorError>),
     /// The process of an attempt was started, or could not be.
     Started {
         attempt: u32,
@@ -156,3 +157,10 @@ pub(super) const HEARTBEAT_INTERVAL_MS_MIN: u64 = 20;
 
 /// The permit of a task that needs no lease.
 pub const NO_LEASE_NEEDED: u64 = u64::MAX;
+
+/// What the worker has chosen for a task: the fields of the same names in its assignment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listening {
+    pub ports: Vec<u16>,
+    pub container: Option<ContainerAddress>,
+}

@@ -3,14 +3,16 @@
 //!
 //! Without managers the last known tasks stay, also after a restart of the worker.
 
+use super::certificates::Certificates;
 use super::disk::Disk;
+use super::task::Task;
 use base::types::{ClusterId, ServiceId, TaskId, WorkerId};
 use fleet::assignment::Assignment;
 use fleet::worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
-use proxy::{Backend, Service, Table};
+use proxy::{Backend, Named, Service, Table};
 use rt::Clock;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -20,29 +22,56 @@ const LOCAL: &str = "127.0.0.1";
 /// Shortest pause between two writes of the catalog.
 const SAVE_PAUSE: Duration = Duration::from_millis(1_000);
 
-/// A healthy task of this worker.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct LocalTask {
-    pub(super) task: TaskId,
-    pub(super) service: ServiceId,
-    pub(super) version: u64,
-    /// Each target with the real port.
-    pub(super) ports: Vec<(u16, u16)>,
+/// What the proxy must know about the tasks of this worker.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Local {
+    /// The healthy tasks.
+    serving: Vec<(ServiceId, TaskId, Backend)>,
+    /// See [`Table::host_ports`].
+    host_ports: BTreeMap<u16, Named>,
+    /// See [`Table::upstreams`].
+    upstreams: BTreeMap<u16, Named>,
+    /// Ports on which containers listen in the network of the worker. The proxy cannot have them.
+    occupied: BTreeSet<(ServiceId, u16)>,
 }
 
-impl LocalTask {
-    pub(super) fn of(assignment: &Assignment) -> Self {
-        let targets = assignment.spec.port_targets().into_iter();
-        LocalTask {
-            task: assignment.task,
-            service: assignment.service,
-            version: assignment.version,
-            ports: targets.zip(assignment.ports.iter().copied()).collect(),
+impl Local {
+    pub(super) fn of<'a>(tasks: impl Iterator<Item = &'a Task>) -> Self {
+        let mut local = Local::default();
+        for task in tasks.filter(|task| !task.state.is_end()) {
+            let own = task.assignment();
+            if task.is_serving() {
+                local
+                    .serving
+                    .push((own.service, own.task, local_backend(own)));
+            }
+            local.add_ports(own);
+        }
+        local
+    }
+
+    fn add_ports(&mut self, own: &Assignment) {
+        for (upstream, port) in own.upstreams() {
+            let named = Named {
+                name: upstream.name.to_owned(),
+                stack: own.spec.stack.clone(),
+                port: upstream.port,
+            };
+            self.upstreams.insert(port, named);
+        }
+        if own.container.is_some() {
+            for port in own.spec.host_ports() {
+                let (name, stack) = (format!("{}.{}", own.slot, own.spec.name), None);
+                self.host_ports.insert(port, Named { name, stack, port });
+            }
+        } else if own.spec.image.is_some() {
+            self.occupied
+                .extend(own.ports.iter().map(|port| (own.service, *port)));
         }
     }
 }
 
-/// What managers have told about published services.
+/// What managers have told about services.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Catalog {
     cluster: ClusterId,
@@ -51,6 +80,12 @@ pub(super) struct Catalog {
     /// Index of the last answer.
     index: u64,
     services: BTreeMap<ServiceId, ServiceEndpoints>,
+    /// The hosts of all workers.
+    #[serde(default)]
+    workers: BTreeSet<String>,
+    /// Whether certificates must be fetched again, with an answer that has everything.
+    #[serde(skip)]
+    pub(super) needs_certificates: bool,
 }
 
 impl Catalog {
@@ -65,37 +100,67 @@ impl Catalog {
             *self = Catalog::default();
         }
         (self.cluster, self.worker) = (cluster, worker);
+        // The key of the worker may be new.
+        self.needs_certificates = self
+            .services
+            .values()
+            .any(|one| !one.certificates.is_empty());
     }
 
-    /// Applies an answer. Returns false if it has no news.
-    pub(super) fn apply(&mut self, answer: EndpointsAnswer) -> bool {
-        if answer.index <= self.index {
+    /// Applies the answer to a request for changes `after` an index. Returns false if it has no
+    /// news.
+    pub(super) fn apply(&mut self, after: u64, answer: EndpointsAnswer) -> bool {
+        if answer.index <= after || answer.index < self.index {
             return false;
         }
         self.index = answer.index;
+        self.needs_certificates &= after > 0;
         self.services.retain(|id, _| answer.services.contains(id));
-        let changed = answer.changed.into_iter();
-        self.services.extend(changed.map(|one| (one.service, one)));
+        for mut service in answer.changed {
+            let mut old = self.services.remove(&service.service).unwrap_or_default();
+            for (name, given) in &mut service.certificates {
+                if given.sealed.is_none() {
+                    self.needs_certificates = true;
+                    if let Some(kept) = old.certificates.remove(name) {
+                        *given = kept;
+                    }
+                }
+            }
+            self.services.insert(service.service, service);
+        }
+        if let Some(workers) = answer.workers {
+            self.workers = workers;
+        }
         true
     }
 
     /// The table for the proxy. The worker knows its own tasks better than managers do.
-    fn table(&self, local: &[LocalTask]) -> Table {
+    fn table(&self, local: &Local) -> Table {
         let service = |(id, known): (&ServiceId, &ServiceEndpoints)| {
             let others = known.tasks.iter().filter(|one| one.worker != self.worker);
-            let own = local.iter().filter(|one| one.service == *id);
-            let tasks = others.map(remote_backend).chain(own.map(local_backend));
+            let own = local.serving.iter().filter(|(service, ..)| service == id);
+            let own = own.map(|(_, task, backend)| (*task, backend.clone()));
+            let tasks = others.map(remote_backend).chain(own);
+            let mut ports = known.ports.clone();
+            ports.retain(|(port, _)| !local.occupied.contains(&(*id, *port)));
             let service = Service {
                 name: known.name.clone(),
+                stack: known.stack.clone(),
                 limits: known.traffic,
                 version: known.version,
-                ports: known.ports.clone(),
+                ports,
+                routes: known.routes.clone(),
+                replicas: known.replicas,
                 tasks: tasks.collect(),
             };
             (*id, service)
         };
         Table {
             services: self.services.iter().map(service).collect(),
+            host_ports: local.host_ports.clone(),
+            upstreams: local.upstreams.clone(),
+            peers: self.workers.clone(),
+            ..Table::default()
         }
     }
 }
@@ -103,6 +168,7 @@ impl Catalog {
 fn remote_backend(endpoint: &Endpoint) -> (TaskId, Backend) {
     let backend = Backend {
         host: endpoint.host.clone(),
+        slot: endpoint.slot,
         is_local: false,
         version: endpoint.version,
         ports: endpoint.ports.iter().copied().collect(),
@@ -110,26 +176,38 @@ fn remote_backend(endpoint: &Endpoint) -> (TaskId, Backend) {
     (endpoint.task, backend)
 }
 
-fn local_backend(own: &LocalTask) -> (TaskId, Backend) {
-    let backend = Backend {
-        host: LOCAL.to_owned(),
+fn local_backend(own: &Assignment) -> Backend {
+    let ports = own.port_map().into_iter();
+    let (host, ports) = match &own.container {
+        Some(container) => (
+            container.address.to_string(),
+            ports.map(|(target, _)| (target, target)).collect(),
+        ),
+        None => (LOCAL.to_owned(), ports.collect()),
+    };
+    Backend {
+        host,
+        slot: own.slot,
         is_local: true,
         version: own.version,
-        ports: own.ports.iter().copied().collect(),
-    };
-    (own.task, backend)
+        ports,
+    }
 }
 
 /// Makes tables from both sources, until one of them ends.
 pub(super) async fn make_tables(
     mut catalog: watch::Receiver<Catalog>,
-    mut local: watch::Receiver<Vec<LocalTask>>,
+    mut local: watch::Receiver<Local>,
+    mut certificates: Certificates,
     tables: watch::Sender<Arc<Table>>,
 ) {
     loop {
-        let table = catalog
-            .borrow_and_update()
-            .table(&local.borrow_and_update());
+        let table = {
+            let catalog = catalog.borrow_and_update();
+            let mut table = catalog.table(&local.borrow_and_update());
+            certificates.fill(&mut table, catalog.worker, catalog.services.values());
+            table
+        };
         tables.send_if_modified(|known| {
             let is_news = **known != table;
             if is_news {
@@ -166,6 +244,7 @@ mod tests {
     fn answer(index: u64, tasks: &[(u64, u64)]) -> EndpointsAnswer {
         let endpoint = |&(task, worker): &(u64, u64)| Endpoint {
             task: TaskId(task),
+            slot: task,
             version: 1,
             worker: WorkerId(worker),
             host: format!("h{worker}"),
@@ -181,6 +260,7 @@ mod tests {
                 ..ServiceEndpoints::default()
             }],
             services: vec![ServiceId(1)],
+            workers: None,
         }
     }
 
@@ -188,31 +268,48 @@ mod tests {
     fn a_worker_trusts_itself_about_its_own_tasks() {
         let mut catalog = Catalog::default();
         catalog.begin(ClusterId(1), WorkerId(2));
-        assert!(catalog.apply(answer(5, &[(7, 2), (8, 3)])));
-        let own = LocalTask {
-            task: TaskId(9),
-            service: ServiceId(1),
-            version: 1,
-            ports: vec![(80, 20_009)],
-        };
-        let table = catalog.table(&[own]);
+        assert!(catalog.apply(0, answer(5, &[(7, 2), (8, 3)])));
+        let own = crate::tests::assignment(9, service::Spec::new("web", &["web"]));
+        let table = catalog.table(&Local {
+            serving: vec![(ServiceId(1), own.task, local_backend(&own))],
+            ..Local::default()
+        });
         let tasks = &table.services[&ServiceId(1)].tasks;
         let hosts = tasks.iter().map(|(task, one)| (task.0, &*one.host));
         assert!(hosts.eq([(8, "h3"), (9, LOCAL)]), "{tasks:?}");
     }
 
     #[test]
+    fn a_certificate_that_a_manager_could_not_seal_is_fetched_again() {
+        let (mut catalog, mut first) = (Catalog::default(), answer(5, &[]));
+        let unsealed = fleet::assignment::SealedSecret {
+            version: 1,
+            sealed: None,
+            reason: None,
+        };
+        first.changed[0]
+            .certificates
+            .insert("pem".to_owned(), unsealed);
+        assert!(catalog.apply(0, first) && catalog.needs_certificates);
+        assert!(
+            !catalog.apply(0, answer(4, &[])),
+            "a manager that is behind"
+        );
+        assert!(catalog.apply(0, answer(5, &[])) && !catalog.needs_certificates);
+    }
+
+    #[test]
     fn old_answers_are_ignored_and_removed_services_disappear() {
         let mut catalog = Catalog::default();
         catalog.begin(ClusterId(1), WorkerId(2));
-        assert!(catalog.apply(answer(5, &[(8, 3)])));
-        assert!(!catalog.apply(answer(5, &[])), "a repeated answer");
+        assert!(catalog.apply(0, answer(5, &[(8, 3)])));
+        assert!(!catalog.apply(5, answer(5, &[])), "a repeated answer");
         let empty = EndpointsAnswer {
             index: 6,
             ..EndpointsAnswer::default()
         };
-        assert!(catalog.apply(empty));
-        assert!(catalog.table(&[]).services.is_empty());
+        assert!(catalog.apply(5, empty));
+        assert!(catalog.table(&Local::default()).services.is_empty());
         catalog.begin(ClusterId(9), WorkerId(2));
         assert_eq!(catalog.index(), 0, "another cluster counts anew");
     }

@@ -84,7 +84,7 @@ impl Fleet {
     /// Refuses ports that belong to another service. That may also be the version to which the
     /// other service would return if its rollout failed.
     fn check_ports(&self, spec: &Spec) -> Result<(), Refused> {
-        if spec.ports.is_empty() {
+        if spec.ports.is_empty() && spec.routes.is_empty() {
             return Ok(());
         }
         let others = self.view.services.values();
@@ -92,6 +92,10 @@ impl Fleet {
             let unfinished = matches!(other.rollout.phase, Phase::Running | Phase::Paused);
             let previous = other.previous.as_ref().filter(|_| unfinished);
             for version in [&other.current].into_iter().chain(previous) {
+                if let Some(why) = spec.route_conflict(&version.spec) {
+                    let message = format!("conflict with service {}: {why}", version.spec.name);
+                    return refuse(Refusal::Conflict, message);
+                }
                 if let Some(port) = spec.port_conflict(&version.spec) {
                     let name = &version.spec.name;
                     let message = format!(

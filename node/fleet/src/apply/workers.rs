@@ -87,12 +87,14 @@ impl Fleet {
             details.exit,
             &details.message,
             &details.ports,
+            &details.container,
         ) != (
             seen.restarting,
             seen.attempts,
             seen.exit,
             &message,
             &seen.ports,
+            &seen.container,
         );
         let again = seen.attempts > details.attempts.max(1);
         let service = services.get(&task.service);
@@ -103,6 +105,7 @@ impl Fleet {
         details.exit = seen.exit;
         details.message = message;
         details.ports.clone_from(&seen.ports);
+        details.container.clone_from(&seen.container);
         if moves || news {
             self.mark_dirty(Key::Task(id));
         }

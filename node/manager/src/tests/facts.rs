@@ -362,6 +362,7 @@ async fn reports_share_entries_and_are_acknowledged_when_applied() {
                 exit: None,
                 message: String::new(),
                 ports: Vec::new(),
+                container: None,
             };
             WorkerReports {
                 worker,

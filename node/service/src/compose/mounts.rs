@@ -51,26 +51,6 @@ fn published(host: u16, target: u16) -> Port {
     }
 }
 
-/// Containers use the network of their worker. One that listens on the port under which it is
-/// published keeps this port for itself, and only its worker answers.
-pub(super) fn keep_own_ports(path: &str, line: usize, spec: &mut Spec, report: &mut Report) {
-    let own = spec.host_ports();
-    let is_own = |port: &&mut Port| port.mode == PortMode::Ingress && own.contains(&port.host);
-    for port in spec.ports.iter_mut().filter(is_own) {
-        let (host, other) = (port.host, port.host.checked_add(8000).unwrap_or(8080));
-        if port.target() != host {
-            let why = format!("port {host} is the target of another port: publish another one");
-            report.error(line, path, &why);
-            continue;
-        }
-        port.mode = PortMode::Host;
-        let why = format!(
-            "port {host} answers only on the workers of the tasks: to reach the service on every worker, write {other}:{host}"
-        );
-        report.note(line, path, &why);
-    }
-}
-
 fn number(path: &str, line: usize, text: &str, report: &mut Report) -> Option<u16> {
     match text.parse() {
         Ok(0) | Err(_) => {

@@ -241,8 +241,6 @@ impl ServiceReader<'_> {
         }
         let command = std::mem::take(&mut spec.command);
         spec.command = entrypoint.into_iter().chain(command).collect();
-        let path = format!("{}.ports", self.path);
-        mounts::keep_own_ports(&path, line, &mut spec, self.report);
         spec
     }
 }

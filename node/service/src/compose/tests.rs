@@ -70,7 +70,7 @@ fn supported_keys_are_converted() {
     let env = ["MODE", "PORT", "PRICE"].map(|key| web.env[key].as_str());
     assert_eq!(env, ["fast", "80", "5$"]);
     let ports = [
-        (80, 0, PortMode::Host),
+        (80, 0, PortMode::Ingress),
         (443, 0, PortMode::Host),
         (8080, 81, PortMode::Ingress),
     ];
@@ -172,11 +172,6 @@ const WRONG: &[(&str, usize, &str)] = &[
         "    ports: [{target: 80, published: 80, mode: both}]\n",
         4,
         "must be ingress or host",
-    ),
-    (
-        "    ports: ['8080:80', '80:81']\n",
-        2,
-        "port 80 is the target of another port",
     ),
     (
         "    ports: [{target: 80}]\n",

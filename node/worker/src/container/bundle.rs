@@ -1,7 +1,7 @@
 //! Builds the `config.json` of the OCI runtime specification for a container. Pure.
 //!
-//! A container has its own file system, process, host name and IPC namespaces, and uses the network
-//! of its worker's machine (orchestration.md, section 8). It cannot gain privileges
+//! A container has its own file system, process, host name and IPC namespaces, and usually its own
+//! network namespace, which `network` adds. It cannot gain privileges
 //! (`noNewPrivileges`), and has the default capabilities of container engines. A worker that is not
 //! root maps its own user to the container's root; such a container has no other users.
 
@@ -356,6 +356,7 @@ mod tests {
             volumes: BTreeMap::new(),
             lost_volumes: BTreeSet::new(),
             ports: Vec::new(),
+            container: None,
         };
         let runtime = ContainerRuntime {
             program: "/usr/bin/crun".into(),

@@ -19,11 +19,11 @@
 //! Map: `image`, manifests and configurations (pure); `tree`, path lookup that stays inside a
 //! directory; `layers`, archives to directories; `store`, the cache, with `download`, `usage` and
 //! `files`; `locks`, limits on parallel pulls; `bundle`, the runtime's configuration (pure); `key`,
-//! names of containers; `start` and `health`, starts and health checks of containers.
+//! names of containers; `start` and `health`, starts and health checks of containers; `network`,
+//! their namespaces and name files.
 //!
 //! Caveats:
-//! - A container uses its worker's network. Files that it writes outlive the attempt, but not the
-//!   task.
+//! - Files that a container writes outlive the attempt, but not the task.
 //! - The first process of a container is process 1 and receives only signals that it handles: a
 //!   program that does not handle TERM is killed after its grace period.
 //! - Exit codes are those of the runtime: 128 + N means signal N. An out-of-memory kill looks like
@@ -48,6 +48,7 @@ mod image;
 mod key;
 mod layers;
 mod locks;
+mod network;
 mod start;
 mod store;
 #[cfg(test)]
@@ -58,6 +59,7 @@ mod zstd;
 
 use super::executor::Executor;
 use super::logs::{LogPage, LogQuery};
+use super::network::{Attachment, Networking};
 use super::process::{PATH, ProcessExecutor, on_io_thread, permanent_error, temporary_error};
 use super::secret_files::SecretFile;
 use super::task_types::{ExecutorError, ProcessHandle, Signal};
@@ -65,7 +67,7 @@ use super::volumes;
 use super::worker_types::RunningAttempt;
 use base::knobs::Knobs;
 use base::types::TaskId;
-use bundle::{Bundle, STOP_SIGNAL, host_name};
+use bundle::{Bundle, STOP_SIGNAL};
 use files::disk_error;
 use fleet::assignment::Assignment;
 use fleet::report::Exit;
@@ -79,7 +81,6 @@ use rt::{Clock, Env, Images, Instant, IoThread, Processes, TaskGroup};
 use service::spec::HealthCheck;
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -87,10 +88,6 @@ use store::{RECORD_FILE, Store, TaskImage};
 
 /// Timeout of all runtime commands except running a container.
 const RUNTIME_TIME: Duration = Duration::from_secs(20);
-/// The host's file of names. A container gets a copy with its own name added.
-const HOSTS: &str = "/etc/hosts";
-/// The host's DNS configuration, which containers share with its network.
-const RESOLVERS: &str = "/etc/resolv.conf";
 
 /// Default for the maximum unpacked size of an image, bytes.
 pub const IMAGE_BYTES_MAX: u64 = 16 << 30;
@@ -116,6 +113,7 @@ pub struct ContainerExecutor {
     /// For the files of bundles.
     io_thread: IoThread,
     runtime: ContainerRuntime,
+    networking: Networking,
     /// The image cache.
     store: Store,
     /// Tasks whose images are being prepared.
@@ -154,6 +152,7 @@ impl ContainerExecutor {
             clock: env.clock.clone(),
             io_thread: env.io_threads.open("containers"),
             runtime,
+            networking: Networking::default(),
             store,
             preparing: Preparing::default(),
             tasks: env.tasks(),
@@ -306,6 +305,7 @@ impl ContainerExecutor {
         &self,
         assignment: Arc<Assignment>,
         key: Key,
+        attachment: Option<Attachment>,
     ) -> Result<Option<(u32, u32)>, ExecutorError> {
         let this = self.clone();
         on_io_thread(&self.io_thread, move || {
@@ -315,12 +315,12 @@ impl ContainerExecutor {
                 drop(fs::remove_file(dir.join(old)));
             }
             let (id, mark) = (this.id(key), this.mark(key));
-            let (config, user) = this.with_bundle(&assignment, &id, &mark, |bundle| {
+            let (mut config, user) = this.with_bundle(&assignment, &id, &mark, |bundle| {
                 let user = (bundle.user.uid, bundle.user.gid);
                 Ok((bundle.config()?, user))
             })?;
+            network::configure(&dir, &assignment, attachment, &mut config)?;
             write(&dir.join("config.json"), &config)?;
-            write_hosts(&dir.join("hosts"), &host_name(&assignment))?;
             let owner = Some(user).filter(|user| this.runtime.is_root() && *user != (0, 0));
             if let Some(owner) = owner {
                 volumes::set_owner(&this.dir, &assignment, owner)?;
@@ -341,10 +341,7 @@ impl ContainerExecutor {
         let dir = self.bundle(assignment.task);
         // Read nothing from the root file system: a running container may have put anything there.
         let TaskImage { config, user } = store::read_record(&dir.join(RECORD_FILE))?;
-        let mut shared = vec![(dir.join("hosts"), HOSTS)];
-        if Path::new(RESOLVERS).exists() {
-            shared.push((PathBuf::from(RESOLVERS), RESOLVERS));
-        }
+        let shared = network::files(&dir, assignment);
         build(&Bundle {
             assignment,
             image_config: &config,
@@ -369,6 +366,7 @@ impl ContainerExecutor {
             self.run_runtime(&["delete", "--force", &id]).await;
         }
         self.process.kill_marked(&self.mark(key)).await;
+        self.detach(key).await;
         self.process.clear_secrets(key.task).await;
     }
 
@@ -452,18 +450,6 @@ fn write(file: &Path, value: &serde_json::Value) -> Result<(), ExecutorError> {
     fs::write(file, value.to_string()).map_err(|error| disk_error("write", file, &error))
 }
 
-/// Writes the container's `/etc/hosts`: the host's file, plus the container's own name, which many
-/// programs resolve to find their address.
-fn write_hosts(file: &Path, name: &str) -> Result<(), ExecutorError> {
-    let known = fs::read(HOSTS).unwrap_or_else(|_| b"127.0.0.1 localhost".to_vec());
-    let known = String::from_utf8_lossy(&known);
-    let text = format!("{}\n127.0.1.1 {name}\n", known.trim_end());
-    let readable = fs::Permissions::from_mode(0o644);
-    fs::write(file, text)
-        .and_then(|()| fs::set_permissions(file, readable))
-        .map_err(|error| disk_error("write", file, &error))
-}
-
 impl Executor for ContainerExecutor {
     fn prepare(
         &self,
@@ -476,6 +462,17 @@ impl Executor for ContainerExecutor {
                 Box::pin(async move { this.prepare_container(&assignment, &image).await })
             }
         }
+    }
+
+    fn networking(&self) -> Networking {
+        self.networking.clone()
+    }
+
+    fn exposed_ports(&self, task: TaskId) -> BoxFuture<'static, Result<Vec<u16>, ExecutorError>> {
+        let (io_thread, bundle) = (self.io_thread.clone(), self.bundle(task));
+        Box::pin(
+            async move { on_io_thread(&io_thread, move || network::exposed_ports(&bundle)).await },
+        )
     }
 
     fn start(
@@ -537,7 +534,7 @@ impl Executor for ContainerExecutor {
         let Some((HealthCheck::Exec { command }, timeout_ms)) =
             inside.map(|health| (&health.check, health.timeout_ms))
         else {
-            // The other checks run outside, because a container uses the machine's network.
+            // The other checks run outside, and connect to the address of the container.
             return self.process.check(assignment, attempt);
         };
         let (words, span) = (command.clone(), Duration::from_millis(timeout_ms));

@@ -2,6 +2,7 @@
 
 use super::key::{Key, handle};
 use super::{ContainerExecutor, temporary_error};
+use crate::network::Attachment;
 use crate::secret_files::SecretFile;
 use crate::task_types::{ExecutorError, ProcessHandle};
 use fleet::assignment::Assignment;
@@ -67,7 +68,25 @@ impl ContainerExecutor {
             attempt,
         };
         self.prepare_container(&assignment, image).await?;
-        let owner = self.write_config(Arc::clone(&assignment), key).await?;
+        let attachment = self.attach(&assignment, key).await?;
+        let started = self.launch(assignment, key, secrets, attachment).await;
+        match (&started, self.networking.own()) {
+            (Ok(_), Some(network)) => network.started(key.task).await,
+            _ => self.detach(key).await,
+        }
+        started
+    }
+
+    async fn launch(
+        &self,
+        assignment: Arc<Assignment>,
+        key: Key,
+        secrets: Vec<SecretFile>,
+        attachment: Option<Attachment>,
+    ) -> Result<ProcessHandle, ExecutorError> {
+        let owner = self
+            .write_config(Arc::clone(&assignment), key, attachment)
+            .await?;
         self.process.put_secrets(key.task, secrets, owner).await?;
         let started = self.processes.start(self.run(&assignment, key)).await;
         let process = match started {

@@ -21,10 +21,17 @@ impl ManagerClient {
         let (cluster, worker) = (registered.cluster, registered.worker);
         self.catalog
             .send_modify(|known| known.begin(cluster, worker));
+        let mut refreshed = self.clock.now();
         loop {
             let asked = self.clock.now();
-            let is_news = match self.ask_for_endpoints(polls, registered).await {
-                Ok(answer) => self.catalog.send_if_modified(|known| known.apply(answer)),
+            let mut after = self.catalog.borrow().index();
+            if self.catalog.borrow().needs_certificates && asked.since(refreshed) >= WAIT_MAX {
+                (after, refreshed) = (0, asked);
+            }
+            let is_news = match self.ask_for_endpoints(polls, registered, after).await {
+                Ok(answer) => self
+                    .catalog
+                    .send_if_modified(|known| known.apply(after, answer)),
                 Err(Failure::Gone) => return Failure::Gone,
                 Err(failure) => {
                     let manager = self.manager(polls);
@@ -49,8 +56,9 @@ impl ManagerClient {
         &self,
         polls: &mut Channel,
         registered: &Registered,
+        after: u64,
     ) -> Result<EndpointsAnswer, Failure> {
-        let (wait, after) = (self.poll_wait.min(WAIT_MAX), self.catalog.borrow().index());
+        let wait = self.poll_wait.min(WAIT_MAX);
         let call = Call::<PollEndpoints>::new()
             .with(&WORKER, registered.worker)
             .with(&CLUSTER, registered.cluster)

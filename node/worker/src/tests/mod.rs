@@ -39,6 +39,7 @@ pub(super) fn assignment(id: u64, spec: Spec) -> Assignment {
         volumes: BTreeMap::new(),
         lost_volumes: BTreeSet::new(),
         ports: Vec::new(),
+        container: None,
     }
 }
 

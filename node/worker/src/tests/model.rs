@@ -335,7 +335,7 @@ impl Model {
                 };
                 (
                     task,
-                    task_types::Input::Prepared(result.map(|()| Vec::new())),
+                    task_types::Input::Prepared(result.map(|()| Default::default())),
                 )
             }
             Pending::Launch(task, attempt, until_ms) => {

@@ -33,7 +33,7 @@ fn task_input() -> impl Strategy<Value = task_types::Input> {
         2 => prop_oneof![Just(NO_LEASE_NEEDED), Just(0), 0_u64..200_000]
             .prop_map(|until_ms| task_types::Input::Permit { until_ms }),
         4 => proptest::option::of(refusal.clone())
-            .prop_map(|no| task_types::Input::Prepared(no.map_or(Ok(Vec::new()), Err))),
+            .prop_map(|no| task_types::Input::Prepared(no.map_or(Ok(Default::default()), Err))),
         6 => (attempt.clone(), proptest::result::maybe_ok(handle.clone(), refusal))
             .prop_map(|(attempt, result)| task_types::Input::Started { attempt, result }),
         6 => (attempt.clone(), any::<Option<i32>>()).prop_map(|(attempt, code)| {

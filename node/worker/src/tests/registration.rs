@@ -46,7 +46,7 @@ fn tell(worker: &mut Worker, task: u64, input: Input) -> Vec<worker_types::Effec
 }
 
 fn start(worker: &mut Worker, task: u64) {
-    tell(worker, task, Input::Prepared(Ok(Vec::new())));
+    tell(worker, task, Input::Prepared(Ok(Default::default())));
     let attempt = worker.task(TaskId(task)).unwrap().attempts();
     assert!(attempt > 0, "an attempt has begun");
     tell(
@@ -221,7 +221,7 @@ fn tasks_are_restarted_without_managers() {
 #[test]
 fn a_lease_needs_the_newest_assignments() {
     let mut worker = worker(vec![assignment(1, writer("v"))]);
-    tell(&mut worker, 1, Input::Prepared(Ok(Vec::new())));
+    tell(&mut worker, 1, Input::Prepared(Ok(Default::default())));
     grant(&mut worker, 1, 2);
     assert_eq!(
         worker.lease_until_ms(),

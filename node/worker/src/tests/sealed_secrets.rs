@@ -139,6 +139,7 @@ impl World {
             volumes: Default::default(),
             lost_volumes: Default::default(),
             ports: Vec::new(),
+            container: None,
         };
         Assignments {
             epoch: Epoch(1),

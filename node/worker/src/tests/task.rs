@@ -43,7 +43,7 @@ impl Life {
             life.step(Input::Permit { until_ms })
                 .contains(&Effect::Prepare)
         );
-        life.step(Input::Prepared(Ok(Vec::new())));
+        life.step(Input::Prepared(Ok(Default::default())));
         life.started();
         life
     }
@@ -89,7 +89,7 @@ fn without_a_health_check_a_task_is_running_when_its_process_is() {
         panic!("{effects:?}");
     };
     assert_eq!(seen.state, State::Preparing);
-    let effects = life.step(Input::Prepared(Ok(Vec::new())));
+    let effects = life.step(Input::Prepared(Ok(Default::default())));
     assert!(effects.contains(&Effect::Start {
         attempt: 1,
         until_ms: NO_LEASE_NEEDED
@@ -108,7 +108,10 @@ fn a_task_leaves_the_proxies_before_it_gets_its_stop_signal() {
     let mut life = Life::new(Spec::new("web", &["web"]));
     let until_ms = NO_LEASE_NEEDED;
     life.step(Input::Permit { until_ms });
-    life.step(Input::Prepared(Ok(vec![20_001])));
+    life.step(Input::Prepared(Ok(crate::task_types::Listening {
+        ports: vec![20_001],
+        container: None,
+    })));
     assert!(life.task.observation().ports.is_empty(), "not started");
     life.started();
     assert_eq!(life.task.observation().ports, [20_001]);
@@ -250,7 +253,7 @@ fn a_stop_request_during_the_start_reaches_the_process() {
     life.step(Input::Permit {
         until_ms: NO_LEASE_NEEDED,
     });
-    life.step(Input::Prepared(Ok(Vec::new())));
+    life.step(Input::Prepared(Ok(Default::default())));
     assert_eq!(signals(&life.step(Input::Desired(Desired::Stop))), []);
     assert_eq!(signals(&life.started()), [Signal::Term]);
     life.exited(0);
@@ -286,7 +289,7 @@ fn permanent_errors_reject_a_task_and_temporary_errors_are_retried() {
     life.step(Input::Permit {
         until_ms: NO_LEASE_NEEDED,
     });
-    life.step(Input::Prepared(Ok(Vec::new())));
+    life.step(Input::Prepared(Ok(Default::default())));
     life.step(Input::Started {
         attempt: 1,
         result: Err(refusal(true)),
@@ -364,7 +367,7 @@ fn a_renewed_lease_is_used_and_a_short_one_shortens_the_grace_period() {
 fn a_single_writer_waits_for_its_lease() {
     let mut life = Life::new(writer("v"));
     life.step(Input::Tick);
-    life.step(Input::Prepared(Ok(Vec::new())));
+    life.step(Input::Prepared(Ok(Default::default())));
     assert_eq!(life.task.attempts(), 0);
     assert!(
         life.task

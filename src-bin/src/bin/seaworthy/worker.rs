@@ -18,6 +18,7 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use worker::container::{ContainerConfig, ContainerExecutor};
 use worker::executor::Executor;
+use worker::network::{NetworkConfig, Networking};
 use worker::process::ProcessExecutor;
 use worker::{RunningWorker, WorkerConfig};
 
@@ -34,6 +35,7 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
         listen(SignalKind::quit())?,
     );
     let means = ExecutorOptions {
+        network: run.network,
         runtime: run.runtime,
         registry_credentials: run.registry_credentials,
         image_bytes_max: run.image_bytes_max,
@@ -71,6 +73,7 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
 /// How a worker runs tasks.
 #[derive(Debug)]
 pub(crate) struct ExecutorOptions {
+    pub(crate) network: NetworkConfig,
     /// Container runtime [default: the first one found].
     pub(crate) runtime: Option<PathBuf>,
     /// File with registry credentials.
@@ -86,6 +89,7 @@ pub(crate) struct ExecutorOptions {
 impl Default for ExecutorOptions {
     fn default() -> Self {
         ExecutorOptions {
+            network: NetworkConfig::default(),
             runtime: None,
             registry_credentials: None,
             image_bytes_max: worker::container::IMAGE_BYTES_MAX,
@@ -130,6 +134,7 @@ pub(crate) async fn start(
         }
         Some(runtime) => {
             tracing::info!(program = %runtime.program.display(), "using container runtime");
+            let networking = networking(&env, &config, &means.network).await;
             let containers = ContainerConfig {
                 runtime,
                 images: images(means.registry_credentials.as_deref())
@@ -137,6 +142,7 @@ pub(crate) async fn start(
                 platform: host.platform,
             };
             let executor = ContainerExecutor::new(&env, dir, &knobs, containers)
+                .with_networking(networking.map_err(|error| wrong(&error))?)
                 .with_image_bytes_max(means.image_bytes_max);
             let executor = executor.with_secrets_dir(&means.secrets_dir);
             match means.ends_with_program {
@@ -168,6 +174,25 @@ fn images(credentials: Option<&Path>) -> Result<Images, String> {
 #[cfg(madsim)]
 fn images(_: Option<&Path>) -> Result<Images, String> {
     Ok(Images::none())
+}
+
+/// The network of containers. A simulation build has none.
+#[cfg(not(madsim))]
+async fn networking(
+    env: &rt::Env,
+    worker: &WorkerConfig,
+    config: &NetworkConfig,
+) -> Result<Networking, String> {
+    bridge::networking(env, worker, config).await
+}
+
+#[cfg(madsim)]
+async fn networking(
+    _: &rt::Env,
+    _: &WorkerConfig,
+    _: &NetworkConfig,
+) -> Result<Networking, String> {
+    Ok(Networking::default())
 }
 
 fn forced_stop() -> Error {

@@ -402,6 +402,7 @@ fn observation_of(state: State) -> Observation {
         exit: None,
         message: String::new(),
         ports: Vec::new(),
+        container: None,
     }
 }
 
@@ -430,6 +431,7 @@ mod tests {
             volumes: BTreeMap::new(),
             lost_volumes: BTreeSet::new(),
             ports: Vec::new(),
+            container: None,
         });
         Assignments {
             epoch: Epoch(1),

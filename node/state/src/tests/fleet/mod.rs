@@ -42,6 +42,7 @@ fn seen(state: State) -> Observation {
         exit: None,
         message: String::new(),
         ports: Vec::new(),
+        container: None,
     }
 }
 

@@ -1,0 +1,150 @@
+//! DNS messages and `resolv.conf`. Pure.
+
+use simple_dns::rdata::RData;
+use simple_dns::{CLASS, OPCODE, Packet, PacketFlag, QTYPE, Question, RCODE, ResourceRecord, TYPE};
+use std::net::{IpAddr, Ipv4Addr};
+
+/// How long clients may keep an answer, seconds.
+const TTL_S: u32 = 5;
+/// Name servers of the machine that are used, as by the C library.
+const SERVERS_MAX: usize = 3;
+/// Longer queries are not parsed.
+pub(crate) const QUERY_BYTES_MAX: usize = 1_500;
+
+/// A query with one question.
+pub(crate) struct Query {
+    id: u16,
+    wants_recursion: bool,
+    question: Question<'static>,
+}
+
+impl Query {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        if bytes.len() > QUERY_BYTES_MAX || bytes.get(4..6)? != [0, 1] {
+            return None;
+        }
+        // No response depends on further records, so the parser does not get them.
+        let mut bytes = bytes.to_vec();
+        bytes.get_mut(6..12)?.fill(0);
+        let mut packet = Packet::parse(&bytes).ok()?;
+        let is_query =
+            !packet.has_flags(PacketFlag::RESPONSE) && packet.opcode() == OPCODE::StandardQuery;
+        is_query.then_some(Query {
+            id: packet.id(),
+            wants_recursion: packet.has_flags(PacketFlag::RECURSION_DESIRED),
+            question: packet.questions.pop()?.into_owned(),
+        })
+    }
+
+    pub(crate) fn name(&self) -> String {
+        let labels = self.question.qname.as_bytes();
+        labels
+            .map(String::from_utf8_lossy)
+            .collect::<Vec<_>>()
+            .join(".")
+    }
+
+    /// The response for a name that has this address and no other records; a failure without one.
+    pub(crate) fn respond(&self, address: Option<Ipv4Addr>) -> Option<Vec<u8>> {
+        let (question, mut response) = (&self.question, Packet::new_reply(self.id));
+        response.set_flags(PacketFlag::RECURSION_AVAILABLE);
+        if self.wants_recursion {
+            response.set_flags(PacketFlag::RECURSION_DESIRED);
+        }
+        response.questions.push(question.clone());
+        match (address, question.qtype) {
+            (None, _) => *response.rcode_mut() = RCODE::ServerFailure,
+            (Some(address), QTYPE::TYPE(TYPE::A) | QTYPE::ANY) => {
+                let (name, data) = (question.qname.clone(), RData::A(address.into()));
+                response
+                    .answers
+                    .push(ResourceRecord::new(name, CLASS::IN, TTL_S, data));
+            }
+            (Some(_), _) => {}
+        }
+        response.build_bytes_vec_compressed().ok()
+    }
+}
+
+/// Whether the next server should be asked: this one has failed or refused.
+pub(crate) fn is_failure(response: &[u8]) -> bool {
+    response
+        .get(3)
+        .is_none_or(|flags| matches!(flags & 0xf, 2 | 5))
+}
+
+/// The name servers in the machine's `resolv.conf`.
+pub(crate) fn servers(machine: &str) -> Vec<IpAddr> {
+    let server = |line: &str| {
+        line.strip_prefix("nameserver")?
+            .split_whitespace()
+            .next()?
+            .parse()
+            .ok()
+    };
+    let servers: Vec<IpAddr> = machine
+        .lines()
+        .filter_map(server)
+        .take(SERVERS_MAX)
+        .collect();
+    match servers.is_empty() {
+        true => vec![Ipv4Addr::LOCALHOST.into()],
+        false => servers,
+    }
+}
+
+/// The `resolv.conf` of containers. With `ndots:0`, `db` is tried before the search domains.
+pub(crate) fn resolv_conf(machine: &str, gateway: Ipv4Addr) -> String {
+    let search = machine
+        .lines()
+        .rfind(|line| line.starts_with("search") || line.starts_with("domain"));
+    format!(
+        "nameserver {gateway}\noptions ndots:0\n{}\n",
+        search.unwrap_or_default()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    /// The address of `2.Web`, with EDNS.
+    const QUERY: &[u8] =
+        b"\0\x07\x01\0\0\x01\0\0\0\0\0\x01\x012\x03Web\0\0\x01\0\x01\0\0\x29\x10\0\0\0\0\0\0\0";
+
+    #[test]
+    fn a_name_has_one_address_and_no_other_records() {
+        for (kind, answers) in [(1, 1), (28, 0), (65, 0)] {
+            let mut bytes = QUERY.to_vec();
+            bytes[20] = kind;
+            let query = Query::parse(&bytes).unwrap();
+            assert_eq!(query.name(), "2.Web");
+            assert!(is_failure(&query.respond(None).unwrap()));
+            let response = query.respond(Some(Ipv4Addr::LOCALHOST)).unwrap();
+            let packet = Packet::parse(&response).unwrap();
+            assert_eq!(
+                (packet.id(), packet.rcode(), packet.answers.len()),
+                (7, RCODE::NoError, answers)
+            );
+            assert!(Query::parse(&response).is_none());
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(5_000))]
+        #[test]
+        fn damaged_queries_cause_no_panic(
+            changes in prop::collection::vec((0..QUERY.len(), any::<u8>()), 1..4),
+            length in 0..80usize,
+        ) {
+            let mut bytes = QUERY.to_vec();
+            changes.into_iter().for_each(|(at, byte)| bytes[at] = byte);
+            bytes.resize(length, 1);
+            if let Some(query) = Query::parse(&bytes) {
+                query.name();
+                query.respond(Some(Ipv4Addr::LOCALHOST));
+            }
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! The servers that containers reach on their gateway: the name server, and the listener that
+//! passes connections for the addresses of names to the proxy.
+
+use crate::dns::{self, QUERY_BYTES_MAX, Query};
+use crate::names::Names;
+use crate::network::Bridge;
+use crate::sockets::Sockets;
+use crate::subnet::Subnet;
+use proxy::{Named, Proxy};
+use socket2::SockRef;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+
+/// The file with [`Names`] in the worker's directory.
+const NAMES_FILE: &str = "names.txt";
+/// Forwarded queries and DNS connections at the same time: of all containers, and of one.
+const PENDING_MAX: (usize, usize) = (512, 64);
+/// Timeout of one name server of the machine.
+const FORWARD_MAX: Duration = Duration::from_secs(2);
+/// Lifetime of a DNS connection.
+const CONNECTION_MAX: Duration = Duration::from_secs(20);
+/// Pause after an error of a socket.
+const ERROR_PAUSE: Duration = Duration::from_millis(50);
+/// Largest response over UDP. Servers truncate long before.
+const DATAGRAM_BYTES_MAX: usize = 8 << 10;
+
+pub(crate) struct Gateway {
+    bridge: Bridge,
+    proxy: Proxy,
+    subnet: Subnet,
+    sockets: Sockets,
+    names: Mutex<Names>,
+    /// Held while the names are written, so that the newest text is written last.
+    saving: tokio::sync::Mutex<()>,
+    /// See [`PENDING_MAX`].
+    pending: Mutex<BTreeMap<IpAddr, usize>>,
+}
+
+#[derive(Clone, Copy)]
+enum Transport {
+    Udp,
+    Tcp,
+}
+
+impl Gateway {
+    pub(crate) async fn run(bridge: Bridge, proxy: Proxy, subnet: Subnet, sockets: Sockets) {
+        let saved = bridge.host.read(bridge.dir.join(NAMES_FILE)).await;
+        let this = Arc::new(Gateway {
+            bridge,
+            proxy,
+            subnet,
+            sockets,
+            names: Mutex::new(Names::parse(&saved)),
+            saving: tokio::sync::Mutex::default(),
+            pending: Mutex::default(),
+        });
+        this.bridge.tasks.spawn(Arc::clone(&this).serve_udp());
+        this.bridge.tasks.spawn(Arc::clone(&this).serve_tcp());
+        loop {
+            let (client, _) = this.accept(&this.sockets.proxy).await;
+            if let Some(named) = this.destination(&client) {
+                this.proxy.adopt(named, Box::new(client)).await;
+            }
+        }
+    }
+
+    /// What a container has connected to, before the address was translated.
+    fn destination(&self, client: &TcpStream) -> Option<Named> {
+        let to = SockRef::from(client)
+            .original_dst_v4()
+            .ok()?
+            .as_socket_ipv4()?;
+        Some(Named {
+            name: lock(&self.names)
+                .get(self.subnet.name_number(*to.ip())?)?
+                .clone(),
+            stack: None,
+            port: to.port(),
+        })
+    }
+
+    async fn accept(&self, listener: &TcpListener) -> (TcpStream, IpAddr) {
+        loop {
+            match listener.accept().await {
+                Ok((stream, from)) if self.is_inside(from) && stream.set_nodelay(true).is_ok() => {
+                    return (stream, from.ip());
+                }
+                Ok(_) => {}
+                Err(_) => self.bridge.clock.sleep(ERROR_PAUSE).await,
+            }
+        }
+    }
+
+    /// The rules keep others out, too, unless somebody has just removed them.
+    fn is_inside(&self, from: SocketAddr) -> bool {
+        matches!(from.ip(), IpAddr::V4(address) if self.subnet.0.contains(&address))
+    }
+
+    /// Clients repeat a query that gets no response, so errors are ignored.
+    async fn serve_udp(self: Arc<Self>) {
+        let mut buffer = vec![0; QUERY_BYTES_MAX];
+        loop {
+            let Ok((length, from)) = self.sockets.dns_udp.recv_from(&mut buffer).await else {
+                self.bridge.clock.sleep(ERROR_PAUSE).await;
+                continue;
+            };
+            if !self.is_inside(from) {
+                continue;
+            }
+            let (this, query) = (Arc::clone(&self), buffer[..length].to_vec());
+            match self.answer(&query, from.ip()).await {
+                Some(response) => drop(self.sockets.dns_udp.send_to(&response, from).await),
+                None => self.spawn_for(from.ip(), async move {
+                    if let Some(response) = this.forward(&query, Transport::Udp).await {
+                        this.sockets.dns_udp.send_to(&response, from).await.ok();
+                    }
+                }),
+            }
+        }
+    }
+
+    async fn serve_tcp(self: Arc<Self>) {
+        loop {
+            let (client, from) = self.accept(&self.sockets.dns_tcp).await;
+            let this = Arc::clone(&self);
+            self.spawn_for(from, async move {
+                let serving = this.serve_connection(client, from);
+                this.bridge
+                    .clock
+                    .timeout(CONNECTION_MAX, serving)
+                    .await
+                    .ok();
+            });
+        }
+    }
+
+    async fn serve_connection(&self, mut client: TcpStream, from: IpAddr) -> Option<()> {
+        loop {
+            let query = read_message(&mut client).await.ok()?;
+            let response = match self.answer(&query, from).await {
+                Some(response) => response,
+                None => self.forward(&query, Transport::Tcp).await?,
+            };
+            write_message(&mut client, &response).await.ok()?;
+        }
+    }
+
+    /// Runs `work` for a container, or drops it if there is too much.
+    fn spawn_for(self: &Arc<Self>, from: IpAddr, work: impl Future<Output = ()> + Send + 'static) {
+        let mut pending = lock(&self.pending);
+        let all: usize = pending.values().sum();
+        let own = pending.entry(from).or_default();
+        if all < PENDING_MAX.0 && *own < PENDING_MAX.1 {
+            *own += 1;
+            let this = Arc::clone(self);
+            self.bridge.tasks.spawn(async move {
+                work.await;
+                lock(&this.pending).entry(from).and_modify(|own| *own -= 1);
+            });
+        }
+    }
+
+    /// The response to a query for the name of a service. None for other queries.
+    async fn answer(&self, query: &[u8], from: IpAddr) -> Option<Vec<u8>> {
+        let (query, table) = (Query::parse(query)?, self.proxy.table());
+        let caller = self.bridge.container_at(from);
+        let stack = caller.as_ref().and_then(|own| own.spec.stack.as_deref());
+        let (id, slot) = table.resolve(&query.name(), stack)?;
+        let service = &table.services[&id];
+        // Programs listen on their own name, and call it before they are healthy.
+        if let Some(own) = caller.filter(|own| own.service == id)
+            && slot.map_or(service.replicas == 1, |slot| slot == own.slot)
+        {
+            return query.respond(own.container.as_ref().map(|own| own.address));
+        }
+        let name = match slot {
+            Some(slot) => format!("{slot}.{}", service.name),
+            None => service.name.clone(),
+        };
+        query.respond(
+            self.number(name)
+                .await
+                .map(|number| self.subnet.name(number)),
+        )
+    }
+
+    /// The number of a name. A new one is written before a container learns it.
+    async fn number(&self, name: String) -> Option<usize> {
+        let _saving = self.saving.lock().await;
+        let (number, text) = {
+            let mut names = lock(&self.names);
+            if let Some(number) = names.find(&name) {
+                return Some(number);
+            }
+            let table = self.proxy.table();
+            let services: BTreeSet<&str> = table.services.values().map(|one| &*one.name).collect();
+            let is_gone = |name: &str| !services.contains(name.rsplit('.').next().unwrap_or(name));
+            (names.add(name, is_gone)?, names.text())
+        };
+        let written = self
+            .bridge
+            .host
+            .replace(self.bridge.dir.join(NAMES_FILE), text);
+        let written = self.bridge.clock.timeout(FORWARD_MAX, written).await;
+        if !matches!(written, Ok(Ok(()))) {
+            tracing::warn!(
+                ?written,
+                "cannot save the addresses of names: they may change when the worker restarts"
+            );
+        }
+        Some(number)
+    }
+
+    /// Asks the name servers of the machine, one after the other.
+    async fn forward(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        for server in dns::servers(&self.bridge.resolv_conf()) {
+            let asking = exchange((server, 53).into(), query, transport);
+            if let Ok(Ok(response)) = self.bridge.clock.timeout(FORWARD_MAX, asking).await
+                && !dns::is_failure(&response)
+            {
+                return Some(response);
+            }
+        }
+        Query::parse(query)?.respond(None)
+    }
+}
+
+/// Each query has its own socket, and so a source port that is hard to guess.
+async fn exchange(server: SocketAddr, query: &[u8], transport: Transport) -> io::Result<Vec<u8>> {
+    let any: IpAddr = match (transport, server) {
+        (Transport::Tcp, _) => {
+            let mut stream = TcpStream::connect(server).await?;
+            write_message(&mut stream, query).await?;
+            return read_message(&mut stream).await;
+        }
+        (Transport::Udp, SocketAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
+        (Transport::Udp, SocketAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect(server).await?;
+    socket.send(query).await?;
+    let mut response = vec![0; DATAGRAM_BYTES_MAX];
+    let length = socket.recv(&mut response).await?;
+    response.truncate(length);
+    Ok(response)
+}
+
+async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let mut message = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut message).await?;
+    Ok(message)
+}
+
+async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
+    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
+    stream
+        .write_all(&[&length.to_be_bytes(), message].concat())
+        .await
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no code panics while it holds a lock")
+}

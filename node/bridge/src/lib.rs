@@ -1,0 +1,76 @@
+//! The network of containers on Linux: a bridge, nftables rules and a name server. Implements
+//! [`worker::network::Network`].
+//!
+//! ```text
+//!   other workers --> task port --DNAT--+
+//!   own proxy, health checks -----------+--> bridge --veth--> container
+//!
+//!   container --> gateway:53 ----------DNAT--> name server
+//!             --> address of a name ---DNAT--> proxy --> a healthy task
+//!             --> anything else -------masquerade--> outside
+//! ```
+//!
+//! Addresses have a meaning on one machine only, so workers need no agreement and no tunnels
+//! (`docs/decisions/container-networks.md`). A worker changes nothing on its machine before its
+//! first container.
+//!
+//! Reading order: `subnet`, addresses and names of interfaces, and `rules`, the nftables table
+//! (both pure); `host`, the commands; `sockets`; `network`, the state of one worker; `names`, `dns`
+//! and `gateway`, the servers for containers.
+//!
+//! The simulator does not link this crate: it uses sockets and processes directly. Not supported:
+//! IPv6, and UDP between services.
+
+mod dns;
+mod gateway;
+mod host;
+mod names;
+mod network;
+mod rules;
+mod sockets;
+mod subnet;
+
+use rt::Env;
+use std::sync::Arc;
+use worker::WorkerConfig;
+use worker::network::{NetworkConfig, NetworkMode, Networking};
+
+/// Finds out which network the containers of a worker can have. An error if the operator has asked
+/// for a bridge, and the machine does not allow one.
+pub async fn networking(
+    env: &Env,
+    worker: &WorkerConfig,
+    config: &NetworkConfig,
+) -> Result<Networking, String> {
+    if config.mode == NetworkMode::Host {
+        return Ok(Networking::default());
+    }
+    let host = host::Host::new(env, &worker.data_dir);
+    let possible = match advertised_host(worker).starts_with('[') {
+        true => Err("give the worker an IPv4 address with --advertise".to_owned()),
+        // A passing error must not move the containers of a restarted worker out of their network.
+        false if host.has_bridge().await => Ok(()),
+        false => host.probe().await,
+    };
+    let Err(why) = possible else {
+        let bridge = network::Bridge::new(env, host, worker, config);
+        return Ok(Networking::Own(Arc::new(bridge)));
+    };
+    let why = format!("to give each container its own network, {why}");
+    if config.mode != NetworkMode::Auto {
+        return Err(why);
+    }
+    tracing::warn!(
+        "containers share the network of this machine, reach its loopback addresses, and cannot resolve the names of services: {why}"
+    );
+    Ok(Networking::Host(why))
+}
+
+/// The host under which other workers know this one.
+fn advertised_host(worker: &WorkerConfig) -> &str {
+    let advertised = worker.machine.address.rsplit_once(':');
+    let (host, _) = advertised
+        .or(worker.listen.rsplit_once(':'))
+        .unwrap_or_default();
+    host
+}

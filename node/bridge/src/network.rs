@@ -1,0 +1,426 @@
+//! The network of one worker: its containers, and the bridge and the rules that follow from them.
+
+use crate::gateway::{Gateway, lock};
+use crate::host::Host;
+use crate::rules::Rules;
+use crate::subnet::{CONTAINERS_MAX, Subnet, veth};
+use crate::{dns, sockets};
+use base::types::TaskId;
+use fleet::assignment::Assignment;
+use futures::{StreamExt, stream};
+use ipnet::Ipv4Net;
+use proxy::Proxy;
+use rt::net::BoxFuture;
+use rt::{Clock, Env, TaskGroup};
+use socket2::Socket;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use worker::WorkerConfig;
+use worker::network::{Attachment, Network, NetworkConfig};
+
+/// Pause between two checks whether the rules still exist: reloading a firewall removes them.
+const CHECK_PAUSE: Duration = Duration::from_secs(5);
+/// Time after which the host names of workers are resolved again.
+const RESOLVE_PAUSE: Duration = Duration::from_secs(60);
+/// Host names that are resolved at the same time.
+const LOOKUPS_MAX: usize = 16;
+
+/// Clones share everything.
+#[derive(Clone)]
+pub(crate) struct Bridge {
+    pub(crate) clock: Clock,
+    pub(crate) tasks: TaskGroup,
+    pub(crate) host: Host,
+    /// The worker's directory.
+    pub(crate) dir: PathBuf,
+    config: NetworkConfig,
+    /// See [`Rules::publish`].
+    publish: Option<Ipv4Addr>,
+    state: Arc<Mutex<State>>,
+    /// Held while the bridge or the rules change. None before the first container.
+    device: Arc<tokio::sync::Mutex<Option<Device>>>,
+}
+
+#[derive(Default)]
+struct State {
+    proxy: Option<Proxy>,
+    containers: BTreeMap<TaskId, Container>,
+    /// The last known addresses of each worker's host.
+    peers: BTreeMap<String, Vec<Ipv4Net>>,
+    /// That of the machine.
+    resolv_conf: String,
+    problem: Option<String>,
+}
+
+struct Container {
+    address: Ipv4Addr,
+    /// Its reserved ports of the machine.
+    ports: Vec<Socket>,
+    /// The attempt that has a namespace.
+    attached: Option<(u32, Arc<Assignment>)>,
+}
+
+/// What exists on the machine.
+struct Device {
+    subnet: Subnet,
+    mtu: u32,
+    /// None: unknown.
+    applied: Option<Rules>,
+    /// See [`Host::enable_forwarding`].
+    no_routing: String,
+}
+
+impl Bridge {
+    pub(crate) fn new(
+        env: &Env,
+        host: Host,
+        worker: &WorkerConfig,
+        config: &NetworkConfig,
+    ) -> Self {
+        Bridge {
+            clock: env.clock.clone(),
+            tasks: env.tasks(),
+            host,
+            dir: worker.data_dir.clone(),
+            config: config.clone(),
+            publish: worker.publish_host.parse().ok(),
+            state: Arc::default(),
+            device: Arc::default(),
+        }
+    }
+
+    pub(crate) fn container_at(&self, address: IpAddr) -> Option<Arc<Assignment>> {
+        let state = lock(&self.state);
+        let found = state
+            .containers
+            .values()
+            .find(|one| one.address == address)?;
+        Some(Arc::clone(&found.attached.as_ref()?.1))
+    }
+
+    /// The `resolv.conf` of the machine.
+    pub(crate) fn resolv_conf(&self) -> String {
+        lock(&self.state).resolv_conf.clone()
+    }
+
+    /// Makes the machine match the state, and returns the subnet and the MTU. An error also becomes
+    /// the problem of the worker, and is retried in the background. Callers that wait together
+    /// share one change.
+    async fn sync(&self) -> Result<(Subnet, u32), String> {
+        let mut device = self.device.lock().await;
+        let result = self.apply(&mut device).await;
+        let result =
+            result.map_err(|why| format!("cannot set up the network of containers: {why}"));
+        let before = std::mem::replace(&mut lock(&self.state).problem, result.clone().err());
+        if let Err(why) = &result
+            && before.as_ref() != Some(why)
+        {
+            tracing::error!("{why}");
+        }
+        result
+    }
+
+    async fn apply(&self, device: &mut Option<Device>) -> Result<(Subnet, u32), String> {
+        let device = match device {
+            Some(device) => device,
+            None => device.insert(self.open().await?),
+        };
+        let (wanted, applied) = (self.rules(device.subnet), device.applied.take());
+        if applied.is_none() {
+            device.mtu = self.host.create_bridge(device.subnet).await?;
+            if let Some(script) = self.host.enable_forwarding().await? {
+                device.no_routing = script;
+            }
+        }
+        if applied.as_ref() != Some(&wanted) {
+            self.host
+                .nft(&(wanted.script() + &device.no_routing))
+                .await?;
+        }
+        device.applied = Some(wanted);
+        Ok((device.subnet, device.mtu))
+    }
+
+    /// Takes a subnet, and starts the servers on its gateway.
+    async fn open(&self) -> Result<Device, String> {
+        let proxy = lock(&self.state)
+            .proxy
+            .clone()
+            .expect("`resume` is called first");
+        let earlier = lock(&self.state)
+            .containers
+            .values()
+            .last()
+            .map(|one| Subnet::of(one.address));
+        let (subnet, sockets) = self.host.claim(self.config.mode, earlier).await?;
+        tracing::info!(bridge = subnet.bridge(), subnet = %subnet.0, "containers have their own network");
+        self.read_resolv_conf().await;
+        self.tasks
+            .spawn(Gateway::run(self.clone(), proxy.clone(), subnet, sockets));
+        // After a restart, the first rules must not lock the other workers out.
+        self.clock
+            .timeout(CHECK_PAUSE, self.resolve(&proxy.table().peers))
+            .await
+            .ok();
+        self.tasks.spawn(self.clone().follow_peers(proxy));
+        self.host.warn_of_firewall().await;
+        Ok(Device {
+            subnet,
+            mtu: 0,
+            applied: None,
+            no_routing: String::new(),
+        })
+    }
+
+    fn rules(&self, subnet: Subnet) -> Rules {
+        let state = lock(&self.state);
+        let mut rules = Rules {
+            subnet,
+            peers: state
+                .peers
+                .values()
+                .flatten()
+                .chain(&self.config.trusted)
+                .copied()
+                .collect(),
+            containers: Vec::new(),
+            task_ports: Vec::new(),
+            publish: self.publish,
+            host_ports: Vec::new(),
+        };
+        for Container {
+            address, attached, ..
+        } in state.containers.values()
+        {
+            let Some((_, assignment)) = attached else {
+                continue;
+            };
+            rules.containers.push(*address);
+            for (target, port) in assignment.port_map() {
+                match assignment.ports.contains(&port) {
+                    true => rules.task_ports.push((port, *address, target)),
+                    false => rules.host_ports.push((port, *address, target)),
+                }
+            }
+        }
+        rules
+    }
+
+    /// Restores what others have removed, and retries what has failed.
+    async fn repair(self) {
+        loop {
+            self.clock.sleep(CHECK_PAUSE).await;
+            match &mut *self.device.lock().await {
+                None if self.problem().is_none() => continue,
+                Some(device) if !self.host.is_intact(device.subnet).await => {
+                    tracing::warn!(
+                        "the rules or the forwarding for containers are missing: restoring them"
+                    );
+                    device.applied = None;
+                }
+                _ => {}
+            }
+            self.read_resolv_conf().await;
+            self.sync().await.ok();
+        }
+    }
+
+    async fn read_resolv_conf(&self) {
+        let text = self.host.read("/etc/resolv.conf".into()).await;
+        lock(&self.state).resolv_conf = text;
+    }
+
+    /// Lets new workers in, and keeps removed ones out.
+    fn follow_peers(self, proxy: Proxy) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut tables = proxy.tables();
+            loop {
+                let hosts = proxy.table().peers.clone();
+                self.resolve(&hosts).await;
+                self.sync().await.ok();
+                let changed = async { tables.wait_for(|table| table.peers != hosts).await.is_ok() };
+                self.clock.timeout(RESOLVE_PAUSE, changed).await.ok();
+            }
+        })
+    }
+
+    /// A host that cannot be resolved keeps its last addresses.
+    async fn resolve(&self, hosts: &BTreeSet<String>) {
+        lock(&self.state)
+            .peers
+            .retain(|host, _| hosts.contains(host));
+        let resolve = |host: String| async move {
+            let lookup = tokio::net::lookup_host(format!("{host}:0"));
+            let Ok(Ok(found)) = self.clock.timeout(CHECK_PAUSE, lookup).await else {
+                return tracing::warn!(host, "cannot resolve the address of a worker");
+            };
+            let found = found.filter_map(|one| match one.ip() {
+                IpAddr::V4(address) => Some(address.into()),
+                IpAddr::V6(_) => None,
+            });
+            lock(&self.state).peers.insert(host, found.collect());
+        };
+        stream::iter(hosts.clone())
+            .for_each_concurrent(LOOKUPS_MAX, resolve)
+            .await;
+    }
+
+    fn has_attached(&self) -> bool {
+        lock(&self.state)
+            .containers
+            .values()
+            .any(|one| one.attached.is_some())
+    }
+}
+
+impl Network for Bridge {
+    fn resume(
+        &self,
+        proxy: Proxy,
+        tasks: Vec<(Arc<Assignment>, Option<u32>)>,
+    ) -> BoxFuture<'_, ()> {
+        let container = |(assignment, attempt): (Arc<Assignment>, Option<u32>)| {
+            let container = Container {
+                address: assignment.container.as_ref()?.address,
+                ports: assignment
+                    .ports
+                    .iter()
+                    .copied()
+                    .flat_map(sockets::reserve)
+                    .collect(),
+                attached: attempt.map(|attempt| (attempt, Arc::clone(&assignment))),
+            };
+            Some((assignment.task, container))
+        };
+        *lock(&self.state) = State {
+            proxy: Some(proxy),
+            containers: tasks.into_iter().filter_map(container).collect(),
+            ..State::default()
+        };
+        Box::pin(async move {
+            self.host.unname_namespaces(None).await;
+            // In the background: heartbeats and other tasks do not wait for the network.
+            let this = self.clone();
+            self.tasks.spawn(async move {
+                if this.has_attached() || this.host.has_bridge().await {
+                    this.sync().await.ok();
+                }
+                this.repair().await;
+            });
+        })
+    }
+
+    fn allocate(&self, task: TaskId) -> BoxFuture<'_, Result<Ipv4Addr, String>> {
+        Box::pin(async move {
+            let (subnet, _) = self.sync().await?;
+            let containers = &mut lock(&self.state).containers;
+            let taken: BTreeSet<Ipv4Addr> = containers.values().map(|one| one.address).collect();
+            // Beginning with the id of the task, so that an address is not used again soon.
+            let mut all = (task.0..)
+                .take(CONTAINERS_MAX as usize)
+                .map(|number| subnet.container(number));
+            let address = all
+                .find(|address| !taken.contains(address))
+                .ok_or_else(|| {
+                    format!(
+                        "this worker has {CONTAINERS_MAX} containers, the maximum: add a worker"
+                    )
+                })?;
+            let (ports, attached) = (Vec::new(), None);
+            containers.insert(
+                task,
+                Container {
+                    address,
+                    ports,
+                    attached,
+                },
+            );
+            Ok(address)
+        })
+    }
+
+    fn reserve_port(&self, task: TaskId, port: u16) -> bool {
+        let mut state = lock(&self.state);
+        let both = state
+            .containers
+            .get_mut(&task)
+            .zip(sockets::reserve(port).ok());
+        both.map(|(container, socket)| container.ports.push(socket))
+            .is_some()
+    }
+
+    fn attach(
+        &self,
+        assignment: Arc<Assignment>,
+        attempt: u32,
+    ) -> BoxFuture<'_, Result<Attachment, String>> {
+        Box::pin(async move {
+            let (task, (subnet, mtu)) = (assignment.task, self.sync().await?);
+            let address = match lock(&self.state).containers.get_mut(&task) {
+                Some(own) if Subnet::of(own.address) == subnet => {
+                    own.attached = Some((attempt, assignment));
+                    own.address
+                }
+                _ => {
+                    return Err(format!(
+                        "the worker has moved to the subnet {}: this task must be replaced",
+                        subnet.0
+                    ));
+                }
+            };
+            let created = self.host.create_namespace(task, address, mtu).await;
+            if created.is_err()
+                && let Some(device) = &mut *self.device.lock().await
+            {
+                device.applied = None; // Somebody may have removed the bridge.
+            }
+            self.sync().await?;
+            Ok(Attachment {
+                namespace: created
+                    .map_err(|why| format!("cannot create a network namespace: {why}"))?,
+                resolv_conf: dns::resolv_conf(&self.resolv_conf(), subnet.gateway()),
+            })
+        })
+    }
+
+    fn started(&self, task: TaskId) -> BoxFuture<'_, ()> {
+        Box::pin(self.host.unname_namespaces(Some(task)))
+    }
+
+    fn detach(&self, task: TaskId, attempt: u32) -> BoxFuture<'_, ()> {
+        let address = lock(&self.state).containers.get_mut(&task).and_then(|own| {
+            own.attached.take_if(|(attached, _)| *attached == attempt)?;
+            Some(own.address)
+        });
+        Box::pin(async move {
+            let Some(address) = address else { return };
+            self.sync().await.ok();
+            self.host.unname_namespaces(Some(task)).await;
+            self.host.remove_link(&veth(address)).await;
+        })
+    }
+
+    fn release(&self, task: TaskId) {
+        lock(&self.state).containers.remove(&task);
+    }
+
+    fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.host.unname_namespaces(None).await;
+            let mut device = self.device.lock().await;
+            if let Some(Device { subnet, .. }) = device.take().filter(|_| !self.has_attached())
+                && let Err(why) = self.host.remove_bridge(subnet).await
+            {
+                tracing::warn!(why, "cannot remove the network of containers");
+            }
+            self.tasks.stop().await;
+        })
+    }
+
+    fn problem(&self) -> Option<String> {
+        lock(&self.state).problem.clone()
+    }
+}

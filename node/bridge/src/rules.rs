@@ -1,0 +1,151 @@
+//! The nftables tables of a worker, as text. Pure. They contain only numbers and addresses: no text
+//! of a specification gets here.
+
+use crate::sockets::{DNS_PORT, PROXY_PORT};
+use crate::subnet::{Subnet, mac, veth};
+use ipnet::Ipv4Net;
+use std::net::Ipv4Addr;
+
+/// A port of the machine, with the address and the port of its container.
+pub(crate) type Forward = (u16, Ipv4Addr, u16);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Rules {
+    pub(crate) subnet: Subnet,
+    pub(crate) containers: Vec<Ipv4Addr>,
+    /// Who may connect to `task_ports`, besides this machine.
+    pub(crate) peers: Vec<Ipv4Net>,
+    pub(crate) task_ports: Vec<Forward>,
+    /// Where `host_ports` answer. None: only through the proxy.
+    pub(crate) publish: Option<Ipv4Addr>,
+    pub(crate) host_ports: Vec<Forward>,
+}
+
+impl Rules {
+    /// One transaction that replaces all rules. Open connections keep their translation.
+    pub(crate) fn script(&self) -> String {
+        self.bridge_table() + &self.ip_table()
+    }
+
+    /// Containers have raw sockets. Each one may send only IPv4 and ARP, from its own addresses.
+    fn bridge_table(&self) -> String {
+        let set = |element: fn(Ipv4Addr) -> String| {
+            Vec::from_iter(self.containers.iter().copied().map(element)).join(", ")
+        };
+        let ports = set(|own| format!("{:?}", veth(own)));
+        let sources = set(|own| format!("{:?} . {} . {own}", veth(own), mac(own)));
+        let rules = match self.containers.is_empty() {
+            true => String::new(),
+            false => format!(
+                "iifname . ether saddr . ip saddr {{ {sources} }} accept
+    iifname . ether saddr . arp saddr ip {{ {sources} }} accept
+    iifname {{ {ports} }} drop"
+            ),
+        };
+        let table = self.subnet.table();
+        format!(
+            "add table bridge {table}
+flush table bridge {table}
+table bridge {table} {{
+  chain sources {{
+    type filter hook prerouting priority -300;
+    {rules}
+  }}
+}}
+"
+        )
+    }
+
+    fn ip_table(&self) -> String {
+        let subnet = self.subnet;
+        let (table, bridge, gateway) = (subnet.table(), subnet.bridge(), subnet.gateway());
+        let (own, names) = (subnet.0, subnet.names());
+        let peers: Vec<String> = Ipv4Net::aggregate(&self.peers)
+            .iter()
+            .map(Ipv4Net::to_string)
+            .collect();
+        let from_peers = match peers.is_empty() {
+            true => String::new(),
+            false => format!(
+                "ip saddr {{ {} }} fib daddr type local jump task_ports",
+                peers.join(", ")
+            ),
+        };
+        let task_ports = dnat("tcp", &self.task_ports);
+        let both = "meta l4proto { tcp, udp } th";
+        let host_ports = match self.publish {
+            Some(Ipv4Addr::UNSPECIFIED) => dnat(both, &self.host_ports),
+            Some(address) => dnat(&format!("ip daddr {address} {both}"), &self.host_ports),
+            None => String::new(),
+        };
+        format!(
+            r#"add table ip {table}
+flush table ip {table}
+table ip {table} {{
+  chain task_ports {{
+{task_ports}
+  }}
+  chain host_ports {{
+{host_ports}
+  }}
+  chain guard {{
+    type filter hook prerouting priority -300;
+    iifname "{bridge}" ip daddr 127.0.0.0/8 drop
+    iifname "{bridge}" ip saddr != {own} drop
+    iifname != {{ "{bridge}", "lo" }} ip daddr {own} drop
+  }}
+  chain prerouting {{
+    type nat hook prerouting priority -100;
+    ip daddr {gateway} {both} dport 53 dnat to {gateway}:{DNS_PORT}
+    ip daddr {names} meta l4proto tcp dnat to {gateway}:{PROXY_PORT}
+    ip daddr {names} meta l4proto icmp dnat to {gateway}
+    iifname "{bridge}" return
+    ip daddr 127.0.0.0/8 return
+    fib daddr type local jump host_ports
+    {from_peers}
+  }}
+  chain output {{
+    type nat hook output priority -100;
+    ip daddr 127.0.0.0/8 return
+    fib daddr type local jump host_ports
+    fib daddr type local jump task_ports
+  }}
+  chain forward {{
+    type filter hook forward priority 0;
+    ip daddr {names} reject
+  }}
+  chain postrouting {{
+    type nat hook postrouting priority 100;
+    ip saddr {own} ip daddr != {own} oifname != "{bridge}" masquerade
+  }}
+}}
+"#
+        )
+    }
+}
+
+fn dnat(matching: &str, forwards: &[Forward]) -> String {
+    let rule = |(port, address, target): &Forward| {
+        format!("    {matching} dport {port} dnat to {address}:{target}\n")
+    };
+    forwards.iter().map(rule).collect()
+}
+
+/// Containers need IP forwarding. This table keeps a machine that had none from routing between
+/// the interfaces that it has. Bridges that other programs create later are not affected.
+pub(crate) fn no_routing(interfaces: &[u32]) -> String {
+    let all: Vec<String> = interfaces.iter().map(u32::to_string).collect();
+    let all = all.join(", ");
+    format!(
+        "add table ip seaworthy
+flush table ip seaworthy
+table ip seaworthy {{
+  chain forward {{
+    type filter hook forward priority 0;
+    meta iifkind \"bridge\" meta oifkind \"bridge\" return
+    iif {{ {all} }} oif {{ {all} }} drop
+  }}
+}}
+"
+    )
+}

@@ -1,0 +1,327 @@
+//! Serves HTTP routes: finds the service of each request, forwards it, and retries where that is
+//! safe.
+//!
+//! A connection of a client has at most one connection to a task. It is used again for the next
+//! request with the same destination, unless the task was taken out meanwhile.
+
+use crate::admission::Admitted;
+use crate::breaker::Outcome;
+use crate::connection::{self, Place};
+use crate::listener::{Proxy, Shared};
+use crate::metered::Metered;
+use crate::pool::Target;
+use crate::{http_headers, tls};
+use base::types::{ServiceId, TaskId};
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderValue, Request, Response, StatusCode, Version};
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Full};
+use hyper::body::{Body as _, Incoming};
+use hyper::client::conn::http1::SendRequest;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use rt::Stream;
+use rt::net::{Accepted, BoxFuture};
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// Time for a client to send its handshake, its next head, or a body that is kept for retries.
+const READ_MAX: Duration = Duration::from_secs(30);
+/// Time for a task to accept the next request on a connection.
+const REUSE_MAX: Duration = Duration::from_millis(100);
+/// Maximum size of a head, and of a body that is kept for retries.
+const BUFFER_BYTES_MAX: usize = 64 << 10;
+/// Attempts of an idempotent request.
+const ATTEMPTS_MAX: usize = 3;
+
+type Body = BoxBody<Bytes, hyper::Error>;
+type Error = Box<dyn std::error::Error + Send + Sync>;
+/// A service and its target.
+type Destination = (ServiceId, u16);
+/// A response of the proxy itself.
+type Refusal = (StatusCode, &'static str);
+
+const BAD_HOST: Refusal = (StatusCode::BAD_REQUEST, "send one valid Host header");
+const BAD_PATH: Refusal = (StatusCode::BAD_REQUEST, "send a path without . and ..");
+const BAD_BODY: Refusal = (StatusCode::REQUEST_TIMEOUT, "the body is incomplete");
+const NO_ROUTE: Refusal = (StatusCode::NOT_FOUND, "no route has this host and path");
+const MISDIRECTED: Refusal = (
+    StatusCode::MISDIRECTED_REQUEST,
+    "this route has another certificate",
+);
+const LIMITED: Refusal = (StatusCode::TOO_MANY_REQUESTS, "the service is at its limit");
+const FAILED: Refusal = (StatusCode::BAD_GATEWAY, "the task sent no valid response");
+const NO_TASK: Refusal = (
+    StatusCode::SERVICE_UNAVAILABLE,
+    "the service has no healthy task",
+);
+const SILENT: Refusal = (
+    StatusCode::GATEWAY_TIMEOUT,
+    "the task did not respond in time",
+);
+
+/// The connection of a client.
+struct Client {
+    proxy: Proxy,
+    port: u16,
+    peer: String,
+    /// The secret with the certificate of this connection.
+    certificate: Option<String>,
+    state: Mutex<State>,
+}
+
+/// What a request leaves behind.
+#[derive(Default)]
+struct State {
+    upstream: Option<Upstream>,
+    /// Both sides of a WebSocket.
+    upgrade: Option<(OnUpgrade, OnUpgrade, Admitted)>,
+}
+
+/// A connection to a task. Dropping it closes it.
+struct Upstream {
+    destination: Destination,
+    sender: SendRequest<Body>,
+    place: Arc<Place>,
+    _close: DropGuard,
+}
+
+/// Serves a connection until it ends or is idle for too long.
+pub(crate) async fn serve(proxy: Proxy, port: u16, is_tls: bool, accepted: Accepted) {
+    let moved = Arc::new(AtomicBool::new(true));
+    let mark = Arc::clone(&moved);
+    let stream = Box::new(Metered {
+        stream: accepted.stream,
+        count: move |_, _| mark.store(true, Ordering::Relaxed),
+    });
+    let idle = async {
+        while moved.swap(false, Ordering::Relaxed) {
+            proxy.clock.sleep(proxy.limits.idle_max).await;
+        }
+    };
+    let client = Client {
+        proxy: proxy.clone(),
+        port,
+        peer: accepted.peer,
+        certificate: None,
+        state: Mutex::default(),
+    };
+    tokio::select! {
+        biased; // Data before the end of the idle time.
+        ended = client.run(stream, is_tls) => if let Err(error) = ended {
+            tracing::debug!(port, %error, "an HTTP connection has failed");
+        },
+        () = idle => {}
+    }
+    drop(accepted.place);
+}
+
+impl Client {
+    fn state(&self) -> MutexGuard<'_, State> {
+        let state = self.state.lock();
+        state.expect("no code panics while it holds this lock")
+    }
+
+    async fn run(mut self, mut stream: Stream, is_tls: bool) -> Result<(), Error> {
+        let clock = self.proxy.clock.clone();
+        if is_tls {
+            let handshake = tls::accept(&self.proxy, self.port, stream);
+            let (secured, secret) = clock.timeout(READ_MAX, handshake).await??;
+            (stream, self.certificate) = (secured, Some(secret));
+        }
+        let client = Arc::new(self);
+        let shared = Arc::clone(&client);
+        let service = hyper::service::service_fn(move |request| {
+            let client = Arc::clone(&shared);
+            async move { Ok::<_, Infallible>(client.forward(request).await.unwrap_or_else(refuse)) }
+        });
+        let serving = hyper::server::conn::http1::Builder::new()
+            .timer(rt::http::Timer(clock))
+            .header_read_timeout(READ_MAX)
+            .max_buf_size(BUFFER_BYTES_MAX)
+            .preserve_header_case(true)
+            .auto_date_header(false)
+            .serve_connection(TokioIo::new(stream), service);
+        let serving: BoxFuture<'static, hyper::Result<()>> = Box::pin(serving.with_upgrades());
+        serving.await?;
+        let upgrade = client.state().upgrade.take();
+        if let Some((near, far, _admitted)) = upgrade {
+            let (mut near, mut far) = (TokioIo::new(near.await?), TokioIo::new(far.await?));
+            tokio::io::copy_bidirectional(&mut near, &mut far).await?;
+        }
+        Ok(())
+    }
+
+    async fn forward(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
+        let near = hyper::upgrade::on(&mut request);
+        let (mut head, body) = request.into_parts();
+        let host = http_headers::authority(&head).ok_or(BAD_HOST)?;
+        let destination = self.route(host.host(), head.uri.path())?;
+        let shared = self.proxy.service(destination.0).ok_or(NO_ROUTE)?;
+        let entering = shared
+            .admission
+            .enter(&self.proxy.clock, self.proxy.limits.wait_max);
+        let admitted = entering.await.ok_or(LIMITED)?;
+        let is_websocket = http_headers::remove_hop_by_hop(&mut head.headers);
+        http_headers::set_origin(&mut head, &host, &self.peer, self.certificate.is_some());
+        let mut response = self.send(&shared, destination, head, body).await?;
+        let is_agreed = http_headers::remove_hop_by_hop(response.headers_mut());
+        *response.version_mut() = Version::HTTP_11;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            if !is_websocket || !is_agreed {
+                return Err(FAILED);
+            }
+            self.state().upgrade = Some((near, hyper::upgrade::on(&mut response), admitted));
+            return Ok(response.map(BodyExt::boxed));
+        }
+        // The request counts until its body is dropped.
+        let hold = move |error| {
+            let _held = &admitted;
+            error
+        };
+        Ok(response.map(|body| body.map_err(hold).boxed()))
+    }
+
+    fn route(&self, host: &str, path: &str) -> Result<Destination, Refusal> {
+        let host = host.trim_end_matches('.').to_ascii_lowercase();
+        let path = http_headers::route_path(path).ok_or(BAD_PATH)?;
+        let table = self.proxy.table();
+        let (service, route) = table.route(self.port, &host, &path).ok_or(NO_ROUTE)?;
+        // A service gets no requests under a certificate that it has no right to.
+        match route.certificate == self.certificate {
+            true => Ok((service, route.target)),
+            false => Err(MISDIRECTED),
+        }
+    }
+
+    /// Sends a request until a task begins to respond. A request that a task may have received is
+    /// sent again only if it is idempotent and small.
+    async fn send(
+        &self,
+        shared: &Arc<Shared>,
+        destination: Destination,
+        head: Parts,
+        body: Incoming,
+    ) -> Result<Response<Incoming>, Refusal> {
+        let is_small = body
+            .size_hint()
+            .exact()
+            .is_some_and(|size| size <= BUFFER_BYTES_MAX as u64);
+        let (mut unsent, copy) = if is_small && head.method.is_idempotent() {
+            let read = self.proxy.clock.timeout(READ_MAX, body.collect()).await;
+            let bytes = read.ok().and_then(Result::ok).ok_or(BAD_BODY)?.to_bytes();
+            (None, Some(Request::from_parts(head, bytes)))
+        } else {
+            (Some(Request::from_parts(head, body.boxed())), None)
+        };
+        let mut failed = BTreeSet::new();
+        for _ in 0..ATTEMPTS_MAX {
+            let request = unsent.take().or_else(|| Some(copy.clone()?.map(full)));
+            let request = request.ok_or(FAILED)?;
+            let mut upstream = match self.reuse(shared, destination).await {
+                Some(upstream) => upstream,
+                None => self.connect(shared, destination, failed.clone()).await?,
+            };
+            let result = tokio::select! {
+                biased; // The response before the timeout.
+                result = upstream.sender.try_send_request(request) => result,
+                () = connection::idle(&upstream.place, self.proxy.limits.response_max) => {
+                    // While a body is being sent, the client may be the silent one.
+                    if copy.is_some() {
+                        upstream.place.judge(Outcome::Failure);
+                    }
+                    return Err(SILENT);
+                }
+            };
+            match result {
+                Ok(response) => {
+                    upstream.place.judge(Outcome::Success);
+                    self.state().upstream = Some(upstream);
+                    return Ok(response);
+                }
+                Err(mut error) => {
+                    unsent = error.take_message();
+                    // A client that breaks off its body must not open the breaker of a task.
+                    if !error.into_error().is_user() {
+                        upstream.place.judge(Outcome::Failure);
+                    }
+                    failed.insert(upstream.place.choice.task);
+                }
+            }
+        }
+        Err(FAILED)
+    }
+
+    /// The connection of the last request, if it can serve this one.
+    async fn reuse(&self, shared: &Shared, destination: Destination) -> Option<Upstream> {
+        let mut last = self.state().upstream.take()?;
+        if last.destination != destination || !shared.pool().is_serving(last.place.choice.task) {
+            return None;
+        }
+        self.proxy
+            .clock
+            .timeout(REUSE_MAX, last.sender.ready())
+            .await
+            .ok()?
+            .ok()?;
+        shared.pool().budget.earn();
+        Some(last)
+    }
+
+    async fn connect(
+        &self,
+        shared: &Arc<Shared>,
+        destination: Destination,
+        failed: BTreeSet<TaskId>,
+    ) -> Result<Upstream, Refusal> {
+        let target = Target::any(destination.1);
+        let Some((place, stream)) = connection::connect(&self.proxy, shared, target, failed).await
+        else {
+            shared.unserved.fetch_add(1, Ordering::Relaxed);
+            return Err(NO_TASK);
+        };
+        let place = Arc::new(place);
+        let counted = Arc::clone(&place);
+        let count = move |read, written| {
+            counted.sent.fetch_add(read, Ordering::Relaxed);
+            counted.received.fetch_add(written, Ordering::Relaxed);
+        };
+        let stream: Stream = Box::new(Metered { stream, count });
+        let (sender, driver) = hyper::client::conn::http1::Builder::new()
+            .max_buf_size(BUFFER_BYTES_MAX)
+            .preserve_header_case(true)
+            .handshake(TokioIo::new(stream))
+            .await
+            .map_err(|_| FAILED)?;
+        let driver: BoxFuture<'static, hyper::Result<()>> = Box::pin(driver.with_upgrades());
+        let closed = CancellationToken::new();
+        let _close = closed.clone().drop_guard();
+        self.proxy.tasks.spawn(async move {
+            // Whoever waits for a response gets the error.
+            closed.run_until_cancelled(driver).await;
+        });
+        Ok(Upstream {
+            destination,
+            sender,
+            place,
+            _close,
+        })
+    }
+}
+
+fn full(bytes: Bytes) -> Body {
+    Full::new(bytes).map_err(|never| match never {}).boxed()
+}
+
+fn refuse((status, why): Refusal) -> Response<Body> {
+    let mut response = Response::new(full(format!("{why}\n").into()));
+    *response.status_mut() = status;
+    let text = HeaderValue::from_static("text/plain");
+    response.headers_mut().insert("content-type", text);
+    response
+}

@@ -1,0 +1,66 @@
+//! TLS for routes: the certificate depends on the host name that the client asks for.
+
+use crate::Proxy;
+use rt::Stream;
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::Acceptor;
+use std::sync::Arc;
+use std::{fmt, io};
+use tokio_rustls::LazyConfigAcceptor;
+
+/// A certificate chain with its private key. Only clones are equal.
+#[derive(Clone)]
+pub struct Certificate(Arc<ServerConfig>);
+
+impl Certificate {
+    /// The error contains nothing of `pem`.
+    pub fn parse(pem: &[u8]) -> Result<Self, String> {
+        let missing =
+            |what| format!("it has no {what}; store the chain and the key together, as PEM");
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+        let chain = chain.ok().filter(|chain| !chain.is_empty());
+        let chain = chain.ok_or_else(|| missing("certificate"))?;
+        let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| missing("unencrypted key"))?;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
+            .map_err(|error| format!("{error}; the key must belong to the first certificate"))?;
+        config.alpn_protocols = vec![b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+        Ok(Certificate(Arc::new(config)))
+    }
+}
+
+impl PartialEq for Certificate {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for Certificate {}
+
+impl fmt::Debug for Certificate {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("Certificate")
+    }
+}
+
+/// Runs the handshake of a client of `port`. Returns the stream, and the secret of its certificate.
+pub(crate) async fn accept(
+    proxy: &Proxy,
+    port: u16,
+    client: Stream,
+) -> io::Result<(Stream, String)> {
+    let start = LazyConfigAcceptor::new(Acceptor::default(), client).await?;
+    let host = start
+        .client_hello()
+        .server_name()
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let Some((secret, Certificate(config))) = proxy.table().certificate(port, &host) else {
+        return Err(io::Error::other(format!("no certificate for {host:?}")));
+    };
+    Ok((Box::new(start.into_stream(config).await?), secret))
+}

@@ -1,0 +1,205 @@
+//! HTTP routes: several services share a port of the workers, by host name and path.
+
+use crate::Spec;
+use crate::check::{self, SECRET_NAME_PATTERN};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
+
+/// Maximum length of a host name and of a path, bytes.
+const TEXT_BYTES_MAX: usize = 253;
+
+/// HTTP requests that every worker forwards to the service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Route {
+    /// `shop.example.com`, `*.example.com` for one more label, or `*` for all names.
+    pub host: String,
+    /// Prefix of the path, in whole segments: `/api` matches `/api/users`, but not `/apis`.
+    #[serde(default = "root")]
+    #[schemars(pattern("^/"))]
+    pub path: String,
+    /// Port of the workers. 0: 443 with a certificate, otherwise 80.
+    #[serde(default)]
+    pub port: u16,
+    /// Port on which the program listens, as for published ports.
+    #[schemars(range(min = 1))]
+    pub target: u16,
+    /// A secret with the certificate chain and its private key, as PEM. Clients then use HTTPS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(pattern(SECRET_NAME_PATTERN))]
+    pub certificate: Option<String>,
+}
+
+fn root() -> String {
+    "/".to_owned()
+}
+
+impl Route {
+    /// The port on which the workers answer.
+    pub fn port(&self) -> u16 {
+        match (self.port, &self.certificate) {
+            (0, None) => 80,
+            (0, Some(_)) => 443,
+            (port, _) => port,
+        }
+    }
+
+    /// How well a host name in lower case matches; greater is better.
+    pub fn match_host(&self, host: &str) -> Option<u8> {
+        match self.host.strip_prefix("*.") {
+            Some(domain) => (host.split_once('.')?.1 == domain).then_some(1),
+            None if self.host == "*" => Some(0),
+            None => (self.host == host).then_some(2),
+        }
+    }
+
+    /// How well a path matches; greater is better.
+    pub fn match_path(&self, path: &str) -> Option<usize> {
+        let rest = path.strip_prefix(self.prefix())?;
+        (rest.is_empty() || rest.starts_with('/')).then_some(self.prefix().len())
+    }
+
+    fn prefix(&self) -> &str {
+        self.path.trim_end_matches('/')
+    }
+
+    /// Why a cluster cannot have both routes, and what to do.
+    fn conflict(&self, other: &Route) -> Option<String> {
+        let why = if self.port() != other.port() {
+            return None;
+        } else if self.certificate.is_some() != other.certificate.is_some() {
+            "cannot share a port: use another one"
+        } else if self.host != other.host {
+            return None;
+        } else if self.prefix() == other.prefix() {
+            "match the same requests: use another host or path"
+        } else if self.certificate != other.certificate {
+            "have different certificates: name the same secret"
+        } else {
+            return None;
+        };
+        Some(format!("the routes {self} and {other} {why}"))
+    }
+
+    fn check(&self, faults: &mut Vec<String>) {
+        let (host, path) = (&self.host, &self.path);
+        let mut labels = host.strip_prefix("*.").unwrap_or(host).split('.');
+        let is_name = host == "*" || labels.all(|label| check::name("", label).is_ok());
+        if !is_name || host.len() > TEXT_BYTES_MAX {
+            faults.push(format!(
+                "`routes` has the host {host:?}: use a name in lower case without a port, such as example.com, *.example.com or *"
+            ));
+        }
+        let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~@:+".contains(&byte);
+        let mut segments = self.prefix().split('/').skip(1);
+        if !path.starts_with('/')
+            || path.len() > TEXT_BYTES_MAX
+            || !path.bytes().all(plain)
+            || segments.any(|segment| matches!(segment, "" | "." | ".."))
+        {
+            faults.push(format!(
+                "`routes` has the path {path:?}: use a prefix without wildcards, such as /api"
+            ));
+        }
+        if self.target == 0 {
+            faults.push("`routes` has the target 0: it must be 1 to 65535".to_owned());
+        }
+        let secret = self.certificate.as_deref();
+        faults.extend(secret.and_then(|name| check::secret_name(name).err()));
+    }
+}
+
+impl fmt::Display for Route {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = self.certificate.as_ref().map_or("http", |_| "https");
+        write!(out, "{scheme}://{}:{}{}", self.host, self.port(), self.path)
+    }
+}
+
+/// Parses the form of the command line: `HOST[:PORT][/PATH]=TARGET[,SECRET]`.
+impl FromStr for Route {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parse = || {
+            let (from, to) = text.split_once('=')?;
+            let (address, path) = from.split_once('/').unwrap_or((from, ""));
+            let (host, port) = address.split_once(':').unwrap_or((address, "0"));
+            let mut to = to.splitn(2, ',');
+            Some(Route {
+                host: host.to_owned(),
+                path: format!("/{path}"),
+                port: port.parse().ok()?,
+                target: to.next()?.parse().ok()?,
+                certificate: to.next().map(str::to_owned),
+            })
+        };
+        parse().ok_or_else(|| {
+            "use HOST[:PORT][/PATH]=TARGET[,SECRET], such as example.com/api=8000".to_owned()
+        })
+    }
+}
+
+impl Spec {
+    /// The secrets with the certificates of the routes.
+    pub fn certificates(&self) -> impl Iterator<Item = &str> {
+        let routes = self.routes.iter();
+        routes.filter_map(|route| route.certificate.as_deref())
+    }
+
+    /// Why a cluster cannot have the routes of both services.
+    pub fn route_conflict(&self, other: &Spec) -> Option<String> {
+        let mut own = self.routes.iter();
+        own.find_map(|own| other.routes.iter().find_map(|other| own.conflict(other)))
+    }
+
+    pub(crate) fn check_routes(&self, faults: &mut Vec<String>) {
+        check::not_too_many("routes", self.routes.len(), faults);
+        for (at, route) in self.routes.iter().enumerate().take(check::LIST_LEN_MAX) {
+            route.check(faults);
+            faults.extend(self.routes[..at].iter().find_map(|one| one.conflict(route)));
+            if self.ports.iter().any(|port| port.host == route.port()) {
+                faults.push(format!(
+                    "port {} is in `ports` and in `routes`: remove it from `ports`",
+                    route.port()
+                ));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spec(routes: &str) -> Spec {
+        let mut spec = Spec::new("web", &["run"]);
+        spec.routes = routes.split(' ').map(|one| one.parse().unwrap()).collect();
+        spec
+    }
+
+    #[test]
+    fn invalid_and_ambiguous_routes_are_refused() {
+        assert_eq!(spec("a.b=1 a.b/x=1 *.b=1 *=1 a.b=1,pem").check(), Ok(()));
+        for (routes, says) in [
+            ("A.b=1", "lower case"),
+            ("a/x/*=1", "without wildcards"),
+            ("a/../x=1", "the path"),
+            ("a=0", "target 0"),
+            ("a/x=1 a:80/x/=2", "the same requests"),
+            ("a:443=1 b=1,pem", "cannot share a port"),
+            ("a/x=1,one a/y=1,two", "different certificates"),
+        ] {
+            let faults = spec(routes).check().unwrap_err().join("\n");
+            assert!(faults.contains(says), "{routes}: {faults}");
+        }
+    }
+
+    #[test]
+    fn only_another_target_needs_new_tasks() {
+        assert!(!spec("a=80").needs_rollout(&spec("b/x=80,pem c=80")));
+        assert!(spec("a=80").needs_rollout(&spec("a=81")));
+    }
+}

@@ -1,0 +1,108 @@
+//! The network namespace of a container, and its `/etc/hosts` and `/etc/resolv.conf`.
+
+use super::bundle::host_name;
+use super::files::disk_error;
+use super::key::Key;
+use super::store::{self, RECORD_FILE, TaskImage};
+use super::{ContainerExecutor, temporary_error};
+use crate::network::{Attachment, Networking};
+use crate::task_types::ExecutorError;
+use fleet::assignment::Assignment;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const HOSTS: &str = "/etc/hosts";
+const RESOLVERS: &str = "/etc/resolv.conf";
+const LOCALHOST: &str = "127.0.0.1 localhost\n::1 ip6-localhost ip6-loopback";
+
+impl ContainerExecutor {
+    /// Sets how containers are connected. By default they share the network of the machine.
+    pub fn with_networking(self, networking: Networking) -> Self {
+        ContainerExecutor { networking, ..self }
+    }
+
+    /// None for a container in the network of the machine.
+    pub(super) async fn attach(
+        &self,
+        assignment: &Arc<Assignment>,
+        key: Key,
+    ) -> Result<Option<Attachment>, ExecutorError> {
+        match (&assignment.container, &self.networking) {
+            (None, _) => Ok(None),
+            (Some(_), Networking::Own(network)) => {
+                let attached = network.attach(Arc::clone(assignment), key.attempt).await;
+                if attached.is_err() {
+                    self.detach(key).await;
+                }
+                attached.map(Some).map_err(temporary_error)
+            }
+            (Some(_), Networking::Host(why)) => Err(temporary_error(format!(
+                "the task has its own address, but this worker has no network for containers any more: {why}"
+            ))),
+        }
+    }
+
+    pub(super) async fn detach(&self, key: Key) {
+        if let Some(network) = self.networking.own() {
+            network.detach(key.task, key.attempt).await;
+        }
+    }
+}
+
+/// The TCP ports that the image in a bundle exposes.
+pub(super) fn exposed_ports(bundle: &Path) -> Result<Vec<u16>, ExecutorError> {
+    let TaskImage { config, .. } = store::read_record(&bundle.join(RECORD_FILE))?;
+    let keys = config.exposed_ports.unwrap_or_default().into_keys();
+    let ports = keys.filter_map(|key| key.trim_end_matches("/tcp").parse().ok());
+    let ports: BTreeSet<u16> = ports.filter(|port| *port > 0).collect();
+    Ok(ports.into_iter().collect())
+}
+
+/// The files that are mounted, with their paths in the container.
+pub(super) fn files(bundle: &Path, assignment: &Assignment) -> Vec<(PathBuf, &'static str)> {
+    let mut files = vec![(bundle.join("hosts"), HOSTS)];
+    if assignment.container.is_some() {
+        files.push((bundle.join("resolv.conf"), RESOLVERS));
+    } else if Path::new(RESOLVERS).exists() {
+        files.push((PathBuf::from(RESOLVERS), RESOLVERS));
+    }
+    files
+}
+
+/// Writes these files, and adds the namespace to the runtime's `config`. Many programs resolve
+/// their host name to find their address.
+pub(super) fn configure(
+    bundle: &Path,
+    assignment: &Assignment,
+    attachment: Option<Attachment>,
+    config: &mut Value,
+) -> Result<(), ExecutorError> {
+    let (hosts, name) = (bundle.join("hosts"), host_name(assignment));
+    let Some((attachment, container)) = attachment.zip(assignment.container.as_ref()) else {
+        let known = fs::read(HOSTS).unwrap_or_else(|_| LOCALHOST.into());
+        let known = String::from_utf8_lossy(&known);
+        return write(&hosts, &format!("{}\n127.0.1.1 {name}\n", known.trim_end()));
+    };
+    let linux = &mut config["linux"];
+    let namespaces = linux["namespaces"].as_array_mut();
+    let namespaces = namespaces.expect("every container has namespaces");
+    namespaces.push(json!({ "type": "network", "path": attachment.namespace }));
+    // As with Docker, every user may listen on port 80 and send pings.
+    linux["sysctl"]["net.ipv4.ip_unprivileged_port_start"] = json!("0");
+    linux["sysctl"]["net.ipv4.ping_group_range"] = json!("0 2147483647");
+    write(
+        &hosts,
+        &format!("{LOCALHOST}\n{} {name}\n", container.address),
+    )?;
+    write(&bundle.join("resolv.conf"), &attachment.resolv_conf)
+}
+
+fn write(file: &Path, text: &str) -> Result<(), ExecutorError> {
+    fs::write(file, text)
+        .and_then(|()| fs::set_permissions(file, fs::Permissions::from_mode(0o644)))
+        .map_err(|error| disk_error("write", file, &error))
+}

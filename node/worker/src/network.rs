@@ -1,0 +1,125 @@
+//! The interface between a worker and the network of its containers. The crate `bridge` implements
+//! it for Linux.
+
+use base::types::TaskId;
+use fleet::assignment::Assignment;
+pub use ipnet::Ipv4Net;
+use proxy::Proxy;
+use rt::net::BoxFuture;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::sync::Arc;
+
+/// Prefix length of the subnet that each worker of a machine takes.
+pub const SUBNET_PREFIX_LEN: u8 = 20;
+
+#[derive(Clone, Debug, Default)]
+pub struct NetworkConfig {
+    pub mode: NetworkMode,
+    /// Who may connect to the task ports of containers, besides workers.
+    pub trusted: Vec<Ipv4Net>,
+}
+
+/// Which network the operator wants for containers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NetworkMode {
+    /// A bridge if the machine allows it, otherwise the network of the machine.
+    #[default]
+    Auto,
+    Host,
+    /// A bridge with a subnet of this range. The worker does not start if it cannot have one.
+    Bridge(Ipv4Net),
+}
+
+impl FromStr for NetworkMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let is_usable = |range: Ipv4Net| {
+            (8..=SUBNET_PREFIX_LEN).contains(&range.prefix_len())
+                && matches!(range.addr().octets()[0], 1..=126 | 128..=223)
+        };
+        match (text, text.parse()) {
+            ("auto", _) => Ok(NetworkMode::Auto),
+            ("host", _) => Ok(NetworkMode::Host),
+            (_, Ok(range)) if is_usable(range) => Ok(NetworkMode::Bridge(range.trunc())),
+            _ => Err(format!(
+                "use auto, host, or unused IPv4 addresses from /8 to /{SUBNET_PREFIX_LEN}, such as 172.30.0.0/16"
+            )),
+        }
+    }
+}
+
+/// How the containers of a worker are connected.
+#[derive(Clone)]
+pub enum Networking {
+    /// Each one has its own namespace and address.
+    Own(Arc<dyn Network>),
+    /// They share the network of the machine, for this reason.
+    Host(String),
+}
+
+impl Default for Networking {
+    fn default() -> Self {
+        Networking::Host("it was started with --container-network host".to_owned())
+    }
+}
+
+impl Networking {
+    pub(crate) fn own(&self) -> Option<&dyn Network> {
+        match self {
+            Networking::Own(network) => Some(&**network),
+            Networking::Host(_) => None,
+        }
+    }
+
+    pub(crate) async fn close(&self) {
+        if let Some(network) = self.own() {
+            network.close().await;
+        }
+    }
+}
+
+/// What the runtime needs to start a container in its network.
+pub struct Attachment {
+    pub namespace: PathBuf,
+    /// The text of its `/etc/resolv.conf`.
+    pub resolv_conf: String,
+}
+
+/// Errors are sentences for the operator.
+pub trait Network: Send + Sync {
+    /// Takes over the tasks of an earlier run, each with the attempt that still runs. Called once,
+    /// before all other methods. Connections to the names of services go to `proxy`.
+    fn resume(&self, proxy: Proxy, tasks: Vec<(Arc<Assignment>, Option<u32>)>)
+    -> BoxFuture<'_, ()>;
+
+    /// Chooses the address that a task has until `release`.
+    fn allocate(&self, task: TaskId) -> BoxFuture<'_, Result<Ipv4Addr, String>>;
+
+    /// Keeps other programs from using a port of the machine until `release`. False if it is used.
+    fn reserve_port(&self, task: TaskId, port: u16) -> bool;
+
+    /// Creates the namespace of an attempt, and forwards the ports of the task to it.
+    fn attach(
+        &self,
+        assignment: Arc<Assignment>,
+        attempt: u32,
+    ) -> BoxFuture<'_, Result<Attachment, String>>;
+
+    /// The container has entered its namespace. From now on, the namespace ends with it.
+    fn started(&self, task: TaskId) -> BoxFuture<'_, ()>;
+
+    /// The attempt has ended, or could not start. Idempotent.
+    fn detach(&self, task: TaskId, attempt: u32) -> BoxFuture<'_, ()>;
+
+    /// Frees the address and the ports of a task.
+    fn release(&self, task: TaskId);
+
+    /// The worker stops. Removes the network from the machine, unless containers still run.
+    fn close(&self) -> BoxFuture<'_, ()>;
+
+    /// Why the network does not work now.
+    fn problem(&self) -> Option<String>;
+}
