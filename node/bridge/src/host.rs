@@ -183,10 +183,19 @@ impl Host {
         Ok(())
     }
 
-    /// Switches IP forwarding on. If it was off, returns the rules that must stay with it.
-    pub(crate) async fn enable_forwarding(&self) -> Result<Option<String>, String> {
+    /// Switches IP forwarding on. If a worker had to do that, now or earlier, returns the table that
+    /// must stay with it. `known` is the last such table; it is restored if it is missing.
+    pub(crate) async fn enable_forwarding(
+        &self,
+        known: Option<String>,
+    ) -> Result<Option<String>, String> {
         if self.is_forwarding().await {
-            return Ok(None);
+            let listed = self.run("nft list table ip seaworthy", "").await.ok();
+            match (&listed, &known) {
+                // It names an interface that is gone: it is made again below.
+                (None, Some(script)) if self.nft(script).await.is_err() => {}
+                _ => return Ok(listed.or(known)),
+            }
         }
         let mut links = self.links().await?;
         links.retain(|link| {

@@ -70,7 +70,7 @@ struct Device {
     /// None: unknown.
     applied: Option<Rules>,
     /// See [`Host::enable_forwarding`].
-    no_routing: String,
+    no_routing: Option<String>,
 }
 
 impl Bridge {
@@ -129,16 +129,17 @@ impl Bridge {
             None => device.insert(self.open().await?),
         };
         let (wanted, applied) = (self.rules(device.subnet), device.applied.take());
-        if applied.is_none() {
+        // New rules would hide from `repair` that all tables were removed.
+        let is_change = applied.as_ref() != Some(&wanted);
+        if applied.is_none() || is_change && !self.host.is_intact(device.subnet).await {
             device.mtu = self.host.create_bridge(device.subnet).await?;
-            if let Some(script) = self.host.enable_forwarding().await? {
-                device.no_routing = script;
-            }
-        }
-        if applied.as_ref() != Some(&wanted) {
-            self.host
-                .nft(&(wanted.script() + &device.no_routing))
+            device.no_routing = self
+                .host
+                .enable_forwarding(device.no_routing.clone())
                 .await?;
+        }
+        if is_change {
+            self.host.nft(&wanted.script()).await?;
         }
         device.applied = Some(wanted);
         Ok((device.subnet, device.mtu))
@@ -171,7 +172,7 @@ impl Bridge {
             subnet,
             mtu: 0,
             applied: None,
-            no_routing: String::new(),
+            no_routing: None,
         })
     }
 

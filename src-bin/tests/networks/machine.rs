@@ -93,7 +93,8 @@ impl Machine {
     /// Runs a script, in which `$S` is the program. Returns whether it succeeded, and its output.
     pub(crate) fn try_run(&self, script: &str) -> (bool, String) {
         let (pid, dir) = (self.holder.id(), self.dir.display());
-        let enter = format!("-t {pid} -n -m --pid=/proc/{pid}/ns/pid_for_children sh -ec");
+        let enter =
+            format!("-t {pid} -n -m --pid=/proc/{pid}/ns/pid_for_children setsid --wait sh -ec");
         let mut command = Command::new("nsenter");
         command
             .args(enter.split(' '))
@@ -154,11 +155,7 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!(
-                "{}",
-                self.try_run("tail -n 15 *.log; ip -br address; nft list ruleset")
-                    .1
-            );
+            eprintln!("{}", self.try_run("tail -n 15 *.log; ip -br address").1);
         }
         drop(self.holder.wait()); // Closes its input first.
     }

@@ -221,6 +221,7 @@ fn restarts_without_managers_change_nothing(one: &Machine, two: &Machine) {
     two.run("for file in w2/tasks/*/bundle/pid; do kill -KILL $(cat $file); done");
     one.run("nft flush ruleset");
     one.wait(&app_gets("2.web"), "web-2");
+    one.run("nft list table ip seaworthy");
 }
 
 #[test]
@@ -274,7 +275,10 @@ fn workers_share_a_machine_whose_loopback_is_closed_to_containers() {
         json!({ "name": "plain", "image": image, "placement": on("w3"), "replicas": 2,
         "command": ["sh", "-c", "hostname > index.html; exec httpd -f -p 127.0.0.3:90"], "ports": [{ "host": 90 }] }),
     ));
-    machine.wait("$S service ps plain", "install nftables");
+    machine.wait(
+        "curl -sS 127.0.0.1:8001/v1/services/plain/tasks",
+        "install nftables",
+    );
     machine.wait(&inside("127.0.0.1", "wget -qO- http://plain:90"), "plain-");
     machine.stop("w3", "QUIT");
     machine.stop("dev", "TERM");
