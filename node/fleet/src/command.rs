@@ -476,6 +476,7 @@ impl WorkerReports {
             exit: None,
             message: String::new(),
             ports: Vec::new(),
+            container: None,
         };
         WorkerReports {
             worker: WorkerId(1),

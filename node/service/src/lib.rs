@@ -5,7 +5,7 @@
 //! defines all terms.
 //!
 //! Reading order: [`spec`], what an operator writes; [`check`], validation that reports all errors;
-//! [`constraint`], placement constraints; [`ports`];
+//! [`constraint`], placement constraints; [`ports`], [`routes`] and [`upstreams`];
 //! [`traffic`], limits for connections; [`mod@file`], file formats, with `yaml` and `compose`;
 //! [`project`], the surroundings of a Compose file; [`container`]; [`schedule`], times of jobs;
 //! [`units`], parsers for amounts; [`task`], the states of a task.
@@ -23,6 +23,7 @@ mod level_tests;
 mod mount;
 pub mod ports;
 pub mod project;
+pub mod routes;
 pub mod schedule;
 pub mod serde_arc;
 mod signal;
@@ -30,6 +31,7 @@ pub mod spec;
 pub mod task;
 pub mod traffic;
 pub mod units;
+pub mod upstreams;
 mod yaml;
 
 pub use spec::Spec;

@@ -92,7 +92,7 @@ impl Fleet {
     /// other service would return if its rollout failed.
     fn check_ports(&self, spec: &Spec) -> Result<(), Refused> {
         // A standby gets services in any order. The primary has checked them.
-        if spec.ports.is_empty() || self.view.is_suspended {
+        if spec.ports.is_empty() && spec.routes.is_empty() || self.view.is_suspended {
             return Ok(());
         }
         let others = self.view.services.values();
@@ -100,6 +100,10 @@ impl Fleet {
             let unfinished = matches!(other.rollout.phase, Phase::Running | Phase::Paused);
             let previous = other.previous.as_ref().filter(|_| unfinished);
             for version in [&other.current].into_iter().chain(previous) {
+                if let Some(why) = spec.route_conflict(&version.spec) {
+                    let message = format!("conflict with service {}: {why}", version.spec.name);
+                    return refuse(Refusal::Conflict, message);
+                }
                 if let Some(port) = spec.port_conflict(&version.spec) {
                     let name = &version.spec.name;
                     let message = format!(

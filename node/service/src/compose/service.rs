@@ -247,8 +247,6 @@ impl ServiceReader<'_, '_> {
             }
             entrypoint => spec.command = entrypoint.into_iter().flatten().chain(command).collect(),
         }
-        let path = format!("{}.ports", self.path);
-        mounts::keep_own_ports(&path, line, &mut spec, self.report);
         spec
     }
 }
