@@ -68,7 +68,8 @@ impl CommittedReader {
             partition: self.place.partition,
             current_leader_epoch,
             fetch_offset: self.offset,
-            partition_max_bytes: FETCH_BYTES,
+            // More later on, so that a long partition needs few requests.
+            partition_max_bytes: FETCH_BYTES.max(self.offset as i32 * 10),
             ..FetchPartition::default()
         }];
         let request = FetchRequest {
