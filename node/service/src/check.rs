@@ -425,7 +425,7 @@ mod tests {
     #[test]
     fn every_error_is_reported() {
         type Change = fn(&mut Spec);
-        let cases: [(Change, &str); 22] = [
+        let cases: [(Change, &str); 21] = [
             (|s| s.command.clear(), "neither `image` nor `command`"),
             (
                 |s| s.image = Some("a b".to_owned()),
