@@ -144,7 +144,11 @@ pub(super) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAns
         None => None,
         Some((fleet, mut given)) => {
             let node = status.borrow().id;
-            if given.tasks.iter().any(|task| !task.spec.secrets.is_empty()) {
+            if given
+                .tasks
+                .iter()
+                .any(|task| task.spec.secret_names().next().is_some())
+            {
                 let vault = handle.vault()?;
                 vault
                     .add_secrets(&fleet, (node, worker), &mut given)
