@@ -5,7 +5,7 @@ use base::error::{Code, Error};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Whether the program can restart the node, and whether it shall.
+/// Whether the program can restart the node, and whether that was requested.
 #[derive(Clone, Default)]
 pub(crate) struct Restart(Arc<Flags>);
 

@@ -5,7 +5,7 @@
 //! Tls::connect(stream, expected) ─▶ (stream, peer) ─▶ requests
 //! ```
 //!
-//! TLS 1.3 only, without session resumption: each connection proves its identity anew, so a removed
+//! TLS 1.3 only, without session resumption: each connection proves its identity, so a removed
 //! node cannot come back with an old session. Streams, clock and random numbers are those of the
 //! runtime interface, so the simulator runs all of this. The random numbers of a handshake are
 //! drawn by `ring` from the operating system, whose call the simulator answers from the seed.
