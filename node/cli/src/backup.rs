@@ -405,7 +405,7 @@ async fn find(
         let what = name.map_or_else(|| "a backup".to_owned(), |name| format!("a backup {name}"));
         let message = format!("the storage does not contain {what}");
         base::error::Error::new(base::error::Code::NotFound, message)
-            .hint("list the backups with `seaworthy backup ls`")
+            .hint("list the backups with `seaworthy backup ls`; a file from `etcdctl snapshot save` must be named NAME.backup")
             .into()
     })
 }

@@ -39,18 +39,20 @@ pub(crate) async fn campaign(
     request: CampaignRequest,
     answer: &mut Answer,
 ) -> Result<CampaignResponse, Status> {
-    let own = enqueue(call, request).await?;
+    let (own, is_new) = enqueue(call, request).await?;
     let won = tokio::select! {
         biased; // A caller that has gone must not win.
         status = answer.cancelled() => Err(status),
         won = wait_for_turn(call, &own) => won,
     };
-    if won.is_err() {
+    // Calls with the same lease share the key. If another one has written it, before or since, that
+    // one may hold the lock.
+    if won.is_err() && is_new {
         call.timeout = None;
+        let unchanged = (CompareTarget::Mod, TargetUnion::ModRevision(own.rev));
+        let delete = Operation::DeleteRange(deletion(&own.key));
         // If this fails, too, the key ends with its lease.
-        if_exists(call, &own, Operation::DeleteRange(deletion(&own.key)))
-            .await
-            .ok();
+        if_equal(call, &own.key, unchanged, delete).await.ok();
     }
     Ok(CampaignResponse {
         header: won?,
@@ -58,8 +60,8 @@ pub(crate) async fn campaign(
     })
 }
 
-/// Writes the key of a contender. One that has a key already keeps its place.
-async fn enqueue(call: &Call, request: CampaignRequest) -> Result<LeaderKey, Status> {
+/// Writes the key of a contender, and says whether it is new. An existing key keeps its place.
+async fn enqueue(call: &Call, request: CampaignRequest) -> Result<(LeaderKey, bool), Status> {
     let CampaignRequest {
         name,
         mut lease,
@@ -88,12 +90,15 @@ async fn enqueue(call: &Call, request: CampaignRequest) -> Result<LeaderKey, Sta
     let rev = done
         .prev_kv
         .map_or(revision(done.header), |before| before.create_revision);
-    Ok(LeaderKey {
-        name,
-        key,
-        rev,
-        lease,
-    })
+    Ok((
+        LeaderKey {
+            name,
+            key,
+            rev,
+            lease,
+        },
+        rev == revision(done.header),
+    ))
 }
 
 async fn wait_for_turn(call: &mut Call, own: &LeaderKey) -> Result<Option<ResponseHeader>, Status> {
@@ -225,10 +230,20 @@ async fn if_exists(
     own: &LeaderKey,
     operation: Operation,
 ) -> Result<TxnResponse, Status> {
+    let created = (CompareTarget::Create, TargetUnion::CreateRevision(own.rev));
+    if_equal(call, &own.key, created, operation).await
+}
+
+async fn if_equal(
+    call: &Call,
+    key: &Bytes,
+    (target, value): (CompareTarget, TargetUnion),
+    operation: Operation,
+) -> Result<TxnResponse, Status> {
     let is_same = Compare {
-        target: CompareTarget::Create as i32,
-        key: own.key.clone(),
-        target_union: Some(TargetUnion::CreateRevision(own.rev)),
+        target: target as i32,
+        key: key.clone(),
+        target_union: Some(value),
         ..Compare::default()
     };
     let request = Some(operation);

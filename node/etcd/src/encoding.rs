@@ -1,11 +1,14 @@
 //! The requests and answers of a call, as gRPC or as JSON. Handlers do not know which.
 
 use crate::json::Json;
-use crate::status::{CANCELLED, Code, Status};
+use crate::status::{CANCELLED, Code, REQUEST_TOO_LARGE, Status};
 use crate::{gateway, grpc};
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::OwnedSemaphorePermit;
+
+/// Most objects, lists and fields in a JSON message. Each takes far more memory than its text.
+const JSON_ITEMS_MAX: usize = 20_000;
 
 /// A message of a client, with the memory that it uses.
 pub(crate) struct Received {
@@ -17,6 +20,13 @@ pub(crate) struct Received {
 impl Received {
     pub(crate) fn decode<M: Message + Json>(self) -> Result<M, Status> {
         if self.is_json {
+            let items = self
+                .bytes
+                .iter()
+                .filter(|byte| matches!(byte, b'{' | b'[' | b','));
+            if items.count() > JSON_ITEMS_MAX {
+                return Err(REQUEST_TOO_LARGE);
+            }
             let value = serde_json::from_slice(&self.bytes).map_err(|error| error.to_string());
             let message = value.and_then(M::from_json);
             return message.map_err(|why| Status::new(Code::InvalidArgument, why));
@@ -34,6 +44,14 @@ pub(crate) enum Requests {
 }
 
 impl Requests {
+    /// Refuses messages that are longer than this.
+    pub(crate) fn limit(&mut self, bytes: usize) {
+        match self {
+            Requests::Grpc(requests) => requests.message_max = bytes,
+            Requests::Json(requests) => requests.bytes_max = bytes,
+        }
+    }
+
     /// The only message of a call.
     pub(crate) async fn single(&mut self) -> Result<Received, Status> {
         match self {

@@ -18,7 +18,7 @@ use hyper::body::{Body, Frame, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use rt::clock::Sleep;
+use rt::clock::{Deadline, Sleep};
 use rt::http::Timer;
 use rt::timeout_stream::TimeoutStream;
 use rt::{Stream, TaskGroup};
@@ -34,6 +34,10 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 /// A connection without a request is closed after this time. It is longer than the intervals at
 /// which clients renew leases: they do not repeat a `POST` that meets a closing connection.
 const IDLE_MAX: Duration = Duration::from_secs(100);
+/// HTTP/1.1 has no pings, so only a write finds out that a client has gone. A call ends after this
+/// time without one. Watches report their progress more often.
+const SILENCE_MAX: Duration = Duration::from_secs(3_600);
+pub(crate) const WATCH_PING_INTERVAL: Duration = Duration::from_secs(600);
 /// Size of the buffers of a connection, and so the longest head of a request, bytes.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// `/health` fails if a linearizable read takes longer.
@@ -143,6 +147,7 @@ async fn respond(
     let answer = encoding::Answer::Json(Answer {
         respond: Some(respond),
         lines: None,
+        silence: Deadline::new(&node.clock),
     });
     tasks
         .spawn(async move { services::serve(node, method, &head.headers, requests, answer).await });
@@ -181,7 +186,7 @@ pub(crate) struct Requests {
     /// None after its end.
     body: Option<Incoming>,
     received: BytesMut,
-    bytes_max: usize,
+    pub(crate) bytes_max: usize,
     memory: Option<OwnedSemaphorePermit>,
     all_memory: Memory,
     deadline: Sleep,
@@ -247,7 +252,12 @@ impl Requests {
                 return Err(REQUEST_TOO_LARGE);
             }
             if length > SMALL_BYTES && self.memory.is_none() {
-                self.memory = Some(self.all_memory.reserve(self.bytes_max)?);
+                let rest = body
+                    .size_hint()
+                    .upper()
+                    .and_then(|rest| usize::try_from(rest).ok());
+                let whole = length.saturating_add(rest.unwrap_or(usize::MAX));
+                self.memory = Some(self.all_memory.reserve(whole.min(self.bytes_max))?);
             }
             self.received.extend_from_slice(&data);
         }
@@ -268,6 +278,7 @@ fn received(bytes: Bytes) -> Received {
 pub(crate) struct Answer {
     respond: Option<oneshot::Sender<Response>>,
     lines: Option<mpsc::Sender<Bytes>>,
+    silence: Deadline,
 }
 
 impl Answer {
@@ -279,6 +290,7 @@ impl Answer {
 
     /// Waits at most until the connection gives up on a client that does not read.
     pub(crate) async fn send(&mut self, message: Vec<u8>) -> Result<(), Status> {
+        self.silence.clear();
         let Some(lines) = &self.lines else {
             return self.respond(whole(StatusCode::OK, message));
         };
@@ -287,10 +299,18 @@ impl Answer {
     }
 
     pub(crate) async fn cancelled(&mut self) {
-        match (&mut self.respond, &self.lines) {
-            (Some(respond), _) => respond.closed().await,
-            (None, Some(lines)) => lines.closed().await,
-            (None, None) => {}
+        self.silence.set_once(SILENCE_MAX);
+        let closed = async {
+            match (&mut self.respond, &self.lines) {
+                (Some(respond), _) => respond.closed().await,
+                (None, Some(lines)) => lines.closed().await,
+                (None, None) => {}
+            }
+        };
+        tokio::select! {
+            biased; // Both end the call.
+            () = closed => {}
+            () = self.silence.passed() => {}
         }
     }
 

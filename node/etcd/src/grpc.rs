@@ -47,7 +47,7 @@ pub(crate) struct Requests {
     /// Received bytes that are not a whole message yet.
     received: BytesMut,
     /// Longest message, bytes.
-    message_max: usize,
+    pub(crate) message_max: usize,
     /// Memory for the message that is being received.
     memory: Option<OwnedSemaphorePermit>,
     all_memory: Memory,

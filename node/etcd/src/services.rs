@@ -13,6 +13,9 @@ use std::sync::Arc;
 const MEMBERS: &str = "etcdserver: members join with a token here: use `seaworthy cluster token create --role manager`";
 const DOWNGRADE: &str = "etcdserver: use `seaworthy cluster upgrade`";
 
+/// Longest request of a caller that has shown no key yet, bytes.
+const LOGIN_BYTES_MAX: usize = 16 << 10;
+
 /// The calls that change nothing. They work without a leader if they are not linearizable.
 const READS: [&str; 11] = [
     "KV/Range",
@@ -53,6 +56,7 @@ async fn dispatch(
     let timeout = timeout(headers);
     node.handle.wait_until_loaded(timeout).await?;
     if method == "Auth/Authenticate" {
+        requests.limit(LOGIN_BYTES_MAX);
         let request = requests.single().await?.decode()?;
         return answer.send(&auth::authenticate(&node, request)?).await;
     }

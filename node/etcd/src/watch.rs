@@ -8,6 +8,7 @@
 
 use crate::Call;
 use crate::encoding::{Answer, Requests};
+use crate::gateway::WATCH_PING_INTERVAL;
 use crate::kv::signed;
 use crate::messages::{
     Event, EventType, KeyValue, WatchAction, WatchCreateRequest, WatchFilter, WatchRequest,
@@ -93,6 +94,7 @@ pub(crate) async fn watch(
     };
     let mut tick = clock.sleep(interval);
     let mut leaderless = Deadline::new(&clock);
+    let mut ping = Deadline::new(&clock);
     // Watches continue after the client's last request.
     let mut has_requests = true;
     loop {
@@ -102,6 +104,9 @@ pub(crate) async fn watch(
             true => leaderless.set_once(LEADERLESS_MAX),
             false => leaderless.clear(),
         }
+        if matches!(answer, Answer::Json(_)) {
+            ping.set_once(WATCH_PING_INTERVAL);
+        }
         tokio::select! {
             biased; // Requests first, so that a client can cancel a busy watch.
             request = requests.next(), if has_requests => match request? {
@@ -110,6 +115,7 @@ pub(crate) async fn watch(
             },
             status = answer.cancelled(), if !has_requests => return Err(status),
             () = leaderless.passed() => return Err(NO_LEADER),
+            () = ping.passed() => watches.progress_requested = Some(watches.revision()),
             () = &mut tick => {
                 watches.report_progress(answer).await?;
                 tick = clock.sleep(interval);

@@ -84,6 +84,7 @@ async fn messages_follow_the_json_rules_of_protobuf() {
         ),
         ("[]", "expected an object"),
         ("{", "invalid JSON"),
+        (&format!("[{}0]", "0,".repeat(30_000)), "too large"),
         (&deep, "recursion limit"),
     ] {
         let error = post(&server, "kv/txn", body).await;
@@ -255,5 +256,41 @@ async fn a_watch_that_requires_a_leader_ends_without_one() {
         watch.next().await["error"]["message"],
         "etcdserver: no leader"
     );
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_cancelled_call_leaves_the_key_of_another_call_with_its_lease() {
+    for cancelled in [0, 1] {
+        let server = TestServer::new().await;
+        let held = post(&server, "lock/lock", json!({ "name": "bA==" })).await;
+        post(&server, "lease/grant", json!({ "ID": 77, "TTL": 600 })).await;
+        let (mut calls, mut status) = (Vec::new(), server.status.subscribe());
+        for revision in [2, 3] {
+            calls.push(open(&server, "lock/lock", json!({ "name": "bA==", "lease": 77 })).await);
+            status
+                .wait_for(|one| one.revision.0 == revision)
+                .await
+                .unwrap();
+        }
+        drop(calls.remove(cancelled));
+        // Time for a wrong deletion.
+        server.env.clock.sleep(Duration::from_millis(200)).await;
+        post(&server, "lock/unlock", held).await;
+        assert!(calls[0].next().await["key"].is_string());
+        server.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_login_is_short() {
+    let server = TestServer::new().await;
+    let error = post(
+        &server,
+        "auth/authenticate",
+        json!({ "name": "x".repeat(17_000) }),
+    )
+    .await;
+    assert_eq!(error["error"], "etcdserver: request is too large");
     server.stop().await;
 }
