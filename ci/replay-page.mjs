@@ -20,7 +20,8 @@ const shot = (name) => page.screenshot({ path: `${dir}/${name}.png` });
 
 await page.goto(`file://${dir}/failing.html`);
 assert.match(await text("h1"), /Failed: .*linearizability/);
-assert.equal(await page.locator(".history").first().locator(".operation").count(), 2);
+// Two that contradict each other, and the write of a value that the first one has read.
+assert([2, 3].includes(await page.locator(".history").first().locator(".operation").count()));
 assert.match(await text(".operation.wrong"), /linearizable get.*saw itself as leader/s);
 await page.evaluate(readFileSync(require.resolve("axe-core/axe.min.js"), "utf8"));
 for (const colorScheme of ["light", "dark"]) {

@@ -72,9 +72,10 @@ fn candidates(plan: &Plan) -> Vec<Plan> {
         all.push(smaller);
     };
     fewer_steps(plan, &mut offer);
+    // Early, because it makes all further runs cheaper.
+    shorter_times(plan, &mut offer);
     smaller_cluster(plan, &mut offer);
     fewer_clients(plan, &mut offer);
-    shorter_times(plan, &mut offer);
     all
 }
 

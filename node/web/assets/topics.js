@@ -15,9 +15,11 @@ async function readGroups(topic) {
   const wanted = listed.groups.filter((group) => !topic || group.topics.includes(topic));
   const groups = [];
   for (const { name } of wanted.slice(0, GROUPS_MAX)) {
-    groups.push(await get(`/v1/groups/${encodeURIComponent(name)}?forward=true`));
+    // It may have been deleted meanwhile.
+    const group = await get(`/v1/groups/${encodeURIComponent(name)}?forward=true`).catch(() => null);
+    if (group?.offsets) groups.push(group);
   }
-  return { groups, isPartial: wanted.length > GROUPS_MAX || Boolean(listed.continue) };
+  return { groups, isPartial: wanted.length > groups.length || Boolean(listed.continue) };
 }
 
 /** The groups that have offsets in a topic. A lag is NaN if the end of a partition is unknown. */
@@ -72,7 +74,7 @@ const PARTITION_COLUMNS = [
 const LagNote = ({ groups: { value, error } }) => html`
   <p class="note ${error ? "problem" : "dim"}">
     ${error ? `The lag cannot be read: ${error.message}` : "Lag: records after the offsets that a group has committed."}
-    ${value?.isPartial && " There are more groups than this page reads: see seaworthy group ls."}
+    ${value?.isPartial && " Some groups are missing here: see seaworthy group ls."}
   </p>
 `;
 

@@ -55,7 +55,7 @@ function describeTimes({ at, end, to, key, term }) {
     const read = end == null ? "never read" : `read ${duration(end - at)} later`;
     return `Sent at ${seconds(at)}${term === undefined ? "" : ` in term ${term}`}, ${read}.`;
   }
-  return `${key ? "Called at" : "At"} ${seconds(at)}${end == null ? "" : `, took ${duration(end - at)}`}.`;
+  return `${key ? `Operation ${key.split(",")[1]} of this client, called at` : "At"} ${seconds(at)}${end == null ? "" : `, took ${duration(end - at)}`}.`;
 }
 
 function select(event) {

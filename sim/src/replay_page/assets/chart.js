@@ -4,6 +4,7 @@ const [NAMES_PX, AXIS_PX] = [96, 24];
 const LANE_PX = clamp(Math.floor(460 / lanes.length), 30, 56);
 /** With more messages in view, a sample is drawn: more arrows could not be told apart. */
 const ARROWS_MAX = 600;
+const LABELLED_MAX = 40;
 const HIT_PX = 7;
 
 const lanePlaces = new Map(lanes.map((name, at) => [name, AXIS_PX + (at + 0.6) * LANE_PX]));
@@ -118,8 +119,22 @@ function drawMessages(pen, list, height) {
   // By time, so that the sample stays the same while the view moves.
   const sample = list.filter((one) => (Math.imul(one.at, 0x9e3779b1) >>> 8) % oneIn === 0);
   for (const one of sample.slice(0, 2 * ARROWS_MAX)) drawArrow(pen, one, termColour(one.term), alpha);
+  if (list.length <= LABELLED_MAX) labelArrows(pen);
   const note = `1 in ${oneIn} messages is drawn: zoom in or filter to see all`;
   if (oneIn > 1) label(pen, colours.dim, [note], NAMES_PX + 4, height - 9);
+}
+
+/** Writes its text beside each arrow, where there is room. */
+function labelArrows(pen) {
+  const taken = [];
+  for (const [message, [x1, y1, x2, y2]] of targets.filter(([one]) => one.to)) {
+    const along = Math.min(1, LANE_PX / 2 / Math.abs(y2 - y1));
+    const [x, y, text] = [x1 + along * (x2 - x1) + 6, y1 + along * (y2 - y1), shorten(message.text, 38)];
+    const right = x + pen.measureText(text).width;
+    if (taken.some((one) => Math.abs(one.y - y) < 12 && one.x < right && x < one.right)) continue;
+    taken.push({ x, y, right });
+    label(pen, colours.dim, [text], x, y);
+  }
 }
 
 function drawArrow(pen, message, colour, alpha, lineWidth) {
@@ -156,7 +171,7 @@ function drawEmphasised(pen, event, colour) {
   if (event.to) return drawArrow(pen, event, colour, 1, 2.5);
   const [[x, width], y] = [extentOf(event), yOf(event.place)];
   box(pen, colour, x - 1, y - 9, width + 2, 18);
-  const text = event.text.split(/ \(|\n/)[0].slice(0, 70);
+  const text = shorten(event.text.split(/ \(|\n/)[0], 80);
   const length = pen.measureText(text).width + 6;
   const left = clamp(x, NAMES_PX, chartWidth - length);
   box(pen, colours.surface, left, y + 9, length, 15);

@@ -1,6 +1,7 @@
 // The verdict: which invariants broke, where, and the operations that show it.
 
 const KINDS_MAX = 12;
+const FAULTS_MAX = 4;
 const REPEATS_MAX = 50;
 
 /** The first failure of each checker, with the events at which it shows. The earliest comes first. */
@@ -24,15 +25,23 @@ function locate(name, texts) {
     wrong = [writeNamedIn(texts[0]) ?? line ?? events.at(-1)].filter(Boolean);
   }
   for (const one of wrong) one.isWrong = true;
-  const all = [...context, ...wrong].sort((a, b) => a.at - b.at);
+  for (const answer of wrong.map(answerOf)) if (answer) answer.isWrong = true;
+  const all = [...new Set([...context.map(writeReadBy).filter(Boolean), ...context, ...wrong])].sort((a, b) => a.at - b.at);
   const [first] = wrong;
-  return { name, texts, reason: example?.reason, events: all, first, at: first?.end ?? first?.at ?? 0 };
+  return { name, texts, reason: example && plain(example.reason), events: all, first, at: first?.end ?? first?.at ?? 0 };
+}
+
+/** The write of the value that a read returned. */
+function writeReadBy(read) {
+  const value = read.text.match(/→ (value \d+)/)?.[1];
+  const put = new RegExp(`put "[^"]*" ${value}\\b`);
+  return value && events.find((one) => one.key && put.test(one.text));
 }
 
 /** The write of a change that a watcher has missed, such as `of "k1" at 17`. */
 function writeNamedIn(text) {
   const revision = text.match(/of "[^"]*" at (\d+)/)?.[1];
-  const answer = new RegExp(`→ (revision|deleted at|then at) ${revision}\\b`);
+  const answer = new RegExp(`→ (deleted at |then at )?revision ${revision}\\b`);
   return revision && events.find((one) => one.key && answer.test(one.text));
 }
 
@@ -45,7 +54,7 @@ function showVerdict() {
   byId("about").textContent = [
     `Simulated run of ${run.scenario}, seed ${run.seed}, profile ${run.profile || "unknown"}:`,
     `${seconds(runEnd, 1)}, ${events.length.toLocaleString("en")} events, trace ${run.hash.slice(0, 16)}.`,
-    "n1, n2, … are managers; c1, c2, … are clients; v17 is a value.",
+    "n1, n2, … are managers; c1, c2, … are clients.",
     !run.details && "The process of the run was killed, so its events are lost.",
     cut("messages", run.details?.messages_end_us),
     cut("log details", run.lines_end_us),
@@ -62,14 +71,14 @@ function failureCard(failure) {
     byId("run").scrollIntoView();
   };
   const title = name ? `Broken invariant: ${name}` : "Failed check";
-  const active = faults.filter((one) => one.at <= at && one.end >= failure.events[0]?.at - 1e5);
+  const latest = faults.filter((one) => one.at <= at).sort((a, b) => b.end - a.end).slice(0, FAULTS_MAX);
   return element(
     "div",
     { className: "failure" },
     element("h2", {}, `${title}, at ${seconds(at)}`, first && element("button", { onclick }, "Show")),
     element("p", {}, reason ?? texts[0].split("\n")[0]),
     first?.key && historyPicture(failure.events),
-    element("p", {}, `Faults at that time: ${active.map(describeFault).join("; ") || "none"}.`),
+    element("p", {}, `Latest faults until then: ${latest.map(describeFault).join("; ") || "none"}.`),
     element(
       "details",
       {},
@@ -100,6 +109,7 @@ function historyPicture(list) {
         element("b", { className: one.isWrong ? "bad" : "" }, `${one.isWrong ? "✗ " : ""}${one.place} `),
         `${one.text}. `,
         element("span", { className: "dim" }, describeAnswer(one)),
+        one.isWrong && unappliedAt(one) > 0 && element("b", {}, `Committed entries that it had not applied: ${unappliedAt(one)}.`),
       ),
       element("span", { className: "track" }, element("span", { style }, ends.map((end) => element("span", {}, end)))),
     );

@@ -6,6 +6,7 @@ const { timeline, terms = [], ids = {}, messages = [], operations = [] } = run.d
 
 const seconds = (us, digits = 6) => `${(us / 1e6).toFixed(digits)} s`;
 const duration = (us) => (us < 1e6 ? `${(us / 1e3).toFixed(us < 1e4 ? 3 : 1)} ms` : seconds(us, 3));
+const shorten = (text, length) => (text.length > length ? `${text.slice(0, length)}…` : text);
 const clamp = (value, low, high) => Math.max(low, Math.min(high, value));
 
 /** An element. Strings among its children are always text. */
@@ -31,6 +32,9 @@ const namesById = new Map(Object.entries(ids).map(([name, id]) => [String(id), n
 /** Logs call a manager by its id, and the page by its name. */
 const withNames = (text) => text.replace(/\bnode (\d+)/g, (all, id) => namesById.get(id) ?? all);
 
+const plain = (text) =>
+  text.replace(/\bv(\d+)/g, "value $1").replace(/(created|put|deleted|then|else) at (\d+)/g, "$1 at revision $2");
+
 /** Each has `kind`, `at`, `place` and `text`. Messages and operations may have an `end`. */
 const events = [
   ...run.lines.map((line) => ({
@@ -45,7 +49,7 @@ const events = [
     at: one.call_us,
     end: one.return_us,
     place: `c${one.client}`,
-    text: `op ${one.id}: ${one.request} → ${one.answer}`,
+    text: plain(`${one.request} → ${one.answer}`),
     key: `${one.client},${one.id}`,
   })),
   ...messages.map((one) => ({
@@ -92,7 +96,9 @@ const periods = (() => {
     if (!all.has(place)) all.set(place, []);
     const last = all.get(place).at(-1);
     const keepsRole = state === "Paused" || state === "Resumed";
-    const role = keepsRole ? (last?.role ?? "running") : state.toLowerCase();
+    // The timeline calls a running worker a follower.
+    const word = state === "Follower" && place.startsWith("w") ? "worker" : state.toLowerCase();
+    const role = keepsRole ? (last?.role ?? "running") : word;
     const term = keepsRole ? last?.term : termsAt.get(`${at} ${place}`);
     const isPaused = state === "Paused";
     if (last?.role === role && last.term === term && last.isPaused === isPaused) continue;
@@ -150,6 +156,13 @@ function describeAnswer(operation) {
   const period = periodAt(answer.place, answer.at);
   const role = period ? `, which saw itself as ${describePeriod(period)}` : "";
   return `Answered by ${answer.place}${role}${describeLog(answer.place, answer.at)}.`;
+}
+
+/** The number of committed entries that the answering manager had not applied yet. */
+function unappliedAt(operation) {
+  const answer = answerOf(operation);
+  const found = answer && describeLog(answer.place, answer.at).match(/committed (\d+), applied (\d+)/);
+  return found ? found[1] - found[2] : 0;
 }
 
 /** What the user has chosen. `shown` has the events that pass the filter. */
