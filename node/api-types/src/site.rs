@@ -57,7 +57,7 @@ pub struct SiteInfo {
 /// This manager accepts writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PrimaryAnswer {
-    /// Fencing epoch; zero if the cluster is not paired.
+    /// Fencing epoch; zero after the pair was removed.
     pub epoch: u64,
 }
 
@@ -89,6 +89,7 @@ impl PairRequest {
             is_primary: true,
             peer: SitePeer {
                 name: "west".to_owned(),
+                cluster_id: ClusterId(9),
                 endpoints: vec!["127.0.0.1:9080".to_owned()],
                 authority: None,
             },

@@ -175,6 +175,7 @@ async fn every_documented_request_gets_a_documented_response() {
     super::stream_tests::create_sample_streams(&world).await;
     super::fleet_tests::load_sample_fleet(&world).await;
     super::fleet_tests::create_sample_secret(&world).await;
+    world.fleet(|fleet| fleet.is_sole_site = true);
     let document = super::openapi();
     for route in ROUTES {
         if let Content::Events = route.response.content {

@@ -217,6 +217,9 @@ fn summary(
         "{} of {} tasks running",
         info.running_tasks, info.desired_tasks
     )];
+    if fleet.view.is_suspended {
+        lines.push("no task runs here: another site is the primary".to_owned());
+    }
     if leaderless {
         lines.push("no leader: nothing is scheduled until a leader is elected".to_owned());
     }

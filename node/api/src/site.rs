@@ -54,10 +54,12 @@ pub(super) async fn primary(call: ApiRequest) -> Result<Reply<PrimaryAnswer>, Er
         return Err(error);
     }
     // Anybody may ask, so the error does not name the other site.
-    if handle.not_primary().is_some() {
+    // A cluster that was rebuilt or restored at the addresses of a lost site must get no clients.
+    let is_site = handle.site().is_some() || handle.fleet().is_sole_site;
+    if !is_site || handle.not_primary().is_some() {
         return Err(Error::new(
             Code::NotLeader,
-            "this site does not accept writes",
+            "this is not a primary site that accepts writes",
         ));
     }
     let epoch = handle.site().map_or(0, |site| site.state.epoch);

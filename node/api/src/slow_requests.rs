@@ -7,6 +7,7 @@ use super::request::ApiRequest;
 use api_types::Route;
 use api_types::cluster::{SlowRequest, SlowRequestsAnswer};
 use api_types::operation::Class;
+use api_types::operations::Id;
 use api_types::params::WAIT_MS;
 use base::error::Error;
 use std::collections::VecDeque;
@@ -32,7 +33,8 @@ impl SlowRequests {
         (status, took): (u16, Duration),
         now_ms: u64,
     ) {
-        if took < SLOW || route.class == Class::Stream || route.has(&WAIT_MS.info) {
+        let waits = || route.has(&WAIT_MS.info) || route.id == Id::ReadSiteKeys;
+        if took < SLOW || route.class == Class::Stream || waits() {
             return;
         }
         let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);

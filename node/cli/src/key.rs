@@ -248,8 +248,18 @@ pub(super) async fn rotate_keys(finish: bool, remote: &Remote) -> Result<Command
         true => "certificates of the previous authority are refused\n".to_owned(),
         false => {
             let (answer, _) = remote.call(Call::<ShowAuth>::new()).await?;
+            let site = remote
+                .call(Call::<api_types::operations::ShowSite>::new())
+                .await;
+            let is_paired = site.is_ok_and(|(answer, _)| answer.site.is_some());
             match answer.authority {
                 None => "key replaced\n".to_owned(),
+                Some(authority) if is_paired => format!(
+                    "keys replaced, but the old authority and its join tokens stay valid for the other site\n\
+                     1. save this in the context: export SEAWORTHY_AUTHORITY={authority}\n\
+                     2. run `seaworthy site pair` again\n\
+                     3. run `seaworthy cluster rotate-keys --finish`\n"
+                ),
                 Some(authority) => format!(
                     "keys replaced; existing join tokens end when all nodes have new certificates\n\
                      Use the new authority from now on:\n  export SEAWORTHY_AUTHORITY={authority}\n"

@@ -18,6 +18,7 @@ use api_types::params::API_KEY;
 use api_types::site::{
     self as types, PairRequest, Promotion, RejoinRequest, SiteAnswer, SiteInfo, SitePeer, SiteRole,
 };
+use fleet::site::PEER_USER;
 use rand_core::RngCore;
 use serde_json::json;
 use std::time::Duration;
@@ -26,8 +27,6 @@ const LEASE_DEFAULT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for elections and for the installation of a copy, after which `failover` stops waiting.
 const FAILOVER_MARGIN: Duration = Duration::from_secs(60);
-/// User of the API key with which the other site reads this one.
-const PEER_USER: &str = "peer-site";
 
 pub(super) async fn run(
     verb: Site,
@@ -47,15 +46,7 @@ pub(super) async fn run(
             .await?
         }
         Site::Rejoin { export, .. } => rejoin(export, &remote()?, context).await?,
-        Site::Remove { .. } => {
-            let (_, json) = remote()?.call(Call::<RemoveSite>::new()).await?;
-            revoke_peer_keys(&remote()?, None).await?;
-            let text = "this cluster is no longer paired; do not fail over to the other site\n";
-            CommandOutput {
-                json,
-                text: text.to_owned(),
-            }
-        }
+        Site::Remove { .. } => remove(&remote()?).await?,
     };
     context.print(output, &answer)?;
     Ok(Exit::Ok)
@@ -81,7 +72,9 @@ impl Member {
     async fn read(name: &str, global: &Global, context: &Context) -> Result<Self, Error> {
         let global = named(global, name);
         let remote = Remote::new(&global, context)?;
+        let (status, _) = remote.call(Call::<ShowSite>::new()).await?;
         let address = SitePeer {
+            cluster_id: status.cluster_id,
             name: name.to_owned(),
             endpoints: remote.endpoints.clone(),
             authority: contexts::select(&global, context)?.authority,
@@ -91,7 +84,6 @@ impl Member {
                 "warning: context {name} has no authority: this site is read without TLS\n"
             ));
         }
-        let (status, _) = remote.call(Call::<ShowSite>::new()).await?;
         Ok(Member {
             remote,
             address,
@@ -232,7 +224,7 @@ async fn status(remote: &Remote, output: Output, context: &Context) -> Result<Ex
         let text = "this cluster is not paired with another site\n".to_owned();
         return context
             .print(output, &CommandOutput { json, text })
-            .map(|()| Exit::Ok);
+            .map(|()| Exit::CheckFailed);
     };
     let (state, peer) = (site.state, &site.peer);
     let tls = if peer.authority.is_some() {
@@ -443,4 +435,14 @@ async fn rejoin(
         site.peer.name
     );
     Ok(answer)
+}
+
+async fn remove(remote: &Remote) -> Result<CommandOutput, Error> {
+    let site = wait_for(remote, Duration::ZERO, |_| true).await?;
+    let (_, json) = remote.call(Call::<RemoveSite>::new()).await?;
+    let (name, role, peer) = (site.name, site.state.role, site.peer.name);
+    let text = format!(
+        "site {name} was {role}, and now accepts writes alone; do not fail over to {peer}\n"
+    );
+    Ok(CommandOutput { json, text })
 }

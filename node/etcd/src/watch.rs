@@ -79,6 +79,7 @@ pub(crate) async fn watch(
     };
     let mut tick = clock.sleep(interval);
     loop {
+        watches.call.node.handle.check_site_watch()?;
         let is_behind = watches.is_behind()?;
         tokio::select! {
             biased; // Requests first, so that a client can cancel a busy watch.

@@ -93,6 +93,8 @@ pub struct Fleet {
     pub backup: backup::BackupSettings,
     /// None if the cluster is not paired with another one.
     pub site: Option<Arc<site::Site>>,
+    /// Whether an operator has ended the pair and left this cluster as the one that serves.
+    pub is_sole_site: bool,
     pub streams: streams::Streams,
     /// Recent events, by index of the entry and number within the entry.
     pub events: PersistentMap<(u64, u32), Event>,

@@ -96,6 +96,8 @@ struct Meta {
     /// The last entry that changed the fleet.
     index: u64,
     next_task: TaskId,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_sole_site: bool,
 }
 
 /// An object of the scheduler with the status that the scheduler does not need.
@@ -138,6 +140,7 @@ impl Fleet {
             Key::Meta => {
                 let meta: Meta = read(&key, value)?;
                 self.index = meta.index;
+                self.is_sole_site = meta.is_sole_site;
                 self.view.next_task = meta.next_task;
             }
             Key::Service(id) => {
@@ -230,6 +233,7 @@ impl Fleet {
             Key::Meta => Some(write(&Meta {
                 index: self.index,
                 next_task: self.view.next_task,
+                is_sole_site: self.is_sole_site,
             })),
             Key::Service(id) => {
                 with_details(self.view.services.get(id)?, self.service_times.get(id)?)

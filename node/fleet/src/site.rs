@@ -11,6 +11,7 @@
 //! ```
 
 use crate::secret::Version;
+use base::types::ClusterId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service::Spec;
@@ -18,6 +19,9 @@ use std::fmt;
 
 /// The secret with the API key for the peer. Users cannot create or mount a secret of this name.
 pub const PEER_KEY_SECRET: &str = "_site-key";
+
+/// User of the API key with which the peer reads this site.
+pub const PEER_USER: &str = "peer-site";
 
 /// The role of a site in its pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -81,6 +85,7 @@ pub struct Loss {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SitePeer {
     pub name: String,
+    pub cluster_id: ClusterId,
     /// HTTP addresses of its managers, `host:port`.
     pub endpoints: Vec<String>,
     /// Fingerprint of its certificate authority. With it, connections use TLS.

@@ -596,6 +596,7 @@ impl Handle {
     /// History of a key range, as far as this node has applied it. [`Handle::subscribe_status`]
     /// shows when there is more.
     pub async fn history(&self, query: HistoryQuery) -> Result<WatchBatch, Error> {
+        self.check_site_watch()?;
         let deadline = self.deadline(None);
         self.send_request(deadline, false, |reply| Request::History { query, reply })
             .await

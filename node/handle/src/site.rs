@@ -94,6 +94,16 @@ impl Handle {
         }
     }
 
+    /// Ends watches on a site that would miss the changes of a new primary. A standby gets them.
+    pub fn check_site_watch(&self) -> Result<(), Error> {
+        let role = self.site().map(|site| site.state.role);
+        let may_miss = matches!(role, Some(SiteRole::Primary | SiteRole::Fenced));
+        match may_miss.then(|| self.not_primary()).flatten() {
+            Some(reason) => Err(Error::new(Code::NoLeader, reason).hint(STATUS_HINT)),
+            None => Ok(()),
+        }
+    }
+
     pub fn set_site_lease(&self, lease: SiteLease) {
         *self.lock_site_lease() = Some(lease);
     }

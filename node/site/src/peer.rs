@@ -63,10 +63,10 @@ impl<'a> Peer<'a> {
     /// The state of the site that has responded, if it is the other one of this pair.
     pub(crate) fn check_pair(&mut self, source: &SiteSource) -> Result<SiteState, Error> {
         let own = &self.context.site;
-        if source.cluster_id == self.context.handle.status().cluster_id {
+        if source.cluster_id != own.peer.cluster_id {
             self.turn += 1;
             return Err(conflict(format!(
-                "an endpoint of site {} leads to this site",
+                "another cluster responds for site {}: if that site was lost, keep the data of this one (`site failover`, `site remove`)",
                 own.peer.name
             )));
         }

@@ -167,9 +167,12 @@ impl<'a> Follower<'a> {
             .call(Call::<ReadSiteKeys>::new().body(&request))
             .await
         {
-            Err(error) if error.code == Code::Compacted => {
+            Err(error) if matches!(error.code, Code::Compacted | Code::FutureRevision) => {
                 let source = self.peer.call(Call::<ReadSiteState>::new()).await?;
                 self.peer.check_primary(&source)?;
+                if error.code == Code::FutureRevision {
+                    return Err(error);
+                }
                 context.commit(SiteStep::StartCopy(Nothing {})).await?;
                 tracing::warn!(%error, "this standby is too far behind and starts a full copy");
                 Ok(None)

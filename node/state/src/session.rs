@@ -32,7 +32,8 @@ impl Batch<'_> {
         let key = keys::session(id);
         let raw = self.over.get(&key)?.ok_or_else(unknown)?;
         let mut session: Session = decode("session", raw.clone())?;
-        if session.owner != context.user {
+        let valid_from = self.meta.site.as_ref().map_or(0, |site| site.sessions_from);
+        if session.owner != context.user || session.used_index < valid_from {
             return Err(unknown());
         }
         if seq == 0 {

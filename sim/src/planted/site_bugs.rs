@@ -91,7 +91,7 @@ pub(super) static SITE_BUGS: [Bug; 10] = [
         description: "the standby keeps a service that the primary has removed",
         injected_how: "sites: a service is added to the standby",
         injection: Injection::Site(SiteBug::KeptService),
-        scenarios: &["site-lost"],
+        scenarios: &["site-far-behind"],
         checkers: &[Checker::SitesEqual],
         crash_mode: None,
     },

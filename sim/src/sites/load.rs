@@ -111,7 +111,7 @@ async fn change_others(
         }
         5 => Command::SecretRemove { name },
         6 | 7 => Command::ServicePut {
-            spec: service::Spec::new(&name, &[&text]).into(),
+            spec: service::Spec::new(&name, &[&text]),
             condition,
         },
         8 => Command::ServiceRemove { name, condition },

@@ -5,8 +5,8 @@ use super::{EntryContext, Refused, refuse};
 use crate::records::Key;
 use crate::secret::{Secret, Version};
 use crate::site::{
-    Failover, KeySummary, Loss, PEER_KEY_SECRET, Pairing, Promotion, Site, SiteChange, SiteRole,
-    SiteState,
+    Failover, KeySummary, Loss, PEER_KEY_SECRET, PEER_USER, Pairing, Promotion, Site, SiteChange,
+    SiteRole, SiteState,
 };
 use crate::{Fleet, PutCondition};
 use base::error::Refusal;
@@ -56,8 +56,12 @@ impl Fleet {
                 self.set_peer_key(pairing.peer_key.as_ref(), at)?;
                 (site.name, site.peer) = (pairing.name.clone(), pairing.peer.clone());
             }
+            SiteChange::Remove if role.follows() && site.synced_ms.is_some() => {
+                return refuse(Refusal::Conflict, has_copy(&site, keys));
+            }
             SiteChange::Remove => {
                 self.remove_site(at);
+                self.is_sole_site = role.is_active();
                 return Ok(());
             }
             SiteChange::Observe(peer) => observe(&mut site, peer, at),
@@ -105,8 +109,17 @@ impl Fleet {
         keys: KeySummary,
         at: EntryContext,
     ) -> Result<(), Refused> {
-        // A standby has no changes of its own, so it may follow another primary.
-        let is_free = |site: &Site| site.state.role == SiteRole::Standby && !pairing.is_primary;
+        // Perhaps the primary was replaced by an empty or older cluster, and this is the last copy.
+        let is_at_risk = |site: &&Site| {
+            let is_other = site.peer.cluster_id != pairing.peer.cluster_id;
+            is_other && site.state.role.follows() && site.synced_ms.is_some()
+        };
+        if let Some(site) = self.site.as_deref().filter(is_at_risk) {
+            return refuse(Refusal::Conflict, has_copy(site, keys));
+        }
+        let is_free = |site: &Site| {
+            matches!(site.state.role, SiteRole::Standby | SiteRole::Fenced) && !pairing.is_primary
+        };
         if let Some(site) = self.site.as_deref().filter(|site| !is_free(site)) {
             let (name, peer) = (&site.name, &site.peer.name);
             let message =
@@ -153,6 +166,7 @@ impl Fleet {
 
     /// Makes this an ordinary cluster.
     pub(super) fn remove_site(&mut self, at: EntryContext) {
+        self.is_sole_site = false;
         let Some(site) = &self.site else { return };
         let message = format!(
             "site {} is no longer paired with {}",
@@ -160,6 +174,14 @@ impl Fleet {
         );
         self.emit("site.removed", EventSubject::default(), message, at);
         self.drop_secret(PEER_KEY_SECRET);
+        let keys = self
+            .api_keys
+            .values()
+            .filter(|key| key.user.as_str() == PEER_USER);
+        for id in keys.map(|key| key.id.clone()).collect::<Vec<_>>() {
+            // Refused only for the last key with all rights.
+            self.revoke_api_key(&id, at).ok();
+        }
         self.set_site(None);
     }
 
@@ -269,6 +291,14 @@ impl Fleet {
         self.view.secrets.remove(name);
         self.mark_dirty(Key::Secret(name.to_owned()));
     }
+}
+
+/// Why a standby with a complete copy leaves its pair only by a failover.
+fn has_copy(site: &Site, keys: KeySummary) -> String {
+    let (name, cluster, revision) = (&site.name, site.peer.cluster_id, keys.revision);
+    format!(
+        "site {name} is a standby with a copy of cluster {cluster} at revision {revision}, perhaps the last one: if that primary is gone, run `site failover --to {name} --accept-loss`, then `site remove`"
+    )
 }
 
 /// Reacts to the state of the peer, unless a newer one is known.

@@ -102,6 +102,9 @@ pub struct SiteMeta {
     /// [`Cursor::held_events`].
     #[prost(uint32, tag = "11")]
     pub held_events: u32,
+    /// Sessions that were last used before this entry have outcomes of dropped writes.
+    #[prost(uint64, tag = "12")]
+    pub sessions_from: u64,
 }
 
 /// What a standby has of the primary's keys.

@@ -48,6 +48,8 @@ impl Batch<'_> {
             Some(Op::Put(_) | Op::Delete(_) | Op::Txn(_)) => true,
             Some(Op::LeaseGrant(_) | Op::LeaseRevoke(_) | Op::LeaseKeepAlive(_)) => true,
             Some(Op::LeaseExpire(_)) => self.meta.is_passive(),
+            // The export of a fenced site needs the history.
+            Some(Op::Compact(compact)) => !site.follows && compact.revision > self.meta.compacted,
             Some(Op::Fleet(fleet)) => {
                 fleet::Command::from_json(&fleet.json).is_ok_and(|one| one.needs_primary())
             }
@@ -100,9 +102,8 @@ impl Batch<'_> {
 
     fn change_site(&mut self, context: &CommandContext, change: &SiteChange) -> Result<(), Abort> {
         use SiteChange::{EndPromotion, Pair, Remove};
-        if matches!(change, Pair(_) | Remove | EndPromotion { .. }) {
-            self.check_installed()?;
-        }
+        self.check_copy(change)?;
+        let was_passive = self.meta.is_passive();
         let at = EntryContext {
             index: context.index,
             term: Term(self.applied.term),
@@ -119,23 +120,52 @@ impl Batch<'_> {
         })?;
         result.map_err(|refused| refuse(refused.why, refused.message))?;
         self.set_site(after.as_deref())?;
+        if *change == Remove && was_passive {
+            // The other site may have skipped one gap, and written after it.
+            self.skip_revisions(2 * REVISION_GAP);
+        }
         let Some(site) = after.filter(|site| Some(site.state.version) != before) else {
             return Ok(());
         };
         let has_loss = site.state.failover.is_some_and(|one| one.loss.is_some());
         match (change, site.state.role) {
             (Pair(_) | SiteChange::Rejoin { .. }, SiteRole::Standby) => {
-                self.discard_staged(true)?
+                self.site_meta().sessions_from = context.index;
+                self.discard_staged(true)?;
             }
             (EndPromotion { .. }, SiteRole::Primary) if has_loss => {
-                // A watch that comes from the former primary may have seen lost changes. It must
-                // read the keys again.
-                self.meta.revision += REVISION_GAP;
-                self.meta.compacted = self.meta.revision;
+                self.skip_revisions(REVISION_GAP);
             }
             _ => {}
         }
         Ok(())
+    }
+
+    /// A watch that comes from the other site may have seen lost changes. It must read the keys
+    /// again.
+    fn skip_revisions(&mut self, count: u64) {
+        self.meta.revision += count;
+        self.meta.compacted = self.meta.revision;
+    }
+
+    /// Refuses a change that must wait for a full copy.
+    fn check_copy(&mut self, change: &SiteChange) -> Result<(), Abort> {
+        let is_copying = self.meta.phase() != Phase::Idle;
+        match change {
+            SiteChange::Pair(_) | SiteChange::Remove => self.check_installed(),
+            SiteChange::StartPromotion(promotion) if is_copying && !promotion.accept_loss => {
+                let message = "a full copy is in progress: wait for it, or add --accept-loss";
+                Err(refuse(Refusal::Conflict, message))
+            }
+            SiteChange::EndPromotion { is_complete } => {
+                let promotion = self.change_fleet(|fleet| fleet.site.as_ref()?.promotion)?;
+                match *is_complete || promotion.is_some_and(|one| one.accept_loss) {
+                    true => self.check_installed(),
+                    false => Ok(()),
+                }
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Copies what commands for keys need to know of the fleet's site.

@@ -16,6 +16,7 @@ impl TestState {
             is_primary,
             peer: SitePeer {
                 name: "there".to_owned(),
+                cluster_id: ClusterId(8),
                 endpoints: vec!["there:80".to_owned()],
                 authority: None,
             },
@@ -229,4 +230,55 @@ fn session_does_not_acknowledge_a_write_without_the_lease() {
         refusals,
         [Some(Refusal::NotPrimary), None, Some(Refusal::NotPrimary)]
     );
+}
+
+#[test]
+fn standby_with_a_copy_leaves_its_pair_only_by_a_failover() {
+    let (_, mut standby) = synced_pair(None);
+    assert_eq!(
+        standby.try_site(SiteChange::Remove),
+        Some(Refusal::Conflict)
+    );
+    let peer = Fleet::load(&standby.0).unwrap().site.unwrap().peer.clone();
+    let refusals = [9, 8].map(|cluster| {
+        standby.try_site(SiteChange::Pair(Box::new(Pairing {
+            pair: 2,
+            name: "here".to_owned(),
+            is_primary: false,
+            peer: SitePeer {
+                cluster_id: ClusterId(cluster),
+                ..peer.clone()
+            },
+            lease_ms: None,
+            peer_key: None,
+            discard: true,
+        })))
+    });
+    assert_eq!(refusals, [Some(Refusal::Conflict), None]);
+}
+
+#[test]
+fn lost_write_stays_in_the_history_and_is_not_replayed_by_its_session() {
+    let (mut primary, mut standby) = synced_pair(None);
+    let session = primary.op(Op::SessionOpen(SessionOpen {})).index;
+    let revision = primary
+        .in_session(session, 1, Op::Put(put("b", "1")))
+        .revision;
+    standby.start_promotion(true);
+    standby.site(SiteChange::EndPromotion { is_complete: false });
+    primary.site(SiteChange::Observe(standby.site_state()));
+    assert_eq!(
+        refusal(&primary.op(Op::Compact(Compact { revision }))),
+        Some(Refusal::NotPrimary)
+    );
+    primary.site(SiteChange::Rejoin { epoch: 1 });
+    while !primary.pull(&standby, 100) {}
+    primary.site(SiteChange::Progress {
+        synced_ms: Some(9),
+        primary_revision: 0,
+    });
+    primary.start_promotion(false);
+    primary.site(SiteChange::EndPromotion { is_complete: true });
+    let again = primary.in_session(session, 1, Op::Put(put("b", "1")));
+    assert_eq!(refusal(&again), Some(Refusal::SessionUnknown));
 }

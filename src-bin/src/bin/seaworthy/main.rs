@@ -205,7 +205,11 @@ fn save_private(path: &Path, text: &str) -> std::io::Result<()> {
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory)?;
     }
-    base::files::replace(path, &path.with_extension("new"), text.as_bytes())
+    base::files::replace(
+        path,
+        &path.with_added_extension("seaworthy-new"),
+        text.as_bytes(),
+    )
 }
 
 #[cfg(test)]
