@@ -482,7 +482,8 @@ operations! {
         Node, Admin + Replicate, [], [NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];
     /// For the other site: returns changes of keys, or a page of a full copy.
     ReadSiteKeys: POST "/v1/site/feed/keys" (Json<SiteKeysRequest>) -> Json<SiteFeedAnswer>,
-        Node, Admin + Replicate, [], [Compacted, FutureRevision, TooStale, NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];
+        Node, Admin + Replicate, [],
+        [Compacted, FutureRevision, TooStale, NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];
     /// For the other site: returns a page of leases.
     ReadSiteLeases: POST "/v1/site/feed/leases" (Json<SiteLeasesRequest>) -> Json<SiteFeedAnswer>,
         Node, Admin + Replicate, [], [NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];

@@ -90,7 +90,9 @@ async fn check_every_operation_in(
         }
         let names =
             |role: rights::Role| text.contains(&format!("the right `{}", Grant::Role(role)));
-        let lacks_role = status == 403 && role.is_some_and(names);
+        // A transaction first needs to read the keys that it compares.
+        let lacks_read = route.id == Id::Transact && has.is_none() && names(rights::Role::Read);
+        let lacks_role = status == 403 && (role.is_some_and(names) || lacks_read);
         assert_eq!(
             lacks_role, !may,
             "{grants:?}: {method} {target}: {status} {text}"
