@@ -98,6 +98,7 @@ pub(crate) async fn watch(
     // Watches continue after the client's last request.
     let mut has_requests = true;
     loop {
+        watches.call.node.handle.check_site_watch()?;
         let is_behind = watches.is_behind()?;
         watches.answer_progress_request(answer).await?;
         match watches.call.requires_leader && watches.status.borrow().leader.0 == 0 {
