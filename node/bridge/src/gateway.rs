@@ -7,7 +7,7 @@ use crate::network::Bridge;
 use crate::sockets::Sockets;
 use crate::subnet::Subnet;
 use proxy::{Named, Proxy};
-use socket2::SockRef;
+use socket2::{SockRef, TcpKeepalive};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -24,8 +24,10 @@ const PENDING_MAX: (usize, usize) = (512, 64);
 const FORWARD_MAX: Duration = Duration::from_secs(2);
 /// Lifetime of a DNS connection.
 const CONNECTION_MAX: Duration = Duration::from_secs(20);
+/// Silence after which the kernel checks that a caller still exists.
+const KEEPALIVE: Duration = Duration::from_secs(60);
 /// Pause after an error of a socket.
-const ERROR_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const ERROR_PAUSE: Duration = Duration::from_millis(50);
 /// Largest response over UDP. Servers truncate long before.
 const DATAGRAM_BYTES_MAX: usize = 8 << 10;
 
@@ -62,9 +64,9 @@ impl Gateway {
         this.bridge.tasks.spawn(Arc::clone(&this).serve_udp());
         this.bridge.tasks.spawn(Arc::clone(&this).serve_tcp());
         loop {
-            let (client, _) = this.accept(&this.sockets.proxy).await;
+            let (client, from) = this.accept(&this.sockets.proxy).await;
             if let Some(named) = this.destination(&client) {
-                this.proxy.adopt(named, Box::new(client)).await;
+                adopt(&this.proxy, named, from, client);
             }
         }
     }
@@ -87,7 +89,7 @@ impl Gateway {
     async fn accept(&self, listener: &TcpListener) -> (TcpStream, IpAddr) {
         loop {
             match listener.accept().await {
-                Ok((stream, from)) if self.is_inside(from) && stream.set_nodelay(true).is_ok() => {
+                Ok((stream, from)) if self.is_inside(from) => {
                     return (stream, from.ip());
                 }
                 Ok(_) => {}
@@ -227,6 +229,15 @@ impl Gateway {
             }
         }
         Query::parse(query)?.respond(None)
+    }
+}
+
+/// Passes a connection to the proxy.
+pub(crate) fn adopt(proxy: &Proxy, named: Named, from: IpAddr, client: TcpStream) {
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE);
+    let is_ready = SockRef::from(&client).set_tcp_keepalive(&keepalive).is_ok();
+    if is_ready && client.set_nodelay(true).is_ok() {
+        proxy.adopt(named, from, Box::new(client));
     }
 }
 

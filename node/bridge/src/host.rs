@@ -183,7 +183,7 @@ impl Host {
         Ok(())
     }
 
-    /// Switches IP forwarding on. If a worker had to do that, now or earlier, returns the table that
+    /// Switches IP forwarding on. If a worker had to do that, at any time, returns the table that
     /// must stay with it. `known` is the last such table; it is restored if it is missing.
     pub(crate) async fn enable_forwarding(
         &self,

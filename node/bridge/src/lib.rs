@@ -16,7 +16,7 @@
 //!
 //! Reading order: `subnet`, addresses and names of interfaces, and `rules`, the nftables table
 //! (both pure); `host`, the commands; `sockets`; `network`, the state of one worker; `names`, `dns`
-//! and `gateway`, the servers for containers.
+//! and `gateway`, the servers for containers; `host_ports`.
 //!
 //! The simulator does not link this crate: it uses sockets and processes directly. Not supported:
 //! IPv6, and UDP between services.
@@ -24,6 +24,7 @@
 mod dns;
 mod gateway;
 mod host;
+mod host_ports;
 mod names;
 mod network;
 mod rules;

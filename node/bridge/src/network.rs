@@ -4,7 +4,7 @@ use crate::gateway::{Gateway, lock};
 use crate::host::Host;
 use crate::rules::Rules;
 use crate::subnet::{CONTAINERS_MAX, Subnet, veth};
-use crate::{dns, sockets};
+use crate::{dns, host_ports, sockets};
 use base::types::TaskId;
 use fleet::assignment::Assignment;
 use futures::{StreamExt, stream};
@@ -15,9 +15,11 @@ use rt::{Clock, Env, TaskGroup};
 use socket2::Socket;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio_util::sync::DropGuard;
 use worker::WorkerConfig;
 use worker::network::{Attachment, Network, NetworkConfig};
 
@@ -37,8 +39,8 @@ pub(crate) struct Bridge {
     /// The worker's directory.
     pub(crate) dir: PathBuf,
     config: NetworkConfig,
-    /// See [`Rules::publish`].
-    publish: Option<Ipv4Addr>,
+    pub(crate) publish_host: String,
+    pub(crate) task_ports: RangeInclusive<u16>,
     state: Arc<Mutex<State>>,
     /// Held while the bridge or the rules change. None before the first container.
     device: Arc<tokio::sync::Mutex<Option<Device>>>,
@@ -59,6 +61,8 @@ struct Container {
     address: Ipv4Addr,
     /// Its reserved ports of the machine.
     ports: Vec<Socket>,
+    /// Set while the worker has the host ports of the attempt.
+    host_ports: Option<DropGuard>,
     /// The attempt that has a namespace.
     attached: Option<(u32, Arc<Assignment>)>,
 }
@@ -86,7 +90,8 @@ impl Bridge {
             host,
             dir: worker.data_dir.clone(),
             config: config.clone(),
-            publish: worker.publish_host.parse().ok(),
+            publish_host: worker.publish_host.clone(),
+            task_ports: worker.task_ports.clone(),
             state: Arc::default(),
             device: Arc::default(),
         }
@@ -147,10 +152,7 @@ impl Bridge {
 
     /// Takes a subnet, and starts the servers on its gateway.
     async fn open(&self) -> Result<Device, String> {
-        let proxy = lock(&self.state)
-            .proxy
-            .clone()
-            .expect("`resume` is called first");
+        let proxy = self.proxy();
         let earlier = lock(&self.state)
             .containers
             .values()
@@ -189,11 +191,14 @@ impl Bridge {
                 .collect(),
             containers: Vec::new(),
             task_ports: Vec::new(),
-            publish: self.publish,
+            publish: self.publish_host.parse().ok(),
             host_ports: Vec::new(),
         };
         for Container {
-            address, attached, ..
+            address,
+            attached,
+            host_ports,
+            ..
         } in state.containers.values()
         {
             let Some((_, assignment)) = attached else {
@@ -203,7 +208,10 @@ impl Bridge {
             for (target, port) in assignment.port_map() {
                 match assignment.ports.contains(&port) {
                     true => rules.task_ports.push((port, *address, target)),
-                    false => rules.host_ports.push((port, *address, target)),
+                    false if host_ports.is_some() => {
+                        rules.host_ports.push((port, *address, target))
+                    }
+                    false => {}
                 }
             }
         }
@@ -269,6 +277,22 @@ impl Bridge {
             .await;
     }
 
+    fn proxy(&self) -> Proxy {
+        let proxy = lock(&self.state).proxy.clone();
+        proxy.expect("`resume` is called first")
+    }
+
+    /// Takes the host ports of a container that an earlier run of the worker has started.
+    async fn resume_host_ports(&self, own: &Assignment) {
+        let held = host_ports::hold(self, &self.proxy(), own).await;
+        if let Err(why) = &held {
+            tracing::error!(task = %own.task, "{why}");
+        }
+        if let Some(container) = lock(&self.state).containers.get_mut(&own.task) {
+            container.host_ports = held.ok();
+        }
+    }
+
     fn has_attached(&self) -> bool {
         lock(&self.state)
             .containers
@@ -292,17 +316,23 @@ impl Network for Bridge {
                     .copied()
                     .flat_map(sockets::reserve)
                     .collect(),
+                host_ports: None,
                 attached: attempt.map(|attempt| (attempt, Arc::clone(&assignment))),
             };
             Some((assignment.task, container))
         };
         *lock(&self.state) = State {
             proxy: Some(proxy),
-            containers: tasks.into_iter().filter_map(container).collect(),
+            containers: tasks.iter().cloned().filter_map(container).collect(),
             ..State::default()
         };
         Box::pin(async move {
             self.host.unname_namespaces(None).await;
+            for (own, attempt) in tasks {
+                if attempt.is_some() {
+                    self.resume_host_ports(&own).await;
+                }
+            }
             // In the background: heartbeats and other tasks do not wait for the network.
             let this = self.clone();
             self.tasks.spawn(async move {
@@ -336,6 +366,7 @@ impl Network for Bridge {
                 Container {
                     address,
                     ports,
+                    host_ports: None,
                     attached,
                 },
             );
@@ -360,9 +391,11 @@ impl Network for Bridge {
     ) -> BoxFuture<'_, Result<Attachment, String>> {
         Box::pin(async move {
             let (task, (subnet, mtu)) = (assignment.task, self.sync().await?);
+            let held = host_ports::hold(self, &self.proxy(), &assignment).await?;
             let address = match lock(&self.state).containers.get_mut(&task) {
                 Some(own) if Subnet::of(own.address) == subnet => {
                     own.attached = Some((attempt, assignment));
+                    own.host_ports = Some(held);
                     own.address
                 }
                 _ => {
@@ -394,6 +427,7 @@ impl Network for Bridge {
     fn detach(&self, task: TaskId, attempt: u32) -> BoxFuture<'_, ()> {
         let address = lock(&self.state).containers.get_mut(&task).and_then(|own| {
             own.attached.take_if(|(attached, _)| *attached == attempt)?;
+            own.host_ports = None;
             Some(own.address)
         });
         Box::pin(async move {

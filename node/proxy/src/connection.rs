@@ -65,7 +65,11 @@ pub(crate) async fn forward(proxy: Proxy, shared: Arc<Shared>, target: Target, c
         shared.unserved.fetch_add(1, Ordering::Relaxed);
         return;
     };
-    let ended = exchange(&place, limits.idle_max, client, server).await;
+    let ended = tokio::select! {
+        biased; // Data before the end of the idle time.
+        ended = exchange(&place, limits.idle_max, client, server) => ended,
+        () = lost(&place, limits.lost_max) => Err(io::ErrorKind::TimedOut.into()),
+    };
     if let Err(error) = ended {
         tracing::debug!(task = %place.choice.task, %error, "a forwarded connection has failed");
     }
@@ -222,6 +226,18 @@ async fn half_closed(place: &Place, server_ended: &AtomicBool) {
     loop {
         idle(place, HALF_CLOSED_MAX).await;
         if server_ended.load(Ordering::Relaxed) {
+            return;
+        }
+    }
+}
+
+/// Completes when the task was out before and after an idle time.
+async fn lost(place: &Place, longest: Duration) {
+    let is_out = || place.shared.pool().is_out(place.choice.task);
+    loop {
+        let was_out = is_out();
+        idle(place, longest).await;
+        if was_out && is_out() {
             return;
         }
     }

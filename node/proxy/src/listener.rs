@@ -9,6 +9,7 @@ use rand_chacha::ChaCha8Rng;
 use rt::net::{Accepted, LimitedListener, Listener};
 use rt::{Clock, Env, Net, Stream, TaskGroup};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -38,6 +39,9 @@ pub struct Limits {
     pub idle_max: Duration,
     /// An HTTP request fails if nothing is sent for this long before the response begins.
     pub response_max: Duration,
+    /// An idle connection to a task that was taken out is closed after this time: its machine may
+    /// be lost, and then nothing else ends the connection.
+    pub lost_max: Duration,
 }
 
 impl Default for Limits {
@@ -48,6 +52,7 @@ impl Default for Limits {
             connect_max: Duration::from_millis(1_500),
             wait_max: Duration::from_secs(10),
             idle_max: Duration::from_secs(3_600),
+            lost_max: Duration::from_secs(120),
             response_max: Duration::from_secs(120),
         }
     }
@@ -124,6 +129,10 @@ pub struct Proxy {
     host: String,
     pub(crate) limits: Limits,
     places: Arc<Semaphore>,
+    /// For connections of tasks. Clients outside must not cut tasks from their databases.
+    task_places: Arc<Semaphore>,
+    /// Each connection of a caller has a clone of its value.
+    callers: Arc<Mutex<BTreeMap<IpAddr, Arc<()>>>>,
     problems: Problems,
     services: Services,
     /// For pauses between attempts.
@@ -140,6 +149,8 @@ impl Proxy {
             table: watch::Sender::default(),
             host,
             places: Arc::new(Semaphore::new(limits.connections_max)),
+            task_places: Arc::new(Semaphore::new(limits.connections_max / 2)),
+            callers: Arc::default(),
             limits,
             problems: Arc::default(),
             services: Arc::default(),
@@ -160,13 +171,14 @@ impl Proxy {
     }
 
     /// Raises the limit for connections to what a process with `open_files` file descriptors can
-    /// have: half of them, and two for each connection.
+    /// have: half of them, and two for each connection. Tasks get half as many again.
     pub fn set_open_files(&self, open_files: u64) {
         let most = usize::try_from(open_files / 4).unwrap_or(usize::MAX);
         let more = most
             .min(CONNECTIONS_MAX)
             .saturating_sub(self.limits.connections_max);
         self.places.add_permits(more);
+        self.task_places.add_permits(more / 2);
     }
 
     /// Ports and routes that do not work, one sentence each.
@@ -189,13 +201,22 @@ impl Proxy {
         self.table.subscribe()
     }
 
-    /// Forwards a connection that the caller has accepted. Waits while there are too many.
-    pub async fn adopt(&self, named: Named, client: Stream) {
-        let place = Arc::clone(&self.places).acquire_owned().await;
-        let this = self.clone();
+    /// Forwards a connection that was accepted elsewhere. It is closed if its caller has as many
+    /// connections as there are free places: so one caller gets at most half of them.
+    pub fn adopt(&self, named: Named, caller: IpAddr, client: Stream) {
+        let callers = self.callers.lock();
+        let mut callers = callers.expect("no code panics while it holds this lock");
+        callers.retain(|_, count| Arc::strong_count(count) > 1);
+        let count: &Arc<()> = callers.entry(caller).or_default();
+        let is_fair = Arc::strong_count(count) <= self.task_places.available_permits();
+        let place = Arc::clone(&self.task_places).try_acquire_owned();
+        let Some(place) = place.ok().filter(|_| is_fair) else {
+            return tracing::debug!(%caller, "a task has too many connections");
+        };
+        let (this, count) = (self.clone(), Arc::clone(count));
         self.tasks.spawn(async move {
             this.forward_named(named, client).await;
-            drop(place);
+            drop((place, count));
         });
     }
 
@@ -278,7 +299,12 @@ impl Proxy {
     }
 
     async fn serve(self, address: Address, frontends: watch::Receiver<Frontend>) {
-        let places = Arc::clone(&self.places);
+        let is_for_tasks = matches!(*frontends.borrow(), Frontend::Named(_));
+        let places = Arc::clone(if is_for_tasks {
+            &self.task_places
+        } else {
+            &self.places
+        });
         let mut listener =
             LimitedListener::new(self.listen(&address).await, places, self.clock.clone());
         loop {
@@ -308,7 +334,10 @@ impl Proxy {
 
     async fn forward_named(mut self, Named { name, stack, port }: Named, client: Stream) {
         let table = self.table();
-        let found = table.resolve(&name, stack.as_deref());
+        // An upstream is listed on purpose, so it may name any service.
+        let found = table
+            .resolve(&name, stack.as_deref())
+            .or_else(|| table.resolve(&name, None));
         let Some(((id, slot), shared)) = found.zip(found.and_then(|(id, _)| self.service(id)))
         else {
             return tracing::debug!(name, "a task has called a service that does not exist");
@@ -342,9 +371,7 @@ impl Proxy {
                 }
                 Err(error) => error,
             };
-            let problem = format!(
-                "the published port {port} does not answer here: cannot listen on {address}: {error}"
-            );
+            let problem = format!("the published port {port} does not answer here: {error}");
             if self.lock_problems().insert(key.clone(), problem.clone()) != Some(problem.clone()) {
                 tracing::warn!(port, "{problem}");
             }

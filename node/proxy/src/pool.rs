@@ -222,6 +222,13 @@ impl Pool {
         })
     }
 
+    /// Whether `task` was taken out.
+    pub fn is_out(&self, task: TaskId) -> bool {
+        self.members
+            .get(&task)
+            .is_none_or(|member| member.backend.is_none())
+    }
+
     /// Whether any task was ever chosen.
     pub fn is_used(&self) -> bool {
         self.turn > 0

@@ -6,12 +6,13 @@ use service::spec::{Route, Traffic};
 use service::upstreams::slot_and_service;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Follows the full name of a service, with the same meaning for all callers.
+const DOMAIN: &str = ".seaworthy.internal";
+
 /// All services. If two of them publish the same port, it belongs to the older one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
     pub services: BTreeMap<ServiceId, Service>,
-    /// Ports of this machine that lead to its containers.
-    pub host_ports: BTreeMap<u16, Named>,
     /// Loopback ports on which tasks of this machine call services.
     pub upstreams: BTreeMap<u16, Named>,
     /// Certificates of routes, by secret.
@@ -75,13 +76,20 @@ pub struct Backend {
 }
 
 impl Table {
-    /// The service and the slot that a host name means for a task of `stack`.
+    /// The service and the slot that a host name means for a task of `stack`. A short name never
+    /// leaves the stack: while its own `db` is missing, a task must not get a foreign one.
     pub fn resolve(&self, name: &str, stack: Option<&str>) -> Option<(ServiceId, Option<u64>)> {
         let name = name.to_ascii_lowercase().replace('_', "-");
-        let (slot, name) = slot_and_service(&name)?;
-        let find = |name: &str| self.services.iter().find(|(_, one)| one.name == name);
+        let full = name.strip_suffix(DOMAIN);
+        let stack = stack.filter(|_| full.is_none());
+        let (slot, name) = slot_and_service(full.unwrap_or(&name))?;
+        let is_visible = |one: &Service| stack.is_none() || one.stack.as_deref() == stack;
+        let find = |name: &str| {
+            self.services
+                .iter()
+                .find(|(_, one)| one.name == name && is_visible(one))
+        };
         let own = stack.and_then(|stack| find(&format!("{stack}-{name}")));
-        let own = own.filter(|(_, one)| one.stack.as_deref() == stack);
         let (id, service) = own.or_else(|| find(name))?;
         let exists = |slot| {
             slot <= u64::from(service.replicas)
@@ -132,10 +140,8 @@ impl Table {
                 add(host, port, Frontend::Routes { port, is_tls });
             }
         }
-        for (host, ports) in [(host, &self.host_ports), ("127.0.0.1", &self.upstreams)] {
-            for (port, named) in ports {
-                add(host, *port, Frontend::Named(named.clone()));
-            }
+        for (port, named) in &self.upstreams {
+            add("127.0.0.1", *port, Frontend::Named(named.clone()));
         }
         all
     }
@@ -163,11 +169,15 @@ mod tests {
     }
 
     #[test]
-    fn names_of_the_own_stack_come_first() {
+    fn short_names_stay_inside_their_stack() {
         let table = table(&[("my-db", ""), ("shop-my-db", "")]);
         let resolve = |name, stack| table.resolve(name, stack).map(|(id, slot)| (id.0, slot));
         assert_eq!(resolve("My_DB", Some("shop")), Some((1, None)));
-        assert_eq!(resolve("2.my-db", Some("blog")), Some((0, Some(2))));
+        assert_eq!(resolve("my-db", Some("blog")), None);
+        assert_eq!(
+            resolve("2.my-db.seaworthy.internal", Some("shop")),
+            Some((0, Some(2)))
+        );
         assert_eq!(resolve("shop-my-db", None), Some((1, None)));
         assert_eq!(resolve("db", Some("shop-my")), None, "of another stack");
         for unknown in ["3.my-db", "0.my-db", "my-db.com", "www.my-db", ""] {

@@ -42,6 +42,7 @@ impl World {
         let (tables, received) = watch::channel(Arc::default());
         let limits = Limits {
             wait_max: Duration::from_millis(1_000),
+            lost_max: Duration::from_secs(2),
             ..Limits::default()
         };
         let proxy = Proxy::new(&env, &tasks, "127.0.0.1".to_owned(), limits);
@@ -228,4 +229,36 @@ async fn a_breaker_closes_connections_at_once() {
     }
     let counts = world.proxy.counts().remove(0);
     assert_eq!((counts.unserved, counts.tasks[0].counts.errors), (2, 2));
+}
+
+#[tokio::test]
+async fn one_caller_cannot_take_all_places_and_a_lost_task_frees_them() {
+    let world = World::new().await;
+    world.publish(&[world.task().await]);
+    drop(world.connect().await);
+    let call = |caller: u8| -> Stream {
+        let (near, far) = tokio::io::duplex(64);
+        let named = crate::Named {
+            name: "web".to_owned(),
+            stack: None,
+            port: 80,
+        };
+        world
+            .proxy
+            .adopt(named, [10, 0, 0, caller].into(), Box::new(far));
+        Box::new(near)
+    };
+    let mut greedy: Vec<Stream> = (0..300).map(|_| call(1)).collect();
+    assert!(ask(call(2), "other").await.ends_with("other"));
+    assert!(
+        ask(world.connect().await, "public")
+            .await
+            .ends_with("public")
+    );
+    world.publish(&[]);
+    let closed = world
+        .env
+        .clock
+        .timeout(Duration::from_secs(60), greedy[0].read_u8());
+    assert!(closed.await.unwrap().is_err());
 }

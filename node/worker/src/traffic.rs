@@ -27,8 +27,6 @@ const SAVE_PAUSE: Duration = Duration::from_millis(1_000);
 pub(super) struct Local {
     /// The healthy tasks.
     serving: Vec<(ServiceId, TaskId, Backend)>,
-    /// See [`Table::host_ports`].
-    host_ports: BTreeMap<u16, Named>,
     /// See [`Table::upstreams`].
     upstreams: BTreeMap<u16, Named>,
     /// Ports on which containers listen in the network of the worker. The proxy cannot have them.
@@ -59,12 +57,7 @@ impl Local {
             };
             self.upstreams.insert(port, named);
         }
-        if own.container.is_some() {
-            for port in own.spec.host_ports() {
-                let (name, stack) = (format!("{}.{}", own.slot, own.spec.name), None);
-                self.host_ports.insert(port, Named { name, stack, port });
-            }
-        } else if own.spec.image.is_some() {
+        if own.container.is_none() && own.spec.image.is_some() {
             self.occupied
                 .extend(own.ports.iter().map(|port| (own.service, *port)));
         }
@@ -157,7 +150,6 @@ impl Catalog {
         };
         Table {
             services: self.services.iter().map(service).collect(),
-            host_ports: local.host_ports.clone(),
             upstreams: local.upstreams.clone(),
             peers: self.workers.clone(),
             ..Table::default()

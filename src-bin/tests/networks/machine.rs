@@ -162,7 +162,7 @@ impl Drop for Machine {
 }
 
 /// Builds an image from busybox in `dir`, and returns its reference. Its web server listens on the
-/// exposed port 80 and on port 81. `/` has the host name, and `/cgi-bin/sh` runs the request's body.
+/// exposed port 80 and on port 81. `/` has the host name, and `/cgi-bin/sh` runs what it is sent.
 pub(crate) fn web_image(machine: &Machine) -> String {
     let config = serde_json::json!({ "config": {
         "Cmd": ["sh", "-c", "hostname > /www/index.html; httpd -p 81 -h /www; exec httpd -f -h /www"],

@@ -124,16 +124,23 @@ fn names_lead_to_tasks(one: &Machine) {
     for name in ["web-1", "web-2"] {
         one.wait(&format!("{CURL} 192.0.2.1"), name);
     }
-    one.wait(&app_gets("web"), "web-");
+    one.wait(&app_gets("web.seaworthy.internal"), "web-");
     for (url, name) in [
-        ("2.web", "web-2"),
-        ("2.web:81", "web-2"),
-        ("1.web", "web-1"),
+        ("2.web.seaworthy.internal", "web-2"),
+        ("2.web.seaworthy.internal:81", "web-2"),
+        ("1.web.seaworthy.internal", "web-1"),
         ("app", "shop-app-1"),
     ] {
         assert_eq!(one.run(&app_gets(url)), name);
     }
-    assert!(one.run(&app_gets("3.web")).contains("bad address"));
+    assert!(
+        one.run(&app_gets("3.web.seaworthy.internal"))
+            .contains("bad address")
+    );
+    assert!(
+        one.run(&app_gets("web")).contains("bad address"),
+        "not of its stack"
+    );
     // Only the image names this port. Outside of the stack, the name is that of the command task.
     one.wait(&app_gets("my_db"), "shop-my-db-1");
     let upstream = inside("192.0.2.2", "wget -qO- http://my-db");
@@ -154,6 +161,10 @@ fn only_the_intended_ways_are_open(one: &Machine, two: &Machine) {
             .contains("192.0.2.2")
     );
     assert_eq!(one.run(&format!("{CURL} 127.0.0.1:81")), "shop-app-1");
+    // It cannot be a port that the machine uses.
+    one.run("$S service create ssh --image oci:$PWD/image --publish 8001/host --constraint node.name==w1");
+    two.wait("$S service ps ssh", "cannot use host port 8001");
+    one.run("$S service rm ssh");
     // Task ports are for workers only.
     two.run("ip address add 192.0.2.9/24 dev lan");
     let port = one.run("nft list ruleset | awk '/tcp dport 2/ { print $3 }'");
@@ -201,14 +212,18 @@ fn https() -> String {
 fn restarts_without_managers_change_nothing(one: &Machine, two: &Machine) {
     let address = one.run(&inside(
         "192.0.2.1:81",
-        "nslookup -type=a 2.web | awk \"/^Address: / { print \\$2 }\"",
+        "nslookup -type=a 2.web.seaworthy.internal | awk \"/^Address: / { print \\$2 }\"",
     ));
     one.wait("cat w1/endpoints.json", r#""pem":{"version":2"#);
     let containers = "cat w?/tasks/*/bundle/pid";
     let before = one.run(containers);
     one.stop("n1", "KILL");
     two.stop("w2", "TERM");
-    assert_eq!(one.run(&app_gets("2.web")), "web-2", "without its worker");
+    assert_eq!(
+        one.run(&app_gets("2.web.seaworthy.internal")),
+        "web-2",
+        "without its worker"
+    );
     one.stop("w1", "KILL");
     one.start("w1", &worker(1));
     two.start("w2", &worker(2));
@@ -217,10 +232,11 @@ fn restarts_without_managers_change_nothing(one: &Machine, two: &Machine) {
     one.wait(&https(), "web-");
     two.wait(&inside("192.0.2.2", "wget -qO- http://1.web"), "web-1");
     assert_eq!(one.run(containers), before);
+    two.wait(&inside("192.0.2.1:81", "echo $REMOTE_ADDR"), "192.0.2.2");
     // Containers crash on one machine, and the firewall is reloaded on the other one.
     two.run("for file in w2/tasks/*/bundle/pid; do kill -KILL $(cat $file); done");
     one.run("nft flush ruleset");
-    one.wait(&app_gets("2.web"), "web-2");
+    one.wait(&app_gets("2.web.seaworthy.internal"), "web-2");
     one.run("nft list table ip seaworthy");
 }
 
