@@ -15,7 +15,8 @@ pub struct ContainerFlags {
     #[arg(long, value_name = "USER[:GROUP]", help_heading = HEADING)]
     pub user: Option<String>,
     /// Make the image's files read-only
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = HEADING)]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", help_heading = HEADING)]
     pub read_only: Option<bool>,
     /// Mount a directory in memory
     #[arg(long, value_name = "TARGET[:size=SIZE]", value_parser = Tmpfs::parse, help_heading = HEADING)]
