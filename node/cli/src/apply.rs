@@ -436,7 +436,11 @@ impl Run<'_> {
 
 /// Keeps what operators have set with `service update`, and what a Compose file cannot say.
 fn keep_settings_without_keys(new: &mut Spec, old: &Spec) {
-    if new.published_ports().next().is_some() {
+    new.routes.clone_from(&old.routes);
+    if new.image.is_none() {
+        new.upstreams.clone_from(&old.upstreams);
+    }
+    if new.is_reachable() {
         new.traffic.clone_from(&old.traffic);
     }
 }
