@@ -45,7 +45,7 @@ impl Batch<'_> {
             reason => reason,
         };
         let is_refused = match &command.op {
-            Some(Op::Put(_) | Op::Delete(_) | Op::Txn(_)) => true,
+            Some(Op::Put(_) | Op::Delete(_) | Op::Txn(_) | Op::FirstRevision(_)) => true,
             Some(Op::LeaseGrant(_) | Op::LeaseRevoke(_) | Op::LeaseKeepAlive(_)) => true,
             Some(Op::LeaseExpire(_)) => self.meta.is_passive(),
             // The export of a fenced site needs the history.

@@ -282,3 +282,11 @@ fn lost_write_stays_in_the_history_and_is_not_replayed_by_its_session() {
     let again = primary.in_session(session, 1, Op::Put(put("b", "1")));
     assert_eq!(refusal(&again), Some(Refusal::SessionUnknown));
 }
+
+/// Otherwise a read by a client of etcd would make an empty standby skip the first write.
+#[test]
+fn standby_does_not_raise_its_revision_by_itself() {
+    let (_, mut standby) = synced_pair(None);
+    let raised = standby.op(Op::FirstRevision(crate::command::Nothing {}));
+    assert_eq!(refusal(&raised), Some(Refusal::NotPrimary));
+}
