@@ -71,7 +71,11 @@ pub(super) async fn snapshot(call: ApiRequest) -> Result<Reply<BackupSnapshot>, 
         time_ms: handle.clock().wall_ms(),
         bytes: done.bytes,
         checksum: done.checksum,
-        secrets: fleet.secrets.len() as u64,
+        secrets: fleet
+            .secrets
+            .keys()
+            .filter(|name| *name != fleet::site::PEER_KEY_SECRET)
+            .count() as u64,
         recovery_key: key.map(|key| key.public_key.to_string()),
         sealed: (sealed.iter())
             .map(|(name, sealed)| (name.clone(), sealed.as_str().to_owned()))

@@ -205,13 +205,16 @@ async fn next_change(call: &Call, key: Bytes, range_end: Bytes, after: i64) -> R
     loop {
         let newer = async {
             status
-                .wait_for(|status| status.revision > seen)
+                .wait_for(|status| {
+                    status.revision > seen || call.node.handle.check_site_watch().is_err()
+                })
                 .await
                 .is_ok()
         };
         if call.node.closing.run_until_cancelled(newer).await != Some(true) {
             return Err(STOPPED);
         }
+        call.node.handle.check_site_watch()?;
         let query = HistoryQuery::new(Revision(seen.0 + 1), key.clone(), range_end.clone());
         let batch = match call.node.handle.history(query).await {
             Err(error) if error.code == Code::Compacted => return Ok(0),

@@ -58,7 +58,12 @@ async fn take(call: &Call) -> Result<Manifest, Status> {
         .await?;
     let (fleet, status) = (handle.fleet(), handle.status());
     let sealed = handle.sealed_keys().await?;
-    if sealed.is_empty() && !fleet.secrets.is_empty() {
+    if sealed.is_empty()
+        && fleet
+            .secrets
+            .keys()
+            .any(|name| name != fleet::site::PEER_KEY_SECRET)
+    {
         return Err(Status::new(Code::FailedPrecondition, NO_RECOVERY_KEY));
     }
     let done = handle.snapshot().await?;

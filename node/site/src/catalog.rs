@@ -102,8 +102,13 @@ async fn follow_service(context: &Context, name: &str, spec: Option<Spec>) -> Re
     if own == spec.as_ref() {
         return Ok(());
     }
-    // With another mode, it is a new service of the same name.
-    if own.is_some_and(|own| spec.as_ref().is_none_or(|spec| spec.mode != own.mode)) {
+    // No update makes these changes: it is a new service of the same name.
+    let is_other = |spec: &service::Spec, own: &service::Spec| {
+        spec.mode != own.mode
+            || spec.schedule.is_some() != own.schedule.is_some()
+            || spec.restarts < own.restarts
+    };
+    if own.is_some_and(|own| spec.as_ref().is_none_or(|spec| is_other(spec, own))) {
         context
             .commit(SiteChange::RemoveService(name.to_owned()))
             .await?;

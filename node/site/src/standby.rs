@@ -116,7 +116,10 @@ impl<'a> Follower<'a> {
             return Ok(false);
         };
         self.is_behind = batch.revision < revision || phase == Phase::Copying;
-        if phase == Phase::Copying || !batch.events.is_empty() {
+        if phase == Phase::Copying
+            || !batch.events.is_empty()
+            || batch.revision > batch.from.revision
+        {
             context.commit(SiteStep::Keys(Box::new(batch))).await?;
         }
         let has_keys = phase == Phase::Idle && !self.is_behind;

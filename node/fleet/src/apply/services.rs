@@ -316,7 +316,7 @@ impl Fleet {
         self.emit(kind, id, message, at);
     }
 
-    fn with_service(&mut self, id: ServiceId, change: impl FnOnce(&mut Service)) {
+    pub(super) fn with_service(&mut self, id: ServiceId, change: impl FnOnce(&mut Service)) {
         if let Some(service) = self.view.services.get_mut(&id) {
             change(service);
             self.mark_dirty(Key::Service(id));

@@ -220,7 +220,13 @@ impl Fleet {
         );
         if role == SiteRole::Standby {
             let services: Vec<ServiceId> = self.view.services.keys().copied().collect();
-            services.into_iter().for_each(|id| self.end_rollout(id));
+            services.into_iter().for_each(|id| self.end_rollout(id, at));
+        }
+        if role.is_active() && self.view.is_suspended {
+            // The other site has run the jobs that were due until now.
+            for id in Vec::from_iter(self.view.services.keys().copied()) {
+                self.with_service(id, |service| service.reset_schedule(at.time_ms));
+            }
         }
     }
 
@@ -235,17 +241,18 @@ impl Fleet {
     fn follow_service(&mut self, spec: &Spec, at: EntryContext) -> Result<(), Refused> {
         self.put_service(spec, PutCondition::None, at)?;
         if let Some(id) = self.service(&spec.name).map(|service| service.id) {
-            self.end_rollout(id);
+            self.end_rollout(id, at);
         }
         Ok(())
     }
 
     /// A standby has no tasks to replace. After a failover, all tasks have the current version.
-    fn end_rollout(&mut self, id: ServiceId) {
+    fn end_rollout(&mut self, id: ServiceId, at: EntryContext) {
         let service = self.view.services.get_mut(&id);
         if let Some(service) = service.filter(|service| service.previous.is_some()) {
             (service.previous, service.rollout) = (None, Rollout::default());
             service.current.rolled_out = true;
+            service.reset_schedule(at.time_ms);
             self.mark_dirty(Key::Service(id));
             self.gc_specs(id);
         }
