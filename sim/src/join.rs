@@ -100,7 +100,7 @@ async fn create_token(cluster: &Cluster, shown: TokenKind) -> Option<String> {
             "cluster token create --role manager --output json"
         }
     };
-    let made = run_until_success(cluster, line, "").await?;
+    let made = run_until_success(cluster, line, &[]).await?;
     let made: Value = serde_json::from_str(&made).unwrap_or_default();
     let (Some(token), Some(id)) = (made["token"].as_str(), made["id"].as_u64()) else {
         cluster
@@ -110,18 +110,18 @@ async fn create_token(cluster: &Cluster, shown: TokenKind) -> Option<String> {
     };
     if shown == TokenKind::Revoked {
         let revoke = format!("cluster token rm {id}");
-        run_until_success(cluster, &revoke, "there is no token").await?;
+        run_until_success(cluster, &revoke, &["there is no token"]).await?;
     }
     Some(token.to_owned())
 }
 
-/// Runs a command until it succeeds or prints `done_already`, which means that an earlier attempt
+/// Runs a command until it succeeds or prints one of `answers`, such as that an earlier attempt
 /// with unknown outcome succeeded. Returns its output.
-async fn run_until_success(cluster: &Cluster, line: &str, done_already: &str) -> Option<String> {
+async fn run_until_success(cluster: &Cluster, line: &str, answers: &[&str]) -> Option<String> {
     let end = cluster.recorder.now() + JOIN_TIMEOUT;
     loop {
         let (code, output) = operator::run(cluster, line).await;
-        if code == 0 || !done_already.is_empty() && output.contains(done_already) {
+        if code == 0 || answers.iter().any(|one| output.contains(one)) {
             return Some(output);
         }
         if output.contains("is the leader") {
@@ -244,7 +244,7 @@ pub async fn remove_running(cluster: &Cluster, name: &str, exit: Option<u8>) {
             ));
         }
     }
-    if run_until_success(cluster, &line, "no member named")
+    if run_until_success(cluster, &line, &["no member named"])
         .await
         .is_some()
     {
@@ -267,14 +267,18 @@ pub async fn remove_lost(cluster: &Cluster, name: &str) {
         .await;
     cluster.recorder.sometimes("a manager was lost permanently");
     let mut line = format!("cluster members remove {name}");
-    let (_, output) = operator::run(cluster, &line).await;
+    // Another fault may interrupt the command before it says what would be lost.
+    let answers = ["--lose-records", "no member named"];
+    let Some(output) = run_until_success(cluster, &line, &answers).await else {
+        return;
+    };
     if output.contains("--lose-records") {
         cluster
             .recorder
             .sometimes("a manager with the only copies of records was removed");
         line += " --lose-records";
     }
-    if run_until_success(cluster, &line, "no member named")
+    if run_until_success(cluster, &line, &["no member named"])
         .await
         .is_some()
     {

@@ -19,6 +19,8 @@ use std::time::Duration;
 
 /// Timeout of a removal.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(600);
+/// Timeout of one attempt. A manager needs 5 s to decide that a member does not respond.
+const REMOVAL_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub async fn run(
     verb: Cluster,
@@ -159,15 +161,7 @@ async fn members(verb: Members, remote: &Remote) -> Result<CommandOutput, Error>
             lose_records,
         } => {
             let id = resolve_member(&member, remote).await?;
-            let call = Call::<RemoveMember>::new().with(&MEMBER, id);
-            let call = match lose_records {
-                true => call.with(&LOSE_RECORDS, true),
-                false => call,
-            };
-            // Replicas of topics may have to be copied first.
-            let mut patient = remote.clone();
-            patient.timeout = patient.timeout.max(REMOVAL_TIMEOUT);
-            let json = patient.send(call).await?;
+            let json = remove_member(id, lose_records, remote).await?;
             let text = format!("member {id} removed; you can now stop its process\n");
             Ok(CommandOutput { json, text })
         }
@@ -178,6 +172,35 @@ async fn members(verb: Members, remote: &Remote) -> Result<CommandOutput, Error>
                 .await?;
             let text = format!("member {id} is now a voter\n");
             Ok(CommandOutput { json, text })
+        }
+    }
+}
+
+/// Removes a member. Replicas of topics may have to be copied first. One long request would not
+/// notice that its manager has lost power, so this repeats short ones.
+async fn remove_member(id: NodeId, lose_records: bool, remote: &Remote) -> Result<Value, Error> {
+    let end = remote.clock.now().plus(remote.timeout.max(REMOVAL_TIMEOUT));
+    let mut remote = remote.clone();
+    remote.timeout = REMOVAL_ATTEMPT_TIMEOUT;
+    let mut may_be_done = false;
+    loop {
+        let mut call = Call::<RemoveMember>::new().with(&MEMBER, id);
+        if lose_records {
+            call = call.with(&LOSE_RECORDS, true);
+        }
+        let mut error = match remote.send(call).await {
+            Ok(json) => return Ok(json),
+            Err(error) => error,
+        };
+        let can_repeat = match error.code {
+            error::Code::NotFound if may_be_done => return Ok(serde_json::json!({ "id": id })),
+            error::Code::Conflict => error.retryable,
+            code => code == error::Code::Timeout,
+        };
+        may_be_done |= error.outcome_unknown;
+        if !can_repeat || remote.clock.now() >= end {
+            error.outcome_unknown = may_be_done;
+            return Err(error.into());
         }
     }
 }
