@@ -100,12 +100,8 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
         "seaworthy backup drill restores a backup to a temporary cluster, checks it, and removes it",
     ),
     (
-        &["site"],
-        "this version has no standby sites; backups and the archived log are in `seaworthy backup --help`",
-    ),
-    (
         &["replication"],
-        "`seaworthy cluster members` shows how far each manager is behind",
+        "`seaworthy cluster members` shows how far each manager is behind, `seaworthy site status` a standby site",
     ),
 ];
 

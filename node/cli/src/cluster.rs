@@ -195,7 +195,7 @@ async fn remove_member(id: NodeId, lose_records: bool, remote: &Remote) -> Resul
         let can_repeat = match error.code {
             error::Code::NotFound if may_be_done => return Ok(serde_json::json!({ "id": id })),
             error::Code::Conflict => error.retryable,
-            code => code == error::Code::Timeout,
+            code => code == error::Code::Timeout || error.outcome_unknown,
         };
         may_be_done |= error.outcome_unknown;
         if !can_repeat || remote.clock.now() >= end {

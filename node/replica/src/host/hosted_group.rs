@@ -291,8 +291,8 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         self.step(host, input);
     }
 
-    /// A member without state applies nothing, so its entries stay in memory. It refuses more than a
-    /// bound, except the first ones of a leader: it needs those to request the state.
+    /// A member without state applies nothing, so its entries stay in memory. It refuses more than
+    /// a bound, except the first ones of a leader: it needs those to request the state.
     fn has_memory_for(&self, message: &Message, host: &Host) -> bool {
         let raft = self.group.replica.raft();
         raft.has_state()

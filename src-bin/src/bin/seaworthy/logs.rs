@@ -9,9 +9,9 @@ use tracing_subscriber::EnvFilter;
 const QUIET: &str = "fjall=warn,lsm_tree=warn";
 
 /// The crates of the node that write log messages. In a filter, `node` stands for all of them.
-const NODE_CRATES: [&str; 11] = [
-    "api", "broker", "etcd", "handle", "kafka", "manager", "proxy", "replica", "rt", "secrets",
-    "worker",
+const NODE_CRATES: [&str; 13] = [
+    "api", "bridge", "broker", "etcd", "handle", "kafka", "manager", "proxy", "replica", "rt",
+    "secrets", "site", "worker",
 ];
 
 /// Starts logging. Call it once per process.
