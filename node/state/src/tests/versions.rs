@@ -50,9 +50,9 @@ fn an_entry_of_a_newer_version_is_applied_if_fully_known() {
 fn a_manager_stops_at_parts_that_only_a_newer_version_knows() {
     let field = create(NEWER, ",\"from_the_future\":1");
     assert!(!is_readable(&field));
-    // Field 30 of the command itself, a number.
+    // Field 1000 of the command itself, a number.
     let mut part = create(NEWER, "").encode_to_vec();
-    part.extend([0xf0, 0x01, 7]);
+    part.extend([0xc0, 0x3e, 7]);
     let unknown = Command {
         writer: NEWER,
         ..Command::default()

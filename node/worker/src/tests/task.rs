@@ -105,7 +105,10 @@ fn without_a_health_check_a_task_is_running_when_its_process_is() {
 
 #[test]
 fn a_task_leaves_the_proxies_before_it_gets_its_stop_signal() {
-    let mut life = Life::new(Spec::new("web", &["web"]));
+    let mut life = Life::new(Spec {
+        expose: vec![80],
+        ..Spec::new("web", &["web"])
+    });
     let until_ms = NO_LEASE_NEEDED;
     life.step(Input::Permit { until_ms });
     life.step(Input::Prepared(Ok(crate::task_types::Listening {
