@@ -188,8 +188,15 @@ async fn exchange(
         let ended = copy(from_server, to_client, &place.sent, responded).await;
         server_ended.store(true, Ordering::Relaxed);
         let is_waiting = !client_ended.load(Ordering::Relaxed);
-        if is_waiting && place.received.load(Ordering::Relaxed) > 0 {
-            place.judge(Outcome::Failure); // Without effect after a byte.
+        if is_waiting
+            && place.received.load(Ordering::Relaxed) > 0
+            && place.sent.load(Ordering::Relaxed) == 0
+        {
+            place.judge(Outcome::Failure);
+            place
+                .shared
+                .pool()
+                .dropped(place.choice.task, place.clock.now());
         }
         ended
     };

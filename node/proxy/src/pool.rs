@@ -22,6 +22,10 @@ const LAST_CHOICE: Rules = Rules {
     successes: 1,
 };
 
+/// A task that has dropped a connection is tried last for this time. The listener of a killed
+/// process may be closed after its connections, and would take the retries of their clients.
+const AVOID_TIME: Duration = Duration::from_millis(250);
+
 /// Ended tasks whose counts are kept.
 const ENDED_MAX: usize = 32;
 
@@ -46,6 +50,7 @@ struct Member {
     breaker: Breaker,
     /// Number of the last choice of this task.
     chosen: u64,
+    avoided_until: Instant,
     counts: Counts,
 }
 
@@ -179,6 +184,7 @@ impl Pool {
             }
             let is_turn = turn.is_none_or(|turn| turn == (backend.version == self.version));
             let order = (
+                now < member.avoided_until,
                 !is_allowed,
                 !is_turn,
                 !backend.is_local,
@@ -232,6 +238,13 @@ impl Pool {
     /// Whether any task was ever chosen.
     pub fn is_used(&self) -> bool {
         self.turn > 0
+    }
+
+    /// The task has ended a connection without a response.
+    pub fn dropped(&mut self, task: TaskId, now: Instant) {
+        if let Some(member) = self.members.get_mut(&task) {
+            member.avoided_until = now.plus(AVOID_TIME);
+        }
     }
 
     /// The task has accepted a connection.
@@ -357,6 +370,19 @@ mod tests {
             5,
             "it was restarted"
         );
+    }
+
+    #[test]
+    fn a_retry_avoids_the_task_that_dropped_the_connection() {
+        let mut pool = Pool::default();
+        pool.update(&service(&[(1, true, 2), (2, false, 2)]));
+        pool.dropped(TaskId(1), NOW);
+        assert_eq!(
+            (next(&mut pool, &[]), next(&mut pool, &[2])),
+            (Ok(2), Ok(1))
+        );
+        let later = pool.choose(Target::any(80), &BTreeSet::new(), NOW.plus(AVOID_TIME));
+        assert_eq!(later.unwrap().task, TaskId(1));
     }
 
     /// Lets `count` connections to the next task fail.
