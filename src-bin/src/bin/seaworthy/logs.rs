@@ -52,7 +52,10 @@ mod tests {
     #[test]
     fn node_in_a_filter_stands_for_its_crates() {
         let text = for_crates("info,node=debug,worker=trace");
-        assert!(text.starts_with("api=debug,broker=debug,"), "{text}");
+        assert!(
+            text.starts_with("api=debug,bridge=debug,broker=debug,"),
+            "{text}"
+        );
         assert!(text.ends_with("worker=debug,"), "{text}");
         assert_eq!(for_crates("info,nodes=debug"), "");
         let filter = EnvFilter::try_new(format!("{text}info,worker=trace")).unwrap();
