@@ -7,6 +7,7 @@
 )]
 
 use crate::monitoring::{Monitor, Scrapes};
+use crate::plan::{Plan, root_seed};
 use crate::plan_command::ScenarioArg;
 use crate::report::Report;
 use crate::run;
@@ -14,6 +15,8 @@ use crate::runner::{Job, run_all_with};
 use crate::summary::print_failure;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use rand_chacha::ChaCha8Rng;
+use rand_core::SeedableRng;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
@@ -62,9 +65,24 @@ pub(crate) fn metrics(args: &MetricsArgs) -> Result<bool> {
     Ok(true)
 }
 
+/// A scenario lists exactly the alerts that fire. So its plan has no clients that it does not ask
+/// for, and does not depend on the name of its file.
+fn plan(job: &Job) -> Plan {
+    let mut rng = ChaCha8Rng::from_seed(root_seed(job.seed));
+    Plan {
+        // Otherwise nodes measure no time for their disks.
+        storage_threads: true,
+        two_versions: true,
+        streams: job.scenario.workload.streams,
+        groups: false,
+        etcd: false,
+        ..Plan::draw(&job.scenario, job.seed, &mut rng)
+    }
+}
+
 fn simulate_with_monitoring(job: &Job) -> Report {
     let monitor = Monitor::default();
-    let mut report = run::run_monitored(job.plan(), job.record_level, Some(monitor.clone()));
+    let mut report = run::run_monitored(plan(job), job.record_level, Some(monitor.clone()));
     report.scrapes = Some(monitor.scrapes());
     report
 }
