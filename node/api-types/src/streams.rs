@@ -83,6 +83,9 @@ pub struct TopicsAnswer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TopicAnswer {
     pub name: String,
+    /// Replicas that each partition should have.
+    #[serde(default)]
+    pub replicas: u32,
     pub settings: Vec<SettingInfo>,
     /// By number, from 0.
     pub partitions: Vec<PartitionInfo>,

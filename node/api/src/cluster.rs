@@ -74,6 +74,7 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         let error = Error::new(Code::Conflict, format!("member {id} is the leader"));
         return Err(error.hint("transfer leadership first: seaworthy cluster transfer"));
     }
+    // The topics that still need the manager, or only those that would be lost with it.
     let topics = |streams: &Streams, is_lost: bool| -> String {
         let members = handle.status().members;
         let responds = |node: NodeId| {
@@ -82,7 +83,8 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         };
         let is_gone = |node: NodeId| node == id || !responds(node);
         let concerned = streams.with_voter(id);
-        let concerned = concerned.filter(|one| !is_lost || !one.survives(is_gone));
+        let concerned =
+            concerned.filter(|one| !one.survives(is_gone) || !(is_lost || one.keeps_voter(id)));
         let names: BTreeSet<&str> = concerned.map(|one| one.topic.as_str()).collect();
         names.into_iter().collect::<Vec<_>>().join(", ")
     };
@@ -94,7 +96,7 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
     let mut unreachable_since = handle.clock().now();
     loop {
         fleet = handle.fleet();
-        if fleet.streams.with_voter(id).next().is_none() {
+        if topics(&fleet.streams, false).is_empty() {
             return Ok(());
         }
         let now = handle.clock().now();

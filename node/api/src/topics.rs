@@ -78,6 +78,7 @@ pub(super) async fn show(call: ApiRequest) -> Result<Reply<TopicAnswer>, Error> 
     });
     reply(TopicAnswer {
         partitions: partitions.collect(),
+        replicas: topic_info(&topic).replicas,
         settings: settings(&*broker, &topic.name)?,
         name: topic.name,
         fresh,

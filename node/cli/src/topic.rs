@@ -161,21 +161,20 @@ fn health(partitions: u32, under_replicated: u32, without_leader: u32) -> String
 
 fn details(topic: &TopicAnswer) -> String {
     let partitions = &topic.partitions;
-    let number = |is_so: fn(&PartitionInfo) -> bool| {
+    let number = |is_so: &dyn Fn(&PartitionInfo) -> bool| {
         partitions.iter().filter(|one| is_so(one)).count() as u32
     };
-    let replicas = partitions.iter().map(|one| one.replicas.len()).max();
     let records: Option<i64> = partitions
         .iter()
         .map(|one| Some(one.end_offset? - one.start_offset?))
         .sum();
     let bytes: Option<u64> = partitions.iter().map(|one| one.bytes).sum();
-    let behind = number(|one| one.in_sync.len() < one.replicas.len());
-    let lost = number(|one| one.leader.is_none());
+    let behind = number(&|one| one.in_sync.len() < one.replicas.len().max(topic.replicas as usize));
+    let lost = number(&|one| one.leader.is_none());
     let text = table::pairs(&[
         ("name", topic.name.clone()),
         ("partitions", partitions.len().to_string()),
-        ("replicas", replicas.unwrap_or(0).to_string()),
+        ("replicas", topic.replicas.to_string()),
         ("records", or_dash(records)),
         ("size", bytes.map_or_else(|| "-".to_owned(), table::size)),
         ("health", health(partitions.len() as u32, behind, lost)),

@@ -3,7 +3,7 @@
 use crate::client::*;
 use api_types::Call;
 use api_types::operations::RemoveMember;
-use api_types::params::MEMBER;
+use api_types::params::{MEMBER, TIMEOUT_MS};
 use base::config::{Config, MemberConfig};
 use base::knobs::Knobs;
 use base::types::{GroupId, NodeId, Role};
@@ -97,11 +97,15 @@ impl<'h> Cluster<'h> {
     }
 
     async fn create(&self, topic: &str, partitions: i32) {
+        self.create_with_replicas(topic, partitions, 3).await;
+    }
+
+    async fn create_with_replicas(&self, topic: &str, partitions: i32, replicas: i16) {
         let request = CreateTopicsRequest {
             topics: vec![NewTopic {
                 name: topic.to_owned(),
                 num_partitions: partitions,
-                replication_factor: 3,
+                replication_factor: replicas,
                 ..NewTopic::default()
             }],
             timeout_ms: 10_000,
@@ -364,6 +368,38 @@ async fn records_and_offsets_survive_the_removal_of_two_managers() {
         drop(cluster.commit("a", 1).await);
     }
     tasks.stop().await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_manager_whose_removal_was_refused_still_has_its_replicas() {
+    let home = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(home.path(), Knobs::default()).await;
+    cluster.create("a", 1).await;
+    cluster.produce("a", "first", NONE).await;
+    // Each manager has the only replica of one partition.
+    cluster.create_with_replicas("single", 3, 1).await;
+    let leader = cluster.any().running.handle.status().leader;
+    let id = NodeId(if leader == NodeId(1) { 2 } else { 1 });
+    let at = cluster.with_id(id.0 as i32).unwrap();
+    cluster.stop(at).await;
+
+    let (env, tasks) = (cluster.any().env.clone(), TaskGroup::default());
+    let endpoints = cluster.members.iter().map(|one| one.http.clone());
+    let client = HttpClient::new(&env, &tasks, endpoints.collect());
+    let call = Call::<RemoveMember>::new().with(&MEMBER, id);
+    let call = call.with(&TIMEOUT_MS, std::num::NonZeroU64::new(20_000).unwrap());
+    let refused = client.call(call).await.unwrap_err();
+    assert!(
+        refused.message.contains("single would be lost"),
+        "{refused}"
+    );
+
+    cluster.restart(at).await;
+    let partition = cluster.metadata("a").await.partitions.remove(0);
+    assert_eq!(partition.replica_nodes.len(), 3, "{partition:?}");
+    tasks.stop().await;
+    cluster.read_without_each_other(at).await;
     cluster.stop_all().await;
 }
 
