@@ -133,7 +133,7 @@ pub(super) async fn follow(call: ApiRequest) -> Result<Response, Error> {
     let (seen, asked) = (call.get(&LAST_EVENT_ID), call.get(&AFTER_EVENT));
     let now = call.api.handle.fleet().index;
     let after = seen.or(asked).unwrap_or(now);
-    Ok(respond(call.api, NewEvents { filter, after }))
+    Ok(respond(call.api, NewEvents { filter, after }, false))
 }
 
 impl Source for NewEvents {

@@ -6,9 +6,11 @@
 use super::Api;
 use super::watch::{end_error, event_stream, is_stopping, last_event};
 use axum::response::Response;
-use base::error::Error;
+use base::error::{Code, Error};
+use base::types::Revision;
 use fleet::Fleet;
 use handle::Status;
+use state::HistoryQuery;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -32,18 +34,22 @@ struct FleetStream<S> {
     fleet: watch::Receiver<Arc<Fleet>>,
     /// Signals that the node stops.
     status: watch::Receiver<Status>,
+    /// Whether the client asked for the state of this node, however old it is.
+    is_local: bool,
     /// First chunk of the stream.
     first: Option<String>,
     /// True after the last event.
     ended: bool,
 }
 
-/// A response that begins with the news and a progress event, and ends when the node stops.
-pub(super) fn respond<S: Source>(api: Arc<Api>, source: S) -> Response {
+/// A response that begins with the news and a progress event, and ends when the node stops. Unless
+/// it `is_local`, it also ends when the node has lost contact with the leader.
+pub(super) fn respond<S: Source>(api: Arc<Api>, source: S, is_local: bool) -> Response {
     let mut stream = FleetStream {
         source,
         fleet: api.handle.subscribe_fleet(),
         status: api.handle.subscribe_status(),
+        is_local,
         first: None,
         ended: false,
         api,
@@ -92,12 +98,26 @@ impl<S: Source> FleetStream<S> {
                     changed.is_err()
                 }
                 changed = self.status.changed() => changed.is_err(),
-                () = &mut tick => return Some(self.source.progress()),
+                () = &mut tick => break,
             };
             if gone {
                 return Some(self.end_with_node());
             }
         }
+        Some(self.progress().await)
+    }
+
+    /// A progress event, or the end if this node may miss changes. The node checks that for each
+    /// read of history.
+    async fn progress(&mut self) -> String {
+        if !self.is_local {
+            let nothing = HistoryQuery::new(Revision(u64::MAX), "", "");
+            let read = self.api.handle.history(nothing).await;
+            if let Some(error) = read.err().filter(|error| error.code == Code::NoLeader) {
+                return self.end(&error);
+            }
+        }
+        self.source.progress()
     }
 
     /// The last event of a stream whose node will publish no more changes.

@@ -40,6 +40,7 @@ pub(super) async fn tasks(call: ApiRequest) -> Result<Response, Error> {
 
 async fn watch(call: ApiRequest, filter: impl Filter) -> Result<Response, Error> {
     let (consistency, timeout) = (call.consistency()?, call.timeout());
+    let is_local = matches!(consistency, handle::Consistency::Local);
     let (fleet, fresh) = call.api.handle.read_fleet(consistency, timeout).await?;
     let applied = fresh.applied_index;
     let seen = call.get(&LAST_EVENT_ID).map(Index);
@@ -59,7 +60,7 @@ async fn watch(call: ApiRequest, filter: impl Filter) -> Result<Response, Error>
         known,
         filter,
     };
-    Ok(respond(call.api, source))
+    Ok(respond(call.api, source, is_local))
 }
 
 /// The error for a client that knows nothing after the entry `after`, which is too long ago.

@@ -171,6 +171,21 @@ async fn watch_continues_where_the_list_ended() {
 }
 
 #[tokio::test]
+async fn watches_end_on_a_node_that_is_cut_off_unless_they_are_local() {
+    let world = TestServer::new().await;
+    let mut services = Events::open(&world, "/v1/watch/services").await;
+    let mut events = Events::open(&world, "/v1/events/follow").await;
+    let mut local = Events::open(&world, "/v1/watch/services?consistency=local").await;
+    world.replica.lock().unwrap().is_cut_off = true;
+    services.until(&world, "no_leader").await;
+    events.until(&world, "no_leader").await;
+    for _ in 0..5 {
+        local.until(&world, "event: progress").await;
+    }
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn watch_of_tasks_follows_its_filter() {
     let world = TestServer::new().await;
     super::fleet_tests::load_sample_fleet(&world).await;

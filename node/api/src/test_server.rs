@@ -61,6 +61,8 @@ pub struct FakeReplica {
     pub revision: u64,
     /// History up to this revision is compacted.
     pub compacted: u64,
+    /// Whether the node has lost contact with the leader.
+    pub is_cut_off: bool,
     /// Sequence number and outcome of each session's last write.
     pub sessions: BTreeMap<u64, (u64, Option<Outcome>)>,
     /// How the next writes are handled.
@@ -635,6 +637,9 @@ impl FakeReplica {
     }
 
     fn watch(&self, from: u64, key: &Bytes, range_end: &Bytes) -> Result<WatchBatch, Error> {
+        if self.is_cut_off {
+            return Err(Error::new(Code::NoLeader, "no contact with a leader"));
+        }
         if from <= self.compacted {
             return Err(Error::new(Code::Compacted, "compacted"));
         }
