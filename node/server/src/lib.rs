@@ -107,6 +107,7 @@ pub async fn start(env: Env, config: Config, knobs: Knobs) -> Result<Running, St
         watch_progress: knobs.watch_progress,
     };
     let kafka_address = kafka_listener.as_ref().map(|one| one.local_address());
+    let connections_max = config.limits.connections_max;
     let advertise_kafka = config.listen.advertise_kafka.clone();
     let (peer_address, http_address) =
         (peer_listener.local_address(), http_listener.local_address());
@@ -147,7 +148,14 @@ pub async fn start(env: Env, config: Config, knobs: Knobs) -> Result<Running, St
             metrics.clone(),
             &knobs,
         ));
-        serve_kafka(&env, &tasks, listener, Arc::clone(&broker), handle.clone());
+        serve_kafka(
+            &env,
+            &tasks,
+            listener,
+            Arc::clone(&broker),
+            handle.clone(),
+            connections_max,
+        );
         broker as Arc<dyn kafka::Broker>
     });
     api::serve(
@@ -200,9 +208,12 @@ fn serve_kafka(
     listener: Box<dyn Listener>,
     broker: Arc<ClusterBroker>,
     handle: Handle,
+    connections_max: usize,
 ) {
     let accounts = Arc::new(kafka_accounts::ClusterAccounts(handle.clone()));
-    let context = Context::new(broker, accounts, env, "default", Limits::default());
+    let mut limits = Limits::default();
+    limits.connections_max = limits.connections_max.min(connections_max);
+    let context = Context::new(broker, accounts, env, "default", limits);
     let (mut status, reader, clock) =
         (handle.subscribe_status(), handle.clone(), env.clock.clone());
     let server = kafka::Server::new(context, tasks.clone());

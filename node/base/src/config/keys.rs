@@ -79,7 +79,7 @@ keys! {
     "limits.body_bytes_max" Kind::Number, false, "longest request body, bytes";
     "limits.range_max" Kind::Number, false, "most records in one range response";
     "limits.txn_ops_max" Kind::Number, false, "most operations in one transaction";
-    "limits.connections_max" Kind::Number, false, "most open client connections";
+    "limits.connections_max" Kind::Number, false, "maximum number of client connections on each port";
     "limits.slow_client_ms" Kind::Number, false, "timeout for slow clients, milliseconds";
     "storage.snapshot_entries" Kind::Number, false, "log entries between snapshots";
     "storage.disk_low_bytes" Kind::Number, false, "free disk space, besides a copy of the data, below which writes are refused, bytes";

@@ -29,7 +29,9 @@ pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
     logs::init(&config.log.filter, config.log.format)?;
     real::make_files_private();
     let open_files = real::raise_open_files();
-    let most = connections_max(config.limits.connections_max, open_files);
+    let optional = [&config.listen.etcd, &config.listen.kafka];
+    let listeners = 1 + optional.into_iter().flatten().count() as u64;
+    let most = connections_max(config.limits.connections_max, open_files, listeners);
     if most < config.limits.connections_max {
         tracing::warn!(
             open_files,
@@ -84,13 +86,13 @@ pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
     }
 }
 
-/// The number of client connections for a process with `open_files` descriptors, at most
-/// `configured`. If there are very few descriptors, clients get half of them.
-fn connections_max(configured: usize, open_files: u64) -> usize {
+/// The number of client connections for each of the `listeners` of a process with `open_files`
+/// descriptors, at most `configured`. If there are very few descriptors, clients get half of them.
+fn connections_max(configured: usize, open_files: u64, listeners: u64) -> usize {
     let left = open_files
         .saturating_sub(RESERVED_FILES)
         .max(open_files / 2);
-    configured.min(usize::try_from(left).unwrap_or(usize::MAX))
+    configured.min(usize::try_from(left / listeners).unwrap_or(usize::MAX))
 }
 
 /// The action for a signal.
@@ -194,9 +196,10 @@ mod tests {
 
     #[test]
     fn some_descriptors_are_reserved_for_log_and_store() {
-        assert_eq!(connections_max(4_096, 524_288), 4_096);
-        assert_eq!(connections_max(4_096, 1_024), 512);
-        assert_eq!(connections_max(4_096, 300), 150);
-        assert_eq!(connections_max(10, 1_024), 10);
+        assert_eq!(connections_max(4_096, 524_288, 1), 4_096);
+        assert_eq!(connections_max(4_096, 1_024, 1), 512);
+        assert_eq!(connections_max(4_096, 300, 1), 150);
+        assert_eq!(connections_max(10, 1_024, 1), 10);
+        assert_eq!(connections_max(4_096, 1_024, 3), 170);
     }
 }
