@@ -44,6 +44,16 @@ impl Txn {
         });
         Box::new(compares.chain(steps))
     }
+
+    /// Whether any branch puts a key.
+    pub fn has_put(&self) -> bool {
+        let mut steps = self.success.iter().chain(&self.failure);
+        steps.any(|op| match &op.step {
+            Some(TxnStep::Put(_)) => true,
+            Some(TxnStep::Txn(txn)) => txn.has_put(),
+            Some(TxnStep::Delete(_) | TxnStep::Get(_)) | None => false,
+        })
+    }
 }
 
 fn one<'t, T: 't>(item: T) -> Box<dyn Iterator<Item = T> + 't> {

@@ -522,6 +522,9 @@ fn is_allowed_when_full(command: &Command) -> bool {
     if let Some(Op::Site(site)) = &command.op {
         return matches!(site.step, Some(state::site::SiteStep::Change(_)));
     }
+    if let Some(Op::Txn(txn)) = &command.op {
+        return !txn.has_put();
+    }
     matches!(
         command.op,
         Some(Op::Compact(_) | Op::Delete(_) | Op::LeaseRevoke(_) | Op::LeaseKeepAlive(_))
@@ -568,6 +571,24 @@ fn no_leader() -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Kubernetes deletes an object with a transaction.
+    #[test]
+    fn a_full_disk_accepts_transactions_without_puts() {
+        use state::command::{Delete, Put, Txn, TxnOp, TxnStep};
+        let txn = |step| Txn {
+            failure: vec![TxnOp { step: Some(step) }],
+            ..Txn::default()
+        };
+        let is_allowed = |step| {
+            is_allowed_when_full(&Command {
+                op: Some(Op::Txn(txn(TxnStep::Txn(txn(step))))),
+                ..Command::default()
+            })
+        };
+        assert!(is_allowed(TxnStep::Delete(Delete::default())));
+        assert!(!is_allowed(TxnStep::Put(Put::default())));
+    }
 
     #[test]
     fn a_command_of_the_next_feature_level_is_not_forwarded_to_an_older_leader() {
