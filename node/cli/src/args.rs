@@ -6,6 +6,7 @@
 
 use super::args_fleet;
 use super::exit::Error;
+use super::lease::parse_id;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -335,7 +336,7 @@ pub struct Put {
     #[arg(allow_hyphen_values = true)]
     pub value: String,
     /// Attach the key to this lease
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_parser = parse_id, value_name = "ID")]
     pub lease: Option<u64>,
     /// Only if the key does not exist
     #[arg(long)]
@@ -443,11 +444,13 @@ pub enum Lease {
     /// Renew a lease
     Keepalive {
         /// Lease id
+        #[arg(value_parser = parse_id)]
         id: u64,
     },
     /// Revoke a lease and delete its keys
     Revoke {
         /// Lease id
+        #[arg(value_parser = parse_id)]
         id: u64,
     },
 }
