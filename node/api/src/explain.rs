@@ -250,7 +250,8 @@ fn summary(
         .desired_tasks
         .saturating_sub(unended + info.completed_tasks);
     if missing > 0 && !service.removing {
-        lines.push(match tasks.iter().find(|one| one.task.state == State::Failed) {
+        let has_failed = |state| matches!(state, State::Failed | State::Rejected);
+        lines.push(match tasks.iter().find(|one| has_failed(one.task.state)) {
             Some(failed) => format!(
                 "{missing} missing: waiting for the restart delay, which doubles with each failure; task {}: {}",
                 failed.task.id, failed.reason

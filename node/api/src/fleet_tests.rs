@@ -421,6 +421,21 @@ async fn logs_come_from_the_worker_and_errors_name_it() {
 }
 
 #[tokio::test]
+async fn explain_names_a_rejected_task_as_the_cause_of_a_missing_one() {
+    let world = TestServer::new().await;
+    load_sample_fleet(&world).await;
+    world.fleet(|fleet| {
+        let service = fleet.view.services.get_mut(&ServiceId(3)).unwrap();
+        Arc::make_mut(&mut service.current.spec).replicas = 2;
+        fleet.view.tasks.get_mut(&TaskId(6)).unwrap().state = State::Rejected;
+    });
+    let (_, answer) = world.json("GET", "/v1/services/web/explain", "").await;
+    let summary = answer["summary"].to_string();
+    assert!(summary.contains("task 6: rejected"), "{summary}");
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn explain_shows_why_tasks_wait_and_how_they_ended() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;
