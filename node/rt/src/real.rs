@@ -173,7 +173,11 @@ impl ClockDriver for OsClock {
 
     fn sleep_until(&self, deadline: Instant) -> Sleep {
         let origin = self.origin;
-        let left = move || (origin + deadline.0).saturating_sub(boot_time());
+        let left = move || {
+            origin
+                .saturating_add(deadline.0)
+                .saturating_sub(boot_time())
+        };
         let first = tokio::time::sleep(left());
         Box::pin(async move {
             first.await;
@@ -409,6 +413,13 @@ mod tests {
             labelled("rchar: 3\nwrite_bytes: 8192\n", "write_bytes:"),
             Some(8192)
         );
+    }
+
+    #[tokio::test]
+    async fn the_longest_sleep_does_not_overflow() {
+        let clock = env("test").unwrap().clock;
+        let sleeping = clock.timeout(Duration::from_millis(1), clock.sleep(Duration::MAX));
+        assert!(sleeping.await.is_err());
     }
 
     #[test]
