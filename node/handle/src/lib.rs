@@ -8,10 +8,12 @@
 //! contacts of workers. For secrets: [`vault`], encryption and decryption; `put_secret`, storing a
 //! value; [`key_distribution`], distribution of the data key to all managers; [`certificates`], the
 //! certificate authority and this manager's certificates. [`backup`]: what a backup needs.
-//! [`site`]: writes and reads of keys, which depend on the role of the site.
+//! [`site`]: writes and reads of keys, which depend on the role of the site. `history`: reads for
+//! watches.
 
 pub mod backup;
 pub mod certificates;
+mod history;
 pub mod key_distribution;
 mod keys;
 pub mod last_seen;
@@ -48,7 +50,7 @@ use state::{HistoryQuery, MemberChange, WatchBatch};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::snapshot::SnapshotInfo;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 /// Freshness of a read response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -290,6 +292,8 @@ pub struct LogEntries {
 pub struct Handle {
     /// Queue of the replica.
     requests: mpsc::Sender<Request>,
+    /// Places in that queue for reads of history.
+    history_places: Arc<Semaphore>,
     status: watch::Receiver<Status>,
     /// The fleet in the applied state.
     fleet: Subscriber,
@@ -327,6 +331,7 @@ impl Handle {
         metrics: std::sync::Arc<dyn Fn() -> String + Send + Sync>,
     ) -> Self {
         Handle {
+            history_places: history::places(&requests),
             requests,
             status,
             fleet,
@@ -591,15 +596,6 @@ impl Handle {
             reply,
         })
         .await
-    }
-
-    /// History of a key range, as far as this node has applied it. [`Handle::subscribe_status`]
-    /// shows when there is more.
-    pub async fn history(&self, query: HistoryQuery) -> Result<WatchBatch, Error> {
-        self.check_site_watch()?;
-        let deadline = self.deadline(None);
-        self.send_request(deadline, false, |reply| Request::History { query, reply })
-            .await
     }
 
     /// The lease with this id or, without one, all leases, as far as this node has applied them.
