@@ -159,7 +159,7 @@ async fn secret_values_are_never_returned() {
 
 /// Two workers, the second one down; `web` with a running task and one that failed; a volume and a
 /// token.
-fn sample_fleet() -> Fleet {
+pub(super) fn sample_fleet() -> Fleet {
     let mut fleet = Fleet::default();
     for (id, status) in [(1, Status::Ready), (2, Status::Down)] {
         let id = WorkerId(id);

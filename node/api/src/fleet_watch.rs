@@ -10,7 +10,7 @@
 //! ([`Fleet::recent`](fleet::Fleet::recent)), even if it looks unchanged. If that is not known any
 //! more, the response is a `compacted` error, and the client lists again.
 
-use super::fleet_responses::{service_info, task_info};
+use super::fleet_responses::{service_info, service_name, task_info};
 use super::fleet_stream::{Source, respond};
 use super::request::ApiRequest;
 use super::services::{ServiceFilter, TaskFilter};
@@ -190,7 +190,23 @@ impl Filter for TaskFilter {
                 Change::Put(task_info(now, task))
             })
         };
-        touched.tasks.iter().map(change).collect()
+        // Tasks of other services never matched. The client may not be allowed to see them.
+        let is_of_service = |id: &&TaskId| {
+            let existing = now.view.tasks.get(*id).map(|task| &task.service);
+            let service = existing.or_else(|| touched.deleted_tasks.get(*id));
+            service.is_none_or(|&service| {
+                let deleted = touched.deleted.get(&service).cloned();
+                self.matches_service(service, || {
+                    deleted.unwrap_or_else(|| service_name(now, service))
+                })
+            })
+        };
+        touched
+            .tasks
+            .iter()
+            .filter(is_of_service)
+            .map(change)
+            .collect()
     }
 }
 
@@ -243,5 +259,34 @@ impl<F: Filter> Source for Changes<F> {
             &FleetProgress { index },
         );
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_resumed_watch_names_no_tasks_of_other_services() {
+        let fleet = crate::fleet_tests::sample_fleet();
+        let (web, gone) = (fleet.view.tasks[&TaskId(7)].service, ServiceId(99));
+        let touched = Touched {
+            tasks: [7, 20, 21].map(TaskId).into(),
+            deleted_tasks: [(TaskId(20), web), (TaskId(21), gone)].into(),
+            deleted: [(gone, "gone".to_owned())].into(),
+            ..Touched::default()
+        };
+        for (service, ids) in [("web", vec![7, 20]), ("gone", vec![21]), ("other", vec![])] {
+            let filter = TaskFilter {
+                service: Some(service.to_owned()),
+                node: None,
+            };
+            let changes = filter.touched(&touched, &fleet).into_iter();
+            let named = changes.map(|change| match change {
+                Change::Put(task) => task.id.0,
+                Change::Delete(task) => task.id.0,
+            });
+            assert_eq!(named.collect::<Vec<_>>(), ids, "{service}");
+        }
     }
 }

@@ -271,9 +271,9 @@ pub(super) fn not_found<'a>(
 /// Selects tasks by the parameters of a list or watch.
 pub(super) struct TaskFilter {
     /// Name or id of a service.
-    service: Option<String>,
+    pub(super) service: Option<String>,
     /// Name or id of a node.
-    node: Option<String>,
+    pub(super) node: Option<String>,
 }
 
 impl TaskFilter {
@@ -285,10 +285,13 @@ impl TaskFilter {
     }
 
     pub(super) fn matches(&self, fleet: &Fleet, task: &Task) -> bool {
-        let service = self.service.as_ref().is_none_or(|wanted| {
-            is_called(wanted, task.service.0, &service_name(fleet, task.service))
-        });
-        service && is_on_node(fleet, task, self.node.as_deref())
+        self.matches_service(task.service, || service_name(fleet, task.service))
+            && is_on_node(fleet, task, self.node.as_deref())
+    }
+
+    pub(super) fn matches_service(&self, id: ServiceId, name: impl FnOnce() -> String) -> bool {
+        let wanted = self.service.as_ref();
+        wanted.is_none_or(|wanted| is_called(wanted, id.0, &name()))
     }
 }
 

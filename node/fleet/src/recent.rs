@@ -22,6 +22,8 @@ pub struct Touched {
     /// Also the services of touched tasks, whose numbers a service reports.
     pub services: BTreeSet<ServiceId>,
     pub tasks: BTreeSet<TaskId>,
+    /// The service of each of these tasks that was deleted.
+    pub deleted_tasks: BTreeMap<TaskId, ServiceId>,
     /// Names of the deleted services.
     pub deleted: BTreeMap<ServiceId, String>,
     /// Whether a worker was touched: a global service has a task on each suitable one.
@@ -62,8 +64,9 @@ impl RecentChanges {
     }
 
     /// Notes the service of a task that is being deleted.
-    pub(crate) fn task_deleted(&mut self, service: ServiceId) {
+    pub(crate) fn task_deleted(&mut self, id: TaskId, service: ServiceId) {
         self.deleting.services.insert(service);
+        self.deleting.deleted_tasks.insert(id, service);
     }
 
     pub(crate) fn service_deleted(&mut self, id: ServiceId, name: String) {
@@ -114,6 +117,7 @@ impl RecentChanges {
         for (_, touched) in self.by_entry.range(index.saturating_add(1)..) {
             all.services.extend(&touched.services);
             all.tasks.extend(&touched.tasks);
+            all.deleted_tasks.extend(&touched.deleted_tasks);
             let deleted = touched.deleted.iter();
             all.deleted
                 .extend(deleted.map(|(id, name)| (*id, name.clone())));
@@ -135,12 +139,13 @@ mod tests {
         assert_eq!(recent.after(10), Some(Touched::default()));
         for index in 11..20_000 {
             let dirty = BTreeSet::from([Key::Meta, Key::Task(TaskId(index))]);
-            recent.task_deleted(ServiceId(3));
+            recent.task_deleted(TaskId(index), ServiceId(3));
             recent.add(index, &dirty, &view);
         }
         let last = recent.after(19_998).unwrap();
         assert_eq!(last.tasks, BTreeSet::from([TaskId(19_999)]));
         assert_eq!(last.services, BTreeSet::from([ServiceId(3)]));
+        assert_eq!(last.deleted_tasks[&TaskId(19_999)], ServiceId(3));
         let kept = u64::try_from(COMMANDS_MAX).unwrap();
         let all = recent.after(19_999 - kept).unwrap();
         assert_eq!(all.tasks.len(), COMMANDS_MAX);

@@ -337,7 +337,7 @@ impl Fleet {
             return;
         }
         let worker = task.worker;
-        self.recent.task_deleted(task.service);
+        self.recent.task_deleted(id, task.service);
         self.emit_task("task.deleted", id, "deleted", at);
         self.view.apply(change, at.time_ms);
         self.task_details.remove(&id);
