@@ -77,7 +77,7 @@ impl Call {
         self.check(&Needed::Role(Role::Operate, Object::Cluster))
     }
 
-    /// Refuses a caller that may not change members.
+    /// Refuses a caller that may not change members or destroy history.
     pub(crate) fn check_admin(&self) -> Result<(), Status> {
         self.check(&Needed::Role(Role::Admin, Object::Cluster))
     }

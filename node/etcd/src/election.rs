@@ -169,6 +169,8 @@ pub(crate) async fn observe(
 ) -> Result<(), Status> {
     answer.open()?;
     let (mut query, mut sent) = (oldest(&request.name), None);
+    // The name is a slice of the whole message, which may be long.
+    drop(request);
     loop {
         let mut found = read(call, query.clone()).await?;
         let at = match query.revision {
@@ -216,7 +218,8 @@ async fn next_change(call: &Call, key: Bytes, range_end: Bytes, after: i64) -> R
         }
         call.node.handle.check_site_watch()?;
         let query = HistoryQuery::new(Revision(seen.0 + 1), key.clone(), range_end.clone());
-        let batch = match call.node.handle.history(query).await {
+        let reading = || call.node.handle.history(query.clone());
+        let batch = match call.retry_overloaded(reading).await {
             Err(error) if error.code == Code::Compacted => return Ok(0),
             batch => batch?,
         };

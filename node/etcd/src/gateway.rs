@@ -4,8 +4,10 @@
 //! first answer. A stream of answers has one line, and one chunk, for each message.
 
 use crate::cluster::{CLUSTER_VERSION, VERSION};
-use crate::encoding::{self, Received};
+use crate::encoding::{self, Received, Transport};
 use crate::grpc::{Memory, SMALL_BYTES, TRANSFER_MAX, late};
+use crate::server::Client;
+use crate::services::Metadata;
 use crate::status::{CANCELLED, Code, REQUEST_TOO_LARGE, STOPPED, Status};
 use crate::{Node, services};
 use base::browsers::CrossSiteGuard;
@@ -95,13 +97,19 @@ fn method_of(path: &str) -> Option<&'static str> {
 /// Answers the requests of a connection until it ends.
 pub(crate) async fn connection(
     node: Arc<Node>,
+    client: Arc<Client>,
     tasks: TaskGroup,
     stream: Stream,
 ) -> Result<(), String> {
     let (clock, closing) = (node.clock.clone(), node.closing.clone());
     let stream = TokioIo::new(TimeoutStream::new(stream, clock.clone(), TRANSFER_MAX));
     let service = service_fn(move |request| {
-        let responding = respond(Arc::clone(&node), tasks.clone(), request);
+        let responding = respond(
+            Arc::clone(&node),
+            Arc::clone(&client),
+            tasks.clone(),
+            request,
+        );
         async { Ok::<_, Infallible>(responding.await.unwrap_or_else(|status| error(&status))) }
     });
     let mut server = http1::Builder::new();
@@ -109,6 +117,7 @@ pub(crate) async fn connection(
         .timer(Timer(clock))
         .header_read_timeout(IDLE_MAX)
         .max_buf_size(BUFFER_BYTES_MAX)
+        .writev(true) // Otherwise hyper copies each answer into a buffer that no limit counts.
         .auto_date_header(false); // The header would use the system clock.
     let mut serving = pin!(server.serve_connection(stream, service));
     let ended = tokio::select! {
@@ -124,6 +133,7 @@ pub(crate) async fn connection(
 
 async fn respond(
     node: Arc<Node>,
+    client: Arc<Client>,
     tasks: TaskGroup,
     request: Request<Incoming>,
 ) -> Result<Response, Status> {
@@ -144,13 +154,18 @@ async fn respond(
     };
     let requests = encoding::Requests::Json(Requests::new(&node, body));
     let (respond, response) = oneshot::channel();
-    let answer = encoding::Answer::Json(Answer {
+    let transport = Transport::Json(Answer {
         respond: Some(respond),
         lines: None,
         silence: Deadline::new(&node.clock),
     });
-    tasks
-        .spawn(async move { services::serve(node, method, &head.headers, requests, answer).await });
+    let answer = encoding::Answer {
+        transport,
+        memory: node.answers.clone(),
+        evicted: client.evicted.clone(),
+    };
+    let metadata = Metadata::new(method, &head.headers);
+    tasks.spawn(services::serve(node, client, metadata, requests, answer));
     response.await.map_err(|_| STOPPED)
 }
 
@@ -207,10 +222,12 @@ impl Requests {
 
     /// An empty body is a message without fields.
     pub(crate) async fn single(&mut self) -> Result<Received, Status> {
-        Ok(self
-            .next()
-            .await?
-            .unwrap_or(received(Bytes::from_static(b"{}"))))
+        let message = self.next().await?;
+        self.received = BytesMut::new();
+        Ok(Received {
+            memory: self.memory.take(),
+            ..message.unwrap_or(received(Bytes::from_static(b"{}")))
+        })
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<Received>, Status> {
@@ -288,14 +305,22 @@ impl Answer {
         self.respond(response(StatusCode::OK, Either::Right(Lines(queue))))
     }
 
+    /// The body, or a line of the stream.
+    pub(crate) fn encode(&self, message: &Value) -> Vec<u8> {
+        let text = match self.lines {
+            Some(_) => format!("{{\"result\":{message}}}\n"),
+            None => message.to_string(),
+        };
+        text.into_bytes()
+    }
+
     /// Waits at most until the connection gives up on a client that does not read.
-    pub(crate) async fn send(&mut self, message: Vec<u8>) -> Result<(), Status> {
+    pub(crate) async fn send(&mut self, message: Bytes) -> Result<(), Status> {
         self.silence.clear();
         let Some(lines) = &self.lines else {
             return self.respond(whole(StatusCode::OK, message));
         };
-        let line = [b"{\"result\":", &message[..], b"}\n"].concat();
-        lines.send(line.into()).await.map_err(|_| CANCELLED)
+        lines.send(message).await.map_err(|_| CANCELLED)
     }
 
     pub(crate) async fn cancelled(&mut self) {

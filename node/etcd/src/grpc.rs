@@ -2,7 +2,7 @@
 
 use crate::encoding::Received;
 use crate::status::{CANCELLED, Code, REQUEST_TOO_LARGE, Status, TOO_MANY_REQUESTS};
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
@@ -22,6 +22,8 @@ const UNIT_BYTES: usize = 1 << 10;
 /// A call ends if the rest of a message takes longer to arrive, or if the client reads nothing of
 /// an answer for this long.
 pub(crate) const TRANSFER_MAX: Duration = Duration::from_secs(60);
+/// Longest time that a client can give a read or a write, as in the HTTP API.
+const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// Longest text of a status, bytes. It is in a header, which clients limit.
 const STATUS_BYTES_MAX: usize = 4 << 10;
 
@@ -132,11 +134,21 @@ impl Requests {
         }
         self.received.advance(PREFIX_BYTES);
         Ok(Some(Received {
-            bytes: self.received.split_to(length).freeze(),
+            bytes: split_message(&mut self.received, length),
             is_json: false,
             memory: self.memory.take(),
         }))
     }
+}
+
+/// Takes a message from the beginning of `received`. The rest does not keep the memory of a long
+/// one: a stream may stay open for days.
+fn split_message(received: &mut BytesMut, length: usize) -> Bytes {
+    let message = received.split_to(length).freeze();
+    if length > SMALL_BYTES {
+        *received = BytesMut::from(&received[..]);
+    }
+    message
 }
 
 pub(crate) fn late() -> Status {
@@ -184,18 +196,17 @@ impl Answer {
     /// Sends a message, as fast as the client reads.
     pub(crate) async fn send(&mut self, message: &[u8]) -> Result<(), Status> {
         let length = u32::try_from(message.len()).map_err(|_| REQUEST_TOO_LARGE)?;
-        let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + message.len());
-        bytes.put_u8(0);
-        bytes.put_u32(length);
-        bytes.put_slice(message);
-        let (mut bytes, clock) = (bytes.freeze(), self.clock.clone());
+        let [a, b, c, d] = length.to_be_bytes();
+        let prefix: [u8; PREFIX_BYTES] = [0, a, b, c, d];
+        let (mut bytes, clock) = (Buf::chain(&prefix[..], message), self.clock.clone());
         let stream = self.open()?;
-        while !bytes.is_empty() {
-            stream.reserve_capacity(bytes.len());
+        while bytes.has_remaining() {
+            stream.reserve_capacity(bytes.remaining());
             let ready = poll_fn(|context| stream.poll_capacity(context));
             let ready = clock.timeout(TRANSFER_MAX, ready).await;
             let ready = ready.map_err(|_| CANCELLED)?.and_then(Result::ok);
-            let piece = bytes.split_to(ready.ok_or(CANCELLED)?.min(bytes.len()));
+            // A copy: a slice that waits in the connection would keep the whole message.
+            let piece = bytes.copy_to_bytes(ready.ok_or(CANCELLED)?.min(bytes.remaining()));
             stream.send_data(piece, false).map_err(|_| CANCELLED)?;
         }
         Ok(())
@@ -255,7 +266,7 @@ pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let number: u64 = number.parse().ok()?;
-    Some(match unit {
+    let timeout = match unit {
         "H" => Duration::from_secs(number.saturating_mul(3600)),
         "M" => Duration::from_secs(number.saturating_mul(60)),
         "S" => Duration::from_secs(number),
@@ -263,7 +274,8 @@ pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
         "u" => Duration::from_micros(number),
         "n" => Duration::from_nanos(number),
         _ => return None,
-    })
+    };
+    Some(timeout.min(TIMEOUT_MAX))
 }
 
 #[cfg(test)]
@@ -277,6 +289,14 @@ mod tests {
     }
 
     #[test]
+    fn a_stream_does_not_keep_the_memory_of_a_long_message() {
+        let mut received = BytesMut::zeroed(SMALL_BYTES + 3);
+        let message = split_message(&mut received, SMALL_BYTES + 1);
+        assert!(message.is_unique());
+        assert_eq!(received.len(), 2);
+    }
+
+    #[test]
     fn timeouts_have_units() {
         let parse = |text: &'static str| {
             let mut headers = HeaderMap::new();
@@ -285,6 +305,7 @@ mod tests {
         };
         assert_eq!(parse("5S"), Some(Duration::from_secs(5)));
         assert_eq!(parse("1500m"), Some(Duration::from_millis(1500)));
+        assert_eq!(parse("99999999999999999H"), Some(TIMEOUT_MAX));
         for wrong in ["", "S", "5", "-1S", "5x"] {
             assert_eq!(parse(wrong), None, "{wrong}");
         }

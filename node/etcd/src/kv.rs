@@ -12,12 +12,13 @@ use crate::status::{
 };
 use crate::txn::{txn_command, txn_response};
 use base::config::Limits;
+use base::types::Revision;
 use bytes::Bytes;
-use handle::Consistency;
-use state::Access;
+use handle::{Consistency, ReadFreshness};
 use state::command::{
     self, Compact, Delete, Done, Get, GetDone, Nothing, Op, Put, Selection, Target,
 };
+use state::{Access, ReadError};
 
 pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
     let query = get(&request, &call.node.limits)?;
@@ -26,15 +27,14 @@ pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeRes
         true => Consistency::Local,
         false => Consistency::Linearizable,
     };
-    let read = |query, consistency| call.node.handle.read(query, consistency, call.timeout);
-    let (mut done, mut fresh) = read(query.clone(), consistency).await?;
+    let (mut done, mut fresh) = read(call, &query, consistency).await?;
     // For etcd's clients, revision 0 means "the latest". A Kubernetes API server does not start if
     // a list has it. If the cluster takes no writes, the first answer is still true.
     if fresh.revision.0 == 0
         && call.node.handle.status().leader.0 != 0
         && call.commit(Op::FirstRevision(Nothing {})).await.is_ok()
     {
-        (done, fresh) = read(query.clone(), Consistency::Linearizable).await?;
+        (done, fresh) = read(call, &query, Consistency::Linearizable).await?;
     }
     // A long count continues after the last key that was counted, at the same revision.
     while query.count_only && done.more {
@@ -47,13 +47,34 @@ pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeRes
             },
             ..query.clone()
         };
-        let (next, _) = read(rest, Consistency::Local).await?;
+        let (next, _) = read(call, &rest, Consistency::Local).await?;
         done = GetDone {
             count: done.count + next.count,
             ..next
         };
     }
     Ok(range_response(call.header(fresh.revision.0), done))
+}
+
+async fn read(
+    call: &Call,
+    query: &Get,
+    consistency: Consistency,
+) -> Result<(GetDone, ReadFreshness), Status> {
+    let reading = || {
+        call.node
+            .handle
+            .read(query.clone(), consistency, call.timeout)
+    };
+    call.retry_overloaded(reading).await.map_err(|error| {
+        // After this error, clients begin again at the latest revision. They know no other one for
+        // a revision that is too old.
+        let wanted = Revision(query.revision);
+        match error.message == (ReadError::TooFar { wanted }).to_string() {
+            true => COMPACTED,
+            false => error.into(),
+        }
+    })
 }
 
 pub(crate) async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
@@ -84,7 +105,7 @@ pub(crate) async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse,
     for (access, key, range_end) in txn.ranges() {
         call.check_keys(access, key, range_end)?;
     }
-    if txn.success.is_empty() && txn.failure.is_empty() {
+    if txn.success.is_empty() && txn.failure.is_empty() || txn.ranges().next().is_none() {
         // It is an entry in the log, too.
         call.check_writer()?;
     }
@@ -103,7 +124,7 @@ pub(crate) async fn compact(
     call: &Call,
     request: CompactionRequest,
 ) -> Result<HeaderResponse, Status> {
-    call.check_writer()?;
+    call.check_admin()?;
     let revision = u64::try_from(request.revision).map_err(|_| COMPACTED)?;
     if revision == 0 {
         return Err(COMPACTED);

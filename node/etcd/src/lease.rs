@@ -100,7 +100,8 @@ pub(crate) async fn time_to_live(
     call.check_reader()?;
     confirm(call).await?;
     let id = LeaseId(request.id.cast_unsigned());
-    let found = call.node.handle.leases(Some(id)).await?.pop();
+    let reading = || call.node.handle.leases(Some(id));
+    let found = call.retry_overloaded(reading).await?.pop();
     let header = call.current_header();
     Ok(match found {
         None => LeaseTimeToLiveResponse {
@@ -125,7 +126,9 @@ pub(crate) async fn time_to_live(
 pub(crate) async fn list(call: &Call, _: AnyRequest) -> Result<LeaseLeasesResponse, Status> {
     call.check_reader()?;
     confirm(call).await?;
-    let leases = call.node.handle.leases(None).await?;
+    let leases = call
+        .retry_overloaded(|| call.node.handle.leases(None))
+        .await?;
     let ids = leases.into_iter().map(|lease| lease.id.0.cast_signed());
     Ok(LeaseLeasesResponse {
         header: call.current_header(),

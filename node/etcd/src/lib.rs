@@ -4,10 +4,10 @@
 //!
 //! 1. [`server`]: connections, their limits, and the way of a call to its handler in `services`.
 //!    `grpc`: messages and statuses on an HTTP/2 stream. `gateway`: the same as JSON over HTTP/1.1.
-//!    `encoding` hides the difference.
+//!    `encoding` hides the difference. `pool`: limits at which the oldest holder is evicted.
 //! 2. `messages`: etcd's messages, also as `json`. `status`: its errors, word for word.
-//! 3. `kv` and `txn`, `watch`, `lease`, `cluster` and `snapshot`, `election`, `auth`: the services
-//!    of etcd. `access`: who may do what.
+//! 3. `kv` and `txn`, `watch` and `batch`, `lease`, `cluster` and `snapshot`, `election`, `auth`:
+//!    the services of etcd. `access`: who may do what.
 //!
 //! # Rules
 //!
@@ -24,6 +24,7 @@
 
 mod access;
 mod auth;
+mod batch;
 mod cluster;
 mod election;
 mod encoding;
@@ -33,6 +34,7 @@ mod json;
 mod kv;
 mod lease;
 pub mod messages;
+mod pool;
 pub mod server;
 mod services;
 mod snapshot;
@@ -46,16 +48,22 @@ pub use server::{Options, serve};
 
 use crate::grpc::Memory;
 use crate::messages::ResponseHeader;
+use crate::pool::Pool;
 use crate::status::{Code, Status};
 use base::browsers::CrossSiteGuard;
 use base::config::Limits;
+use base::error::{self, Error};
 use handle::{Checked, Handle};
 use identity::Grants;
 use rt::Clock;
 use state::command::{Command, Done, Op};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
+
+/// Pause before a read is repeated for which the replica had no room.
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(50);
 
 /// What all calls share.
 struct Node {
@@ -68,7 +76,14 @@ struct Node {
     client_url: String,
     /// Time without events after which a watch reports its progress, if the client wants that.
     watch_progress: Duration,
+    /// For long requests.
     memory: Memory,
+    /// Bytes of long answers that clients have not read yet.
+    answers: Pool,
+    /// Calls that have shown no valid key yet.
+    anonymous_calls: Pool,
+    /// A permit for each watch.
+    watches: Arc<Semaphore>,
     /// Cancelled when the node is stopping. If each connection watched the status itself, each
     /// commit would wake all of them.
     closing: CancellationToken,
@@ -117,6 +132,22 @@ impl Call {
             Some(Done::Refused(refused)) => Err(refused.into()),
             Some(done) => Ok((outcome.revision, done)),
             None => Err(Status::new(Code::Internal, "the outcome has no result")),
+        }
+    }
+
+    /// Repeats a read while the replica has no room for it, until the call's time is over. etcd
+    /// lets reads wait, so its clients do not repeat them after `too many requests`.
+    async fn retry_overloaded<T, F>(&self, read: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let (clock, deadline) = (&self.node.clock, self.node.handle.deadline(self.timeout));
+        loop {
+            match read().await {
+                Err(error) if error.code == error::Code::Overloaded && clock.now() < deadline => {}
+                done => return done,
+            }
+            clock.sleep(OVERLOAD_PAUSE).await;
         }
     }
 

@@ -1,9 +1,11 @@
 //! Connections: they are accepted, their calls are answered, and their number and memory are
 //! limited.
 
-use crate::encoding::{Answer, Requests};
+use crate::encoding::{Answer, Requests, Transport};
 use crate::grpc::{self, Memory};
-use crate::{Node, gateway, services};
+use crate::pool::{Pool, Share};
+use crate::services::{self, Metadata};
+use crate::{Node, gateway};
 use base::browsers::CrossSiteGuard;
 use base::config::Limits;
 use bytes::Bytes;
@@ -15,7 +17,7 @@ use identity::first_bytes::FirstBytes;
 use identity::{AcceptPolicy, Callers};
 use rt::net::{LimitedListener, Listener};
 use rt::{Clock, Env, Stream, TaskGroup};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -50,8 +52,58 @@ pub struct Options {
     pub watch_progress: Duration,
 }
 
+/// Limits for all connections together.
+pub(crate) struct Capacity {
+    /// Bytes of long answers that clients have not read yet.
+    pub(crate) answers_bytes: usize,
+    /// Calls that have shown no valid key yet.
+    pub(crate) anonymous_calls: usize,
+    pub(crate) watches: usize,
+}
+
+pub(crate) const CAPACITY: Capacity = Capacity {
+    answers_bytes: 512 << 20,
+    anonymous_calls: 1_024,
+    watches: 100_000,
+};
+
+/// What the calls of a connection share.
+pub(crate) struct Client {
+    /// Cancelled to close the connection.
+    pub(crate) evicted: CancellationToken,
+    /// Held until a call has shown a valid key, or needed none.
+    anonymous: Mutex<Option<Share>>,
+}
+
+impl Client {
+    fn new(anonymous: &Pool) -> Self {
+        let evicted = CancellationToken::new();
+        Client {
+            anonymous: Mutex::new(Some(anonymous.take(1, &evicted))),
+            evicted,
+        }
+    }
+
+    /// From now on the connection is not evicted to make room for a new one.
+    pub(crate) fn leave_anonymous(&self) {
+        let anonymous = self.anonymous.lock();
+        *anonymous.expect("no code panics while it holds this lock") = None;
+    }
+}
+
 /// Serves etcd's clients on `listener`, until `tasks` are stopped.
 pub fn serve(
+    env: &Env,
+    tasks: &TaskGroup,
+    listener: Box<dyn Listener>,
+    handle: Handle,
+    options: Options,
+) {
+    serve_within(CAPACITY, env, tasks, listener, handle, options);
+}
+
+pub(crate) fn serve_within(
+    capacity: Capacity,
     env: &Env,
     tasks: &TaskGroup,
     listener: Box<dyn Listener>,
@@ -67,6 +119,9 @@ pub fn serve(
         client_url: format!("http://{}", options.address),
         watch_progress: options.watch_progress,
         memory: Memory::new(REQUESTS_BYTES_MAX),
+        answers: Pool::new(capacity.answers_bytes),
+        anonymous_calls: Pool::new(capacity.anonymous_calls),
+        watches: Arc::new(Semaphore::new(capacity.watches)),
         closing: CancellationToken::new(),
     });
     tasks.spawn(close(Arc::clone(&node)));
@@ -84,7 +139,8 @@ async fn close(node: Arc<Node>) {
 
 async fn accept(node: Arc<Node>, tasks: TaskGroup, listener: Box<dyn Listener>) {
     let places = Arc::new(Semaphore::new(node.limits.connections_max));
-    let mut listener = LimitedListener::new(listener, places, node.clock.clone());
+    let mut listener = LimitedListener::new(listener, Arc::clone(&places), node.clock.clone());
+    let anonymous = Pool::new(node.limits.connections_max);
     loop {
         let accepted = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -93,9 +149,18 @@ async fn accept(node: Arc<Node>, tasks: TaskGroup, listener: Box<dyn Listener>) 
                 continue;
             }
         };
+        if places.available_permits() == 0 {
+            // Connections without a key must not keep out the next one.
+            anonymous.evict_oldest();
+        }
+        let client = Arc::new(Client::new(&anonymous));
         let (node, calls) = (Arc::clone(&node), tasks.clone());
         tasks.spawn(async move {
-            if let Err(reason) = connection(node, calls, accepted.stream).await {
+            let serving = connection(node, Arc::clone(&client), calls, accepted.stream);
+            let ended = client.evicted.run_until_cancelled(serving).await;
+            // Its calls may last longer, and evicting it would free no place.
+            client.leave_anonymous();
+            if let Err(reason) = ended.unwrap_or_else(|| Err("it was evicted".to_owned())) {
                 let peer = &accepted.peer;
                 tracing::debug!("closed the connection of the etcd client {peer}: {reason}");
             }
@@ -105,7 +170,12 @@ async fn accept(node: Arc<Node>, tasks: TaskGroup, listener: Box<dyn Listener>) 
 }
 
 /// Answers the calls of a connection until it ends. An error says why the server closed it.
-async fn connection(node: Arc<Node>, tasks: TaskGroup, stream: Stream) -> Result<(), String> {
+async fn connection(
+    node: Arc<Node>,
+    client: Arc<Client>,
+    tasks: TaskGroup,
+    stream: Stream,
+) -> Result<(), String> {
     let patience = Duration::from_millis(node.limits.slow_client_ms);
     let opening = async {
         let stream = open_tls(&node, stream).await?;
@@ -116,13 +186,14 @@ async fn connection(node: Arc<Node>, tasks: TaskGroup, stream: Stream) -> Result
     let opened = node.clock.timeout(patience, opening).await;
     let stream = opened.map_err(|_| "no request in time")??;
     match stream.is_http2() {
-        true => grpc_connection(node, tasks, Box::new(stream), patience).await,
-        false => gateway::connection(node, tasks, Box::new(stream)).await,
+        true => grpc_connection(node, client, tasks, Box::new(stream), patience).await,
+        false => gateway::connection(node, client, tasks, Box::new(stream)).await,
     }
 }
 
 async fn grpc_connection(
     node: Arc<Node>,
+    client: Arc<Client>,
     tasks: TaskGroup,
     stream: Stream,
     patience: Duration,
@@ -145,9 +216,9 @@ async fn grpc_connection(
         () = node.closing.cancelled() => {
             connection.graceful_shutdown();
             // Calls in progress end by themselves: watches notice it, too.
-            serve_calls(&node, &tasks, &mut connection).await
+            serve_calls(&node, &client, &tasks, &mut connection).await
         }
-        ended = serve_calls(&node, &tasks, &mut connection) => ended,
+        ended = serve_calls(&node, &client, &tasks, &mut connection) => ended,
         () = silence(&node.clock, pings) => Err("the client does not respond".to_owned()),
     }
 }
@@ -168,12 +239,13 @@ async fn open_tls(node: &Node, stream: Stream) -> Result<Stream, String> {
 
 async fn serve_calls(
     node: &Arc<Node>,
+    client: &Arc<Client>,
     tasks: &TaskGroup,
     connection: &mut Connection<Stream, Bytes>,
 ) -> Result<(), String> {
     while let Some(call) = connection.accept().await {
         let (request, respond) = call.map_err(|error| error.to_string())?;
-        tasks.spawn(answer(Arc::clone(node), request, respond));
+        start_call(node, client, tasks, request, respond);
     }
     Ok(())
 }
@@ -189,7 +261,13 @@ async fn silence(clock: &Clock, mut pings: PingPong) {
     }
 }
 
-async fn answer(node: Arc<Node>, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
+fn start_call(
+    node: &Arc<Node>,
+    client: &Arc<Client>,
+    tasks: &TaskGroup,
+    request: Request<RecvStream>,
+    respond: SendResponse<Bytes>,
+) {
     let (head, body) = request.into_parts();
     let clock = node.clock.clone();
     let requests = grpc::Requests::new(
@@ -198,19 +276,19 @@ async fn answer(node: Arc<Node>, request: Request<RecvStream>, respond: SendResp
         node.memory.clone(),
         clock.clone(),
     );
-    let answer = Answer::Grpc(grpc::Answer::new(respond, clock));
+    let answer = Answer {
+        transport: Transport::Grpc(grpc::Answer::new(respond, clock)),
+        memory: node.answers.clone(),
+        evicted: CancellationToken::new(),
+    };
     let path = head.uri.path();
     let packages = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
     let method = packages
         .iter()
         .find_map(|one| path.strip_prefix(one))
         .unwrap_or(path);
-    services::serve(
-        node,
-        method,
-        &head.headers,
-        Requests::Grpc(requests),
-        answer,
-    )
-    .await;
+    let metadata = Metadata::new(method, &head.headers);
+    let (node, client) = (Arc::clone(node), Arc::clone(client));
+    let requests = Requests::Grpc(requests);
+    tasks.spawn(services::serve(node, client, metadata, requests, answer));
 }

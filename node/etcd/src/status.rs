@@ -63,6 +63,8 @@ statuses! {
     NO_LEADER = Unavailable "etcdserver: no leader";
     STOPPED = Unavailable "etcdserver: server stopped";
     TIMEOUT = Unavailable "etcdserver: request timed out";
+    ANSWER_EVICTED = Unavailable "etcdserver: too many answers wait for their clients";
+    CALL_EVICTED = Unavailable "etcdserver: too many calls wait for authentication";
     CANCELLED = Cancelled "context canceled";
     SESSION_EXPIRED = Unknown "mutex: session is expired";
     NOT_ELECTED = Unknown "election: not leader";

@@ -15,8 +15,48 @@ use bytes::Bytes;
 use state::TXN_DEPTH_MAX;
 use state::command::{self, Relation, Step, StepDone, Target, Txn, TxnOp, TxnStep};
 
+/// A transaction with all those inside it has at most this many times `txn_ops_max` items.
+const ITEMS_FACTOR: usize = 8;
+
 pub(crate) fn txn_command(request: &TxnRequest, limits: &Limits) -> Result<Txn, Status> {
+    // etcd's limit is for each list, so nested lists multiply it. Every replica applies the whole
+    // entry before the next one, and no budget counts the deleted keys that a range passes.
+    let mut size = Size::default();
+    size.add(request);
+    let items_max = limits.txn_ops_max.saturating_mul(ITEMS_FACTOR);
+    if size.ranges > limits.txn_ops_max || size.items > items_max {
+        return Err(TOO_MANY_OPS);
+    }
     nested(request, limits, limits.txn_ops_max, 1)
+}
+
+#[derive(Default)]
+struct Size {
+    /// Comparisons and steps.
+    items: usize,
+    /// Those of them with a `range_end`.
+    ranges: usize,
+}
+
+impl Size {
+    /// The decoders limit the depth.
+    fn add(&mut self, txn: &TxnRequest) {
+        self.items += txn.compare.len() + txn.success.len() + txn.failure.len();
+        let compares = txn.compare.iter();
+        self.ranges += compares.filter(|one| !one.range_end.is_empty()).count();
+        for op in txn.success.iter().chain(&txn.failure) {
+            match &op.request {
+                Some(Operation::Range(get)) => {
+                    self.ranges += usize::from(!get.range_end.is_empty())
+                }
+                Some(Operation::DeleteRange(delete)) => {
+                    self.ranges += usize::from(!delete.range_end.is_empty());
+                }
+                Some(Operation::Txn(txn)) => self.add(txn),
+                Some(Operation::Put(_)) | None => {}
+            }
+        }
+    }
 }
 
 /// As in etcd, each of the three lists may have `ops_max` items, and a transaction inside has what

@@ -4,9 +4,12 @@
 //! slow client holds at most one batch in memory. If it is too slow, the history that it needs is
 //! compacted, and the watch is cancelled with the revision from which it can start again.
 //!
+//! The watches of a stream share their reads, so a write costs little for those of other keys.
+//!
 //! All events of a revision are in one answer, unless the client accepts fragments.
 
 use crate::Call;
+use crate::batch::Batch;
 use crate::encoding::{Answer, Requests};
 use crate::gateway::WATCH_PING_INTERVAL;
 use crate::kv::signed;
@@ -21,13 +24,16 @@ use bytes::Bytes;
 use handle::Condition;
 use prost::Message;
 use rt::clock::Deadline;
-use state::{Access, HistoryQuery, WatchBatch};
-use std::collections::BTreeMap;
+use state::{Access, HistoryQuery};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 
 /// Most watches of one stream.
 const WATCHES_MAX: usize = 10_000;
+/// Other tasks run after so many events were selected for the watches of a stream.
+const YIELD_EVENTS: usize = 10_000;
 /// An answer ends after the event that makes it exceed this size, bytes. Several client libraries
 /// refuse answers above 4 MiB.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
@@ -57,6 +63,8 @@ struct Watch {
     is_silent: bool,
     /// The client accepts answers with a part of a revision's events.
     accepts_fragments: bool,
+    /// Counts in the limit of the node.
+    _place: OwnedSemaphorePermit,
 }
 
 impl Watch {
@@ -105,13 +113,17 @@ pub(crate) async fn watch(
             true => leaderless.set_once(LEADERLESS_MAX),
             false => leaderless.clear(),
         }
-        if matches!(answer, Answer::Json(_)) {
+        if answer.is_json() {
             ping.set_once(WATCH_PING_INTERVAL);
         }
         tokio::select! {
             biased; // Requests first, so that a client can cancel a busy watch.
             request = requests.next(), if has_requests => match request? {
-                Some(request) => watches.handle(request.decode()?, answer).await?,
+                Some(request) => {
+                    watches.handle(request.decode()?, answer).await?;
+                    // Many requests may have arrived, and some await nothing.
+                    tokio::task::yield_now().await;
+                }
                 None => has_requests = false,
             },
             status = answer.cancelled(), if !has_requests => return Err(status),
@@ -195,12 +207,7 @@ impl Watches {
         request: &WatchCreateRequest,
         revision: Revision,
     ) -> Result<(i64, Watch), std::borrow::Cow<'static, str>> {
-        // An empty key stands for the first one.
-        let key = match request.key.is_empty() {
-            true => Bytes::from_static(&[0]),
-            false => request.key.clone(),
-        };
-        let range_end = request.range_end.clone();
+        let (key, range_end) = span(request);
         let longest = self.call.node.limits.key_bytes_max;
         if key.len().max(range_end.len()) > longest {
             return Err(crate::status::REQUEST_TOO_LARGE.message);
@@ -218,6 +225,8 @@ impl Watches {
         if self.all.len() >= WATCHES_MAX {
             return Err(TOO_MANY_REQUESTS.message);
         }
+        let place = Arc::clone(&self.call.node.watches).try_acquire_owned();
+        let place = place.map_err(|_| TOO_MANY_REQUESTS.message)?;
         if request.watch_id != 0 && self.all.contains_key(&request.watch_id) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".into());
         }
@@ -241,6 +250,7 @@ impl Watches {
             reports_progress: request.progress_notify,
             is_silent: false,
             accepts_fragments: request.fragment,
+            _place: place,
         };
         Ok((id, watch))
     }
@@ -267,37 +277,68 @@ impl Watches {
         self.status.borrow().revision
     }
 
-    /// Sends the next events of each watch that is behind.
+    /// Sends the next events of each watch that is behind. Watches at nearby revisions share one
+    /// read of history.
     async fn deliver(&mut self, answer: &mut Answer) -> Result<(), Status> {
         let latest = self.revision();
-        let behind = self.all.iter().filter(|(_, watch)| watch.next <= latest);
-        let behind: Vec<i64> = behind.map(|(id, _)| *id).collect();
-        for id in behind {
-            let watch = &self.all[&id];
-            let (key, range_end) = (watch.key.clone(), watch.range_end.clone());
+        let watches = self.all.iter().filter(|(_, watch)| watch.next <= latest);
+        let Some(covering) = covering(watches.clone().map(|(_, watch)| watch)) else {
+            return Ok(());
+        };
+        let mut behind: VecDeque<_> = watches.map(|(id, watch)| (watch.next, *id)).collect();
+        behind.make_contiguous().sort_unstable();
+        while let Some(&(from, _)) = behind.front() {
             let query = HistoryQuery {
-                with_previous: watch.with_previous,
-                ..HistoryQuery::new(watch.next, key.clone(), range_end.clone())
+                from,
+                ..covering.clone()
             };
             let read = self.call.node.handle.history(query).await;
             // After the read: rights may have ended since the last event, and the state that was
             // read includes that.
             self.call.check_again()?;
-            let checked = self.call.check_keys(Access::Read, &key, &range_end);
-            if checked.is_err() {
+            let batch = match read {
+                Ok(batch) => Some(Batch::new(batch)),
+                Err(error) if error.code == Code::Compacted => None,
+                Err(error) => return self.wait_after(error).await,
+            };
+            let through = batch
+                .as_ref()
+                .map_or(from, |batch| batch.through().max(from));
+            let served = behind.partition_point(|(next, _)| *next <= through);
+            let ids = behind.drain(..served).map(|(_, id)| id).collect();
+            self.deliver_batch(ids, batch.as_ref(), answer).await?;
+        }
+        Ok(())
+    }
+
+    /// Without a batch, the history that these watches need is compacted.
+    async fn deliver_batch(
+        &mut self,
+        ids: Vec<i64>,
+        batch: Option<&Batch>,
+        answer: &mut Answer,
+    ) -> Result<(), Status> {
+        // The batch waits for the client, too.
+        let _share = batch.and_then(|batch| answer.reserve(batch.bytes()));
+        let mut selected = 0;
+        for id in ids {
+            let Watch { key, range_end, .. } = &self.all[&id];
+            if self.call.check_keys(Access::Read, key, range_end).is_err() {
                 let reason = PERMISSION_DENIED.message;
                 self.cancel(id, 0, &reason, answer).await?;
-                continue;
+            } else if let Some(batch) = batch {
+                let positions = batch.positions(key, range_end);
+                selected += positions.len();
+                self.send_events(id, batch, positions, answer).await?;
+            } else {
+                // The first revision that can still be watched.
+                let compacted = self.status.borrow().compacted_revision;
+                let reason = crate::status::COMPACTED.message;
+                self.cancel(id, compacted.0 + 1, &reason, answer).await?;
             }
-            match read {
-                Ok(batch) => self.send_events(id, batch, answer).await?,
-                Err(error) if error.code == Code::Compacted => {
-                    // The first revision that can still be watched.
-                    let compacted = self.status.borrow().compacted_revision;
-                    let reason = crate::status::COMPACTED.message;
-                    self.cancel(id, compacted.0 + 1, &reason, answer).await?;
-                }
-                Err(error) => return self.wait_after(error).await,
+            if selected >= YIELD_EVENTS {
+                selected = 0;
+                tokio::task::yield_now().await;
             }
         }
         Ok(())
@@ -335,28 +376,33 @@ impl Watches {
     async fn send_events(
         &mut self,
         id: i64,
-        batch: WatchBatch,
+        batch: &Batch,
+        positions: Vec<usize>,
         answer: &mut Answer,
     ) -> Result<(), Status> {
         let Some(watch) = self.all.get_mut(&id) else {
             return Ok(());
         };
-        let through = batch.through;
+        let through = batch.through();
+        let events = events(watch, batch, positions);
         watch.next = watch.next.max(Revision(through.0.saturating_add(1)));
-        let events = events(watch, batch);
         if events.is_empty() {
             return Ok(());
         }
         watch.is_silent = false;
         let last = events.last().and_then(|event| event.kv.as_ref());
         watch.known = last.map_or(through, |kv| Revision(kv.mod_revision.unsigned_abs()));
-        for (events, fragment) in answers(events, watch.accepts_fragments) {
-            let response = WatchResponse {
+        let parts = answers(events, watch.accepts_fragments).into_iter();
+        let parts = parts.map(|(events, fragment)| {
+            answer.encode(&WatchResponse {
                 events,
                 fragment,
                 ..self.response(id, through)
-            };
-            answer.send(&response).await?;
+            })
+        });
+        // All are encoded first, so that all count in the memory for answers.
+        for part in parts.collect::<Vec<_>>() {
+            answer.send_encoded(part).await?;
         }
         Ok(())
     }
@@ -404,11 +450,43 @@ impl Watches {
     }
 }
 
-/// The events that the watch wants.
-fn events(watch: &Watch, batch: WatchBatch) -> Vec<Event> {
-    let previous = batch.previous.into_iter().chain(std::iter::repeat(None));
-    let events = batch.events.into_iter().zip(previous);
-    let wanted = events.filter(|(event, _)| match event.deleted {
+/// The key and the range end of a watch. They are copies: a slice would keep the whole request.
+fn span(request: &WatchCreateRequest) -> (Bytes, Bytes) {
+    // An empty key stands for the first one.
+    let key = match request.key.is_empty() {
+        true => Bytes::from_static(&[0]),
+        false => Bytes::copy_from_slice(&request.key),
+    };
+    (key, Bytes::copy_from_slice(&request.range_end))
+}
+
+/// A query for the events of all these watches; none without a watch.
+fn covering<'w>(watches: impl Iterator<Item = &'w Watch> + Clone) -> Option<HistoryQuery> {
+    let key = watches.clone().map(|watch| &watch.key).min()?;
+    let last = watches
+        .clone()
+        .map(|watch| (&watch.key).max(&watch.range_end))
+        .max()?;
+    let range_end = match watches.clone().any(|watch| watch.range_end[..] == [0]) {
+        true => vec![0],
+        // Includes `last`, which may be a single key.
+        false => [&last[..], &[0]].concat(),
+    };
+    Some(HistoryQuery {
+        with_previous: watches.clone().any(|watch| watch.with_previous),
+        ..HistoryQuery::new(
+            watches.map(|watch| watch.next).min()?,
+            key.clone(),
+            range_end,
+        )
+    })
+}
+
+/// Those of the events at `positions` that the watch wants.
+fn events(watch: &Watch, batch: &Batch, positions: Vec<usize>) -> Vec<Event> {
+    let events = positions.into_iter().map(|position| batch.event(position));
+    let new = events.filter(|(event, _)| event.kv.mod_revision >= watch.next.0);
+    let wanted = new.filter(|(event, _)| match event.deleted {
         true => !watch.without_deletes,
         false => !watch.without_puts,
     });
@@ -417,8 +495,11 @@ fn events(watch: &Watch, batch: WatchBatch) -> Vec<Event> {
             true => EventType::Delete as i32,
             false => EventType::Put as i32,
         },
-        kv: Some(KeyValue::from(event.kv)),
-        prev_kv: before.map(KeyValue::from),
+        kv: Some(KeyValue::from(event.kv.clone())),
+        prev_kv: before
+            .filter(|_| watch.with_previous)
+            .cloned()
+            .map(KeyValue::from),
     });
     events.collect()
 }
@@ -454,6 +535,14 @@ mod tests {
             }),
             ..Event::default()
         }
+    }
+
+    #[test]
+    fn a_watch_does_not_keep_its_request() {
+        let message = Bytes::from(b"\x0a\x01a\x12\x01b".to_vec());
+        let (key, range_end) = span(&WatchCreateRequest::decode(message.clone()).unwrap());
+        assert!(message.is_unique());
+        assert_eq!((key, range_end), ("a".into(), "b".into()));
     }
 
     #[test]

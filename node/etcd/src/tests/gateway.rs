@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
-struct Response(BufReader<Stream>, rt::Clock);
+pub(super) struct Response(pub(super) BufReader<Stream>, rt::Clock);
 
 impl Response {
-    async fn next(&mut self) -> Value {
+    pub(super) async fn next(&mut self) -> Value {
         loop {
             let mut line = String::new();
             let reading = self
@@ -32,7 +32,7 @@ async fn send(server: &TestServer, head: &str, body: &str) -> Response {
     Response(BufReader::new(stream), server.env.clock.clone())
 }
 
-async fn open(server: &TestServer, path: &str, body: impl ToString) -> Response {
+pub(super) async fn open(server: &TestServer, path: &str, body: impl ToString) -> Response {
     send(
         server,
         &format!("POST /v3/{path} HTTP/1.1\r\nhost: localhost"),

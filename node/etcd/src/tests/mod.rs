@@ -5,6 +5,7 @@
 )]
 
 mod gateway;
+mod limits;
 mod server;
 
 use crate::messages::*;

@@ -1,6 +1,7 @@
 //! A server over the real state machine in memory, without consensus, and a client for it.
 
 use crate::Options;
+use crate::server::{CAPACITY, Capacity, serve_within};
 use base::config::Limits;
 use base::types::{ClusterId, Index, Revision, Term};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -14,7 +15,8 @@ use prost::Message;
 use rt::{Env, TaskGroup};
 use state::command::Limits as StateLimits;
 use state::{Batch, Entry, Genesis, Memory, genesis};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
@@ -24,10 +26,23 @@ pub(super) struct TestServer {
     tasks: TaskGroup,
     publisher: Arc<Publisher>,
     pub(super) status: watch::Sender<Status>,
+    pub(super) reads: Arc<Reads>,
+}
+
+#[derive(Default)]
+pub(super) struct Reads {
+    /// Number of answered reads of history.
+    pub(super) of_history: AtomicUsize,
+    /// The next reads of keys get these errors.
+    pub(super) errors: Mutex<Vec<base::error::Error>>,
 }
 
 impl TestServer {
     pub(super) async fn new() -> TestServer {
+        TestServer::within(CAPACITY, Limits::default()).await
+    }
+
+    pub(super) async fn within(capacity: Capacity, limits: Limits) -> TestServer {
         let env = rt::real::env("test").unwrap();
         let tasks = TaskGroup::default();
         let (requests, queue) = mpsc::channel(64);
@@ -37,21 +52,23 @@ impl TestServer {
         let (clock, timeout) = (env.clock.clone(), Duration::from_secs(5));
         let render = Arc::new(String::new);
         let handle = Handle::new(requests, seen, subscriber, clock, timeout, render);
-        tasks.spawn(replica(queue, told.clone()));
+        let reads = Arc::default();
+        tasks.spawn(replica(queue, told.clone(), Arc::clone(&reads)));
         let listener = env.net.listen("127.0.0.1:0").await.unwrap();
         let address = listener.local_address();
         let options = Options {
             address: address.clone(),
-            limits: Limits::default(),
+            limits,
             guard: base::browsers::CrossSiteGuard::default(),
             watch_progress: Duration::from_millis(100),
         };
-        crate::serve(&env, &tasks, listener, handle, options);
+        serve_within(capacity, &env, &tasks, listener, handle, options);
         TestServer {
             env,
             address,
             tasks,
             status: told,
+            reads,
             publisher: Arc::new(publisher),
         }
     }
@@ -76,7 +93,11 @@ impl TestServer {
 }
 
 /// Applies each command at once.
-async fn replica(mut queue: mpsc::Receiver<Request>, told: watch::Sender<Status>) {
+async fn replica(
+    mut queue: mpsc::Receiver<Request>,
+    told: watch::Sender<Status>,
+    reads: Arc<Reads>,
+) {
     let mut memory = Memory::default();
     memory.write(&genesis(&Genesis {
         cluster_id: ClusterId(7),
@@ -108,6 +129,10 @@ async fn replica(mut queue: mpsc::Receiver<Request>, told: watch::Sender<Status>
                 reply.send(Ok(outcome)).ok();
             }
             Request::Read { query, reply, .. } => {
+                if let Some(error) = reads.errors.lock().unwrap().pop() {
+                    reply.send(Err(error)).ok();
+                    continue;
+                }
                 let read = state::read(&memory, &query, 1_000);
                 let answer = read.map(|(done, revision, applied_index)| {
                     let fresh = ReadFreshness {
@@ -120,6 +145,7 @@ async fn replica(mut queue: mpsc::Receiver<Request>, told: watch::Sender<Status>
                 reply.send(answer.map_err(Into::into)).ok();
             }
             Request::History { mut query, reply } => {
+                reads.of_history.fetch_add(1, Ordering::Relaxed);
                 // A replica reports no progress beyond its revision.
                 query.from = query.from.min(Revision(told.borrow().revision.0 + 1));
                 let found = state::history(&memory, &query, 1_000);
@@ -202,8 +228,8 @@ impl Stream {
         self.requests.send_data(bytes, is_last).unwrap();
     }
 
-    /// The next message, or the status at the end.
-    pub(super) async fn next<M: Message + Default>(&mut self) -> Result<M, Failure> {
+    /// Waits for the head of the answer. Returns the status, if it is in there.
+    pub(super) async fn head(&mut self) -> Result<(), Failure> {
         if let Some(answer) = self.answer.take() {
             let answer = answer.await.unwrap();
             if let Some(failure) = failure(answer.headers()) {
@@ -211,6 +237,12 @@ impl Stream {
             }
             self.answers = Some(answer.into_body());
         }
+        Ok(())
+    }
+
+    /// The next message, or the status at the end.
+    pub(super) async fn next<M: Message + Default>(&mut self) -> Result<M, Failure> {
+        self.head().await?;
         let answers = self.answers.as_mut().unwrap();
         loop {
             if let Some(&[_, a, b, c, d]) = self.received.first_chunk::<5>() {

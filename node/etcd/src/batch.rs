@@ -1,0 +1,53 @@
+//! A batch of history that the watches of a stream share.
+
+use base::types::Revision;
+use prost::Message;
+use state::WatchBatch;
+use state::command::{KeyEvent, KeyValue};
+
+pub(crate) struct Batch {
+    read: WatchBatch,
+    /// The positions of the events, in the order of their keys.
+    by_key: Vec<usize>,
+}
+
+impl Batch {
+    pub(crate) fn new(read: WatchBatch) -> Self {
+        let mut by_key: Vec<usize> = (0..read.events.len()).collect();
+        by_key.sort_by_key(|position| &read.events[*position].kv.key);
+        Batch { read, by_key }
+    }
+
+    /// The last revision that was read.
+    pub(crate) fn through(&self) -> Revision {
+        self.read.through
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        let records = self.read.events.iter().map(|event| &event.kv);
+        let records = records.chain(self.read.previous.iter().flatten());
+        records.map(Message::encoded_len).sum()
+    }
+
+    /// The positions of the events of a key range, oldest first.
+    pub(crate) fn positions(&self, key: &[u8], range_end: &[u8]) -> Vec<usize> {
+        let key_at = |position: &usize| &self.read.events[*position].kv.key[..];
+        let first = self.by_key.partition_point(|one| key_at(one) < key);
+        let inside = self.by_key[first..]
+            .iter()
+            .take_while(|one| match range_end {
+                [] => key_at(one) == key,
+                [0] => true,
+                _ => key_at(one) < range_end,
+            });
+        let mut positions: Vec<usize> = inside.copied().collect();
+        positions.sort_unstable();
+        positions
+    }
+
+    /// An event, and the record before it, if that was read.
+    pub(crate) fn event(&self, position: usize) -> (&KeyEvent, Option<&KeyValue>) {
+        let before = self.read.previous.get(position).and_then(Option::as_ref);
+        (&self.read.events[position], before)
+    }
+}

@@ -1,0 +1,342 @@
+//! No client ends a node, blocks it, fills its memory, or does more than its key permits.
+
+use super::server::{Stream, TestServer};
+use super::{gateway, op, put, range};
+use crate::messages::*;
+use crate::server::{CAPACITY, Capacity};
+use base::config::Limits;
+use base::error::{Code, Error};
+use base::types::Revision;
+use fleet::access::AuthMode;
+use identity::{ApiKey, Grants};
+use serde_json::json;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
+
+/// Requires authentication. Returns the text of the only key, which has this right.
+fn require_key(server: &TestServer, right: &str) -> Option<String> {
+    let grants = Grants::parse([right]).unwrap();
+    let mut rng = rt::Rngs::from_seed([9; 32]).stream("test");
+    let user = "shop".parse().unwrap();
+    let (text, key) = ApiKey::create(user, grants, &Grants::all(), None, 0, &mut rng).unwrap();
+    server.change_fleet(|fleet| {
+        let access = Arc::make_mut(&mut fleet.access);
+        (access.mode, access.is_set) = (AuthMode::Required, true);
+        fleet.api_keys.insert(key.id.clone(), key);
+    });
+    Some(text.to_string())
+}
+
+async fn in_time<T>(server: &TestServer, work: impl Future<Output = T>) -> T {
+    let limit = Duration::from_secs(30);
+    server.env.clock.timeout(limit, work).await.unwrap()
+}
+
+async fn create_watch(stream: &mut Stream, key: &'static str, end: &'static str) -> WatchResponse {
+    let request = Some(WatchAction::Create(WatchCreateRequest {
+        key: key.into(),
+        range_end: end.into(),
+        ..WatchCreateRequest::default()
+    }));
+    stream.send(&WatchRequest { request });
+    stream.next().await.unwrap()
+}
+
+/// A transaction with `count` transactions inside, each with 32 comparisons.
+fn nested(count: usize, range_end: &'static str) -> TxnRequest {
+    let compare = Compare {
+        key: "a".into(),
+        range_end: range_end.into(),
+        ..Compare::default()
+    };
+    let inner = TxnRequest {
+        compare: vec![compare; 32],
+        ..TxnRequest::default()
+    };
+    TxnRequest {
+        success: vec![op(Operation::Txn(inner)); count],
+        ..TxnRequest::default()
+    }
+}
+
+#[tokio::test]
+async fn nested_transactions_do_not_multiply_the_limit() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    for (most, range_end) in [(4, "b"), (31, "")] {
+        let done = client.call("KV/Txn", &nested(most, range_end)).await;
+        let _: TxnResponse = done.unwrap();
+        let refused: Result<TxnResponse, _> =
+            client.call("KV/Txn", &nested(most + 1, range_end)).await;
+        assert!(refused.unwrap_err().1.contains("too many operations"));
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn other_calls_are_answered_between_the_requests_of_a_watch() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    let create = r#"{"create_request":{"key":"YQ=="}}"#;
+    let body = [create, &"{}".repeat(10_000), create].concat();
+    let mut watch = gateway::open(&server, "watch", body).await;
+    assert_eq!(watch.next().await["result"]["created"], true);
+    let _: PutResponse = client.call("KV/Put", &put("b", "")).await.unwrap();
+    let last = watch.next().await;
+    assert_eq!(last["result"]["header"]["revision"], "1", "{last}");
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_login_that_does_not_arrive_is_evicted_or_times_out() {
+    let capacity = Capacity {
+        anonymous_calls: 1,
+        ..CAPACITY
+    };
+    let limits = Limits {
+        slow_client_ms: 2_000,
+        ..Limits::default()
+    };
+    let server = TestServer::within(capacity, limits).await;
+    let mut client = server.client().await;
+    client.token = require_key(&server, "operate");
+    let mut first = client.open("etcdserverpb.Auth/Authenticate").await;
+    let mut second = client.open("etcdserverpb.Auth/Authenticate").await;
+    assert_eq!(in_time(&server, first.head()).await.unwrap_err().0, 14);
+    // A call with a key does not count.
+    let _: PutResponse = client.call("KV/Put", &put("a", "")).await.unwrap();
+    assert_eq!(in_time(&server, second.head()).await.unwrap_err().0, 1);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn connections_without_a_key_do_not_close_the_port() {
+    let limits = Limits {
+        connections_max: 4,
+        ..Limits::default()
+    };
+    let server = TestServer::within(CAPACITY, limits).await;
+    let mut old = server.client().await;
+    old.token = require_key(&server, "operate");
+    let _: PutResponse = old.call("KV/Put", &put("a", "")).await.unwrap();
+    let mut idle = Vec::new();
+    for _ in 0..8 {
+        let mut stream = server.env.net.connect(&server.address).await.unwrap();
+        let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+        stream.write_all(preface).await.unwrap();
+        idle.push(stream);
+    }
+    let mut new = server.client().await;
+    new.token.clone_from(&old.token);
+    for mut client in [new, old] {
+        let done = in_time(&server, client.call("KV/Put", &put("a", ""))).await;
+        let _: PutResponse = done.unwrap();
+    }
+    server.stop().await;
+}
+
+/// A server whose memory for answers holds one range of `a` to `z`, of this many MiB.
+async fn with_long_range(mib: u8) -> TestServer {
+    let capacity = Capacity {
+        answers_bytes: (usize::from(mib) << 20) * 3 / 2,
+        ..CAPACITY
+    };
+    let server = TestServer::within(capacity, Limits::default()).await;
+    let mut client = server.client().await;
+    for number in 0..mib {
+        let long = PutRequest {
+            key: vec![b'a', number].into(),
+            value: vec![0; 1 << 20].into(),
+            ..PutRequest::default()
+        };
+        let _: PutResponse = client.call("KV/Put", &long).await.unwrap();
+    }
+    server
+}
+
+#[tokio::test]
+async fn a_new_answer_evicts_one_that_its_client_does_not_read() {
+    let server = with_long_range(1).await;
+    let (mut slow, mut fast) = (server.client().await, server.client().await);
+    let mut waiting = slow.open("etcdserverpb.KV/Range").await;
+    waiting.send(&range("a", "z"));
+    waiting.head().await.unwrap();
+    for _ in 0..2 {
+        let _: RangeResponse = fast.call("KV/Range", &range("a", "z")).await.unwrap();
+    }
+    let ended = waiting.next::<RangeResponse>().await;
+    assert_eq!(ended.err().map(|failure| failure.0), Some(14));
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_new_answer_closes_a_json_connection_that_does_not_read() {
+    // More than the buffers of the operating system hold.
+    let server = with_long_range(12).await;
+    let all = json!({ "key": "YQ==", "range_end": "eg==" });
+    let mut slow = gateway::open(&server, "kv/range", all).await.0;
+    slow.fill_buf().await.unwrap();
+    let mut fast = server.client().await;
+    let _: RangeResponse = fast.call("KV/Range", &range("a", "z")).await.unwrap();
+    let mut received = Vec::new();
+    slow.read_to_end(&mut received).await.ok();
+    assert!(received.len() < 16 << 20, "the whole answer has arrived");
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_key_that_is_revoked_before_the_request_arrives_writes_nothing() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    client.token = require_key(&server, "operate");
+    let mut delayed = client.open("etcdserverpb.KV/Put").await;
+    // The server has seen the head of the first call when it answers this one.
+    let _: PutResponse = client.call("KV/Put", &put("a", "")).await.unwrap();
+    server.change_fleet(|fleet| fleet.api_keys = Default::default());
+    delayed.send(&put("b", ""));
+    assert_eq!(delayed.next::<PutResponse>().await.unwrap_err().0, 16);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn compaction_needs_the_role_admin() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    let _: PutResponse = client.call("KV/Put", &put("a", "")).await.unwrap();
+    for (role, code) in [("operate", Some(7)), ("admin", None)] {
+        client.token = require_key(&server, role);
+        let compact = CompactionRequest { revision: 1 };
+        let done = client.call::<HeaderResponse>("KV/Compact", &compact).await;
+        assert_eq!(done.err().map(|failure| failure.0), code, "{role}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_transaction_without_keys_needs_the_role_operate() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    client.token = require_key(&server, "read:topic/zz");
+    let empty = TxnRequest {
+        success: vec![op(Operation::Txn(TxnRequest::default()))],
+        ..TxnRequest::default()
+    };
+    let refused = client.call::<TxnResponse>("KV/Txn", &empty).await;
+    assert_eq!(refused.unwrap_err().0, 7);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn the_watches_of_all_streams_share_a_limit() {
+    let capacity = Capacity {
+        watches: 1,
+        ..CAPACITY
+    };
+    let server = TestServer::within(capacity, Limits::default()).await;
+    let mut client = server.client().await;
+    let mut first = client.open("etcdserverpb.Watch/Watch").await;
+    let mut second = client.open("etcdserverpb.Watch/Watch").await;
+    assert!(!create_watch(&mut first, "a", "").await.canceled);
+    let refused = create_watch(&mut second, "a", "").await;
+    assert_eq!(refused.cancel_reason, "etcdserver: too many requests");
+    let request = Some(WatchAction::Cancel(WatchCancelRequest { watch_id: 0 }));
+    first.send(&WatchRequest { request });
+    assert!(first.next::<WatchResponse>().await.unwrap().canceled);
+    assert!(!create_watch(&mut second, "a", "").await.canceled);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_write_costs_one_read_for_all_watches_of_a_stream() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    let mut stream = client.open("etcdserverpb.Watch/Watch").await;
+    let others = [("a", ""), ("a", "m"), ("m0", "\0"), ("n", "z")];
+    let of_m = [("m", ""), ("a", "m0"), ("b", "\0")];
+    for (key, end) in others.into_iter().chain(of_m) {
+        create_watch(&mut stream, key, end).await;
+    }
+    server.reads.of_history.store(0, Ordering::Relaxed);
+    for (key, ids) in [("m", [4, 5, 6]), ("a", [0, 1, 5])] {
+        let _: PutResponse = client.call("KV/Put", &put(key, "")).await.unwrap();
+        for id in ids {
+            let answer: WatchResponse = in_time(&server, stream.next()).await.unwrap();
+            assert_eq!((answer.watch_id, answer.events.len()), (id, 1));
+        }
+    }
+    assert_eq!(server.reads.of_history.load(Ordering::Relaxed), 2);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn watches_leave_room_for_writes_in_the_queue_of_the_replica() {
+    let (env, tasks) = (rt::real::env("test").unwrap(), rt::TaskGroup::default());
+    let (requests, queue) = tokio::sync::mpsc::channel(8);
+    let (_told, status) = tokio::sync::watch::channel(handle::testing::status());
+    let (_publisher, fleet) = fleet::publisher::Publisher::new();
+    let (clock, timeout) = (env.clock.clone(), Duration::from_secs(60));
+    let metrics = Arc::new(String::new);
+    let handle = handle::Handle::new(requests, status, fleet, clock, timeout, metrics);
+    for _ in 0..20 {
+        let handle = handle.clone();
+        let query = state::HistoryQuery::new(Revision(1), "a", "");
+        tasks.spawn(async move { drop(handle.history(query).await) });
+    }
+    env.clock.sleep(Duration::from_millis(50)).await;
+    assert_eq!(queue.len(), 4);
+    tasks.stop().await;
+}
+
+#[tokio::test]
+async fn watches_that_share_a_read_get_only_their_own_events() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    for key in ["b", "a", "b", "a"] {
+        let _: PutResponse = client.call("KV/Put", &put(key, "")).await.unwrap();
+    }
+    let creates = [
+        json!({ "key": "YQ==", "range_end": "Yw==", "start_revision": 2 }),
+        json!({ "key": "Yg==", "start_revision": 1, "prev_kv": true }),
+        json!({ "key": "YQ==", "start_revision": 3 }),
+    ];
+    let body = creates.map(|one| json!({ "create_request": one }).to_string());
+    let mut watch = gateway::open(&server, "watch", body.concat()).await;
+    for _ in 0..3 {
+        assert_eq!(watch.next().await["result"]["created"], true);
+    }
+    // Each event as its revision and that of the record before it.
+    for expected in [
+        json!([["1", null], ["3", "1"]]),
+        json!([["2", null], ["3", null], ["4", null]]),
+        json!([["4", null]]),
+    ] {
+        let answer = watch.next().await;
+        let events = answer["result"]["events"].as_array().unwrap().iter();
+        let events =
+            events.map(|one| json!([one["kv"]["mod_revision"], one["prev_kv"]["mod_revision"]]));
+        assert_eq!(events.collect::<serde_json::Value>(), expected);
+    }
+    assert_eq!(server.reads.of_history.load(Ordering::Relaxed), 3 + 1);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_range_waits_for_room_and_a_revision_that_is_too_old_counts_as_compacted() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    let _: PutResponse = client.call("KV/Put", &put("a", "")).await.unwrap();
+    let old = RangeRequest {
+        revision: 1,
+        ..range("a", "z")
+    };
+    let overloaded = || Error::new(Code::Overloaded, "too many long reads");
+    *server.reads.errors.lock().unwrap() = vec![overloaded(), overloaded()];
+    let _: RangeResponse = client.call("KV/Range", &old).await.unwrap();
+    let wanted = Revision(1);
+    *server.reads.errors.lock().unwrap() = vec![state::ReadError::TooFar { wanted }.into()];
+    let refused = client.call::<RangeResponse>("KV/Range", &old).await;
+    assert!(refused.unwrap_err().1.ends_with("has been compacted"));
+    server.stop().await;
+}
