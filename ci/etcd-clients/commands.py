@@ -155,6 +155,8 @@ COMMANDS = [
     c("alarm", "disarm"),
     c("defrag"),
     c("move-leader", "99"),
+    # Each side has one member, which leads already.
+    c("move-leader", "{member}", varies=[(r"from [0-9a-f]+ to [0-9a-f]+", "from ID to ID")]),
     c(
         "snapshot", "save", "keys.snapshot",
         varies=[(r'\{"level":"info".*\n', "")],
