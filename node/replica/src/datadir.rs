@@ -24,6 +24,8 @@ pub(crate) struct Dirs {
     /// The log of these groups, and a file with the incarnation of the member that has it.
     pub(crate) groups_log: PathBuf,
     pub(crate) groups_log_owner: PathBuf,
+    /// Where older data directories have that file.
+    pub(crate) old_groups_log_owner: PathBuf,
     /// File with the node's name, its incarnation and the member it belongs to.
     pub(super) identity: PathBuf,
     /// The data directory itself.
@@ -39,6 +41,7 @@ impl Dirs {
             groups: root.join("groups"),
             groups_log: root.join("groups/log"),
             groups_log_owner: root.join("groups-member"),
+            old_groups_log_owner: root.join("groups/member"),
             identity: root.join("identity.json"),
             root: root.to_owned(),
         }

@@ -289,7 +289,7 @@ impl Host {
 
 /// Whether the data directory has, or should have, such a log. Blocks on the disk.
 pub(crate) fn is_used(dirs: &Dirs) -> bool {
-    dirs.groups_log.exists() || dirs.groups_log_owner.exists()
+    dirs.groups_log.exists() || dirs.groups_log_owner.exists() || dirs.old_groups_log_owner.exists()
 }
 
 /// Moves aside a log that must not be used again. Then the next start finds that it is missing.
@@ -347,7 +347,7 @@ fn open(place: &Place, earlier: &BTreeMap<GroupId, GroupLog>) -> Result<OpenedLo
         recovered.groups.clone_from(earlier);
     }
     sync_dir(&dirs.groups).map_err(failed)?;
-    if !is_own {
+    if !is_own || !dirs.groups_log_owner.exists() {
         let temporary = dirs.groups_log_owner.with_extension("new");
         base::files::replace(&dirs.groups_log_owner, &temporary, incarnation.as_bytes())
             .map_err(failed)?;
@@ -393,11 +393,14 @@ fn copy(group: GroupId, log: &GroupLog) -> Vec<Record> {
     reason = "runs on an I/O thread, inside the data directory"
 )]
 fn read_owner(dirs: &Dirs) -> std::io::Result<Option<String>> {
-    match std::fs::read(&dirs.groups_log_owner) {
-        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
+    for path in [&dirs.groups_log_owner, &dirs.old_groups_log_owner] {
+        match std::fs::read(path) {
+            Ok(bytes) => return Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
     }
+    Ok(None)
 }
 
 #[expect(
@@ -497,5 +500,20 @@ mod tests {
         for _ in 0..2 {
             assert!(open(&new, &none).is_ok());
         }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "moves files on purpose")]
+    fn the_owner_file_of_an_older_directory_is_read_and_written_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let (place, none) = (place(dir.path(), 5), BTreeMap::new());
+        let (owner, old) = (&place.dirs.groups_log_owner, dir.path().join("groups/member"));
+        assert!(open(&place, &none).is_ok());
+        std::fs::rename(owner, &old).unwrap();
+        assert!(open(&place, &none).is_ok() && owner.exists());
+        std::fs::remove_file(owner).unwrap();
+        remove_log(&place.dirs).unwrap();
+        assert!(is_used(&place.dirs));
+        assert!(matches!(open(&place, &none), Err(NotOpened::Lost(_))));
     }
 }
