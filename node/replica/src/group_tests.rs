@@ -245,6 +245,44 @@ async fn idle_groups_do_not_hold_back_the_log() {
     }
 }
 
+#[tokio::test]
+async fn a_closed_group_does_not_hold_back_the_log() {
+    const CLOSED: GroupId = GroupId(1);
+    const BUSY: GroupId = GroupId(2);
+    let home = tempfile::tempdir().unwrap();
+    let knobs = Knobs {
+        segment_bytes: 64 << 10,
+        snapshot_log_bytes: 4 << 20,
+        ..Knobs::default()
+    };
+    let (peer, value) = (free().await, "x".repeat(10_000));
+    for round in 0..3 {
+        let node = start_with(home.path(), ("n1", &peer), &[], false, knobs.clone()).await;
+        wait_for_status(&node, |status| status.role == Role::Leader).await;
+        let nodes = [node];
+        if round == 0 {
+            open(&nodes[0], CLOSED).await;
+            for number in 0..10 {
+                propose(&nodes, CLOSED, &format!("a{number}={value}")).await;
+            }
+        } else if round == 1 {
+            open(&nodes[0], BUSY).await;
+            for _ in 0..500 {
+                propose(&nodes, BUSY, &format!("b={value}")).await;
+            }
+            let log = bytes_in(&home.path().join("n1/groups/log"));
+            assert!(log < 3 << 20, "{log} bytes after 5,000,000 were written");
+        } else {
+            let machine = open(&nodes[0], CLOSED).await;
+            for key in ["a0", "a9"] {
+                assert_eq!(read(&nodes[0], CLOSED, &machine, key).await, value);
+            }
+        }
+        let [node] = nodes;
+        stop(node).await;
+    }
+}
+
 /// Writes a key of the control group on `node`, which leads it.
 async fn put(node: &Running, value: &str) {
     let put = Put {

@@ -61,9 +61,10 @@
 //! deletes segments at the front that hold nothing needed. It first writes again the small records
 //! in them that still count (the newest hard states, marks and genesis record), and the entries of
 //! groups that are so slow that they would keep segments alive for all. It names the groups that
-//! have too many entries for that: they need a snapshot. Then it updates the anchor, then it
-//! deletes the files. To read the entries of slow groups on another I/O thread, call
-//! [`Wal::slow_groups`], [`SlowGroups::read`] and [`Wal::trim_with`].
+//! have too many entries for that: they need a snapshot. If they take none, it writes their entries
+//! again when the log is several times as long. Then it updates the anchor, then it deletes the
+//! files. To read the entries of slow groups on another I/O thread, call [`Wal::slow_groups`],
+//! [`SlowGroups::read`] and [`Wal::trim_with`].
 //!
 //! A mark that empties a group's log (a snapshot from the leader that contradicts the log) is
 //! preceded by a [`Record::Restart`]: replaying a trimmed log could not detect the contradiction.
@@ -140,7 +141,8 @@ pub struct Options {
     /// At least 1. With more live segments than this, [`Wal::trim`] writes the entries of slow
     /// groups again instead of waiting for the groups, or names them in [`Trimmed::held_by`].
     pub segments_held_max: usize,
-    /// Most bytes of entries that one [`Wal::trim`] writes again for slow groups.
+    /// Most bytes of entries that one [`Wal::trim`] writes again for slow groups that are not
+    /// overdue.
     pub rewritten_bytes_max: u64,
 }
 

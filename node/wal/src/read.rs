@@ -11,6 +11,7 @@ use super::retention::EntryRange;
 use super::scan::{BatchLocation, read_segments};
 use super::{Error, Wal};
 use base::types::{GroupId, Index};
+use bytes::Bytes;
 use std::cell::Cell;
 
 /// A job that reads entries of one group.
@@ -70,16 +71,20 @@ fn data_bytes(entry: &Entry) -> u64 {
     (entry.data.len() + entry.context.len()) as u64
 }
 
-impl ReadJob {
-    /// The last entry to read.
-    pub(super) fn last(&self) -> Index {
-        self.last
+/// An entry that does not keep the memory of its batch, which has those of other groups, too.
+fn detached(entry: Entry) -> Entry {
+    Entry {
+        context: Bytes::copy_from_slice(&entry.context),
+        data: Bytes::copy_from_slice(&entry.data),
+        ..entry
     }
+}
 
+impl ReadJob {
     /// Reads the entries. They are consecutive and begin with the first one.
     pub fn run(self) -> Result<Vec<Entry>, Error> {
         let newest = self.ranges.last().map_or(0, |range| range.segment);
-        let (mut entries, bytes) = (Vec::new(), Cell::new(0));
+        let (mut entries, bytes) = (Vec::<Entry>::new(), Cell::new(0));
         let mut next = self.first;
         let mut visit = |batch: BatchLocation, record: Record| {
             if let Record::Entries {
@@ -95,10 +100,11 @@ impl ReadJob {
                     if (has_room || is_again) && self.is_valid(&entry, batch) {
                         // The newest batch counts, as after opening.
                         let place = usize::try_from(entry.index.0 - self.first.0);
-                        entries.truncate(place.unwrap_or(usize::MAX));
+                        let place = place.unwrap_or(usize::MAX).min(entries.len());
+                        let replaced = entries.drain(place..).map(|one| data_bytes(&one));
+                        bytes.set(bytes.get() - replaced.sum::<u64>() + data_bytes(&entry));
                         next = Index(entry.index.0 + 1);
-                        entries.push(entry);
-                        bytes.set(entries.iter().map(data_bytes).sum());
+                        entries.push(detached(entry));
                     }
                 }
             }
@@ -111,8 +117,11 @@ impl ReadJob {
 
     /// Whether the entry was not replaced later. In Raft, index and term identify an entry.
     fn is_valid(&self, entry: &Entry, batch: BatchLocation) -> bool {
-        self.ranges.iter().any(|range| {
-            (range.first..=range.last).contains(&entry.index.0)
+        let place = self
+            .ranges
+            .partition_point(|range| range.last < entry.index.0);
+        self.ranges.get(place).is_some_and(|range| {
+            range.first <= entry.index.0
                 && (range.term, range.segment) == (entry.term, batch.place.segment)
         })
     }

@@ -28,6 +28,8 @@ pub(super) struct SlowGroup {
     pub(super) entries: (Index, Index),
     /// These entries have at least so many bytes.
     pub(super) bytes_min: u64,
+    /// Oldest segment with one of them.
+    pub(super) segment: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -292,6 +294,7 @@ impl Retention {
                 group: *id,
                 entries: (Index(first), Index(last)),
                 bytes_min: whole.map(|range| range.bytes_min).sum(),
+                segment: one.oldest_needed()?,
             })
         };
         slow.filter_map(describe).collect()

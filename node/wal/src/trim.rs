@@ -6,12 +6,25 @@
 //!
 //! Entries of slow groups must be read for that. [`SlowGroups::read`] does it without access to the
 //! log, on another I/O thread, and reads only the segments that have them.
+//!
+//! A group with long entries is asked for a snapshot first. It may never take one: it is closed, or
+//! waits for its state. So its entries are written again, too, when they are *overdue*: the log
+//! after them is [`OVERDUE_FACTOR`] times as long as the entries of all slow groups. This bounds
+//! the log by what it needs, and the bytes written again by a share of the new ones.
 
 use super::read::ReadJob;
+use super::retention::SlowGroup;
 use super::segment::{self, Prepared, Segment};
 use super::{Entry, Error, Record, Wal};
-use base::types::GroupId;
+use base::types::{GroupId, Index};
 use std::io;
+
+/// Entries of any length are written again when the log after them has this multiple of the bytes
+/// that all slow groups need, besides twice `Options::segments_held_max`.
+const OVERDUE_FACTOR: u64 = 4;
+
+/// One trim takes no further overdue group when it has entries for so many segments.
+const OVERDUE_SEGMENTS_MAX: u64 = 4;
 
 /// Result of a trim.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,7 +37,7 @@ pub struct Trimmed {
     /// groups.
     pub rewritten: usize,
     /// Groups that keep old segments alive, and whose entries are too long to be written again.
-    /// Until each of them has a new snapshot, the log grows.
+    /// The log grows until each of them has a new snapshot, or is overdue.
     pub held_by: Vec<GroupId>,
 }
 
@@ -32,48 +45,61 @@ pub struct Trimmed {
 #[derive(Debug, Default)]
 pub struct SlowGroups {
     /// Jobs that read the entries which may be short enough to be written again.
-    jobs: Vec<(GroupId, ReadJob)>,
+    jobs: Vec<(SlowGroup, ReadJob)>,
+    /// Jobs that read overdue entries, oldest first.
+    overdue: Vec<(SlowGroup, ReadJob)>,
     /// Groups with longer entries.
     too_long: Vec<GroupId>,
-    /// Most bytes to write again.
-    bytes_max: u64,
+    /// Most bytes to write again, of short and of overdue entries.
+    bytes_max: (u64, u64),
 }
 
 impl SlowGroups {
     /// Whether there is nothing to read.
     pub fn is_empty(&self) -> bool {
-        self.jobs.is_empty()
+        self.jobs.is_empty() && self.overdue.is_empty()
     }
 
     /// Leaves these entries where they are, until a later trim.
     pub fn without_reading(self) -> SlowEntries {
         SlowEntries {
-            entries: Vec::new(),
             held_by: self.too_long,
+            ..SlowEntries::default()
         }
     }
 
     /// Reads the entries. Needs no access to the log.
     pub fn read(self) -> SlowEntries {
         let mut found = SlowEntries {
-            entries: Vec::new(),
             held_by: self.too_long,
+            ..SlowEntries::default()
         };
-        let mut budget = self.bytes_max;
-        for (group, job) in self.jobs {
-            let last = job.last();
-            // If they cannot be read, the group holds the log until its next snapshot.
-            let entries = job.run().unwrap_or_default();
-            let bytes = entries.iter().map(entry_bytes).sum::<u64>();
-            if entries.last().map(|entry| entry.index) != Some(last) || bytes > budget {
-                found.held_by.push(group);
-            } else {
-                budget -= bytes;
-                found.entries.push((group, entries));
-            }
-        }
+        found.entries = read_within(self.jobs, self.bytes_max.0, &mut found.held_by);
+        found.overdue = read_within(self.overdue, self.bytes_max.1, &mut found.held_by);
         found
     }
+}
+
+/// Reads the entries of groups, as long as they fit into `budget`. Adds the others to `held_by`.
+fn read_within(
+    jobs: Vec<(SlowGroup, ReadJob)>,
+    mut budget: u64,
+    held_by: &mut Vec<GroupId>,
+) -> Vec<(GroupId, Vec<Entry>)> {
+    let mut found = Vec::new();
+    for (slow, job) in jobs {
+        // If they cannot be read, the group holds the log until its next snapshot.
+        let read = (slow.bytes_min <= budget).then(|| job.run().ok());
+        let entries = read.flatten().unwrap_or_default();
+        let bytes = entries.iter().map(entry_bytes).sum::<u64>();
+        if entries.last().map(|entry| entry.index) != Some(slow.entries.1) || bytes > budget {
+            held_by.push(slow.group);
+        } else {
+            budget -= bytes;
+            found.push((slow.group, entries));
+        }
+    }
+    found
 }
 
 /// What [`SlowGroups::read`] has found.
@@ -81,6 +107,8 @@ impl SlowGroups {
 pub struct SlowEntries {
     /// All needed entries of some groups.
     entries: Vec<(GroupId, Vec<Entry>)>,
+    /// The same for overdue groups.
+    overdue: Vec<(GroupId, Vec<Entry>)>,
     held_by: Vec<GroupId>,
 }
 
@@ -94,15 +122,16 @@ impl Wal {
     /// the log as it was.
     pub fn trim(&mut self) -> Result<Trimmed, Error> {
         self.sync()?;
-        let slow = self.slow_groups().read();
+        let slow = self.slow_groups(u64::MAX).read();
         self.trim_with(slow)
     }
 
     /// The groups whose entries must be read before [`Wal::trim_with`]. Everything must be synced.
-    pub fn slow_groups(&self) -> SlowGroups {
+    /// Overdue entries may use `space_bytes` of the disk.
+    pub fn slow_groups(&self, space_bytes: u64) -> SlowGroups {
         let bytes_max = self.options.rewritten_bytes_max;
         let mut slow = SlowGroups {
-            bytes_max,
+            bytes_max: (bytes_max, space_bytes),
             ..SlowGroups::default()
         };
         let keep = self
@@ -113,33 +142,85 @@ impl Wal {
         let Some(keep) = keep.filter(|keep| *keep > 0 && self.retention.has_many_groups()) else {
             return slow;
         };
-        for one in self.retention.slow_groups(self.segments[keep].number) {
-            if one.bytes_min > bytes_max {
-                slow.too_long.push(one.group);
-            } else if let Ok(Some(job)) = self.read_job(one.group, one.entries, bytes_max + 1) {
-                // Without a file descriptor for it, a later trim does it.
-                slow.jobs.push((one.group, job));
+        let groups = self.retention.slow_groups(self.segments[keep].number);
+        let overdue = self.overdue_groups(&groups, space_bytes);
+        // Without a file descriptor for a job, a later trim does it.
+        let job = |one: SlowGroup, bytes_max: u64| {
+            let job = self.read_job(one.group, one.entries, bytes_max.saturating_add(1));
+            Some((one, job.ok()??))
+        };
+        for one in groups.into_iter().filter(|one| !overdue.contains(one)) {
+            match one.bytes_min > bytes_max {
+                true => slow.too_long.push(one.group),
+                false => slow.jobs.extend(job(one, bytes_max)),
             }
         }
+        let jobs = overdue.into_iter().filter_map(|one| job(one, space_bytes));
+        slow.overdue = jobs.collect();
         slow
     }
 
+    /// The overdue ones of `slow` that this trim writes again, oldest first.
+    fn overdue_groups(&self, slow: &[SlowGroup], space_bytes: u64) -> Vec<SlowGroup> {
+        let segment_bytes = self.options.segment_bytes;
+        let needed = slow.iter().map(|one| one.bytes_min).sum::<u64>();
+        let age_max = 2 * self.options.segments_held_max as u64
+            + (needed * OVERDUE_FACTOR).div_ceil(segment_bytes);
+        let newest = self.segments.back().map_or(0, |one| one.number);
+        let mut overdue = slow.to_vec();
+        overdue.retain(|one| newest - one.segment > age_max && one.bytes_min <= space_bytes);
+        overdue.sort_by_key(|one| one.segment);
+        let mut bytes = 0;
+        overdue.retain(|one| {
+            let fits = bytes < OVERDUE_SEGMENTS_MAX * segment_bytes;
+            bytes += one.bytes_min;
+            fits
+        });
+        overdue
+    }
+
+    /// Adds the entries that `group` has got since `entries` were read. Otherwise a group that gets
+    /// entries all the time would always be left to the next trim.
+    fn read_later_entries(&self, group: GroupId, entries: &mut Vec<Entry>) {
+        let Some(last) = entries.last() else { return };
+        let read = self.retention.locate(group, last.index, last.index);
+        if read.first().is_none_or(|range| range.term != last.term) {
+            return;
+        }
+        let later = (Index(last.index.0 + 1), Index(u64::MAX));
+        if let Ok(Some(job)) = self.read_job(group, later, u64::MAX) {
+            entries.extend(job.run().unwrap_or_default());
+        }
+    }
+
+    /// Writes all needed entries of a group again, as one batch: replayed, the first ones replace
+    /// all later ones. False if they are not the group's entries any more.
+    fn rewrite_entries(&mut self, group: GroupId, mut entries: Vec<Entry>) -> Result<bool, Error> {
+        self.retention.keep_needed(group, &mut entries);
+        if entries.is_empty() {
+            return Ok(false);
+        }
+        let record = Record::Entries { group, entries };
+        let segment = self.rewrite_records(std::slice::from_ref(&record))?;
+        if let Record::Entries { entries, .. } = &record {
+            self.retention.entries_rewritten(group, entries, segment);
+        }
+        Ok(true)
+    }
+
     /// Like [`Wal::trim`], with entries that were read before. Groups that have changed since are
-    /// left to the next trim.
+    /// left to the next trim. Everything must be synced.
     pub fn trim_with(&mut self, slow: SlowEntries) -> Result<Trimmed, Error> {
         self.check_not_poisoned()?;
         let (mut moved, held_by) = (0, slow.held_by);
-        for (group, mut entries) in slow.entries {
-            self.retention.keep_needed(group, &mut entries);
-            if entries.is_empty() {
-                continue;
-            }
-            let record = Record::Entries { group, entries };
-            let segment = self.rewrite_records(std::slice::from_ref(&record))?;
-            if let Record::Entries { entries, .. } = &record {
-                self.retention.entries_rewritten(group, entries, segment);
-            }
-            moved += 1;
+        for (group, mut entries) in slow.overdue {
+            self.read_later_entries(group, &mut entries);
+            let rewritten = self.rewrite_entries(group, entries);
+            self.payload = Vec::new(); // It may be far larger than other batches.
+            moved += usize::from(rewritten?);
+        }
+        for (group, entries) in slow.entries {
+            moved += usize::from(self.rewrite_entries(group, entries)?);
         }
         let Some(first) = self.first_to_keep() else {
             return Ok(Trimmed {

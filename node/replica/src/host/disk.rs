@@ -269,6 +269,12 @@ impl Host {
         low + low / 2 + *self.shared.reserved_bytes.borrow()
     }
 
+    /// Disk space for a copy of entries that hold back a log, bytes. The trim frees more than that.
+    pub(super) fn space_for_trim(&self) -> u64 {
+        let least = self.shared.knobs.disk_low_bytes / 2;
+        self.disk.free.unwrap_or(u64::MAX).saturating_sub(least)
+    }
+
     /// Whether there is space for entries of groups besides the control group.
     pub(super) fn accepts_entries(&self) -> bool {
         self.disk

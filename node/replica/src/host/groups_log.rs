@@ -507,7 +507,10 @@ mod tests {
     fn the_owner_file_of_an_older_directory_is_read_and_written_again() {
         let dir = tempfile::tempdir().unwrap();
         let (place, none) = (place(dir.path(), 5), BTreeMap::new());
-        let (owner, old) = (&place.dirs.groups_log_owner, dir.path().join("groups/member"));
+        let (owner, old) = (
+            &place.dirs.groups_log_owner,
+            dir.path().join("groups/member"),
+        );
         assert!(open(&place, &none).is_ok());
         std::fs::rename(owner, &old).unwrap();
         assert!(open(&place, &none).is_ok() && owner.exists());

@@ -322,11 +322,13 @@ impl LogWriter {
     }
 
     /// Removes entries of `group` up to `index`, which a snapshot covers, and segments that are no
-    /// longer needed. No append waits until the entries of slow groups in them are read.
+    /// longer needed. No append waits until the entries of slow groups in them are read. Long
+    /// entries that are written again may use `space_bytes` of the disk.
     pub(crate) fn release(
         &self,
         group: GroupId,
         index: Index,
+        space_bytes: u64,
     ) -> BoxFuture<'static, Result<LogTrimmed, String>> {
         let (wal, io_thread) = (Arc::clone(&self.wal), self.io_thread.clone());
         let spare_thread = self.spare_thread.clone();
@@ -335,7 +337,7 @@ impl LogWriter {
         let begun = self.io_thread.run(move || {
             let mut wal = lock(&log);
             wal.release(group, index);
-            let slow = wal.slow_groups();
+            let slow = wal.slow_groups(space_bytes);
             let must_read = !slow.is_empty() && !is_moving.swap(true, Ordering::Relaxed);
             Ok::<_, String>(match must_read {
                 true => Begun::Reads(slow, is_moving),

@@ -10,6 +10,7 @@ mod damage;
 mod facts;
 mod fixture;
 mod model;
+mod overdue;
 
 use super::*;
 use base::types::{ClusterId, Incarnation, NodeId, Term};

@@ -1,0 +1,118 @@
+//! Tests of groups that never release their entries.
+
+use super::*;
+
+/// The only group that releases its entries.
+const BUSY: u64 = 0;
+
+/// Writes and releases the entry `index` of the busy group: a quarter of a segment.
+fn write_busy(wal: &mut Wal, index: u64) {
+    let records = [entries(BUSY, index, 1, 1, 700), mark(BUSY, index, 1)];
+    wal.append_and_sync(&records).unwrap();
+    wal.release(GroupId(BUSY), Index(index));
+}
+
+/// A log whose group 5 has a vote and entries for three segments, the last two of a later term.
+fn log_with_closed_group(path: &Path) -> (Wal, GroupLog) {
+    let (mut wal, _) = open(path);
+    for index in 1..=12 {
+        wal.append_and_sync(&[entries(5, index, 1, 1, 700)])
+            .unwrap();
+    }
+    let records = [
+        mark(5, 3, 1),
+        entries(5, 11, 2, 2, 700),
+        hard_state(5, 2, 9),
+    ];
+    wal.append_and_sync(&records).unwrap();
+    drop(wal);
+    let (wal, mut recovered) = open(path);
+    (wal, recovered.groups.remove(&GroupId(5)).unwrap())
+}
+
+/// The same, after enough other entries that those of the group are overdue.
+fn overdue_log(path: &Path) -> (Wal, GroupLog) {
+    let (mut wal, closed) = log_with_closed_group(path);
+    (1..=80).for_each(|index| write_busy(&mut wal, index));
+    (wal, closed)
+}
+
+#[test]
+fn a_closed_group_keeps_everything_and_does_not_hold_back_the_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut wal, closed) = log_with_closed_group(dir.path());
+    for index in 1..=400 {
+        write_busy(&mut wal, index);
+        wal.trim().unwrap();
+        assert!(wal.stats().segments <= 20, "{:?}", wal.stats());
+    }
+    let written = wal.stats().last_segment;
+    assert!(written < 140, "{written} segments for 104 of new entries");
+    drop(wal);
+    assert_eq!(open(dir.path()).1.groups[&GroupId(5)], closed);
+}
+
+/// Each trim has the budget for the short entries of only one group.
+#[test]
+fn no_short_group_waits_for_ever_for_its_turn() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut wal, _) = open(dir.path());
+    for group in 1..=4 {
+        wal.append_and_sync(&[entries(group, 1, 2, 1, 700)])
+            .unwrap();
+    }
+    for index in 1..=400 {
+        write_busy(&mut wal, index);
+        if index % 20 == 0 {
+            wal.trim().unwrap();
+        }
+    }
+    assert!(wal.stats().segments <= 20, "{:?}", wal.stats());
+    drop(wal);
+    let (_, recovered) = open(dir.path());
+    (1..=4).for_each(|group| assert_eq!(indexes(&recovered, group), [1, 2]));
+}
+
+#[test]
+fn overdue_entries_are_moved_with_those_that_arrive_while_they_are_read() {
+    // Appended, or in place of the last one that was read.
+    for (first, is_moved) in [(13, true), (12, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut wal, mut expected) = overdue_log(dir.path());
+        let read = wal.slow_groups(u64::MAX).read();
+        wal.append_and_sync(&[entries(5, first, 2, 3, 10)]).unwrap();
+        assert_eq!(wal.trim_with(read).unwrap().segments > 20, is_moved);
+        drop(wal);
+        expected.entries.retain(|entry| entry.index.0 < first);
+        expected
+            .entries
+            .extend([entry(first, 3, 10), entry(first + 1, 3, 10)]);
+        assert_eq!(open(dir.path()).1.groups[&GroupId(5)], expected);
+    }
+}
+
+#[test]
+fn overdue_entries_stay_if_the_disk_has_no_space_for_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut wal, _) = overdue_log(dir.path());
+    let read = wal.slow_groups(SEGMENT).read();
+    let trimmed = wal.trim_with(read).unwrap();
+    assert_eq!((trimmed.segments, trimmed.held_by), (0, vec![GroupId(5)]));
+}
+
+/// The copy is a chain of batches, one in each new segment.
+#[test]
+fn a_crash_while_overdue_entries_are_moved_loses_none() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut wal, closed) = overdue_log(dir.path());
+    let (mut crashed, last) = (image(dir.path()), wal.stats().last_segment);
+    wal.trim().unwrap();
+    let (after, newest) = (image(dir.path()), wal.stats().last_segment);
+    drop(wal);
+    assert!(newest >= last + 3);
+    for name in (last + 1..=newest).map(segment::name) {
+        crashed.insert(name.clone(), after[&name].clone());
+        restore(dir.path(), &crashed);
+        assert_eq!(open(dir.path()).1.groups[&GroupId(5)], closed, "{name}");
+    }
+}
