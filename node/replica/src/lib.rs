@@ -56,6 +56,8 @@ mod group_tests;
 pub mod groups;
 mod host;
 mod join_certificate;
+#[cfg(test)]
+mod large_state_tests;
 mod level;
 #[cfg(test)]
 mod level_tests;

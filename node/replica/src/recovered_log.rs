@@ -2,10 +2,46 @@
 
 use crate::host::log_writer::{from_wal, hard_state_from_wal};
 use crate::raft::Log;
-use base::types::{Index, Term};
+use base::types::{CONTROL_GROUP, Index, Term};
 use raft::eraftpb::{ConfState, HardState};
 use store::snapshot;
-use wal::GroupLog;
+use wal::{GroupLog, SkippedEntry, Wal};
+
+/// The log of the control group. If it is long, only its last entries are in memory at first.
+pub(crate) struct ControlLog<'a> {
+    pub(crate) wal: &'a Wal,
+    pub(crate) group: GroupLog,
+    /// The entries right before those in `group`.
+    pub(crate) skipped: Vec<SkippedEntry>,
+}
+
+impl ControlLog<'_> {
+    /// Reads the entries from `from` on into memory. Blocks on the disk.
+    pub(crate) fn load_from(&mut self, from: Index) -> Result<(), String> {
+        let end = self.group.entries.first().map_or(0, |first| first.index.0);
+        let count = end.saturating_sub(from.0).min(self.skipped.len() as u64);
+        if count == 0 {
+            return Ok(());
+        }
+        let range = (Index(end - count), Index(end - 1));
+        let job = self.wal.read_job(CONTROL_GROUP, range, u64::MAX);
+        let read = job.and_then(|job| job.map(wal::ReadJob::run).transpose());
+        let mut entries = read.map_err(|error| error.to_string())?.unwrap_or_default();
+        if entries.len() as u64 != count {
+            let missing = range.0.0 + entries.len() as u64;
+            return Err(format!("entry {missing} of the log cannot be read again"));
+        }
+        self.skipped.truncate(self.skipped.len() - entries.len());
+        entries.append(&mut self.group.entries);
+        self.group.entries = entries;
+        Ok(())
+    }
+
+    /// As [`build_log`]. The entry `applied` must be in memory, unless all are.
+    pub(crate) fn build(self, applied: (Index, Term), conf: ConfState) -> Log {
+        build_with_skipped(&self.skipped, self.group, applied, conf)
+    }
+}
 
 /// Last entry of the log, or the last one that a snapshot covers.
 pub(crate) fn last_index(group: &GroupLog) -> Index {
@@ -35,6 +71,15 @@ pub(crate) fn continues_snapshot(group: &GroupLog, snapshot: &snapshot::Meta) ->
 
 /// The log as Raft reads it. The state is at entry `applied`, with the configuration `conf`.
 pub(crate) fn build_log(group: GroupLog, applied: (Index, Term), conf: ConfState) -> Log {
+    build_with_skipped(&[], group, applied, conf)
+}
+
+fn build_with_skipped(
+    skipped: &[SkippedEntry],
+    group: GroupLog,
+    applied: (Index, Term),
+    conf: ConfState,
+) -> Log {
     let (mark, last) = (group.snapshot.unwrap_or_default(), last_index(&group));
     let mut hard_state = group
         .hard_state
@@ -46,15 +91,19 @@ pub(crate) fn build_log(group: GroupLog, applied: (Index, Term), conf: ConfState
         .min(last.0);
     // Entries below the mark help followers that lag a little. The first of them becomes the base,
     // unless the state still needs it.
-    let base = match group.entries.first() {
-        Some(first) if first.index.0 == applied.0.0 + 1 => applied,
-        Some(first) if first.index <= mark.index => (first.index, first.term),
+    let first = group.entries.first().map(|first| {
+        let index = Index(first.index.0 - skipped.len() as u64);
+        (index, skipped.first().map_or(first.term, |one| one.term))
+    });
+    let base = match first {
+        Some((index, _)) if index.0 == applied.0.0 + 1 => applied,
+        Some(first) if first.0 <= mark.index => first,
         _ => (mark.index, mark.term),
     };
-    let entries = group
-        .entries
-        .into_iter()
-        .filter(|entry| entry.index > base.0)
-        .map(from_wal);
-    Log::new(base, entries, hard_state, conf)
+    let mut log = Log::new(base, [], hard_state, conf);
+    let skipped = skipped.iter().skip(usize::from(first == Some(base)));
+    log.append_released(skipped.map(|one| (one.term, one.payload_bytes)));
+    let entries = group.entries.into_iter();
+    log.append(entries.filter(|entry| entry.index > base.0).map(from_wal));
+    log
 }

@@ -19,7 +19,7 @@ use super::datadir::{
 };
 use crate::host::groups_log;
 use crate::raft::Log;
-use crate::recovered_log::{build_log, continues_snapshot, last_index, term_at};
+use crate::recovered_log::{ControlLog, continues_snapshot, last_index, term_at};
 use base::types::{CONTROL_GROUP, ClusterOrigin, GroupId, Incarnation, Index, NodeId, Term};
 use handle::Request;
 use prost::Message;
@@ -154,10 +154,18 @@ pub(crate) async fn start_up(
         let (dirs, name) = (dirs.clone(), shared.config.name.clone());
         let alone = is_single_node(&shared.config);
         let level_max = shared.knobs.feature_level_max;
+        // Far more than the store keeps only in memory, so that it needs no earlier entries.
+        let tail_bytes = shared.knobs.snapshot_log_bytes * 2;
         wal_thread
             .run(move || {
                 crate::level::check(&dirs, level_max)?;
-                open(&dirs, &name, options, fresh_incarnation, alone)
+                open(
+                    &dirs,
+                    &name,
+                    (options, tail_bytes),
+                    fresh_incarnation,
+                    alone,
+                )
             })
             .await
     }
@@ -267,7 +275,7 @@ impl From<String> for RecoveryError {
 fn open(
     dirs: &Dirs,
     name: &str,
-    options: wal::Options,
+    (options, tail_bytes): (wal::Options, u64),
     fresh_incarnation: Incarnation,
     alone: bool,
 ) -> Result<OpenedDir, String> {
@@ -275,7 +283,7 @@ fn open(
     snapshot::prepare(&dirs.snapshots).map_err(|error| error.to_string())?;
     let noted = file.as_ref().map(|file| file.name.as_str());
     check_owner(dirs, name, noted)?;
-    let opened = Wal::open(&dirs.wal, options);
+    let opened = Wal::open_with_tail(&dirs.wal, options, CONTROL_GROUP, tail_bytes);
     sync_dir(&dirs.root).map_err(|error| format!("syncing {}: {error}", dirs.root.display()))?;
     let unusable_log = file.as_ref().and_then(|file| file.unusable_log);
     let loss = match opened {
@@ -470,9 +478,12 @@ pub(crate) fn recover(
     let founding =
         BootstrapRecord::decode(genesis.extra.clone()).map_err(|error| error.to_string())?;
     rename_foreign_snapshots(dirs, &genesis, journal)?;
-    let group = recovered.groups.remove(&CONTROL_GROUP).unwrap_or_default();
-    let last = last_index(&group);
-    let store = open_store(dirs, knobs, &genesis, &founding, &group, last, journal)?;
+    let mut log = ControlLog {
+        wal: &wal,
+        group: recovered.groups.remove(&CONTROL_GROUP).unwrap_or_default(),
+        skipped: recovered.skipped,
+    };
+    let store = open_store(dirs, knobs, &genesis, &founding, &mut log, journal)?;
     let words = |error: base::view::Error| error.to_string();
     let position = state::applied(&store).map_err(words)?.unwrap_or_default();
     let meta = state::meta(&store).map_err(words)?;
@@ -483,9 +494,9 @@ pub(crate) fn recover(
     let conf = meta
         .as_ref()
         .map_or_else(ConfState::default, |meta| meta.conf.clone());
-    let term = group.hard_state.unwrap_or_default().term;
+    let term = log.group.hard_state.unwrap_or_default().term;
     let applied = (Index(position.index), Term(position.term));
-    let log = build_log(group, applied, conf);
+    let log = log.build(applied, conf);
     // A node that has joined and has no state yet must accept a leader that joined later, or it
     // never gets a state.
     let newest = founding.members.iter().map(|one| one.id).max();
@@ -512,17 +523,21 @@ fn open_store(
     knobs: &base::knobs::Knobs,
     genesis: &wal::Genesis,
     founding: &BootstrapRecord,
-    group: &GroupLog,
-    last: Index,
+    log: &mut ControlLog<'_>,
     journal: &rt::Journal,
 ) -> Result<Store, RecoveryError> {
-    let mark = group.snapshot.unwrap_or_default();
+    let (mark, last) = (
+        log.group.snapshot.unwrap_or_default(),
+        last_index(&log.group),
+    );
     let reason = match Store::open(&dirs.store, knobs) {
         Ok(store) => {
             if let Some(reason) = find_lost_entries(dirs, &store, genesis, last)? {
                 return Err(RecoveryError::Lost(reason));
             }
-            match check_store(&store, genesis, group, last) {
+            let applied = state::applied(&store).ok().flatten().unwrap_or_default();
+            log.load_from(Index(applied.index))?;
+            match check_store(&store, genesis, &log.group, last) {
                 Ok(()) => return Ok(store),
                 Err(reason) => reason,
             }
@@ -535,6 +550,8 @@ fn open_store(
     if last > BOOTSTRAP_POSITION.0 {
         journal.record(Event::StoreRebuilt { reason });
     }
+    log.load_from(Index(0))?;
+    let group = &log.group;
     let create = || Store::create(&dirs.store, knobs).map_err(|error| error.to_string());
     if mark.index == Index(0) {
         return Ok(create()?);

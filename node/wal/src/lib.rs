@@ -77,7 +77,7 @@
 //!
 //! `sector` and `record` (encoding), `retention` (which records are still needed), `scan` (reading
 //! and damage detection), `recover` (opening), this file (writing), `read` (reading entries back),
-//! `trim`, `anchor`, `segment`, `disk`, `inspect`.
+//! `trim`, `tail`, `anchor`, `segment`, `disk`, `inspect`.
 //!
 //! # Caveats
 //!
@@ -88,7 +88,7 @@
 //! - Two damaged places can hide each other in rare cases (both anchor slots stale and the newest
 //!   segment missing).
 //! - Opening reads the whole log and keeps all entries in memory; entries share the memory of their
-//!   batch.
+//!   batch. [`Wal::open_with_tail`] keeps only the last ones.
 //! - One call of `append` is encoded in memory as a whole, twice (payload and sectors), and the
 //!   buffers are kept.
 //! - On a full disk, `trim` may need a segment for the records it writes again, and then fails with
@@ -107,6 +107,7 @@ mod retention;
 mod scan;
 mod sector;
 mod segment;
+mod tail;
 mod trim;
 
 #[cfg(test)]
@@ -117,6 +118,7 @@ pub use read::ReadJob;
 pub use record::{DecodeError, Entry, Genesis, HardState, Record, SnapshotMark, decode, encode};
 pub use recover::{GroupLog, Recovered};
 pub use segment::{Spare, SpareJob};
+pub use tail::SkippedEntry;
 pub use trim::{SlowEntries, SlowGroups, Trimmed};
 
 use anchor::{Anchor, Claim};
@@ -472,6 +474,15 @@ impl Wal {
             synced: Batch(self.synced),
             syncs: self.syncs,
         }
+    }
+
+    /// The snapshot mark of `group`, and the bytes that the log has at least after that entry.
+    pub fn bytes_after_mark(&self, group: GroupId) -> (Index, u64) {
+        let (mark, segment) = self.retention.segment_after_mark(group);
+        let newest = self.segments.back().map_or(0, |one| one.number);
+        let whole = segment.and_then(|segment| newest.checked_sub(segment + 1));
+        let bytes = |whole| whole * self.options.segment_bytes + self.tail * SECTOR as u64;
+        (mark, whole.map_or(0, bytes))
     }
 
     /// Ends the use of the log, because its directory will be opened again. Every later call fails.

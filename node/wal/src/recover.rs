@@ -16,6 +16,7 @@ use super::retention::{Effect, Retention};
 use super::scan::{BatchLocation, Position, Scan, scan};
 use super::sector::SECTOR;
 use super::segment::{self, Prepared, Segment, TEMPORARY_SUFFIX};
+use super::tail::{SkippedEntry, Tail};
 use super::{Damage, DamagedLog, Error, Options, RecoveryStatus, Wal};
 use base::types::GroupId;
 use std::collections::VecDeque;
@@ -30,7 +31,8 @@ pub struct GroupLog {
     pub hard_state: Option<HardState>,
     /// Newest snapshot mark. A snapshot file with this index and term must exist.
     pub snapshot: Option<SnapshotMark>,
-    /// Entries, consecutive. The first index is at most one above the mark.
+    /// Entries, consecutive. The first index is at most one above the mark, unless there are
+    /// [`Recovered::skipped`] ones.
     pub entries: Vec<record::Entry>,
 }
 
@@ -41,6 +43,8 @@ pub struct Recovered {
     pub genesis: Option<Genesis>,
     /// All groups that were ever written, except those that were removed.
     pub groups: BTreeMap<GroupId, GroupLog>,
+    /// After [`Wal::open_with_tail`], the entries of its group right before those in `groups`.
+    pub skipped: Vec<SkippedEntry>,
     /// `Clean` or `TornTail`. A damaged log is reported as [`Error::Damaged`].
     pub verdict: RecoveryStatus,
     /// Number of live segments.
@@ -104,15 +108,33 @@ impl Wal {
     /// Opens the log in `path`, or creates one. A damaged log is left unchanged and reported as
     /// [`Error::Damaged`]. No [`Wal`] exists for it, so nothing can be written to it.
     pub fn open(path: &Path, options: Options) -> Result<(Wal, Recovered), Error> {
+        Wal::open_with_tail(path, options, GroupId(0), u64::MAX)
+    }
+
+    /// Like [`Wal::open`], for a log that may not fit into memory. Of `group` it returns only the
+    /// last entries: at least `tail_bytes`, and about twice as many at most. All are checked.
+    pub fn open_with_tail(
+        path: &Path,
+        options: Options,
+        group: GroupId,
+        tail_bytes: u64,
+    ) -> Result<(Wal, Recovered), Error> {
         options.validate()?;
         let dir = Dir::open_or_create(path).map_err(Error::reading("the log's directory"))?;
         let mut replay = Replay::default();
-        let found = scan(&dir, &mut |batch, record| replay.apply(batch, record))?;
+        let mut tail = Tail::new(group, tail_bytes);
+        let found = scan(&dir, &mut |batch, record| {
+            let added = tail.bytes_of(&record);
+            replay.apply(batch, record)?;
+            tail.update(added, &mut replay.groups);
+            Ok(())
+        })?;
         let found = check_damage(found, &mut replay)?;
         let wal = repair(dir, options, &found, replay.retention).map_err(Error::repairing)?;
         let recovered = Recovered {
             genesis: replay.genesis,
             groups: replay.groups,
+            skipped: tail.into_skipped(),
             verdict: found.verdict,
             segments: wal.segments.len(),
             bytes: wal.segments.iter().map(|one| one.bytes).sum(),

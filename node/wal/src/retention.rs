@@ -277,6 +277,17 @@ impl Retention {
             .collect()
     }
 
+    /// The last entry of `group` that a snapshot covers, and the segment of the next one.
+    pub(super) fn segment_after_mark(&self, group: GroupId) -> (Index, Option<u64>) {
+        let Some(group) = self.groups.get(&group) else {
+            return (Index(0), None);
+        };
+        let mark = group.snapshot_index();
+        let place = group.ranges.partition_point(|range| range.last <= mark);
+        let next = group.ranges.get(place);
+        (Index(mark), next.map(|range| range.segment))
+    }
+
     /// Whether one group could keep segments alive that others do not need.
     pub(super) fn has_many_groups(&self) -> bool {
         let groups = self.groups.values();

@@ -58,6 +58,8 @@ pub(crate) enum Question {
     Everything,
     /// What a crash would leave of the state, so that the log can become shorter.
     Durable,
+    /// The same, and everything that is applied becomes durable soon.
+    Flush,
 }
 
 /// A lease that was granted, renewed or ended.
@@ -359,6 +361,11 @@ impl ControlState {
             }
             // Part of every answer.
             Question::Durable => self.finish(false, applied),
+            Question::Flush => {
+                Self::seal(self.store_or_error()?)?;
+                self.start_flush();
+                self.finish(false, applied)
+            }
             Question::Everything => {
                 applied.changes.fleet = Some(self.fleet()?);
                 self.finish(true, applied)

@@ -26,7 +26,7 @@ use crate::host::applier::{ApplyTask, lock};
 use crate::host::group::Group;
 use crate::host::group_set::GroupSet;
 use crate::raft::Core;
-use crate::replica::{Answer, Effect, Input, Notice};
+use crate::replica::{Answer, DiskReport, Effect, Input, Notice};
 use base::error::{Error, Leader};
 use base::types::{CONTROL_GROUP, NodeId, Revision, Role, Term};
 use control_state::{Changes, ControlState, Question};
@@ -187,6 +187,14 @@ impl Control {
     /// Asks the state machine; the answer follows the entries that are queued now.
     fn ask(&mut self, question: Question) {
         self.group.applier.push(ApplyTask::Answer(question));
+    }
+
+    /// Handles a check of the disk.
+    pub(crate) fn on_disk_checked(&mut self, host: &mut Host, report: DiskReport) {
+        self.step(host, Input::DiskChecked(report));
+        if self.group.replica.must_flush() {
+            self.ask(Question::Flush);
+        }
     }
 
     /// Removes the older snapshot, and the log that it needs.

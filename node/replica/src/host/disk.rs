@@ -9,6 +9,7 @@
 use super::Host;
 use super::event_loop::TaskResult;
 use crate::datadir::Dirs;
+use crate::replica::DiskReport;
 use base::knobs::Profile;
 use rt::{Event, Instant};
 use std::time::Duration;
@@ -26,6 +27,10 @@ const RECLAIM_SHARE: u32 = 2;
 /// Checks of the disk for which a node waits until no more records are deleted, before it frees
 /// their space.
 const RECLAIM_CHECKS_MAX: u32 = 10;
+
+/// The log of a large state may be long while the spare space has this multiple of
+/// `Knobs::disk_low_bytes`. Writes go on during the snapshot that shortens it.
+const LONG_LOG_FACTOR: u64 = 4;
 
 /// Use of a disk, bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -194,6 +199,18 @@ impl Host {
             self.disk.next_removal = now.plus(RECLAIM_PAUSE);
         }
         must_remove
+    }
+
+    /// What the control group uses of the disk.
+    pub(super) fn disk_report(&self, found: DiskUse) -> DiskReport {
+        let (marked, log_bytes) = self.writer.control_bytes_after_mark();
+        let least = (self.shared.knobs.disk_low_bytes).saturating_mul(LONG_LOG_FACTOR);
+        DiskReport {
+            state_bytes: found.state,
+            marked,
+            log_bytes,
+            is_short: found.spare() < least,
+        }
     }
 
     /// Handles a write that failed because the disk is full.

@@ -14,7 +14,7 @@ use crate::control::{Control, PendingRequest};
 use crate::datadir::Dirs;
 use crate::groups::GroupRequest;
 use crate::host::applier::{Applier, Batch};
-use crate::replica::{self, Input, Replica};
+use crate::replica::{self, DiskReport, Input, Replica};
 use crate::startup::StartupState;
 use crate::{Ended, Shared};
 use base::error::{Code, Error};
@@ -113,7 +113,15 @@ impl EventLoop {
         };
         let process_start = format!("process start {:?} {}", now, clock.wall_ms());
         let process_start = rngs.stream(&process_start).next_u64();
-        let replica = Replica::<ControlState>::new(setup, now)?;
+        let mut replica = Replica::<ControlState>::new(setup, now)?;
+        // Before the first entry is applied: the long log of a large state is no reason for a
+        // snapshot. Without snapshots, nothing follows from it yet.
+        let report = DiskReport {
+            state_bytes: started.store.disk_bytes(),
+            ..DiskReport::default()
+        };
+        let effects = replica.step(Input::DiskChecked(report), now);
+        assert!(effects.is_empty(), "the replica knows no snapshot yet");
         shared.env.journal.record(Event::Started {
             id: started.identity.id,
             cluster: started.identity.cluster_id,
@@ -393,6 +401,9 @@ impl EventLoop {
             TaskResult::DiskChecked(found) => {
                 if host.on_disk_checked(found) {
                     control.free_space(host);
+                }
+                if let Some(report) = found.map(|found| host.disk_report(found)) {
+                    control.on_disk_checked(host, report);
                 }
             }
             TaskResult::SpaceReclaimed { took, result } => {

@@ -6,7 +6,7 @@
 //! out, the writer waits; any other error stops the node.
 
 use crate::replica::Write;
-use base::types::{GroupId, Index, NodeId, Term};
+use base::types::{CONTROL_GROUP, GroupId, Index, NodeId, Term};
 use raft::eraftpb::{Entry, HardState};
 use rt::IoThread;
 use rt::clock::{Clock, Instant};
@@ -64,6 +64,8 @@ struct Synced {
     took: Duration,
     /// True if there is no spare segment for when the current one is full.
     needs_spare: bool,
+    /// See [`LogWriter::control_bytes_after_mark`].
+    after_mark: (Index, u64),
 }
 
 pub(crate) struct LogWriter {
@@ -89,6 +91,7 @@ pub(crate) struct LogWriter {
     full_warned: bool,
     /// True if the last batch found no spare segment for when the current one is full.
     bare: bool,
+    after_mark: (Index, u64),
     /// True while a spare segment is being created.
     creating_spare: Arc<AtomicBool>,
     /// True while entries of slow groups are moved out of old segments.
@@ -115,6 +118,7 @@ impl LogWriter {
             full_warned: false,
             // A log without segments may never get one.
             bare: wal.stats().segments > 0,
+            after_mark: wal.bytes_after_mark(CONTROL_GROUP),
             creating_spare: Arc::default(),
             is_moving: Arc::default(),
             is_retired: Arc::default(),
@@ -247,6 +251,7 @@ impl LogWriter {
                 result.map(|()| Synced {
                     took: clock.now().since(start),
                     needs_spare,
+                    after_mark: wal.bytes_after_mark(CONTROL_GROUP),
                 }),
                 records,
             )
@@ -276,6 +281,7 @@ impl LogWriter {
         match result {
             Ok(synced) => {
                 self.bare = synced.needs_spare;
+                self.after_mark = synced.after_mark;
                 self.full_warned = false;
                 WriteResult::Done(merge_batch(batch, synced.took))
             }
@@ -382,6 +388,12 @@ impl LogWriter {
             make_spare(wal, io_thread, spare_thread).await;
             preparing.store(false, Ordering::Relaxed);
         })
+    }
+
+    /// The snapshot mark of the control group, and the bytes of this log after that entry, as of
+    /// the last batch.
+    pub(super) fn control_bytes_after_mark(&self) -> (Index, u64) {
+        self.after_mark
     }
 
     /// Size and number of segments, as of the last change.

@@ -65,6 +65,17 @@ impl Log {
         log
     }
 
+    /// Appends entries that are only on disk, by term and payload bytes. They must be applied, and
+    /// no entry may be in memory yet.
+    pub fn append_released(&mut self, entries: impl IntoIterator<Item = (Term, u64)>) {
+        assert!(self.entries.is_empty(), "the newest entries are in memory");
+        for (term, payload_bytes) in entries {
+            let bytes = payload_bytes + ENTRY_OVERHEAD;
+            self.bytes += bytes;
+            self.kept.push_back(EntryInfo { term, bytes });
+        }
+    }
+
     /// Appends `entries`; the first one may replace the end of the log. Returns the first index
     /// that was replaced.
     pub fn append(&mut self, entries: impl IntoIterator<Item = Entry>) -> Option<Index> {

@@ -14,6 +14,19 @@ use transport::wire::SnapshotFile;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequestId(pub u64);
 
+/// What a group with a log of its own uses of the disk.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskReport {
+    /// Size of the state. The next snapshot has about as many bytes.
+    pub state_bytes: u64,
+    /// The entry of the log's snapshot mark.
+    pub marked: Index,
+    /// Bytes of the log on disk after that entry.
+    pub log_bytes: u64,
+    /// True if the log must not become long.
+    pub is_short: bool,
+}
+
 /// An input of a replica.
 pub enum Input<M: StateMachine> {
     /// One tick of the profile's clock.
@@ -77,6 +90,8 @@ pub enum Input<M: StateMachine> {
     /// Disk space is short: removes the older snapshot and the log that it needs, if the newest is
     /// intact.
     FreeSpace,
+    /// The disk was checked. Regularly, and only for a group with a log of its own.
+    DiskChecked(DiskReport),
     /// Entries of this group keep old segments of the node's log alive, which has `log_bytes`.
     LogHeld { log_bytes: u64 },
     /// A snapshot was written, or not.

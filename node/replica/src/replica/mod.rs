@@ -28,7 +28,7 @@ mod retention;
 mod scripts;
 mod snapshots;
 
-pub use io::{Answer, Effect, Failure, Input, NotTaken, Notice, RequestId, Write};
+pub use io::{Answer, DiskReport, Effect, Failure, Input, NotTaken, Notice, RequestId, Write};
 
 use crate::raft::core::{Progress, Settings};
 use crate::raft::{Core, Log};
@@ -206,6 +206,7 @@ impl<M: StateMachine> Replica<M> {
             Input::FoundSnapshots(found) => self.on_snapshots_found(&found, now),
             Input::TakeSnapshot => self.take_snapshot(),
             Input::FreeSpace => self.free_space(),
+            Input::DiskChecked(report) => self.on_disk_checked(report, now),
             Input::LogHeld { log_bytes } => self.on_log_held(log_bytes, now),
             Input::SnapshotTaken(result) => self.on_snapshot_taken(result, now),
             Input::SnapshotVerified { index, is_damaged } => {

@@ -5,7 +5,12 @@
 //! removed the log before it, a slow transfer in a busy cluster would start again and again. So the
 //! log keeps a margin below each snapshot, and everything after a snapshot that is being sent, as
 //! long as the transfer makes progress and the log does not exceed its bound.
+//!
+//! The state of the control group is *large* if it exceeds that bound. Then the log may become as
+//! long as the state, so that snapshots cost fewer bytes than the log. Only one snapshot is kept:
+//! two would need twice that log, and a node reads all of it when it starts.
 
+use super::io::DiskReport;
 use crate::raft::Log;
 use base::knobs::Knobs;
 use base::types::{Index, NodeId};
@@ -21,6 +26,10 @@ pub(super) const LOG_GROWTH_MAX: u64 = 4;
 /// many.
 const MARGIN_SHARE: u64 = 4;
 
+/// The log of a large state exceeds it by this fraction before a snapshot is due, because the size
+/// of that snapshot is only estimated: one in so many.
+const ESTIMATE_SHARE: u64 = 8;
+
 /// Changes since the newest snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogGrowth {
@@ -32,9 +41,25 @@ pub(super) struct LogGrowth {
     pub(super) snapshot_bytes: u64,
 }
 
+/// Whether a state or a log of so many bytes is large.
+pub(super) fn is_large(bytes: u64, knobs: &Knobs) -> bool {
+    bytes > knobs.snapshot_log_bytes * LOG_GROWTH_MAX
+}
+
+/// Whether the next snapshot of a large state is due; none if the state is not large. If disk space
+/// is short, the log has the bound of a small state.
+pub(super) fn is_large_due(since: LogGrowth, disk: DiskReport, knobs: &Knobs) -> Option<bool> {
+    let state_bytes = disk.state_bytes.max(since.snapshot_bytes);
+    let log_bytes = disk.log_bytes.max(since.log_bytes);
+    let estimate = state_bytes + state_bytes / ESTIMATE_SHARE;
+    let is_worth = log_bytes >= estimate * knobs.snapshot_ratio_percent / 100;
+    let is_due = since.entries > 0 && is_large(log_bytes, knobs) && (is_worth || disk.is_short);
+    is_large(state_bytes, knobs).then_some(is_due)
+}
+
 /// Whether the next snapshot is due: by entries or by log bytes, but not while the log is small
 /// compared to the snapshot that would be written again. The log has a bound all the same, because
-/// a node reads all of it when it starts.
+/// other groups may share it.
 pub(super) fn is_due(since: LogGrowth, knobs: &Knobs) -> bool {
     let worth = since.snapshot_bytes * knobs.snapshot_ratio_percent / 100;
     let bytes = knobs.snapshot_log_bytes;
@@ -230,6 +255,34 @@ mod tests {
         assert!(due(1_000_000, 200, 200));
         assert!(due(1_000_000, 256, 2_000), "the log has a bound");
         assert!(!due(0, 300, 10), "nothing new");
+    }
+
+    fn large_due(log_mib: u64, snapshot_mib: u64, disk: DiskReport) -> Option<bool> {
+        let since = LogGrowth {
+            entries: 1_000_000,
+            log_bytes: log_mib * MIB,
+            snapshot_bytes: snapshot_mib * MIB,
+        };
+        is_large_due(since, disk, &knobs())
+    }
+
+    #[test]
+    fn the_log_of_a_large_state_becomes_longer_than_its_next_snapshot() {
+        let disk = |state_mib, log_mib, is_short| DiskReport {
+            state_bytes: state_mib * MIB,
+            marked: Index(0),
+            log_bytes: log_mib * MIB,
+            is_short,
+        };
+        assert_eq!(large_due(999, 256, disk(256, 0, false)), None);
+        assert_eq!(large_due(2_000, 2_000, disk(0, 0, false)), Some(false));
+        assert_eq!(large_due(2_250, 2_000, disk(0, 0, false)), Some(true));
+        let grown = disk(2_000, 0, false);
+        assert_eq!(large_due(1_000, 100, grown), Some(false), "it has grown");
+        let sectors = disk(2_000, 2_250, false);
+        assert_eq!(large_due(300, 2_000, sectors), Some(true), "short entries");
+        assert_eq!(large_due(300, 2_000, disk(2_000, 0, true)), Some(true));
+        assert_eq!(large_due(200, 2_000, disk(2_000, 0, true)), Some(false));
     }
 
     /// A log of entries 1 to `last` with `bytes` each.

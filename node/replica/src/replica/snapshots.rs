@@ -9,10 +9,10 @@
 //! durable before the entries are removed. The host fetches the file of an offered snapshot before
 //! Raft gets the message, so a snapshot known to Raft always exists on disk.
 
-use super::io::NotTaken;
+use super::io::{DiskReport, NotTaken};
 use super::retention::{
     LOG_GROWTH_MAX, LogGrowth, PendingInstalls, SnapshotClass, Transfers, classify_snapshot,
-    compactable_index, is_due,
+    compactable_index, is_due, is_large, is_large_due,
 };
 use super::{Effect, Failure, Replica};
 use crate::raft::core::Progress;
@@ -76,6 +76,8 @@ pub(super) struct Snapshots {
     /// True if the older snapshot must be removed, provided that the newest is intact: there is no
     /// space for the next one, or the log must become shorter.
     must_remove_older: bool,
+    /// The last check of the disk; none if the group shares its log.
+    disk: Option<DiskReport>,
 }
 
 impl Snapshots {
@@ -98,6 +100,7 @@ impl Snapshots {
             transfers: Transfers::default(),
             verifying: false,
             must_remove_older: false,
+            disk: None,
         }
     }
 
@@ -114,11 +117,51 @@ impl<M: StateMachine> Replica<M> {
 
     /// Takes a snapshot if one is due.
     pub(super) fn take_snapshot_if_due(&mut self, now: Instant) {
-        let is_due = is_due(self.log_growth(), &self.knobs)
+        let is_due = (self.is_large_due())
+            .unwrap_or_else(|| is_due(self.log_growth(), &self.knobs))
             && self.applied.0 >= self.snapshots.commit_at_start;
         if is_due && now >= self.snapshots.paused_until {
             self.take_snapshot();
         }
+    }
+
+    /// Whether the next snapshot of a large state is due; none if the state is not large.
+    fn is_large_due(&self) -> Option<bool> {
+        let mut disk = self.snapshots.disk?;
+        if disk.marked < self.snapshots.newest {
+            disk.log_bytes = 0; // Measured before the newest snapshot.
+        }
+        is_large_due(self.log_growth(), disk, &self.knobs)
+    }
+
+    /// Keeps the log of a large state short: it goes back only to the newest snapshot, once that is
+    /// verified.
+    pub(super) fn on_disk_checked(&mut self, report: DiskReport, now: Instant) {
+        self.snapshots.disk = Some(report);
+        // A read-only node may apply no more entries.
+        if report.is_short && self.is_large_due().is_some() {
+            self.take_snapshot_if_due(now);
+        }
+        let snapshots = &self.snapshots;
+        let newest = snapshots.newest;
+        if !is_large(snapshots.newest_bytes, &self.knobs) || snapshots.verifying {
+            return;
+        }
+        if newest > snapshots.previous {
+            self.remove_older();
+        } else if self.releasable(self.compactable(newest, now)) > snapshots.released {
+            self.trim_log(newest, now);
+        }
+    }
+
+    /// Whether the state must become durable. Snapshots of a large state are too rare for that: a
+    /// start applies all later entries again, and the log keeps them.
+    pub fn must_flush(&self) -> bool {
+        let (log, snapshots, knobs) = (self.core.log(), &self.snapshots, &self.knobs);
+        let is_behind = |durable| {
+            durable < snapshots.newest || log.bytes_after(durable) > knobs.snapshot_log_bytes
+        };
+        self.is_large_due().is_some() && self.durable.is_some_and(is_behind)
     }
 
     /// Changes since the newest snapshot.

@@ -20,6 +20,9 @@ use transport::{MembershipPolicy, PeerPolicy};
 
 const CLUSTER: ClusterId = ClusterId(7);
 
+/// So short that most entries of these tests are only on disk at first.
+const TAIL_BYTES: u64 = 500;
+
 fn options() -> wal::Options {
     wal::Options::new(16 << 10)
 }
@@ -60,12 +63,24 @@ impl Home {
 
     fn start_as(&mut self, name: &str, alone: bool) -> Result<OpenedDir, String> {
         self.starts += 1;
-        open(&self.dirs, name, options(), Incarnation(self.starts), alone)
+        open(
+            &self.dirs,
+            name,
+            (options(), TAIL_BYTES),
+            Incarnation(self.starts),
+            alone,
+        )
     }
 
     /// Starts a directory that must be refused; returns why.
     fn refused(&self) -> String {
-        let opened = open(&self.dirs, "n1", options(), Incarnation(9), false);
+        let opened = open(
+            &self.dirs,
+            "n1",
+            (options(), TAIL_BYTES),
+            Incarnation(9),
+            false,
+        );
         opened.err().expect("the directory must be refused")
     }
 

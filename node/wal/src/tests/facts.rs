@@ -437,3 +437,52 @@ fn a_lack_of_descriptors_or_memory_is_retryable_like_a_full_disk() {
     }
     assert!(!Error::preparing(Errno::IO.into(), 512).is_full());
 }
+
+#[test]
+fn a_tail_and_the_skipped_entries_are_the_whole_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut wal, _) = open(dir.path());
+    let mut skipped = Vec::new();
+    let steps = [
+        vec![entries(0, 1, 30, 1, 300), entries(4, 1, 30, 1, 300)],
+        // Replaces skipped entries, and then all of them.
+        vec![entries(0, 10, 2, 2, 300)],
+        (12..40).map(|index| entries(0, index, 1, 2, 300)).collect(),
+        vec![mark(0, 50, 3)],
+        vec![entries(0, 51, 20, 3, 300)],
+    ];
+    for records in steps {
+        wal.append_and_sync(&records).unwrap();
+        drop(wal);
+        let mut whole = open(dir.path()).1.groups;
+        let recovered;
+        (wal, recovered) = Wal::open_with_tail(dir.path(), options(), GroupId(0), 1_000).unwrap();
+        let all = &mut whole.get_mut(&GroupId(0)).unwrap().entries;
+        let older = all
+            .drain(..recovered.skipped.len())
+            .map(|one| SkippedEntry {
+                term: one.term,
+                payload_bytes: (one.data.len() + one.context.len()) as u64,
+            });
+        assert_eq!(recovered.skipped, Vec::from_iter(older));
+        assert!(all.len() <= 5);
+        assert_eq!(recovered.groups, whole);
+        skipped.push(!recovered.skipped.is_empty());
+    }
+    assert_eq!(skipped, [true, true, true, false, true]);
+}
+
+#[test]
+fn bytes_after_the_mark_count_whole_sectors() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut wal, _) = open(dir.path());
+    for index in 1..=40 {
+        wal.append_and_sync(&[entries(0, index, 1, 1, 1)]).unwrap();
+    }
+    // The segment in which they begin does not count.
+    assert_eq!(wal.bytes_after_mark(GroupId(0)), (Index(0), 32 * 512));
+    wal.append_and_sync(&[mark(0, 24, 1)]).unwrap();
+    assert_eq!(wal.bytes_after_mark(GroupId(0)), (Index(24), 9 * 512));
+    wal.append_and_sync(&[mark(0, 40, 1)]).unwrap();
+    assert_eq!(wal.bytes_after_mark(GroupId(0)), (Index(40), 0));
+}
