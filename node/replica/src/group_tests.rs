@@ -161,18 +161,7 @@ async fn a_group_with_damaged_snapshots_gets_its_state_from_the_leader() {
     for node in &nodes {
         machines.push(open(node, GROUP).await);
     }
-    let clock = real::env("clock").unwrap().clock;
-    let restored = clock.timeout(PATIENCE, async {
-        let recent = || {
-            nodes[0]
-                .groups
-                .wait_for_read(GROUP, Consistency::Linearizable)
-        };
-        while recent().await.is_err() {
-            clock.sleep(Duration::from_millis(20)).await;
-        }
-    });
-    assert!(restored.await.is_ok(), "the state is still lost");
+    wait_for_state(&nodes[0], GROUP, PATIENCE).await;
     assert_eq!(read(&nodes[0], GROUP, &machines[0], "a7").await, "x7");
     // The group works without one of the others.
     let [first, second, third] = <[Running; 3]>::try_from(nodes).ok().unwrap();
@@ -181,6 +170,82 @@ async fn a_group_with_damaged_snapshots_gets_its_state_from_the_leader() {
     propose(&nodes, GROUP, "a7=y").await;
     assert_eq!(read(&nodes[0], GROUP, &machines[0], "a7").await, "y");
     for node in nodes {
+        stop(node).await;
+    }
+}
+
+/// Waits until `node` has the state of `group`, and everything that was acknowledged.
+async fn wait_for_state(node: &Running, group: GroupId, patience: Duration) {
+    let clock = real::env("clock").unwrap().clock;
+    let recent = || node.groups.wait_for_read(group, Consistency::Linearizable);
+    let restored = clock.timeout(patience, async {
+        while recent().await.is_err() {
+            clock.sleep(Duration::from_millis(20)).await;
+        }
+    });
+    assert!(restored.await.is_ok(), "the state is still lost");
+}
+
+#[tokio::test]
+async fn a_member_without_state_ends_its_pause_when_its_entries_fill_the_memory() {
+    const GROUP: GroupId = GroupId(1);
+    let home = tempfile::tempdir().unwrap();
+    let knobs = Knobs {
+        snapshot_log_bytes: 100_000,
+        ..Knobs::default()
+    };
+    let nodes = start_three_with(home.path(), &knobs).await;
+    // The last one is opened when the group has a leader.
+    for node in &nodes {
+        open(node, GROUP).await;
+        if std::ptr::eq(node, &nodes[1]) {
+            propose(&nodes, GROUP, "a=1").await;
+        }
+    }
+    let follower = &nodes[2];
+    // The second loss is followed by a pause of ten seconds.
+    for _ in 0..2 {
+        wait_for_state(follower, GROUP, PATIENCE).await;
+        let reported = follower.groups.report_damage(GROUP, "a test".to_owned());
+        reported.await.unwrap();
+    }
+    let value = "x".repeat(10_000);
+    for _ in 0..20 {
+        propose(&nodes, GROUP, &format!("a={value}")).await;
+    }
+    wait_for_state(follower, GROUP, Duration::from_secs(5)).await;
+    for node in nodes {
+        stop(node).await;
+    }
+}
+
+#[tokio::test]
+async fn a_saved_state_that_is_ahead_of_the_log_closes_all_groups() {
+    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    for round in 0..3 {
+        let node = start_with(home.path(), ("n1", &peer), &[], false, Knobs::default()).await;
+        let status = wait_for_status(&node, |status| status.role == Role::Leader).await;
+        let nodes = [node];
+        if round == 0 {
+            open(&nodes[0], GroupId(1)).await;
+            propose(&nodes, GroupId(1), "a=1").await;
+        } else if round == 1 {
+            open(&nodes[0], GroupId(2)).await;
+            let position = (base::types::Index(99), BOOTSTRAP_POSITION.1);
+            let ahead = TextMap::new(status.cluster_id, position, ConfState::default()).saved();
+            let ahead = Arc::new(Mutex::new(ahead));
+            let opened = nodes[0].groups.open(GroupId(1), ahead, vec![status.id]);
+            assert!(opened.await.is_err());
+            assert_eq!(nodes[0].groups.running().await, Ok([].into()));
+            // Until the log is moved aside, the next start would only find the same again.
+            let clock = real::env("clock").unwrap().clock;
+            while home.path().join("n1/groups/log").exists() {
+                clock.sleep(Duration::from_millis(5)).await;
+            }
+        } else {
+            assert!(try_open(&nodes[0], GroupId(2)).await.is_err());
+        }
+        let [node] = nodes;
         stop(node).await;
     }
 }

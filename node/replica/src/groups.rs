@@ -7,7 +7,7 @@
 use crate::Shared;
 use crate::datadir::Dirs;
 use crate::host::hosted_group::{HostedGroup, TypedGroup};
-use crate::host::restore::{StoredGroup, restore};
+use crate::host::restore::{NotRestored, StoredGroup, restore};
 use crate::replica::{self, Replica};
 use crate::state_machine::StateMachine;
 use base::error::{Code, Error};
@@ -43,6 +43,8 @@ pub(crate) enum GroupRequest {
     SetFull(BTreeSet<GroupId>, Reply<()>),
     /// Runs a restored group.
     Start(StartingGroup, Reply<()>),
+    /// Restoring this group has shown that the log of all groups has lost entries.
+    LogLost(GroupId, String),
     Remove(GroupId, Reply<()>),
     /// A request to the replica of a group.
     Call(GroupId, GroupCall),
@@ -226,7 +228,15 @@ impl Groups {
             )
         };
         let restored = job.await.map_err(|closed| failed(closed.to_string()))?;
-        let restored = restored.map_err(failed)?;
+        let restored = match restored {
+            Ok(restored) => restored,
+            Err(NotRestored::Failed(reason)) => return Err(failed(reason)),
+            Err(NotRestored::LogLost(found)) => {
+                let request = GroupRequest::LogLost(group, found.clone());
+                self.requests.send(request).await.map_err(|_| stopping())?;
+                return Err(failed(found));
+            }
+        };
         let setup = replica::Setup {
             group,
             id: identity.id,

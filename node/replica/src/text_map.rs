@@ -2,7 +2,9 @@
 //!
 //! The command `KEY=VALUE` sets a key, and `KEY=` removes it. The outcome is the previous value.
 
-use crate::state_machine::{Applied, AppliedEntry, Committed, SnapshotTarget, StateMachine};
+use crate::state_machine::{
+    Applied, AppliedEntry, Committed, NotLoaded, Position, SnapshotTarget, StateMachine,
+};
 use base::types::{ClusterId, Index, Revision, Term};
 use base::view::{Error, Scan, View};
 use bytes::Bytes;
@@ -28,6 +30,8 @@ pub(crate) struct TextMap {
     hash: u64,
     /// Batches and snapshots that are refused because the disk is full.
     shortages: u32,
+    /// True if the map is the state that was saved before a start.
+    is_saved: bool,
 }
 
 /// The map at one moment.
@@ -53,6 +57,14 @@ impl TextMap {
     /// The next `tasks` that change the map are refused because the disk is full.
     pub(crate) fn lack_space(&mut self, tasks: u32) {
         self.shortages = tasks;
+    }
+
+    /// This map as the state that was saved before a start.
+    pub(crate) fn saved(self) -> Self {
+        TextMap {
+            is_saved: true,
+            ..self
+        }
     }
 
     /// Last applied entry, and its term.
@@ -101,6 +113,14 @@ impl StateMachine for TextMap {
     type Changes = ();
     type Question = ();
     type View = TextMapView;
+
+    fn load_saved(&mut self, _is_log_whole: bool) -> Result<Option<Position>, NotLoaded> {
+        if self.is_saved && self.shortages > 0 {
+            self.shortages -= 1;
+            return Err(NotLoaded::Shortage("the disk is full".to_owned()));
+        }
+        Ok(self.is_saved.then(|| (self.applied, self.conf.clone())))
+    }
 
     fn apply(&mut self, entries: Vec<Committed>) -> Result<Applied<Self>, String> {
         if self.shortages > 0 {
@@ -158,6 +178,7 @@ impl StateMachine for TextMap {
             conf: meta.conf.clone(),
             hash: meta.state_hash,
             shortages: 0,
+            is_saved: false,
         };
         Ok(Applied {
             installed: Some(meta),

@@ -11,7 +11,7 @@ use crate::host::event_loop::TaskResult;
 use crate::host::group::GroupResult;
 use base::error::{Code, Error};
 use base::types::{GroupId, LeaseId};
-use handle::{Consistency, LeaseStatus, Reply};
+use handle::{LeaseStatus, Reply};
 use rt::{Instant, IoThread, IoThreads};
 use state::ReadError;
 use state::site::{Feed, FeedQuery};
@@ -273,9 +273,7 @@ fn millis(age: Duration) -> u64 {
 
 /// An error if the state may have become older than the read allows while the read waited.
 fn too_old(read: &Read, age: Option<Duration>) -> Option<Error> {
-    let Consistency::Bounded { max_age } = read.consistency else {
-        return None;
-    };
+    let max_age = read.max_age?;
     let age = age.filter(|age| *age > max_age)?;
     let message = format!("the read had to wait, and the data may be {age:.1?} old by now");
     Some(Error::new(Code::TooStale, message).hint("try again, or allow a greater age"))
@@ -292,11 +290,12 @@ fn too_many() -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster_tests::wait_for_status;
     use crate::stuck::stuck;
     use base::config::Config;
     use base::knobs::Knobs;
     use base::types::{Revision, Role};
-    use handle::Handle;
+    use handle::{Consistency, Handle};
     use rt::real;
     use state::HistoryQuery;
     use state::command::{Command, Get, Op, Put};
@@ -354,6 +353,26 @@ mod tests {
         // One more than the limit.
         let refused = count(&node.handle, &range).await.unwrap_err();
         assert_eq!(refused.code, Code::Overloaded);
+        node.handle.stop("test").await;
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn a_bounded_read_of_a_range_that_has_asked_the_leader_is_never_too_old() {
+        let (home, env) = (tempfile::tempdir().unwrap(), real::env("n1").unwrap());
+        let node = crate::testing::start(env, Config::single_node(home.path()), Knobs::default());
+        let node = node.await.unwrap();
+        wait_for_status(&node, |status| status.role == Role::Leader).await;
+        let range = Get {
+            key: "a".into(),
+            range_end: "b".into(),
+            ..Get::default()
+        };
+        let max_age = Duration::from_nanos(1);
+        let read = node
+            .handle
+            .read(range, Consistency::Bounded { max_age }, None);
+        assert_eq!(read.await.map(|(done, _)| done.count), Ok(0));
         node.handle.stop("test").await;
     }
 }

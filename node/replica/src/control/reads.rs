@@ -25,6 +25,9 @@ const HISTORY_EVENTS_MAX: usize = 1_000;
 pub(super) struct Read {
     pub(super) query: Get,
     pub(super) consistency: Consistency,
+    /// Limit of a bounded read that does not ask the leader. One that does is linearizable, however
+    /// long that takes.
+    pub(super) max_age: Option<Duration>,
     pub(super) reply: Reply<(GetDone, ReadFreshness)>,
 }
 
@@ -121,9 +124,16 @@ impl Control {
             return respond_error(reply, error);
         }
         let request = self.requests.next_id();
+        let age = self.group.replica.age(host.now());
         let read = Read {
             query,
             consistency,
+            max_age: match consistency {
+                Consistency::Bounded { max_age } => {
+                    age.filter(|age| *age <= max_age).and(Some(max_age))
+                }
+                Consistency::Linearizable | Consistency::Local => None,
+            },
             reply,
         };
         self.reads.waiting.insert(request, read);

@@ -21,12 +21,19 @@ pub(crate) struct Backlog {
     pub(super) bytes: u64,
     /// Size of the log in memory, bytes.
     pub(super) log_bytes: u64,
+    /// The part of it in members without state, which cannot release it.
+    pub(super) stateless_bytes: u64,
 }
 
 impl Backlog {
     /// Whether new commands are accepted.
     pub(super) fn accepts_commands(self, knobs: &Knobs) -> bool {
         self.len < knobs.apply_backlog_max && self.bytes < knobs.snapshot_log_bytes
+    }
+
+    /// Whether members without state accept more entries.
+    pub(super) fn has_stateless_memory(self, knobs: &Knobs) -> bool {
+        self.stateless_bytes <= knobs.snapshot_log_bytes
     }
 
     /// Whether Raft receives `message`.
@@ -53,6 +60,7 @@ impl Backlogs {
         self.total.len += backlog.len;
         self.total.bytes += backlog.bytes;
         self.total.log_bytes += backlog.log_bytes;
+        self.total.stateless_bytes += backlog.stateless_bytes;
     }
 
     pub(super) fn remove(&mut self, group: GroupId) {
@@ -60,6 +68,7 @@ impl Backlogs {
             self.total.len -= backlog.len;
             self.total.bytes -= backlog.bytes;
             self.total.log_bytes -= backlog.log_bytes;
+            self.total.stateless_bytes -= backlog.stateless_bytes;
         }
     }
 
@@ -90,6 +99,7 @@ mod tests {
             len: 200_000,
             bytes: 0,
             log_bytes: knobs.snapshot_log_bytes,
+            stateless_bytes: 0,
         };
         assert!(!backlog.accepts_commands(&knobs));
         for kind in [
@@ -114,6 +124,7 @@ mod tests {
             len: knobs.apply_backlog_max,
             bytes: 0,
             log_bytes: knobs.snapshot_log_bytes * LOG_SNAPSHOTS_MAX + 1,
+            stateless_bytes: 0,
         };
         assert!(!backlog.accepts_message(&knobs, &append));
         assert!(backlog.accepts_message(&knobs, &message(MessageType::MsgAppend, 0)));
@@ -133,6 +144,7 @@ mod tests {
             len,
             bytes: 10,
             log_bytes,
+            stateless_bytes: log_bytes,
         };
         let mut backlogs = Backlogs::default();
         backlogs.set(GroupId(1), backlog(5, 100));
@@ -140,6 +152,11 @@ mod tests {
         backlogs.set(GroupId(1), backlog(7, 200));
         assert_eq!((backlogs.total().len, backlogs.total().bytes), (13, 20));
         assert_eq!(backlogs.total().log_bytes, 500);
+        let knobs = Knobs {
+            snapshot_log_bytes: 400,
+            ..Knobs::default()
+        };
+        assert!(!backlogs.total().has_stateless_memory(&knobs));
         backlogs.remove(GroupId(2));
         backlogs.remove(GroupId(2));
         assert_eq!(backlogs.total(), backlog(7, 200));

@@ -110,10 +110,13 @@ impl<M: StateMachine> Group<M> {
     /// How far the state is behind the log.
     pub(super) fn backlog(&self) -> Backlog {
         let (len, bytes) = self.applier.backlog();
+        let raft = self.replica.raft();
+        let log_bytes = raft.log().memory_bytes();
         Backlog {
             len,
             bytes,
-            log_bytes: self.replica.raft().log().memory_bytes(),
+            log_bytes,
+            stateless_bytes: if raft.has_state() { 0 } else { log_bytes },
         }
     }
 

@@ -125,6 +125,11 @@ impl GroupSet {
                 let started = self.start(host, starting);
                 drop(reply.send(started));
             }
+            // Otherwise the log was closed in the meantime.
+            GroupRequest::LogLost(group, found) if self.opening.contains(&group) => {
+                host.exclude(group, &found);
+            }
+            GroupRequest::LogLost(..) => {}
             GroupRequest::Remove(group, reply) => self.remove(host, group, reply),
             GroupRequest::Call(group, call) => self.call(host, group, call),
         }
@@ -312,6 +317,7 @@ impl GroupSet {
             from,
             messages,
             read_only,
+            has_memory: backlog.has_stateless_memory(knobs),
         };
         self.deliver(host, group, event);
     }
@@ -394,7 +400,8 @@ impl GroupSet {
             Some(_) => self.deliver_all(host, check),
             None => self.deliver_awake(host, check),
         }
-        if self.backlogs.total().log_bytes > host.shared.knobs.snapshot_log_bytes {
+        let total = self.backlogs.total();
+        if total.log_bytes - total.stateless_bytes > host.shared.knobs.snapshot_log_bytes {
             self.deliver_all(host, || GroupEvent::ReleaseMemory);
         }
     }

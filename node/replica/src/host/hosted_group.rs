@@ -50,6 +50,8 @@ pub(crate) enum GroupEvent {
         messages: Vec<Message>,
         /// True if the sender refuses writes because its disk is nearly full.
         read_only: bool,
+        /// False if the members without state on this node have too many entries in memory.
+        has_memory: bool,
     },
     /// Messages to this peer were lost.
     Unreachable(NodeId),
@@ -139,6 +141,8 @@ pub(crate) struct TypedGroup<M: StateMachine> {
     failure: Option<String>,
     /// How often this member has lost its state, and the last time.
     losses: (u32, Instant),
+    /// End of the pause before it requests its state.
+    paused_until: Instant,
     /// When each other member was last up to date, on a leader, with the commit index that this
     /// was compared with.
     current: (Index, BTreeMap<NodeId, Instant>),
@@ -169,6 +173,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             batch: None,
             failure: None,
             losses: Default::default(),
+            paused_until: Instant::default(),
             current: Default::default(),
             roles: Arc::clone(&shared.roles),
         }
@@ -291,14 +296,19 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         self.step(host, input);
     }
 
-    /// A member without state applies nothing, so its entries stay in memory. It refuses more than
-    /// a bound, except the first ones of a leader: it needs those to request the state.
-    fn has_memory_for(&self, message: &Message, host: &Host) -> bool {
-        let raft = self.group.replica.raft();
-        raft.has_state()
-            || message.entries.is_empty()
-            || raft.log().last().1.0 != message.term
-            || self.group.backlog().log_bytes <= host.shared.knobs.snapshot_log_bytes
+    /// A member without state applies nothing, so its entries stay in memory. Without memory it
+    /// refuses them, except the first ones of a leader: it needs those to request the state. Then
+    /// it counts for no majority, so it requests the state now.
+    fn refuse_entries(&mut self, host: &mut Host, messages: &mut Vec<Message>) {
+        let (raft, count) = (self.group.replica.raft(), messages.len());
+        if raft.has_state() {
+            return;
+        }
+        let term = raft.log().last().1.0;
+        messages.retain(|message| message.entries.is_empty() || message.term != term);
+        if messages.len() < count && host.now() < std::mem::take(&mut self.paused_until) {
+            self.step(host, Input::RequestState);
+        }
     }
 
     /// Lets the state machine save its state, unless that is lost.
@@ -457,6 +467,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         self.group.files.lose_state();
         self.publish_role();
         let pause = recovery_pause(count);
+        self.paused_until = now.plus(pause);
         self.step(host, Input::LoseState { pause });
     }
 
@@ -496,8 +507,11 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> HostedGroup 
                 from,
                 mut messages,
                 read_only,
+                has_memory,
             } => {
-                messages.retain(|message| self.has_memory_for(message, host));
+                if !has_memory {
+                    self.refuse_entries(host, &mut messages);
+                }
                 let input = Input::Messages {
                     from,
                     messages,

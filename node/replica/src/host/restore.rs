@@ -46,17 +46,33 @@ pub(crate) struct RestoredGroup {
     pub(crate) is_new: bool,
 }
 
+/// Why a group cannot start.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum NotRestored {
+    /// It concerns only this group, and can be tried again.
+    Failed(String),
+    /// The log has lost entries after a sync. It may have lost votes of other groups, too.
+    LogLost(String),
+}
+
+impl From<String> for NotRestored {
+    fn from(reason: String) -> Self {
+        NotRestored::Failed(reason)
+    }
+}
+
 /// Fills `machine`, which is in the state of a new group. `founders` are the voters of the new
 /// group; empty on a node that was added later. Blocks on the disk.
 pub(crate) fn restore<M: StateMachine>(
     machine: &Mutex<M>,
     stored: StoredGroup,
     founders: &[NodeId],
-) -> Result<RestoredGroup, String> {
+) -> Result<RestoredGroup, NotRestored> {
     let dir = &stored.snapshots;
     create_dir_durably(dir).map_err(|error| format!("creating {}: {error}", dir.display()))?;
     snapshot::prepare(dir).map_err(|error| error.to_string())?;
-    let snapshots = existing_snapshots(dir, stored.cluster, stored.id);
+    let snapshots = existing_snapshots(dir, stored.cluster, stored.id)?;
+    let has_log = stored.log.is_some();
     let is_new = stored.log.is_none() && !founders.is_empty();
     let log = match stored.log {
         Some(log) => log,
@@ -68,15 +84,18 @@ pub(crate) fn restore<M: StateMachine>(
     let (saved, unreadable) = match lock(machine).load_saved(first.is_ok()) {
         Ok(saved) => (saved, None),
         Err(NotLoaded::Lost(reason)) => (None, Some(reason)),
-        Err(NotLoaded::Shortage(reason)) => return Err(reason),
+        Err(NotLoaded::Shortage(reason)) => return Err(reason.into()),
     };
     let is_saved = saved.is_some();
     if let Some(((index, _), _)) = saved
         && index > last_index(&log)
     {
-        return Err(format!(
-            "the log has lost entry {index}, which the saved state contains"
-        ));
+        let reason = format!("the log has lost entry {index}, which the saved state contains");
+        // Without any record of the group, the files may be those of a former member.
+        return Err(match has_log {
+            true => NotRestored::LogLost(reason),
+            false => NotRestored::Failed(reason),
+        });
     }
     let usable = saved.filter(|((index, _), _)| continues(&log, *index));
     let restored = match usable {
@@ -91,7 +110,7 @@ pub(crate) fn restore<M: StateMachine>(
     };
     let (applied, conf) = match position {
         Ok(position) => position,
-        Err(reason) if founders.len() == 1 || is_new => return Err(reason),
+        Err(reason) if founders.len() == 1 || is_new => return Err(reason.into()),
         Err(reason) => {
             let group = stored.id;
             tracing::warn!(%group, %reason, "this node has lost the state of a group; it votes, and gets the state from the leader");
@@ -221,7 +240,7 @@ mod tests {
         dir: &Path,
         log: Option<GroupLog>,
         founders: &[NodeId],
-    ) -> (TextMap, Result<RestoredGroup, String>) {
+    ) -> (TextMap, Result<RestoredGroup, NotRestored>) {
         let machine = Mutex::new(TextMap::new(CLUSTER, BOOTSTRAP_POSITION, conf()));
         let stored = StoredGroup {
             id: GROUP,
@@ -231,6 +250,17 @@ mod tests {
         };
         let restored = restore(&machine, stored, founders);
         (machine.into_inner().unwrap(), restored)
+    }
+
+    /// Why a member of three does not start with `machine`. None if it does.
+    fn refusal(dir: &Path, machine: TextMap, log: Option<GroupLog>) -> Option<NotRestored> {
+        let stored = StoredGroup {
+            id: GROUP,
+            cluster: CLUSTER,
+            log,
+            snapshots: dir.to_owned(),
+        };
+        restore(&Mutex::new(machine), stored, &founders()).err()
     }
 
     /// Writes a snapshot at entry `index` of term 2.
@@ -287,7 +317,7 @@ mod tests {
         assert_eq!((lost.applied, lost.has_state), (Index(15), false));
         assert_eq!(lost.log.last(), (Index(36), Term(2)));
         let alone = run(empty.path(), Some(log), &founders()[..1]).1;
-        assert!(alone.is_err_and(|reason| reason.contains("entry 15")));
+        assert!(matches!(alone, Err(NotRestored::Failed(why)) if why.contains("entry 15")));
     }
 
     #[test]
@@ -301,5 +331,37 @@ mod tests {
         let restored = restored.unwrap();
         assert_eq!(restored.applied, BOOTSTRAP_POSITION.0);
         assert_eq!(restored.log.last(), (Index(3), Term(2)));
+    }
+
+    #[test]
+    fn a_saved_state_that_is_ahead_of_its_log_proves_a_loss() {
+        let dir = tempfile::tempdir().unwrap();
+        let saved = || TextMap::new(CLUSTER, (Index(9), Term(2)), conf()).saved();
+        let found = refusal(dir.path(), saved(), Some(new_log()));
+        assert!(matches!(found, Some(NotRestored::LogLost(_))), "{found:?}");
+        let found = refusal(dir.path(), saved(), None);
+        assert!(matches!(found, Some(NotRestored::Failed(_))), "{found:?}");
+    }
+
+    /// The group is opened again later, and needs no copy of its state from the leader.
+    #[test]
+    fn a_shortage_at_the_start_is_no_loss_of_the_state() {
+        let dir = tempfile::tempdir().unwrap();
+        write_snapshot(dir.path(), GROUP, 20);
+        let log = GroupLog {
+            snapshot: Some(SnapshotMark {
+                index: Index(20),
+                term: Term(2),
+            }),
+            ..GroupLog::default()
+        };
+        let machine = TextMap::new(CLUSTER, BOOTSTRAP_POSITION, conf());
+        // While the snapshot is installed, and while the saved state is loaded.
+        for mut machine in [machine.clone(), machine.saved()] {
+            machine.lack_space(1);
+            let expected = NotRestored::Failed("the disk is full".to_owned());
+            let found = refusal(dir.path(), machine, Some(log.clone()));
+            assert_eq!(found, Some(expected));
+        }
     }
 }

@@ -69,9 +69,10 @@ impl SnapshotFiles {
         }
     }
 
-    /// The files of `group` that exist at startup, newest first.
+    /// The files of `group` that exist at startup, newest first. The state is restored already: if
+    /// they cannot be read now, the next snapshot only comes earlier.
     pub(crate) fn existing(&self, host: &Host, group: GroupId) -> Vec<snapshot::Meta> {
-        existing_snapshots(&self.dir, host.identity.cluster_id, group)
+        existing_snapshots(&self.dir, host.identity.cluster_id, group).unwrap_or_default()
     }
 
     /// Generation of the state: changes whenever views of it may lose their files.
@@ -280,14 +281,26 @@ pub(super) fn existing_snapshots(
     dir: &Path,
     cluster: ClusterId,
     group: GroupId,
-) -> Vec<snapshot::Meta> {
-    let Ok(files) = snapshot::list(dir) else {
-        return Vec::new();
+) -> Result<Vec<snapshot::Meta>, String> {
+    let mut metas = readable(snapshot::list(dir)).map_err(|error| error.to_string())?;
+    metas.retain(|meta| (meta.cluster_id, meta.group) == (cluster, group));
+    Ok(metas)
+}
+
+/// The listed files that are not damaged. An error if memory or file descriptors ran out: the file
+/// may be intact.
+fn readable(
+    listed: Result<Vec<snapshot::ListedSnapshot>, snapshot::Error>,
+) -> Result<Vec<snapshot::Meta>, snapshot::Error> {
+    let metas = match listed {
+        Ok(files) => files.into_iter().map(|file| file.meta).collect(),
+        Err(error) => vec![Err(error)],
     };
-    let metas = files.into_iter().filter_map(|file| file.meta.ok());
-    metas
-        .filter(|meta| (meta.cluster_id, meta.group) == (cluster, group))
-        .collect()
+    let counts = |meta: &Result<_, snapshot::Error>| match meta {
+        Ok(_) => true,
+        Err(error) => error.is_shortage(),
+    };
+    metas.into_iter().filter(counts).collect()
 }
 
 impl<M: StateMachine> Group<M> {
@@ -334,5 +347,28 @@ impl<M: StateMachine> Group<M> {
             }
         });
         inputs.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_cannot_be_opened_now_is_not_taken_for_a_damaged_one() {
+        const EIO: i32 = 5;
+        const EMFILE: i32 = 24;
+        let error = |code| snapshot::Error::Io {
+            what: "open",
+            path: PathBuf::new(),
+            source: std::io::Error::from_raw_os_error(code),
+        };
+        let file = |code| snapshot::ListedSnapshot {
+            path: PathBuf::new(),
+            meta: Err(error(code)),
+        };
+        assert!(readable(Ok(vec![file(EIO)])).is_ok_and(|metas| metas.is_empty()));
+        assert!(readable(Ok(vec![file(EIO), file(EMFILE)])).is_err());
+        assert!(readable(Err(error(EMFILE))).is_err());
     }
 }

@@ -108,6 +108,8 @@ pub enum Input<M: StateMachine> {
     /// The state machine has failed and is empty now. This member must not lead. After the pause it
     /// requests the state from the leader.
     LoseState { pause: Duration },
+    /// Ends that pause.
+    RequestState,
     /// A follower requests a snapshot file.
     SnapshotRequested { by: NodeId, index: Index },
     /// A part of a snapshot file was read for a follower.

@@ -79,6 +79,8 @@ struct PeerContact {
     at: Instant,
     /// True if the peer refuses writes because its disk is nearly full.
     read_only: bool,
+    /// True if its last response to a heartbeat said that it has no state.
+    lacks_state: bool,
 }
 
 /// One member of a Raft group.
@@ -217,6 +219,8 @@ impl<M: StateMachine> Replica<M> {
                 self.on_snapshot_fetched(message, is_here);
             }
             Input::LoseState { pause } => self.lose_state(pause, now),
+            Input::RequestState if self.core.has_state() => {}
+            Input::RequestState => self.core.lose_state(0),
             Input::SnapshotRequested { by, index } => {
                 self.snapshots.transfers.begin(by, index, now)
             }
@@ -303,7 +307,8 @@ impl<M: StateMachine> Replica<M> {
     pub fn has_other_copy(&self, now: Instant) -> bool {
         let (last, voters) = (self.core.log().last().0, self.core.configuration().voters);
         let has_copy = |(id, one): (NodeId, Progress)| {
-            let has_state = one.snapshot.is_none() && one.requested == Index(0);
+            let has_state =
+                one.snapshot.is_none() && one.requested == Index(0) && !self.lacks_state(id);
             let can_lead = voters.contains(&id.0) && !self.is_read_only(id);
             id != self.id && can_lead && has_state && one.has_caught_up(last)
         };
@@ -311,6 +316,10 @@ impl<M: StateMachine> Replica<M> {
             true => self.progress(now).into_iter().any(has_copy),
             false => voters != [self.id.0],
         }
+    }
+
+    fn lacks_state(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| peer.lacks_state)
     }
 
     fn record(&mut self, event: Event) {
@@ -333,7 +342,17 @@ impl<M: StateMachine> Replica<M> {
 
     /// Passes messages of a peer to Raft. Snapshots are fetched first.
     fn on_messages(&mut self, from: NodeId, messages: Vec<Message>, read_only: bool, now: Instant) {
-        self.peers.insert(from, PeerContact { at: now, read_only });
+        let is_response = |one: &&Message| one.get_msg_type() == MessageType::MsgHeartbeatResponse;
+        let lacks_state = match messages.iter().rfind(is_response) {
+            Some(response) => response.reject,
+            None => self.lacks_state(from),
+        };
+        let contact = PeerContact {
+            at: now,
+            read_only,
+            lacks_state,
+        };
+        self.peers.insert(from, contact);
         for message in messages {
             if self.is_excluded {
                 break;

@@ -13,7 +13,7 @@ use super::{Effect, MEMORY_SHARE, Notice, Replica, Write};
 use crate::raft::Ready;
 use crate::state_machine::{Applied, Committed, StateMachine};
 use base::types::{Index, NodeId, Term};
-use raft::eraftpb::{ConfChange, Entry, EntryType, Message};
+use raft::eraftpb::{ConfChange, Entry, EntryType, Message, MessageType};
 use rt::{Event, Instant};
 
 /// What becomes binding or is sent when a write is durable.
@@ -209,7 +209,13 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    fn send(&mut self, messages: Vec<Message>) {
+    fn send(&mut self, mut messages: Vec<Message>) {
+        if !self.core.has_state() {
+            // Tells the leader. raft-rs, and so every earlier version, ignores this field here.
+            for message in &mut messages {
+                message.reject |= message.get_msg_type() == MessageType::MsgHeartbeatResponse;
+            }
+        }
         if !messages.is_empty() {
             self.effects.push(Effect::Send(messages));
         }

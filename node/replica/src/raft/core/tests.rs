@@ -143,3 +143,37 @@ fn the_commit_index_is_sent_with_the_next_append_or_separately() {
         assert_eq!(commits(&cores), [index, index - 1, index - 1]);
     }
 }
+
+#[test]
+fn a_late_offer_of_a_snapshot_removes_no_acknowledged_entries() {
+    let mut cores = [core(1), core(2), core(3)];
+    while cores[0].role() != Role::Leader {
+        cores[0].tick();
+        run_until_idle(&mut cores);
+    }
+    let context = encode_context(7, 1);
+    let last = cores[0].propose(context, b"x".to_vec()).unwrap();
+    run_until_idle(&mut cores);
+    let follower = &mut cores[1];
+    assert_eq!(
+        (follower.commit().0 + 1, follower.log().last().0),
+        (last.0, last)
+    );
+    follower.lose_state(0);
+    follower.tick();
+    for (index, is_accepted) in [(last.0 - 1, false), (last.0, true)] {
+        let mut offer = Message {
+            from: 1,
+            to: 2,
+            term: follower.term().0,
+            ..Message::default()
+        };
+        offer.set_msg_type(MessageType::MsgSnapshot);
+        let meta = offer.snapshot.insert(Snapshot::default()).mut_metadata();
+        (meta.index, meta.term) = (index, follower.term().0);
+        meta.set_conf_state(follower.configuration());
+        follower.step(offer);
+        assert_eq!(follower.ready().snapshot.is_some(), is_accepted);
+        assert_eq!(follower.log().last().0, last);
+    }
+}

@@ -193,6 +193,11 @@ impl Cluster {
                 let node = self.nodes.get_mut(&number(1)).unwrap();
                 node.disk.entries.retain(|entry| entry.index != number(2));
             }
+            // Lets a node lose its state. It requests a snapshot after a number of milliseconds.
+            "lose-state" => {
+                let pause = Duration::from_millis(number(2));
+                self.step(number(1), Input::LoseState { pause });
+            }
             // Has the state machine of a node save its state. It reports that with the next entry.
             "save" => {
                 let node = self.nodes.get_mut(&number(1)).unwrap();
@@ -453,4 +458,17 @@ fn write(view: &TextMapView) -> Meta {
         bytes: 100,
         feature_level: 1,
     }
+}
+
+#[test]
+fn a_follower_without_state_is_no_copy_until_it_has_a_snapshot() {
+    let mut cluster = Cluster::default();
+    let mut has_copy_after = |commands: &[&str]| {
+        commands.iter().for_each(|one| drop(cluster.run(one)));
+        cluster.nodes[&1].replica.has_other_copy(cluster.now)
+    };
+    assert!(has_copy_after(&["group 1 2", "idle 100"]));
+    assert!(!has_copy_after(&["lose-state 2 1000", "idle 100"]));
+    assert!(!has_copy_after(&["propose 1 a=1", "settle"]));
+    assert!(has_copy_after(&["idle 1000", "pass 10", "idle 200"]));
 }
