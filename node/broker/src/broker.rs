@@ -123,6 +123,7 @@ impl ClusterBroker {
             is_beginning: false,
             closed: Default::default(),
             returns: BTreeMap::new(),
+            full: Default::default(),
         };
         tasks.spawn(reconciler.run());
         let markers = Arc::new(Markers::default());

@@ -10,6 +10,7 @@ use crate::local::{LocalPartition, lock};
 use crate::machine::{Machine, Sizes};
 use crate::moves::STEP_PAUSE;
 use crate::shared::Shared;
+use crate::space::FullPartitions;
 use base::error::Error;
 use base::types::{GroupId, NodeId, Role, Term};
 use fleet::streams::{OFFSETS, Partition, Streams};
@@ -62,6 +63,7 @@ pub(crate) struct Reconciler {
     pub(crate) closed: BTreeMap<GroupId, rt::Instant>,
     /// When this node should return the leadership of a group, with the term.
     pub(crate) returns: BTreeMap<GroupId, (Term, rt::Instant)>,
+    pub(crate) full: FullPartitions,
 }
 
 impl Reconciler {
@@ -151,12 +153,10 @@ impl Reconciler {
             self.remove_former_brokers(streams, status).await?;
         }
         self.remove_groups(streams, me).await?;
-        let full = streams
-            .partitions
-            .iter()
-            .filter(|(_, one)| streams.is_full(one));
-        let full = full.map(|(group, _)| *group).collect();
-        self.shared.groups.set_full(full).await?;
+        if let Some(full) = self.full.changed(streams) {
+            // It fails only if the node stops.
+            self.shared.groups.set_full(full).await?;
+        }
         // After a failure of their log, all partitions are closed.
         let running = self.shared.groups.running().await?;
         lock(&self.shared.locals).retain(|group, _| running.contains(group));

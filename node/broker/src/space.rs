@@ -3,7 +3,10 @@
 
 use crate::shared::Shared;
 use base::knobs::Knobs;
+use base::types::GroupId;
+use fleet::streams::Streams;
 use rt::IoThread;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -32,5 +35,53 @@ pub(crate) async fn run(shared: Arc<Shared>, thread: IoThread, knobs: Knobs) {
             }
         }
         shared.clock.sleep(knobs.disk_check).await;
+    }
+}
+
+/// The partitions that accept no more records, as the groups of this node know them.
+#[derive(Default)]
+pub(crate) struct FullPartitions(BTreeSet<GroupId>);
+
+impl FullPartitions {
+    /// The full partitions, if they are not those of the last call. Looks at no partition while all
+    /// brokers have space.
+    pub(crate) fn changed(&mut self, streams: &Streams) -> Option<BTreeSet<GroupId>> {
+        let mut full = BTreeSet::new();
+        if streams.brokers.values().any(|broker| broker.is_full) {
+            let partitions = streams.partitions.iter();
+            let partitions = partitions.filter(|(_, one)| streams.is_full(one));
+            full.extend(partitions.map(|(group, _)| *group));
+        }
+        (full != self.0).then(|| {
+            self.0.clone_from(&full);
+            full
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use base::types::NodeId;
+    use fleet::streams::{Broker, Partition};
+
+    #[test]
+    fn full_partitions_are_reported_only_when_they_change() {
+        let mut streams = Streams::default();
+        let partition = Partition {
+            replicas: vec![NodeId(1)],
+            ..Partition::default()
+        };
+        streams.partitions.insert(GroupId(7), partition);
+        let mut full = FullPartitions::default();
+        let reports = [false, true, true, false, false].map(|is_full| {
+            let broker = Broker {
+                is_full,
+                ..Broker::default()
+            };
+            streams.brokers.insert(NodeId(1), broker);
+            full.changed(&streams).map(|groups| groups.len())
+        });
+        assert_eq!(reports, [None, Some(1), None, Some(0), None]);
     }
 }
