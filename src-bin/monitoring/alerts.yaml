@@ -190,6 +190,7 @@ groups:
       - alert: SeaworthyLogTooLong
         expr: >-
           seaworthy_wal_segments_total > 100
+          unless seaworthy_wal_size_bytes < 2 * (seaworthy_storage_size_bytes > 256 * 2^20)
         for: 15m
         labels: { severity: warning }
         annotations:

@@ -265,13 +265,18 @@ tests:
         eval_time: 5m
         exp_samples:
           - { labels: '{cluster="over"}', value: 1 }
-  # The cluster `large` has a log of 10 GiB.
+  # The cluster `large` has a log of 10 GiB, twice its state. The log of `state` is a little shorter.
   - interval: 1m
     input_series:
       - { series: 'seaworthy_wal_segments_total{cluster="over"}', values: '101+0x30' }
       - { series: 'seaworthy_wal_segments_total{cluster="at"}', values: '100+0x30' }
       - { series: 'seaworthy_wal_segments_total{cluster="new"}', values: '50+0x10 101+0x19' }
       - { series: 'seaworthy_wal_segments_total{cluster="large"}', values: '640+0x30' }
+      - { series: 'seaworthy_wal_size_bytes{cluster="large"}', values: '10737418240+0x30' }
+      - { series: 'seaworthy_storage_size_bytes{cluster="large"}', values: '5368709120+0x30' }
+      - { series: 'seaworthy_wal_segments_total{cluster="state"}', values: '639+0x30' }
+      - { series: 'seaworthy_wal_size_bytes{cluster="state"}', values: '10720641024+0x30' }
+      - { series: 'seaworthy_storage_size_bytes{cluster="state"}', values: '5368709120+0x30' }
     promql_expr_test:
       - expr: group by (cluster) (ALERTS{alertname="SeaworthyLogTooLong",alertstate="firing"})
         eval_time: 20m

@@ -125,6 +125,7 @@ impl Metrics {
         self.set_progress(status.commit_index.0, status.applied_index.0);
         self.set_term(status.term.0);
         self.set_keys(status.key_count);
+        self.store_bytes.set(float(status.store_bytes));
         self.set_elections(status.elections);
         self.set_read_only(status.read_only);
         self.observe_members(&status.members);

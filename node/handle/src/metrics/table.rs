@@ -124,6 +124,8 @@ unlabelled! {
     connections_refused: Counter "seaworthy_http_connections_refused_total";
     /// Keys in the store.
     keys: Gauge "seaworthy_storage_keys_total";
+    /// Size of the store on disk.
+    store_bytes: Gauge "seaworthy_storage_size_bytes";
     /// Total size of the segment files of the write-ahead log.
     wal_bytes: Gauge "seaworthy_wal_size_bytes";
     /// Number of segment files of the write-ahead log.
