@@ -124,6 +124,7 @@ impl ClusterBroker {
             closed: Default::default(),
             returns: BTreeMap::new(),
             full: Default::default(),
+            settled: Default::default(),
         };
         tasks.spawn(reconciler.run());
         let markers = Arc::new(Markers::default());

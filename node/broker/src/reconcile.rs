@@ -2,7 +2,8 @@
 //! removes those of deleted topics, and begins a leader epoch where it was elected.
 //!
 //! One task on every broker. It compares what should be with what is, whenever one of them changes,
-//! and again after a failure. So no step needs to be remembered.
+//! and again after a failure. So no step needs to be remembered. While nothing changes and
+//! nothing is left to do, it seldom looks at the partitions: there may be thousands.
 
 use crate::coordinator::Coordinator;
 use crate::files;
@@ -28,6 +29,8 @@ use stream::partition::{Lead, Op};
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Interval of checks without a change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// So many of these checks in a row do not look at settled partitions.
+const SKIPPED_CHECKS_MAX: u32 = 9;
 /// A partition is saved at the earliest after this many bytes of commands.
 const UNSAVED_BYTES_MIN: usize = 16 << 10;
 /// A broker is removed when it was missing among the members for this time.
@@ -64,6 +67,30 @@ pub(crate) struct Reconciler {
     /// When this node should return the leadership of a group, with the term.
     pub(crate) returns: BTreeMap<GroupId, (Term, rt::Instant)>,
     pub(crate) full: FullPartitions,
+    pub(crate) settled: Settled,
+}
+
+/// What the last comparison has seen, if it has found nothing to do.
+#[derive(Default)]
+pub(crate) struct Settled {
+    streams: Option<Streams>,
+    /// Checks since then.
+    skipped: u32,
+}
+
+impl Settled {
+    /// Whether a check need not look at the partitions. If it must, they are not settled any more.
+    fn skips(&mut self, streams: &Streams, is_unchanged: bool) -> bool {
+        let is_same = |seen: &Streams| seen.is_shared(streams);
+        self.skipped += 1;
+        let skips = is_unchanged
+            && self.skipped <= SKIPPED_CHECKS_MAX
+            && self.streams.as_ref().is_some_and(is_same);
+        if !skips {
+            *self = Settled::default();
+        }
+        skips
+    }
 }
 
 impl Reconciler {
@@ -72,10 +99,15 @@ impl Reconciler {
         let mut fleets = self.shared.handle.subscribe_fleet();
         let mut roles = self.shared.groups.subscribe_roles();
         let mut changes = self.shared.changes.subscribe();
+        // `changed` marks the value of `roles` as seen.
+        let mut compared_roles = roles.clone();
         let clock = self.shared.clock.clone();
         loop {
             let fleet = Arc::clone(&fleets.borrow_and_update());
             roles.mark_unchanged();
+            if compared_roles.borrow_and_update().has_changed() {
+                self.settled = Settled::default();
+            }
             changes.mark_unchanged();
             let status = self.shared.handle.status();
             let pause = match status.condition {
@@ -152,6 +184,11 @@ impl Reconciler {
         if status.role == Role::Leader {
             self.remove_former_brokers(streams, status).await?;
         }
+        let is_present = |node: &NodeId| *node == me || is_connected(status, *node);
+        let are_connected = streams.brokers.keys().all(is_present);
+        if self.settled.skips(streams, are_connected) {
+            return Ok(CHECK_INTERVAL);
+        }
         self.remove_groups(streams, me).await?;
         if let Some(full) = self.full.changed(streams) {
             // It fails only if the node stops.
@@ -173,30 +210,37 @@ impl Reconciler {
         self.sizes
             .unsaved_bytes_max
             .store(unsaved, Ordering::Relaxed);
-        self.report_leaderships(streams, me).await?;
-        self.report_behind(streams, me).await?;
+        let mut has_reported = self.report_leaderships(streams, me).await?;
+        has_reported |= self.report_behind(streams, me).await?;
         self.is_beginning = self.begin_epochs(streams, me);
         let is_moving = self.move_replicas(streams, me);
         let coordinates = self.shared.offsets().ok().map(|led| led.term);
         self.coordinator.set_term(coordinates);
-        self.report_lost_leaders(streams, status).await?;
+        has_reported |= self.report_lost_leaders(streams, status).await?;
         let pause = self.return_leaderships(streams, status).await;
+        let is_busy = has_reported || self.is_beginning || is_moving;
+        if are_connected && !is_busy && self.closed.is_empty() && self.returns.is_empty() {
+            self.settled.streams = Some(streams.clone());
+        }
         Ok(match is_moving {
             true => pause.min(STEP_PAUSE),
             false => pause,
         })
     }
 
-    /// Wakes the groups whose leader is not connected. Clients would ask only that one.
-    async fn report_lost_leaders(&self, streams: &Streams, status: &Status) -> Result<(), Error> {
+    /// Wakes the groups whose leader is not connected. Clients would ask only that one. Returns
+    /// whether there are any.
+    async fn report_lost_leaders(&self, streams: &Streams, status: &Status) -> Result<bool, Error> {
+        let mut has_reported = false;
         for (group, partition) in streams.partitions.iter() {
             let leader = partition.leader;
             let has_replica = partition.has_replica(status.id);
             if has_replica && leader != status.id && !is_connected(status, leader) {
                 self.shared.groups.report_lost(*group, leader).await?;
+                has_reported = true;
             }
         }
-        Ok(())
+        Ok(has_reported)
     }
 
     /// Removes brokers that are no members any more. Their partitions get other replicas. The
@@ -270,8 +314,9 @@ impl Reconciler {
         }
     }
 
-    /// Tells the cluster which groups this node leads now. They get new leader epochs.
-    async fn report_leaderships(&self, streams: &Streams, me: NodeId) -> Result<(), Error> {
+    /// Tells the cluster which groups this node leads now. They get new leader epochs. Returns
+    /// whether there are any.
+    async fn report_leaderships(&self, streams: &Streams, me: NodeId) -> Result<bool, Error> {
         let roles = self.shared.roles.borrow().clone();
         let led = roles.iter().filter(|(_, one)| one.role == Role::Leader);
         let is_new = |group: &GroupId, term: Term| {
@@ -281,15 +326,16 @@ impl Reconciler {
         let new = led.filter(|(group, one)| is_new(group, one.term));
         let terms: Vec<(GroupId, Term)> = new.map(|(group, one)| (*group, one.term)).collect();
         if terms.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         let command = Command::PartitionsLead { node: me, terms };
         self.shared.handle.command(&command, None).await?;
-        Ok(())
+        Ok(true)
     }
 
     /// Tells the cluster which replicas of the partitions that this node leads are not up to date.
-    async fn report_behind(&self, streams: &Streams, me: NodeId) -> Result<(), Error> {
+    /// Returns whether that has changed.
+    async fn report_behind(&self, streams: &Streams, me: NodeId) -> Result<bool, Error> {
         let roles = self.shared.roles.borrow().clone();
         let changed = roles.into_iter().filter(|(group, role)| {
             let partition = streams.partitions.get(group);
@@ -299,14 +345,14 @@ impl Reconciler {
         let partitions: Vec<(GroupId, Vec<NodeId>)> =
             changed.map(|(group, role)| (group, role.behind)).collect();
         if partitions.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         let command = Command::PartitionsBehind {
             node: me,
             partitions,
         };
         self.shared.handle.command(&command, None).await?;
-        Ok(())
+        Ok(true)
     }
 
     /// Begins the leader epochs that this node got. From then on it serves the partitions. Returns
@@ -387,4 +433,27 @@ fn is_removed(streams: &Streams, group: GroupId, me: NodeId) -> bool {
 fn is_connected(status: &Status, node: NodeId) -> bool {
     let member = status.members.iter().find(|one| one.member.id == node.0);
     member.is_some_and(|one| one.release.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settled_partitions_are_skipped_for_a_while_unless_something_changes() {
+        let mut streams = Streams::default();
+        streams.partitions.insert(GroupId(1), Partition::default());
+        let settled = |streams: &Streams| Settled {
+            streams: Some(streams.clone()),
+            skipped: 0,
+        };
+        let mut idle = settled(&streams);
+        let skipped = (0..100).filter(|_| idle.skips(&streams, true)).count();
+        assert_eq!(skipped, 9);
+        let mut disturbed = settled(&streams);
+        assert!(!disturbed.skips(&streams, false) && !disturbed.skips(&streams, true));
+        let mut older = settled(&streams);
+        streams.partitions.insert(GroupId(2), Partition::default());
+        assert!(!older.skips(&streams, true));
+    }
 }
