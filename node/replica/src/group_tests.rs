@@ -187,33 +187,37 @@ async fn wait_for_state(node: &Running, group: GroupId, patience: Duration) {
 }
 
 #[tokio::test]
-async fn a_member_without_state_ends_its_pause_when_its_entries_fill_the_memory() {
-    const GROUP: GroupId = GroupId(1);
+async fn a_member_without_state_ends_its_pause_when_the_shared_memory_is_full() {
+    const LARGE: GroupId = GroupId(1);
+    const SMALL: GroupId = GroupId(2);
     let home = tempfile::tempdir().unwrap();
     let knobs = Knobs {
         snapshot_log_bytes: 100_000,
         ..Knobs::default()
     };
     let nodes = start_three_with(home.path(), &knobs).await;
-    // The last one is opened when the group has a leader.
-    for node in &nodes {
-        open(node, GROUP).await;
-        if std::ptr::eq(node, &nodes[1]) {
-            propose(&nodes, GROUP, "a=1").await;
-        }
-    }
     let follower = &nodes[2];
+    for group in [LARGE, SMALL] {
+        open(&nodes[0], group).await;
+        open(&nodes[1], group).await;
+        propose(&nodes, group, "a=1").await;
+        open(follower, group).await;
+    }
     // The second loss is followed by a pause of ten seconds.
-    for _ in 0..2 {
-        wait_for_state(follower, GROUP, PATIENCE).await;
-        let reported = follower.groups.report_damage(GROUP, "a test".to_owned());
+    for group in [LARGE, SMALL, LARGE, SMALL] {
+        wait_for_state(follower, group, PATIENCE).await;
+        let reported = follower.groups.report_damage(group, "a test".to_owned());
         reported.await.unwrap();
     }
-    let value = "x".repeat(10_000);
-    for _ in 0..20 {
-        propose(&nodes, GROUP, &format!("a={value}")).await;
+    let clock = real::env("clock").unwrap().clock;
+    let last_index = async || follower.groups.status(LARGE).await.unwrap().last_index;
+    let before = last_index().await;
+    propose(&nodes, LARGE, &format!("a={}", "x".repeat(150_000))).await;
+    while last_index().await == before {
+        clock.sleep(Duration::from_millis(5)).await;
     }
-    wait_for_state(follower, GROUP, Duration::from_secs(5)).await;
+    propose(&nodes, SMALL, "a=2").await;
+    wait_for_state(follower, SMALL, Duration::from_secs(5)).await;
     for node in nodes {
         stop(node).await;
     }
