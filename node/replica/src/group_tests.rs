@@ -161,18 +161,7 @@ async fn a_group_with_damaged_snapshots_gets_its_state_from_the_leader() {
     for node in &nodes {
         machines.push(open(node, GROUP).await);
     }
-    let clock = real::env("clock").unwrap().clock;
-    let restored = clock.timeout(PATIENCE, async {
-        let recent = || {
-            nodes[0]
-                .groups
-                .wait_for_read(GROUP, Consistency::Linearizable)
-        };
-        while recent().await.is_err() {
-            clock.sleep(Duration::from_millis(20)).await;
-        }
-    });
-    assert!(restored.await.is_ok(), "the state is still lost");
+    wait_for_state(&nodes[0], GROUP, PATIENCE).await;
     assert_eq!(read(&nodes[0], GROUP, &machines[0], "a7").await, "x7");
     // The group works without one of the others.
     let [first, second, third] = <[Running; 3]>::try_from(nodes).ok().unwrap();
@@ -181,6 +170,86 @@ async fn a_group_with_damaged_snapshots_gets_its_state_from_the_leader() {
     propose(&nodes, GROUP, "a7=y").await;
     assert_eq!(read(&nodes[0], GROUP, &machines[0], "a7").await, "y");
     for node in nodes {
+        stop(node).await;
+    }
+}
+
+/// Waits until `node` has the state of `group`, and everything that was acknowledged.
+async fn wait_for_state(node: &Running, group: GroupId, patience: Duration) {
+    let clock = real::env("clock").unwrap().clock;
+    let recent = || node.groups.wait_for_read(group, Consistency::Linearizable);
+    let restored = clock.timeout(patience, async {
+        while recent().await.is_err() {
+            clock.sleep(Duration::from_millis(20)).await;
+        }
+    });
+    assert!(restored.await.is_ok(), "the state is still lost");
+}
+
+#[tokio::test]
+async fn a_member_without_state_ends_its_pause_when_the_shared_memory_is_full() {
+    const LARGE: GroupId = GroupId(1);
+    const SMALL: GroupId = GroupId(2);
+    let home = tempfile::tempdir().unwrap();
+    let knobs = Knobs {
+        snapshot_log_bytes: 100_000,
+        ..Knobs::default()
+    };
+    let nodes = start_three_with(home.path(), &knobs).await;
+    let follower = &nodes[2];
+    for group in [LARGE, SMALL] {
+        open(&nodes[0], group).await;
+        open(&nodes[1], group).await;
+        propose(&nodes, group, "a=1").await;
+        open(follower, group).await;
+    }
+    // The second loss is followed by a pause of ten seconds.
+    for group in [LARGE, SMALL, LARGE, SMALL] {
+        wait_for_state(follower, group, PATIENCE).await;
+        let reported = follower.groups.report_damage(group, "a test".to_owned());
+        reported.await.unwrap();
+    }
+    let clock = real::env("clock").unwrap().clock;
+    let last_index = async || follower.groups.status(LARGE).await.unwrap().last_index;
+    let before = last_index().await;
+    propose(&nodes, LARGE, &format!("a={}", "x".repeat(150_000))).await;
+    while last_index().await == before {
+        clock.sleep(Duration::from_millis(5)).await;
+    }
+    propose(&nodes, SMALL, "a=2").await;
+    wait_for_state(follower, SMALL, Duration::from_secs(5)).await;
+    for node in nodes {
+        stop(node).await;
+    }
+}
+
+#[tokio::test]
+async fn a_saved_state_that_is_ahead_of_the_log_closes_all_groups() {
+    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    for round in 0..3 {
+        let node = start_with(home.path(), ("n1", &peer), &[], false, Knobs::default()).await;
+        let status = wait_for_status(&node, |status| status.role == Role::Leader).await;
+        let nodes = [node];
+        if round == 0 {
+            open(&nodes[0], GroupId(1)).await;
+            propose(&nodes, GroupId(1), "a=1").await;
+        } else if round == 1 {
+            open(&nodes[0], GroupId(2)).await;
+            let position = (base::types::Index(99), BOOTSTRAP_POSITION.1);
+            let ahead = TextMap::new(status.cluster_id, position, ConfState::default()).saved();
+            let ahead = Arc::new(Mutex::new(ahead));
+            let opened = nodes[0].groups.open(GroupId(1), ahead, vec![status.id]);
+            assert!(opened.await.is_err());
+            assert_eq!(nodes[0].groups.running().await, Ok([].into()));
+            // Until the log is moved aside, the next start would only find the same again.
+            let clock = real::env("clock").unwrap().clock;
+            while home.path().join("n1/groups/log").exists() {
+                clock.sleep(Duration::from_millis(5)).await;
+            }
+        } else {
+            assert!(try_open(&nodes[0], GroupId(2)).await.is_err());
+        }
+        let [node] = nodes;
         stop(node).await;
     }
 }
@@ -239,6 +308,44 @@ async fn idle_groups_do_not_hold_back_the_log() {
                 log < 3 << 20,
                 "the log has {log} bytes after 6,300,000 were written"
             );
+        }
+        let [node] = nodes;
+        stop(node).await;
+    }
+}
+
+#[tokio::test]
+async fn a_closed_group_does_not_hold_back_the_log() {
+    const CLOSED: GroupId = GroupId(1);
+    const BUSY: GroupId = GroupId(2);
+    let home = tempfile::tempdir().unwrap();
+    let knobs = Knobs {
+        segment_bytes: 64 << 10,
+        snapshot_log_bytes: 4 << 20,
+        ..Knobs::default()
+    };
+    let (peer, value) = (free().await, "x".repeat(10_000));
+    for round in 0..3 {
+        let node = start_with(home.path(), ("n1", &peer), &[], false, knobs.clone()).await;
+        wait_for_status(&node, |status| status.role == Role::Leader).await;
+        let nodes = [node];
+        if round == 0 {
+            open(&nodes[0], CLOSED).await;
+            for number in 0..10 {
+                propose(&nodes, CLOSED, &format!("a{number}={value}")).await;
+            }
+        } else if round == 1 {
+            open(&nodes[0], BUSY).await;
+            for _ in 0..500 {
+                propose(&nodes, BUSY, &format!("b={value}")).await;
+            }
+            let log = bytes_in(&home.path().join("n1/groups/log"));
+            assert!(log < 3 << 20, "{log} bytes after 5,000,000 were written");
+        } else {
+            let machine = open(&nodes[0], CLOSED).await;
+            for key in ["a0", "a9"] {
+                assert_eq!(read(&nodes[0], CLOSED, &machine, key).await, value);
+            }
         }
         let [node] = nodes;
         stop(node).await;

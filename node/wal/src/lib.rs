@@ -61,9 +61,10 @@
 //! deletes segments at the front that hold nothing needed. It first writes again the small records
 //! in them that still count (the newest hard states, marks and genesis record), and the entries of
 //! groups that are so slow that they would keep segments alive for all. It names the groups that
-//! have too many entries for that: they need a snapshot. Then it updates the anchor, then it
-//! deletes the files. To read the entries of slow groups on another I/O thread, call
-//! [`Wal::slow_groups`], [`SlowGroups::read`] and [`Wal::trim_with`].
+//! have too many entries for that: they need a snapshot. If they take none, it writes their entries
+//! again when the log is several times as long. Then it updates the anchor, then it deletes the
+//! files. To read the entries of slow groups on another I/O thread, call [`Wal::slow_groups`],
+//! [`SlowGroups::read`] and [`Wal::trim_with`].
 //!
 //! A mark that empties a group's log (a snapshot from the leader that contradicts the log) is
 //! preceded by a [`Record::Restart`]: replaying a trimmed log could not detect the contradiction.
@@ -76,7 +77,7 @@
 //!
 //! `sector` and `record` (encoding), `retention` (which records are still needed), `scan` (reading
 //! and damage detection), `recover` (opening), this file (writing), `read` (reading entries back),
-//! `trim`, `anchor`, `segment`, `disk`, `inspect`.
+//! `trim`, `tail`, `anchor`, `segment`, `disk`, `inspect`.
 //!
 //! # Caveats
 //!
@@ -87,7 +88,7 @@
 //! - Two damaged places can hide each other in rare cases (both anchor slots stale and the newest
 //!   segment missing).
 //! - Opening reads the whole log and keeps all entries in memory; entries share the memory of their
-//!   batch.
+//!   batch. [`Wal::open_with_tail`] keeps only the last ones.
 //! - One call of `append` is encoded in memory as a whole, twice (payload and sectors), and the
 //!   buffers are kept.
 //! - On a full disk, `trim` may need a segment for the records it writes again, and then fails with
@@ -106,6 +107,7 @@ mod retention;
 mod scan;
 mod sector;
 mod segment;
+mod tail;
 mod trim;
 
 #[cfg(test)]
@@ -116,6 +118,7 @@ pub use read::ReadJob;
 pub use record::{DecodeError, Entry, Genesis, HardState, Record, SnapshotMark, decode, encode};
 pub use recover::{GroupLog, Recovered};
 pub use segment::{Spare, SpareJob};
+pub use tail::SkippedEntry;
 pub use trim::{SlowEntries, SlowGroups, Trimmed};
 
 use anchor::{Anchor, Claim};
@@ -140,7 +143,8 @@ pub struct Options {
     /// At least 1. With more live segments than this, [`Wal::trim`] writes the entries of slow
     /// groups again instead of waiting for the groups, or names them in [`Trimmed::held_by`].
     pub segments_held_max: usize,
-    /// Most bytes of entries that one [`Wal::trim`] writes again for slow groups.
+    /// Most bytes of entries that one [`Wal::trim`] writes again for slow groups that are not
+    /// overdue.
     pub rewritten_bytes_max: u64,
 }
 
@@ -470,6 +474,15 @@ impl Wal {
             synced: Batch(self.synced),
             syncs: self.syncs,
         }
+    }
+
+    /// The snapshot mark of `group`, and the bytes that the log has at least after that entry.
+    pub fn bytes_after_mark(&self, group: GroupId) -> (Index, u64) {
+        let (mark, segment) = self.retention.segment_after_mark(group);
+        let newest = self.segments.back().map_or(0, |one| one.number);
+        let whole = segment.and_then(|segment| newest.checked_sub(segment + 1));
+        let bytes = |whole| whole * self.options.segment_bytes + self.tail * SECTOR as u64;
+        (mark, whole.map_or(0, bytes))
     }
 
     /// Ends the use of the log, because its directory will be opened again. Every later call fails.
