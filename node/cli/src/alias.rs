@@ -21,7 +21,6 @@ pub const ALIASES: &[(&[&str], &[&str])] = &[
     (&["cluster", "check-partition"], &["cluster", "health"]),
     (&["site", "set-readonly"], &["cluster", "read-only", "on"]),
     (&["exec"], &["service", "exec"]),
-    (&["node", "remove"], &["node", "rm"]),
     (&["raft", "status"], &["cluster", "info"]),
     (&["raft", "leader"], &["cluster", "info"]),
     (&["raft", "quorum-status"], &["cluster", "health"]),
@@ -29,7 +28,7 @@ pub const ALIASES: &[(&[&str], &[&str])] = &[
     (&["health", "verify"], &["cluster", "health"]),
     (&["snapshot", "create"], &["cluster", "snapshot"]),
     (&["kv", "ls"], &["kv", "range"]),
-    (&["kv", "rm"], &["kv", "delete"]),
+    (&["kv", "list"], &["kv", "range"]),
     (&["kv", "del"], &["kv", "delete"]),
 ];
 
@@ -164,6 +163,21 @@ mod tests {
         let answered = answer(&words("seaworthy node fence --force n1"));
         assert!(answered.unwrap().contains("without a majority"));
         assert_eq!(answer(&words("seaworthy node")), None);
+    }
+
+    #[test]
+    fn every_noun_accepts_all_spellings_of_a_verb() {
+        let verbs: [&[&str]; 2] = [&["ls", "list"], &["rm", "remove", "delete"]];
+        let root = crate::args::Cli::command();
+        let mut commands = vec![&root];
+        while let Some(command) = commands.pop() {
+            let has = |verb: &&str| command.find_subcommand(*verb).is_some();
+            for spellings in verbs {
+                let (any, all) = (spellings.iter().any(has), spellings.iter().all(has));
+                assert_eq!(any, all, "{}: {spellings:?}", command.get_name());
+            }
+            commands.extend(command.get_subcommands());
+        }
     }
 
     #[test]

@@ -289,6 +289,7 @@ Examples:
     #[command(
         after_help = "Examples:\n  seaworthy kv delete config/mode\n  seaworthy kv delete config/ --prefix"
     )]
+    #[command(visible_aliases = ["rm", "remove"])]
     Delete(Delete),
     /// List keys
     #[command(after_help = "\

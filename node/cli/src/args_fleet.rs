@@ -92,6 +92,7 @@ fails if somebody else changes the service at the same time.")]
         name: String,
     },
     /// Resume a paused rollout
+    #[command(visible_alias = "resume")]
     Continue {
         /// The service
         name: String,
@@ -126,7 +127,7 @@ With several tasks, each line starts with service, slot and node.")]
         ignore_unsupported: bool,
     },
     /// Remove services and stop their tasks
-    #[command(visible_alias = "delete")]
+    #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// The services
         #[arg(required = true)]
@@ -315,6 +316,7 @@ without a heartbeat it is marked down.")]
 A worker that is removed while it runs stops its tasks and cannot rejoin with an old token. To use
 the machine again, create a new token (seaworthy cluster token) and start the worker with it, or
 start it with an empty data directory.")]
+    #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// The worker
         name: String,
@@ -357,6 +359,7 @@ pub enum Volume {
         name: String,
     },
     /// Remove an unused volume; its files stay on the node
+    #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// The volume
         name: String,
@@ -379,6 +382,7 @@ pub enum Token {
     #[command(visible_alias = "list")]
     Ls,
     /// Revoke a token; nodes that joined with it stay
+    #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// Token id
         id: u64,
@@ -408,6 +412,7 @@ copy of the current context.")]
         name: String,
     },
     /// Remove a context; the cluster is not changed
+    #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// Name of the context
         name: String,
@@ -478,6 +483,7 @@ fn task(text: &str) -> Result<u64, String> {
 #[derive(Clone, Debug, Subcommand)]
 pub enum Members {
     /// List the members
+    #[command(visible_alias = "ls")]
     List,
     /// Add a member, as a learner
     Add {
@@ -491,6 +497,7 @@ pub enum Members {
         http: String,
     },
     /// Remove a member, after its replicas of topics have moved to others
+    #[command(visible_aliases = ["rm", "delete"])]
     Remove {
         /// Id or name of the member
         member: String,

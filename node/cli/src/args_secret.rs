@@ -38,6 +38,7 @@ Running tasks keep the old value. To give all tasks of a service the new one, st
         name: String,
     },
     /// Remove a secret that no service uses
+    #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// The secret
         name: String,

@@ -41,6 +41,7 @@ pub enum Site {
         discard: bool,
     },
     /// End the pairing on this site
+    #[command(visible_aliases = ["rm", "delete"])]
     Remove {
         /// Confirm that this cluster will accept writes and run tasks, whatever the other one does
         #[arg(long, required = true)]

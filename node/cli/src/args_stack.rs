@@ -50,7 +50,7 @@ pub enum Stack {
         all: bool,
     },
     /// Remove the services of a stack and its uploaded files; volumes stay
-    #[command(visible_alias = "delete")]
+    #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// The stack
         name: String,

@@ -55,7 +55,7 @@ Examples:
         settings: Vec<String>,
     },
     /// Delete topics with all their records
-    #[command(visible_alias = "delete")]
+    #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// The topics
         #[arg(required = true)]
@@ -158,7 +158,7 @@ Examples:
 Stop the members first: they would commit their own offsets again.")]
     ResetOffsets(ResetOffsets),
     /// Delete groups without members, and their offsets
-    #[command(visible_alias = "delete")]
+    #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// The groups
         #[arg(required = true)]
@@ -216,7 +216,7 @@ The rates apply on each manager. Clients that exceed them are slowed down.")]
         requests: Option<NonZeroU64>,
     },
     /// Remove a quota
-    #[command(visible_alias = "delete")]
+    #[command(visible_aliases = ["remove", "delete"])]
     Rm(QuotaSubject),
 }
 
