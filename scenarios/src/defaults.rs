@@ -37,7 +37,7 @@ impl Default for Workload {
                 low: 40.0,
                 high: 200.0,
             },
-            timeout_s: patience(),
+            timeout_s: client_timeout(),
             calm_factor: one(),
             value_bytes: zero(),
             mix: BTreeMap::from(mix),
@@ -60,7 +60,7 @@ pub(crate) fn is_nothing(span: &Span) -> bool {
     *span == zero()
 }
 
-pub(crate) fn patience() -> Span {
+pub(crate) fn client_timeout() -> Span {
     Span {
         low: 2.0,
         high: 6.0,

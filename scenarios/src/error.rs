@@ -85,14 +85,14 @@ fn wrong_name(said: &str) -> Option<(&'static str, &str, Vec<String>)> {
     Some((what, word, known.collect()))
 }
 
-/// "unknown key `x`: did you mean `y`? There are: ...".
+/// "unknown key `x`: did you mean `y`? Valid keys: ...".
 fn unknown(what: &str, word: &str, known: &[&str]) -> String {
     let meant = match nearest(word, known) {
         Some(one) => format!("did you mean `{one}`? "),
         None => String::new(),
     };
     format!(
-        "unknown {what} `{word}`: {meant}There are: {}",
+        "unknown {what} `{word}`: {meant}Valid {what}s: {}",
         known.join(", ")
     )
 }
@@ -144,7 +144,7 @@ mod tests {
     fn misspelt_key_is_reported_with_position_and_suggestion() {
         let error = said("name = \"a\"\n[cluster]\nnodes = [3]\nprofils = [\"lan\"]\n");
         let right =
-            "line 4, column 1: unknown key `profils`: did you mean `profiles`? There are: nodes, ";
+            "line 4, column 1: unknown key `profils`: did you mean `profiles`? Valid keys: nodes, ";
         assert!(error.starts_with(right), "{error}");
     }
 

@@ -19,7 +19,7 @@ pub use registry::{all, find, with_handbook_page};
 pub use sites::{Incident, Sites};
 pub use step::{Action, Crash, CutDirection, CutShape, Step, Target, TokenKind, Trigger};
 
-use defaults::{half, is_none, is_nothing, is_one, is_yes, one, patience, yes, zero};
+use defaults::{client_timeout, half, is_none, is_nothing, is_one, is_yes, one, yes, zero};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -235,7 +235,7 @@ pub struct Workload {
     /// Pause between two operations of a client, milliseconds.
     pub pause_ms: Span,
     /// Client timeout for one operation, seconds.
-    #[serde(default = "patience")]
+    #[serde(default = "client_timeout")]
     pub timeout_s: Span,
     /// Factor for longer pauses while no step injects a fault.
     #[serde(default = "one")]

@@ -86,7 +86,7 @@ enum Command {
 #[derive(Args)]
 struct RunArgs {
     /// Number of runs, spread over the chosen scenarios; scenarios with long runs get fewer
-    #[arg(long, default_value_t = 60)]
+    #[arg(long, value_name = "N", default_value_t = 60)]
     seeds: u64,
     /// Run only this seed, once per scenario
     #[arg(long)]
@@ -123,7 +123,7 @@ struct RunArgs {
 #[derive(Args)]
 struct DeterminismArgs {
     /// Seeds per scenario; scenarios with long runs get fewer
-    #[arg(long, default_value_t = 50)]
+    #[arg(long, value_name = "N", default_value_t = 50)]
     seeds: u64,
     /// Run only this scenario (repeatable)
     #[arg(long)]
@@ -138,7 +138,7 @@ struct DeterminismArgs {
 #[derive(Args)]
 struct BenchArgs {
     /// Seeds per scenario, always from 1; scenarios with long runs get fewer
-    #[arg(long, default_value_t = 40)]
+    #[arg(long, value_name = "N", default_value_t = 40)]
     seeds: u64,
     /// Run only this scenario (repeatable)
     #[arg(long)]

@@ -33,7 +33,7 @@ const CALL_BYTES: usize = 5;
 #[derive(Args)]
 pub(crate) struct CoverageArgs {
     /// Number of runs, spread over the chosen scenarios; scenarios with long runs get fewer
-    #[arg(long, default_value_t = 600)]
+    #[arg(long, value_name = "N", default_value_t = 600)]
     seeds: u64,
     /// Run only this scenario (repeatable)
     #[arg(long)]

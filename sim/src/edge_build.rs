@@ -17,7 +17,7 @@ const COUNTING: &str = "STORM_COUNTING";
 #[derive(Args)]
 pub(crate) struct CpuArgs {
     /// Charge virtual time for work of managers and workers, PS picoseconds per control-flow edge.
-    /// Builds a storm that counts edges
+    /// Uses an instrumented build
     #[arg(long, value_name = "PS", num_args = 0..=1, default_missing_value = default_price())]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     cpu: Option<u32>,

@@ -26,7 +26,7 @@ pub(crate) struct ReplayArgs {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["scenario", "file"])]
     plan: Option<PathBuf>,
     /// Print only events up to this virtual time, in seconds
-    #[arg(long)]
+    #[arg(long, value_name = "SECONDS")]
     until: Option<f64>,
     /// Print only lines that contain this text, or the events of this node
     #[arg(long)]

@@ -39,7 +39,7 @@ pub(crate) struct SaveArgs {
     #[arg(long)]
     out: Option<PathBuf>,
     /// Number of seeds to try with each version of the file
-    #[arg(long, default_value_t = 60)]
+    #[arg(long, value_name = "N", default_value_t = 60)]
     seeds: u64,
     /// Parallel runs; 0 means one per core
     #[arg(long, default_value_t = 0)]

@@ -18,7 +18,7 @@ pub struct TopicRequest {
     /// Number of partitions; absent: the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<u32>,
-    /// Copies of each partition; absent: the cluster's default.
+    /// Replication factor; absent: the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u32>,
     /// Settings that differ from the defaults, by Kafka's names, such as `retention.ms`.

@@ -549,7 +549,7 @@ records. Tasks, leases and reads go on, and tasks that fail are replaced.")]
 Use it after the removal of a manager whose disk may be in the wrong hands. Nothing stops meanwhile.
 Nodes get new certificates within minutes; `seaworthy cluster auth` names those that have none yet.
 Then certificates of the old authority are refused. --finish refuses them immediately: a worker that
-has no new certificate then needs a new join token. All managers must have theirs.")]
+has no new certificate then needs a new join token. --finish fails until every manager has one.")]
     RotateKeys {
         /// Refuse certificates of the previous authority from now on
         #[arg(long)]

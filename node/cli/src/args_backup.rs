@@ -29,9 +29,9 @@ Examples:
   seaworthy backup archive --storage /mnt/backups
   seaworthy backup restore --storage /mnt/backups --config node.toml --to-time 2026-12-24T18:30:00Z
 
-This runs until it is stopped, for example as a systemd service. It continues where the archived log
-ends, and creates a backup if there is none, or if the managers have already removed the entries that
-follow. A restore applies the archived log after the backup.";
+This runs until it is stopped, for example as a systemd service. It continues where the archived
+log ends. It creates a backup if there is none, or if the managers have already removed the next
+entries. A restore applies the archived log after the backup.";
 
 const ADOPT_HELP: &str = "\
 After a restore, the workers of the old cluster keep their tasks but are refused. This command asks
@@ -67,7 +67,7 @@ pub enum Backup {
         #[arg(long, value_name = "NAME")]
         node: Option<String>,
         /// A word to recognize the backup by
-        #[arg(long, value_name = "WORD")]
+        #[arg(long, value_name = "TAG")]
         tag: Option<String>,
         /// Create the backup although it cannot contain the values of secrets
         #[arg(long)]
@@ -78,7 +78,7 @@ pub enum Backup {
     Archive {
         #[command(flatten)]
         place: Place,
-        /// Pause between two parts: what a restore may lose
+        /// Upload interval; a restore loses at most this much
         #[arg(long, value_name = "TIME", default_value = "10s", value_parser = nonzero_duration)]
         interval: Duration,
         /// Store what is new, then end
@@ -155,7 +155,7 @@ pub enum Backup {
 #[derive(Clone, Debug, Args)]
 pub struct Place {
     /// Directory, or s3://BUCKET/PREFIX [env: SEAWORTHY_BACKUP_STORAGE]
-    #[arg(long, value_name = "PLACE")]
+    #[arg(long, value_name = "DIR|URL")]
     pub storage: Option<String>,
     /// Directory for a temporary copy of the backup [env: TMPDIR] [default: /tmp]
     #[arg(long, value_name = "DIR")]

@@ -60,8 +60,8 @@ Examples:
   seaworthy service update web --env MODE=fast --env-rm DEBUG
   seaworthy service update web web.toml --expect-version 4
 
-A list flag (-p, --volume, --secret, --constraint, --spread) replaces the whole list. The update
-fails if somebody else changes the service at the same time.")]
+A list flag (-p, --route, --upstream, --volume, --secret, --constraint, --spread) replaces the whole
+list. The update fails if somebody else changes the service at the same time.")]
     Update(Box<Update>),
     /// Roll back to the previous version
     Rollback {

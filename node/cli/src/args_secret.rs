@@ -22,7 +22,7 @@ Tasks read the secret from a file in the directory $SEAWORTHY_SECRETS (in contai
     /// Set a new value of a secret
     #[command(after_help = "\
 Running tasks keep the old value. To give all tasks of a service the new one, start a rollout:
-  seaworthy service update web --env ROTATED=2")]
+  seaworthy service restart web")]
     Update {
         /// The secret
         name: String,

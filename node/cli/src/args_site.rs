@@ -57,7 +57,7 @@ pub struct Pair {
     /// Context of the cluster that follows it
     #[arg(long, value_name = "CONTEXT")]
     pub standby: String,
-    /// What stops a primary that is cut off [default: manual]
+    /// Fencing mode: how a primary that is cut off is stopped [default: manual]
     #[arg(long, value_enum)]
     pub mode: Option<Mode>,
     /// Length of the lease in mode `lease` [default: 10s]
@@ -70,9 +70,9 @@ pub struct Pair {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Mode {
-    /// The operator. The primary does not depend on the standby
+    /// An operator stops the old primary. The primary does not depend on the standby
     Manual,
-    /// The end of its lease. The primary stops writes whenever it cannot reach the standby
+    /// The primary stops writes when its lease ends, so whenever it cannot reach the standby
     Lease,
 }
 

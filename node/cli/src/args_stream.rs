@@ -20,7 +20,7 @@ Examples:
         /// Number of partitions [default: 1]
         #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         partitions: Option<u32>,
-        /// Copies of each partition [default: 3; 1 if there are fewer than 3 managers]
+        /// Replication factor [default: 3; 1 if there are fewer than 3 managers]
         #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         replicas: Option<u32>,
         /// Settings that differ from the defaults

@@ -354,7 +354,7 @@ pub(super) fn open(place: &Place, writes: bool, context: &Context) -> Result<Sto
     let Some(location) = place.storage.as_ref().or(variable) else {
         let hint =
             format!("use --storage DIR or --storage s3://BUCKET/PREFIX, or set {STORAGE_VARIABLE}");
-        return Err(Error::usage("no storage for backups is given", hint));
+        return Err(Error::usage("missing --storage", hint));
     };
     context.storage(location, writes)
 }

@@ -128,7 +128,7 @@ async fn invalid_service_is_refused_before_any_request() {
         ),
         ("service create web -p 0 -- a", "is not a port"),
         ("service create", "required"),
-        ("service scale web many", "has no valid number of replicas"),
+        ("service scale web many", "invalid replica count"),
         ("service create absent.toml", "cannot read"),
         (
             "cluster token create --role king",

@@ -129,9 +129,9 @@ fn unhealthy_components(answer: &Value) -> String {
     let parts = answer.get("components").and_then(Value::as_object);
     let told = parts.into_iter().flatten().filter_map(|(name, part)| {
         let status = part.as_str().or_else(|| part.get("status")?.as_str())?;
-        let words = ["message", "detail", "words"].iter();
-        let words = words.filter_map(|key| part.get(key)?.as_str()).next();
-        (status != "healthy").then(|| format!("{name}: {}", words.unwrap_or(status)))
+        let keys = ["message", "detail"].iter();
+        let message = keys.filter_map(|key| part.get(key)?.as_str()).next();
+        (status != "healthy").then(|| format!("{name}: {}", message.unwrap_or(status)))
     });
     told.collect::<Vec<_>>().join("; ")
 }

@@ -279,7 +279,7 @@ async fn scale(
 fn parse_scales(words: &[String]) -> Result<Vec<(String, u32)>, Error> {
     let wrong = |word: &str| {
         Error::usage(
-            format!("\"{word}\" has no valid number of replicas"),
+            format!("invalid replica count in \"{word}\""),
             "use: seaworthy service scale web 3, or: seaworthy service scale web=3 api=2",
         )
     };

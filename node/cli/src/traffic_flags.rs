@@ -16,10 +16,10 @@ pub struct TrafficFlags {
     /// New connections per second; 0 for no limit
     #[arg(long, value_name = "N", help_heading = HEADING)]
     pub connection_rate: Option<u32>,
-    /// New connections at once [default: those of one second]
+    /// Burst size of the rate limit [default: the rate]
     #[arg(long, value_name = "N", help_heading = HEADING)]
     pub connection_burst: Option<u32>,
-    /// Close connections at once while all tasks fail: on or off (default)
+    /// Circuit breaker: reject connections while all tasks fail; on or off (default)
     #[arg(long, value_name = "on|off", value_parser = ["on", "off"], help_heading = HEADING)]
     #[arg(hide_possible_values = true)]
     pub breaker: Option<String>,

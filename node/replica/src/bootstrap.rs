@@ -121,7 +121,7 @@ pub(super) async fn bootstrap_or_join(
             return Ok(identity);
         }
         let waiting_for = match objection {
-            _ if may_found => "calls from members of an older cluster".to_owned(),
+            _ if may_found => "a check whether this node belongs to an existing cluster".to_owned(),
             _ if all_fresh && lost.is_some() => no_member_with_data(),
             Some(objection) if !config.cluster.join => objection,
             _ => waiting_for(&silent, &refusals),

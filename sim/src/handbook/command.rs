@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 pub struct HandbookArgs {
     /// Seeds per scenario, from 1 (fewer for scenarios with long runs); the committed pages use the
     /// default
-    #[arg(long, default_value_t = run_cache::SEEDS)]
+    #[arg(long, value_name = "N", default_value_t = run_cache::SEEDS)]
     seeds: u64,
     /// Folder of the handbook
     #[arg(long, default_value = "docs/handbook")]

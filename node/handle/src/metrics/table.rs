@@ -1,4 +1,4 @@
-//! All metrics, in two tables. A new metric is one row here, and the line that sets it:
+//! The metrics of a manager, in two tables. A new metric is one row here, and one that sets it:
 //! `metrics.snapshots.increment(1)`.
 
 use metrics::{Counter, Gauge, Histogram, Key, Recorder};
@@ -223,7 +223,7 @@ const LABELLED: &[Family] = &[
     family(
         "seaworthy_stream_bytes_in_total",
         Kind::Counter,
-        "Bytes of these records, as they are stored: perhaps compressed.",
+        "Bytes of records written to this manager, by topic, as stored (perhaps compressed).",
     ),
     family(
         "seaworthy_stream_records_out_total",
@@ -233,7 +233,7 @@ const LABELLED: &[Family] = &[
     family(
         "seaworthy_stream_bytes_out_total",
         Kind::Counter,
-        "Bytes of these records, as they are stored: perhaps compressed.",
+        "Bytes of records read from this manager, by topic, as stored (perhaps compressed).",
     ),
     family(
         "seaworthy_stream_start_offset",

@@ -230,7 +230,7 @@ impl Host {
             let mark = move || datadir::mark_log_unusable(&dirs, &me, &reason);
             match self.files_thread.run(mark).await {
                 Ok(Err(error)) => {
-                    tracing::error!(%error, "this node lost entries and cannot record that; it does not end before that succeeds");
+                    tracing::error!(%error, "cannot record the loss of entries; shutdown waits until it is recorded");
                 }
                 Ok(Ok(())) | Err(_) => return,
             }

@@ -46,7 +46,7 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("mac_address", "the worker sets up the network of tasks"),
     ("mem_swappiness", "only CPU and memory can be limited"),
     ("memswap_limit", "only CPU and memory can be limited"),
-    ("models", "there are no models here"),
+    ("models", "remove this key"),
     ("network_mode", "the worker sets up the network of tasks"),
     (
         "oom_kill_disable",
@@ -73,7 +73,7 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("storage_opt", "only CPU and memory can be limited"),
     ("sysctls", "the worker sets up the namespaces of tasks"),
     ("tty", "tasks have no terminal"),
-    ("use_api_socket", "there is no such socket here"),
+    ("use_api_socket", "remove this key"),
     ("userns_mode", "the worker sets up the namespaces of tasks"),
     ("uts", "the worker sets up the namespaces of tasks"),
     ("volumes_from", "list the volumes under `volumes`"),
