@@ -16,7 +16,7 @@ const NUMBERS: [u64; 9] = [
     u64::MAX,
 ];
 
-/// Most changes to one sample.
+/// Maximum number of changes to one sample.
 const CHANGES_MAX: usize = 6;
 
 /// The random source of one iteration.

@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// Most groups at a time.
+/// Maximum number of groups at a time.
 const GROUPS_MAX: usize = 4;
 /// Pause between two checks of a manager whether groups were created or removed.
 const OWNER_PAUSE: Duration = Duration::from_millis(50);

@@ -52,7 +52,7 @@ pub fn no_cost() -> u64 {
 pub const SLEEP_COST_MIN: Duration = Duration::from_micros(50);
 /// Longest sleep before a job, whatever the last job cost: a stall must not be repeated.
 const SLEEP_BEFORE_MAX_NS: u64 = 2_000_000;
-/// Most jobs waiting for one thread, as in production.
+/// Maximum number of jobs waiting for one thread, as in production.
 const QUEUE_LEN_MAX: usize = 1024;
 
 /// A job, and the channel to report that it has run.

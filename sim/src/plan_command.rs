@@ -72,7 +72,7 @@ pub(crate) struct ShrinkArgs {
     /// File for the smallest plan
     #[arg(long, default_value = "plan.json")]
     out: PathBuf,
-    /// Most runs to try
+    /// Maximum number of runs to try
     #[arg(long, default_value_t = 300)]
     runs: u64,
 }

@@ -26,7 +26,7 @@ use workloads::sampling::PlannedStep;
 const ONE_IN: u64 = 20;
 /// How far times may move either way, seconds, widest first.
 const TIME_SPREADS_S: [f64; 4] = [1.0, 0.4, 0.1, 0.0];
-/// Most probes that a file expects.
+/// Maximum number of probes that a file expects.
 const PROBES_MAX: usize = 3;
 
 #[derive(Args)]

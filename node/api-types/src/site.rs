@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use service::Spec;
 use std::collections::BTreeMap;
 
-/// Most services and secrets in one [`SiteObjectsRequest`].
+/// Maximum number of services and secrets in one [`SiteObjectsRequest`].
 pub const OBJECTS_MAX: usize = 32;
 /// Start of the name of an object that is a service.
 pub const SERVICE_PREFIX: &str = "service/";

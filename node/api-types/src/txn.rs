@@ -143,7 +143,7 @@ pub struct RangeStep {
     pub range_end_base64: Option<String>,
     /// True for all keys that start with the key.
     pub prefix: bool,
-    /// Most records to read; zero for the server's limit.
+    /// Maximum number of records to read; zero for the server's limit.
     pub limit: u64,
     /// Return keys without values.
     pub keys_only: bool,

@@ -21,7 +21,7 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Most events in one response.
+/// Maximum number of events in one response.
 const LIMIT_MAX: u64 = 1_000;
 
 /// Selects events.

@@ -19,17 +19,18 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Most events listed per task, and for the service itself. The newest are listed.
+/// Maximum number of events listed per task, and for the service itself. The newest are listed.
 const LISTED_EVENTS_MAX: usize = 50;
 
 /// Duration assumed for leases whose end this node does not know, milliseconds: 34 years, which no
 /// sum of times overflows.
 const LEASE_MS: u64 = 1 << 40;
 
-/// Most tasks listed. Tasks that are not available or have an old version take precedence.
+/// Maximum number of tasks listed. Tasks that are not available or have an old version take
+/// precedence.
 const LISTED_TASKS_MAX: usize = 200;
 
-/// Most reasons for pending tasks in the summary.
+/// Maximum number of reasons for pending tasks in the summary.
 const LISTED_REASONS_MAX: usize = 10;
 
 /// A task with the reason for its state.

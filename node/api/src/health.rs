@@ -18,7 +18,7 @@ use http::StatusCode;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-/// Most committed but unapplied entries of a node that counts as ready.
+/// Maximum number of committed but unapplied entries of a node that counts as ready.
 const READY_LAG_MAX: u64 = 1_000;
 
 /// 200 for a healthy or degraded node, 503 for an unhealthy one. The body has the

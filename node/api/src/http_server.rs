@@ -23,8 +23,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Most connections over the limit that get an error response at one time. Others are closed
-/// without one.
+/// Maximum number of connections over the limit that get an error response at one time. Others are
+/// closed without one.
 const REFUSALS_MAX: usize = 64;
 /// Time for a refused client to read the response.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -32,7 +32,7 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How often raw metric samples are aggregated.
 const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// Most bytes of a request head.
+/// Maximum bytes of a request head.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 /// Size of hyper's read and write buffers, bytes.
 const BUFFER_BYTES_MAX: usize = 128 << 10;
@@ -203,7 +203,7 @@ async fn reject_connection(
 pub(super) struct ClientQuota {
     /// Open connections of clients.
     clients: Counter,
-    /// Most connections of clients.
+    /// Maximum number of connections of clients.
     clients_max: usize,
     /// Set once this connection has requested a route that workers do not use.
     permit: Mutex<Option<Permit>>,

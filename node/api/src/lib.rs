@@ -119,7 +119,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// Most plans computed at the same time.
+/// Maximum number of plans computed at the same time.
 const PLANS_MAX: usize = 1;
 /// Shortest time between two log lines about requests without the necessary rights.
 const UNAUTHORIZED_PAUSE: Duration = Duration::from_secs(1);

@@ -9,7 +9,8 @@ use api_types::params::{CONTINUE, LIMIT};
 use base::error::Error;
 use std::collections::BTreeMap;
 
-/// Most items in one response: a request must not keep a node busy, whatever the cluster has.
+/// Maximum number of items in one response: a request must not keep a node busy, whatever the
+/// cluster has.
 const PAGE_LEN_MAX: u64 = 1_000;
 
 /// The key by which a list is sorted.

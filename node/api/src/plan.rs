@@ -20,11 +20,11 @@ use state::command::Refused;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Most passes of the scheduler.
+/// Maximum number of passes of the scheduler.
 const PASSES_MAX: u64 = 2_000;
-/// Most tasks visited in all passes together: one or two seconds of work.
+/// Maximum number of tasks visited in all passes together: one or two seconds of work.
 const VISITED_TASKS_MAX: u64 = 4_000_000;
-/// Most pending tasks that are listed.
+/// Maximum number of pending tasks that are listed.
 const LISTED_TASKS_MAX: usize = 100;
 /// Longest wait for a permit while other plans are computed.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);

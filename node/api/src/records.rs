@@ -23,7 +23,7 @@ use stream::offsets::TopicPartition;
 use stream_log::batch::Header;
 use stream_log::records::{OPENED_BYTES_MAX, ProducerStamp, Record, decode, encode};
 
-/// Most records in one response.
+/// Maximum number of records in one response.
 const RECORDS_MAX: u64 = 1_000;
 /// Bytes of batches, and of opened records, after which a response ends. A single batch may be
 /// longer.

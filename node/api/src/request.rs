@@ -37,7 +37,7 @@ const AGE_MS_DEFAULT: u64 = 1_000;
 const WORKER_BODY_BYTES_MAX: usize = 16 << 20;
 /// Bodies up to this length need no memory reservation, bytes.
 const SMALL_BODY_BYTES: usize = 16 << 10;
-/// Most bytes of an oversized body that are read and discarded, so that the client can read the
+/// Maximum bytes of an oversized body that are read and discarded, so that the client can read the
 /// response.
 const DRAIN_BYTES_MAX: usize = 16 << 20;
 

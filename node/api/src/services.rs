@@ -247,7 +247,7 @@ pub(super) fn find<'a>(fleet: &'a Fleet, name: &str) -> Result<&'a Service, Erro
     })
 }
 
-/// Most names listed in a `not_found` error.
+/// Maximum number of names listed in a `not_found` error.
 const LISTED_NAMES_MAX: usize = 10;
 
 /// A `not_found` error whose hint lists the existing names.

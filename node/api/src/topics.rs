@@ -26,7 +26,7 @@ use stream::offsets::TopicPartition;
 /// Time for other managers to say where their partitions end. The response is sent without those
 /// that are late.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Most requests to other managers at the same time.
+/// Maximum number of requests to other managers at the same time.
 const ASKED_MAX: usize = 16;
 
 pub(super) async fn create(

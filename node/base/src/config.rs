@@ -234,11 +234,11 @@ pub struct Limits {
     pub key_bytes_max: usize,
     pub value_bytes_max: usize,
     pub body_bytes_max: usize,
-    /// Most records in one range response.
+    /// Maximum number of records in one range response.
     pub range_max: usize,
-    /// Most operations in one transaction.
+    /// Maximum number of operations in one transaction.
     pub txn_ops_max: usize,
-    /// Most open client connections.
+    /// Maximum number of open client connections.
     pub connections_max: usize,
     /// Clients that take longer than this to send a request's head, or to receive a response, are
     /// disconnected, milliseconds.

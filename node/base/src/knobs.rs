@@ -145,7 +145,7 @@ knobs! {
     request_queue_len_max: usize = 4096, (64, 1024);
     /// Raft messages waiting for the replica.
     inbox_len_max: usize = 4096, (64, 1024);
-    /// Most requests or messages that a loop takes from its queue at a time.
+    /// Maximum number of requests or messages that a loop takes from its queue at a time.
     batch_len_max: usize = 256, (1, 64);
     /// Frames waiting for one peer connection; more are dropped and the peer is reported
     /// unreachable.
@@ -226,7 +226,7 @@ knobs! {
     /// Time without a response from any manager after which a worker ends its registration and
     /// registers again.
     worker_silence_max: Duration = Duration::from_millis(5_000), (2_000, 8_000);
-    /// Most reports in one call.
+    /// Maximum number of reports in one call.
     worker_report_len_max: usize = 256, (1, 64);
     /// Pause before a worker retries to write its state, or to call an executor that does not
     /// respond.

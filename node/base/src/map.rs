@@ -22,8 +22,8 @@ use std::fmt;
 use std::ops::{Bound, Index, RangeBounds};
 use std::sync::Arc;
 
-/// Most entries of a chunk. Copying a map costs its length divided by this; changing an entry costs
-/// up to this.
+/// Maximum number of entries of a chunk. Copying a map costs its length divided by this; changing
+/// an entry costs up to this.
 const CHUNK_LEN_MAX: usize = 32;
 /// Two neighbouring chunks with no more entries than this together are merged.
 const CHUNK_LEN_MERGE_MAX: usize = CHUNK_LEN_MAX / 2;

@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Most partitions whose members a node changes at a time. Each may need a copy of all records.
+/// Maximum number of partitions whose members a node changes at a time. Each may need a copy of all
+/// records.
 const MOVES_MAX: usize = 4;
 /// Pause between two steps of a move.
 pub(crate) const STEP_PAUSE: Duration = Duration::from_millis(200);

@@ -21,7 +21,7 @@ use std::time::Duration;
 const WAIT_MAX: Duration = Duration::from_secs(3);
 /// Pause after a request that failed while the topic is followed.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Most partitions that are followed at the same time: each has a connection.
+/// Maximum number of partitions that are followed at the same time: each has a connection.
 const FOLLOWED_MAX: usize = 256;
 
 pub(super) async fn run(

@@ -28,7 +28,7 @@ use std::time::Duration;
 const FREE_PERCENT_MIN: u64 = 15;
 /// With so much free space, even a small share is enough, bytes.
 const FREE_BYTES_MIN: u64 = 16 << 30;
-/// Most problems of a kind that are listed.
+/// Maximum number of problems of a kind that are listed.
 const PROBLEMS_MAX: usize = 10;
 
 struct MemberHealth {

@@ -47,7 +47,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// Longest time for one step of a restart: a manager with much data may have to rebuild its state.
 const STEP_MAX: Duration = Duration::from_secs(300);
 
-/// Most entries that a manager may lack when the next one stops.
+/// Maximum number of entries that a manager may lack when the next one stops.
 const LAG_MAX: u64 = 100;
 
 pub(super) async fn upgrade(command: Upgrade, remote: &Remote) -> Result<CommandOutput, Error> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Retry {
-    /// Most attempts, including the first; 1 for no retries.
+    /// Maximum number of attempts, including the first; 1 for no retries.
     pub tries_max: u32,
     /// Pause before the second attempt. It doubles with each further one.
     pub pause_min: Duration,

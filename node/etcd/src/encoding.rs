@@ -7,7 +7,8 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Most objects, lists and fields in a JSON message. Each takes far more memory than its text.
+/// Maximum number of objects, lists and fields in a JSON message. Each takes far more memory than
+/// its text.
 const JSON_ITEMS_MAX: usize = 20_000;
 
 /// A message of a client, with the memory that it uses.

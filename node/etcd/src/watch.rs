@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Most watches of one stream.
+/// Maximum number of watches of one stream.
 const WATCHES_MAX: usize = 10_000;
 /// An answer ends after the event that makes it exceed this size, bytes. Several client libraries
 /// refuse answers above 4 MiB.

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;
 
-/// Most quotas of a cluster.
+/// Maximum number of quotas of a cluster.
 pub const QUOTAS_MAX: usize = 500;
 const CLIENT_BYTES_MAX: usize = 256;
 

@@ -11,9 +11,9 @@ use base::types::{ServiceId, TaskId};
 use scheduler::ClusterView;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most commands whose objects are kept.
+/// Maximum number of commands whose objects are kept.
 const COMMANDS_MAX: usize = 4_096;
-/// Most objects that are kept.
+/// Maximum number of objects that are kept.
 const OBJECTS_MAX: usize = 65_536;
 
 /// Objects that one or more commands have touched: created, changed or deleted.

@@ -16,10 +16,10 @@ use stream::topics::{Refusal, Settings, check_name};
 /// Name of the partition that holds the committed offsets of consumer groups. No topic has it.
 pub const OFFSETS: &str = "__consumer_offsets";
 
-/// Most partitions of all topics.
+/// Maximum number of partitions of all topics.
 pub const PARTITIONS_MAX: usize = 2_000;
 
-/// Most replicas of a partition.
+/// Maximum number of replicas of a partition.
 pub const REPLICAS_MAX: u32 = 5;
 
 #[derive(Clone, Debug, Default, PartialEq)]

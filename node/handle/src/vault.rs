@@ -415,7 +415,7 @@ pub(crate) fn open(
     key.open(&stored.sealed, SealContext::Value { name, version })
 }
 
-/// The data key `id`, which is the current one `key` or the one before.
+/// Returns the data key with `id`: either the current key, `key`, or the previous one.
 fn key_of(keyring: &Keyring, key: &DataKey, id: u64) -> Option<DataKey> {
     if id == keyring.id {
         return Some(key.clone());

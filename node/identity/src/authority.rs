@@ -91,7 +91,7 @@ impl Authority {
         let profile = AuthorityProfile {
             issuer: subject.clone(),
             subject,
-            // One below: the certificate of the next authority, when this one is replaced.
+            // Allows one intermediate certificate: that of the authority that replaces this one.
             path_len: 1,
         };
         let root = sign(

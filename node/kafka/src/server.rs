@@ -239,7 +239,7 @@ enum Admission {
 /// A request in progress, with the memory that it uses.
 struct Pending {
     reply: BoxFuture<'static, Reply>,
-    /// It came while no rights were needed, and may read or change something later.
+    /// The request arrived while authentication was optional, so its rights were not checked.
     is_unchecked: bool,
     _memory: Option<OwnedSemaphorePermit>,
 }

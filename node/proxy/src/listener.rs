@@ -19,7 +19,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 /// Pause before the next attempt to listen on a port that another program uses.
 const LISTEN_PAUSE: Duration = Duration::from_millis(1_000);
 
-/// Most connections, however many file descriptors there are. Each one needs 32 KiB for buffers.
+/// Maximum number of connections, however many file descriptors there are. Each one needs 32 KiB
+/// for buffers.
 const CONNECTIONS_MAX: usize = 16_384;
 
 /// [`Limits::idle_max`] between services: pools keep connections to databases for hours.

@@ -3,7 +3,7 @@
 
 /// What one new connection adds, thousandths of an attempt.
 const PER_CONNECTION: u32 = 200;
-/// Most attempts that are saved for later, thousandths.
+/// Maximum number of attempts that are saved for later, thousandths.
 const SAVED_MAX: u32 = 20_000;
 /// One attempt.
 const ATTEMPT: u32 = 1_000;

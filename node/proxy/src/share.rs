@@ -2,7 +2,7 @@
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Share {
-    /// What the current version is owed, percent of a connection.
+    /// Credit of the current version, percent. At 100 it gets the next connection.
     owed: u32,
 }
 

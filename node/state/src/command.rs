@@ -135,7 +135,7 @@ pub struct FleetCommand {
 /// Limits that must be the same on every replica and are therefore part of the state.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Limits {
-    /// Most sessions. The least recently used one is dropped beyond that. At least 1.
+    /// Maximum number of sessions. The least recently used one is dropped beyond that. At least 1.
     #[prost(uint64, tag = "1")]
     pub sessions_max: u64,
     /// Number of revisions of history to keep without manual compaction. At least 1.
@@ -210,7 +210,7 @@ pub struct Get {
     /// End of the range (exclusive); empty for one key; a single zero byte for no end.
     #[prost(bytes = "bytes", tag = "2")]
     pub range_end: Bytes,
-    /// Most records to return; zero for the server's limit.
+    /// Maximum number of records to return; zero for the server's limit.
     #[prost(uint64, tag = "3")]
     pub limit: u64,
     /// Return keys without values.

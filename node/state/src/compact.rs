@@ -20,8 +20,8 @@ const SWEEP_REVISIONS: u64 = 128;
 /// Fewer revisions than [`SWEEP_REVISIONS`] are swept by entries whose index is a multiple of this,
 /// and by the command [`Compact`].
 const SWEEP_ENTRIES: u64 = 1024;
-/// Most events that one sweep reads. An entry creates fewer, and every entry sweeps while at least
-/// [`SWEEP_REVISIONS`] are waiting, so the sweep never falls behind.
+/// Maximum number of events that one sweep reads. An entry creates fewer, and every entry sweeps
+/// while at least [`SWEEP_REVISIONS`] are waiting, so the sweep never falls behind.
 const SWEEP_EVENTS_MAX: usize = 10_240;
 const _: () = assert!(SWEEP_EVENTS_MAX > CHANGES_MAX);
 /// A sweep ends after the event that makes it exceed this size, bytes. An entry of the log is

@@ -68,12 +68,12 @@ pub use writes::record_hash;
 pub const KEY_BYTES_MAX: usize = 16 << 10;
 /// Longest value, bytes.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
-/// Most keys that one entry changes. A command that would change more is rejected, or executed
-/// partially and reports that. Part of the replicated state machine: all replicas must use the same
-/// number.
+/// Maximum number of keys that one entry changes. A command that would change more is rejected, or
+/// executed partially and reports that. Part of the replicated state machine: all replicas must use
+/// the same number.
 pub const CHANGES_MAX: usize = 10_000;
-/// Most bytes of records that one entry deletes from ranges and leases. The record that exceeds it
-/// is still deleted.
+/// Maximum bytes of records that one entry deletes from ranges and leases. The record that exceeds
+/// it is still deleted.
 const REMOVED_BYTES_MAX: usize = 64 << 20;
-/// Most bytes of records in one outcome, unless it holds a single record.
+/// Maximum bytes of records in one outcome, unless it holds a single record.
 const RESULT_BYTES_MAX: usize = 4 << 20;

@@ -31,7 +31,7 @@ pub struct WatchBatch {
 /// Read budget. All reads that share a budget use it up together.
 #[derive(Clone, Copy)]
 pub(super) struct ReadBudget {
-    /// Most records in a result.
+    /// Maximum number of records in a result.
     pub(super) records_max: u64,
     /// Number of records that may still be read, and of events that may be undone.
     pub(super) records: u64,
@@ -73,20 +73,20 @@ pub(super) const TXN_READ_BUDGET: ReadBudget = ReadBudget {
     records: 10_000,
     bytes: 64 << 20,
 };
-/// Most records that a query reads, and most events that it undoes.
+/// Maximum number of records that a query reads, and of events that it undoes.
 const SCANNED_RECORDS_MAX: u64 = 1_000_000;
 /// A range read ends after the record that makes it exceed this size, bytes. Needed even if no
 /// values are returned, because they are still read.
 const SCANNED_BYTES_MAX: usize = 256 << 20;
 /// A read ends after the record that makes its result exceed this size, bytes.
 const READ_BYTES_MAX: usize = 4 << 20;
-/// Most bytes of keys and values that a read with a selection holds.
+/// Maximum bytes of keys and values that a read with a selection holds.
 const SELECTED_BYTES_MAX: usize = 64 << 20;
-/// Most bytes of keys that changed since the revision of a read.
+/// Maximum bytes of keys that changed since the revision of a read.
 const UNDONE_BYTES_MAX: usize = 64 << 20;
 /// A history page ends after the revision that makes it exceed this size, bytes.
 const HISTORY_BYTES_MAX: usize = 4 << 20;
-/// Most events that one history page reads, whether they match or not.
+/// Maximum number of events that one history page reads, whether they match or not.
 const HISTORY_SCAN_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -224,7 +224,7 @@ impl KeyRange {
 /// A result being built.
 struct GetBuilder<'r> {
     done: GetDone,
-    /// Most records.
+    /// Maximum number of records.
     limit: u64,
     /// Size of the records so far.
     bytes: usize,

@@ -17,7 +17,8 @@ use prost::Message;
 /// Largest outcome that a session stores completely, bytes. Previous values and reads are removed
 /// from larger ones.
 const OUTCOME_BYTES_MAX: usize = 4 << 10;
-/// Most sessions dropped by one entry, so that lowering the limit does not make an entry slow.
+/// Maximum number of sessions dropped by one entry, so that lowering the limit does not make an
+/// entry slow.
 const EVICTIONS_MAX: usize = 8;
 
 impl Batch<'_> {

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-/// Most transactions inside each other.
+/// Maximum number of transactions inside each other.
 pub const TXN_DEPTH_MAX: usize = 16;
 
 /// What a transaction does with a range of keys.

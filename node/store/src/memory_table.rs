@@ -17,8 +17,8 @@ use std::sync::{Arc, RwLock, RwLockReadGuard};
 /// buffers.
 const RECORD_OVERHEAD_BYTES: usize = 200;
 
-/// Most records that a scan copies under one lock. A scan begins with fewer, because many read only
-/// the first record.
+/// Maximum number of records that a scan copies under one lock. A scan begins with fewer, because
+/// many read only the first record.
 const CHUNK_LEN_MAX: usize = 256;
 
 /// The versions of one record. A version without a value is a deletion.

@@ -31,7 +31,7 @@ pub struct Options {
     pub session_ms_min: u64,
     pub session_ms_max: u64,
     pub groups_max: usize,
-    /// Most members of a group, with those that were only given an id.
+    /// Maximum number of members of a group, with those that were only given an id.
     pub members_max: usize,
     /// What a member says about itself, with its assignment, bytes.
     pub member_bytes_max: usize,

@@ -34,7 +34,7 @@ pub struct MembershipPolicy {
     known: Mutex<Known>,
 }
 
-/// Most stored callers from other clusters.
+/// Maximum number of stored callers from other clusters.
 const CALLERS_MAX: usize = 16;
 
 /// The state of a [`MembershipPolicy`].

@@ -85,8 +85,8 @@ async fn deliver(shared: &Shared, peer: NodeId, news: PeerReport) -> Option<()> 
     Some(())
 }
 
-/// Most different refusals that are logged within one interval. A caller that sends garbage is
-/// refused for a different reason each time.
+/// Maximum number of different refusals that are logged within one interval. A caller that sends
+/// garbage is refused for a different reason each time.
 const LOGGED_REFUSALS_MAX: usize = 8;
 
 /// Recently logged refusals, with their times.

@@ -86,7 +86,7 @@ pub fn find(path: &str) -> Option<&'static Asset> {
 mod tests {
     use super::*;
 
-    /// Most bytes of the whole page: it must appear at once, also over a slow connection.
+    /// Maximum bytes of the whole page: it must appear at once, also over a slow connection.
     const BYTES_MAX: usize = 300_000;
 
     fn text(asset: &Asset) -> &'static str {

@@ -12,7 +12,7 @@ use crate::fault::OpKind;
 pub struct Costs {
     /// Cheapest call, nanoseconds.
     pub op_min_ns: u64,
-    /// Most expensive call, nanoseconds.
+    /// Cost of the most expensive call, nanoseconds.
     pub op_max_ns: u64,
     /// Per byte read or written, picoseconds.
     pub byte_ps: u64,

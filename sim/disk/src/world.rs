@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(crate) const FD_BASE: c_int = 1 << 20;
 /// Prefix of simulated paths.
 pub(crate) const PREFIX: &str = "/simdisk/";
-/// Most escapes to record.
+/// Maximum number of escapes to record.
 const ESCAPES_MAX: usize = 1000;
 
 /// A world, and a flag that it is in use.

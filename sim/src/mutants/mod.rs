@@ -49,7 +49,7 @@ pub(crate) struct MutantsArgs {
     /// Seed of the random selection
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Most simulated runs per mutant
+    /// Maximum number of simulated runs per mutant
     #[arg(long, default_value_t = 200)]
     runs: u64,
     /// Folder for the copy, its builds and the results, outside of the repository; a second call

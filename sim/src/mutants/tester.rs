@@ -107,7 +107,7 @@ struct MutantTester<'a> {
     built: &'a Built,
     /// Folder of the results.
     folder: PathBuf,
-    /// Most runs per mutant.
+    /// Maximum number of runs per mutant.
     runs: u64,
     /// Parallel runs.
     jobs: usize,

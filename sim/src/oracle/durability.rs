@@ -11,7 +11,8 @@ use rt::Event;
 use std::collections::BTreeMap;
 use transport::wire::RaftMessage;
 
-/// Most violations reported per run: a node that never syncs causes one with every message.
+/// Maximum number of violations reported per run: a node that never syncs causes one with every
+/// message.
 const REPORTS_MAX: u32 = 20;
 
 /// Raft's message type of an append.

@@ -54,8 +54,8 @@ impl FleetObserver {
         self.lock().looks.samples.clone()
     }
 
-    /// The most tasks that one slot had at the same time, including finished ones that are still
-    /// remembered.
+    /// Maximum number of tasks that one slot had at the same time, including finished ones that are
+    /// still remembered.
     pub fn slot_tasks(&self) -> usize {
         self.lock().looks.slot_tasks
     }

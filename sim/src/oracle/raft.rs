@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 /// change was proposed.
 const PROMOTION_LAG_MAX: u64 = 101;
 
-/// Most snapshots of the same entry that a node may take in a row.
+/// Maximum number of snapshots of the same entry that a node may take in a row.
 const SNAPSHOTS_IN_ROW_MAX: u32 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,14 +19,14 @@ use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
 
-/// Most steps of a plan after shrinking.
+/// Maximum number of steps of a plan after shrinking.
 const SHRUNK_STEPS_MAX: usize = 20;
 
 #[derive(Args)]
 pub struct PlantedArgs {
     #[command(subcommand)]
     tell: Option<PlantedCommand>,
-    /// Most runs per bug; after that it counts as missed
+    /// Maximum number of runs per bug; after that it counts as missed
     #[arg(long, default_value_t = 1_000)]
     seeds_max: u64,
     /// Search only for this bug (repeatable)

@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 use store::Store;
 use wal::{GroupLog, Record, Wal};
 
-/// Most entries that are applied again.
+/// Maximum number of entries that are applied again.
 const REAPPLIED_MAX: usize = 8;
-/// Most entries that a store lacks before its position.
+/// Maximum number of entries that a store lacks before its position.
 const SKIPPED_MAX: usize = 8;
 
 /// Key of the record that has the store's position in the log (`docs/format/store.md`).

@@ -66,7 +66,7 @@ pub(super) enum PeerProtocolBug {
     ClaimedLevel,
 }
 
-/// Most frames that wait to be added to a connection; further ones are dropped.
+/// Maximum number of frames that wait to be added to a connection; further ones are dropped.
 const ADDED_LEN_MAX: usize = 1_024;
 
 /// Adds frames to a connection.

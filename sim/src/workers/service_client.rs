@@ -31,7 +31,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest network delay to a task and back, microseconds.
 const NETWORK_DELAY_MAX_US: u64 = 5_000;
-/// Most tasks that one call tries.
+/// Maximum number of tasks that one call tries.
 const TRIES_MAX: usize = 3;
 
 /// All calls of a run, in the order in which they ended. A clone shares them.

@@ -11,7 +11,7 @@ use crate::streams::finish::{FinalPartition, FinalRecord};
 use crate::streams::history::{GroupOffset, Place, RecordId, StreamHistory, Topic};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most findings of one kind and partition: one fault may lose many records.
+/// Maximum number of findings of one kind and partition: one fault may lose many records.
 const FINDINGS_MAX: usize = 3;
 
 /// Checks a run. `partitions` are those of the topics that exist at the end. Each finding begins

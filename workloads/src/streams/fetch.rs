@@ -10,7 +10,7 @@ use stream::ErrorCode;
 use stream_log::batch;
 use stream_log::records::decode;
 
-/// Most bytes of an answer. Small, so that a long partition needs several.
+/// Maximum bytes of an answer. Small, so that a long partition needs several.
 const FETCH_BYTES_MAX: i32 = 64 << 10;
 
 /// Where a consumer is in a partition.

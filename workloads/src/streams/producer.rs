@@ -17,7 +17,7 @@ use stream_log::records::{ProducerStamp, Record, encode};
 
 /// Requests that a producer has in flight for a partition. Brokers remember as many batches.
 const IN_FLIGHT_MAX: usize = 5;
-/// Most records in a batch.
+/// Maximum number of records in a batch.
 const RECORDS_MAX: u32 = 4;
 
 /// Records that are sent together.

@@ -9,7 +9,7 @@ use base::types::Role;
 use rt::Instant;
 use state::command::{Compact, LeaseExpire, Op};
 
-/// Most leases that one entry expires.
+/// Maximum number of leases that one entry expires.
 const EXPIRE_MAX: usize = 64;
 
 impl Control {

@@ -18,7 +18,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use store::{Store, StoreView};
 
-/// Most events in the response to one history request.
+/// Maximum number of events in the response to one history request.
 const HISTORY_EVENTS_MAX: usize = 1_000;
 
 /// A read.

@@ -54,7 +54,7 @@ pub(crate) struct Applier<M: StateMachine> {
     queue: VecDeque<ApplyTask<M>>,
     /// Payload bytes in `queue`.
     bytes: u64,
-    /// Most tasks in one batch.
+    /// Maximum number of tasks in one batch.
     batch_max: usize,
     /// The snapshot that is being installed.
     installing: Option<PathBuf>,

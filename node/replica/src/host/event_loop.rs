@@ -32,7 +32,8 @@ use transport::Inbound;
 /// Interval of the periodic tasks.
 const PERIODIC_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Most committed entries in one iteration, so that replaying a long log does not block inputs.
+/// Maximum number of committed entries in one iteration, so that replaying a long log does not
+/// block inputs.
 const COMMITTED_MAX: usize = 4_096;
 
 /// Longest time for which a sync delays applying on a follower. The tick checks again.

@@ -29,7 +29,7 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 const REPLACE: &str = "its replicas of all partitions stay closed, and everything else goes on. To get them back, \
     stop this manager, empty its data directory and start it again: it joins as a new member";
 
-/// Where the log is, and whose it is.
+/// The location and the owner of the log.
 #[derive(Clone)]
 struct Place {
     dirs: Dirs,

@@ -2,7 +2,7 @@
 
 use base::types::Index;
 
-/// Most entries that a learner may lag behind when it becomes a voter.
+/// Maximum number of entries that a learner may lag behind when it becomes a voter.
 const CAUGHT_UP_LAG: u64 = 100;
 
 /// Replication progress of a member.

@@ -11,7 +11,7 @@ use base::view::{Error, View};
 use std::collections::BTreeSet;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Most events and keys in a batch, and most leases in a page.
+/// Maximum number of events and keys in a batch, and of leases in a page.
 const RECORDS_MAX: usize = 5_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use base::types::Index;
 use base::view::{Bounds, Error, Record, View};
 use bytes::Bytes;
 
-/// Most records that one entry removes or moves for a full copy.
+/// Maximum number of records that one entry removes or moves for a full copy.
 const WORK_RECORDS_MAX: usize = 2_000;
 /// The work of an entry ends with the record that reaches this size, bytes.
 const WORK_BYTES_MAX: usize = 2 << 20;

@@ -32,7 +32,7 @@ const HEADER_LEN: usize = 8;
 /// Length of the fields `version` and `kind`, bytes. They are included in `length`.
 const PREFIX_LEN: usize = 2;
 
-/// Most bytes read from the stream at a time.
+/// Maximum bytes read from the stream at a time.
 const READ_LEN: usize = 64 << 10;
 
 /// A reader reserves another [`READ_LEN`] when its buffer has less free space than this, bytes.

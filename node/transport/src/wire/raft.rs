@@ -31,7 +31,7 @@ const NUMBER_MAX: u64 = 1 << 62;
 /// Longest context of a message or read request, bytes.
 const CONTEXT_LEN_MAX: usize = 4 << 10;
 
-/// Most members in each list of a snapshot's configuration.
+/// Maximum number of members in each list of a snapshot's configuration.
 const MEMBERS_LEN_MAX: usize = 1024;
 
 #[derive(Clone, PartialEq, prost::Message)]

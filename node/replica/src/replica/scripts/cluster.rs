@@ -18,9 +18,9 @@ use store::snapshot::Meta;
 
 /// Index and term of the first entry in every log.
 const FOUNDED: (Index, Term) = (Index(1), Term(1));
-/// Most ticks of one `wait`.
+/// Maximum number of ticks of one `wait`.
 const TICKS_MAX: usize = 1_000;
-/// Most steps of one `settle`.
+/// Maximum number of steps of one `settle`.
 const SETTLE_MAX: usize = 1_000;
 
 /// What survives a crash.
