@@ -75,6 +75,25 @@ fn every_scenario_is_registered() {
 }
 
 #[test]
+fn every_requirement_id_of_a_scenario_is_explained() {
+    let tree = tree::read();
+    let runbooks = tree.get("docs/runbooks.md").expect("the page exists");
+    over(&tree, ".toml", |path, text| {
+        let mut found = Vec::new();
+        for (index, line) in text.lines().enumerate() {
+            if path.starts_with("scenarios/files/")
+                && let Some(id) = line.strip_prefix("id = ")
+                && !runbooks.contains(&format!("| {} |", id.trim_matches('"')))
+            {
+                let what = format!("explain {id} in docs/runbooks.md");
+                found.push(ci::Finding::new(path, index + 1, what));
+            }
+        }
+        found
+    });
+}
+
+#[test]
 fn every_workspace_dependency_is_used() {
     assert_none(&manifest::unused(&tree::read()));
 }
