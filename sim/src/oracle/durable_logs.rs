@@ -337,7 +337,7 @@ impl DurableLogs {
         let past = self.replaced.get(&id);
         for had in now.into_iter().chain(past) {
             if last < had.last() {
-                return Some(format!("entries {last} to {}", had.last()));
+                return Some(format!("entries {} to {}", last.0 + 1, had.last()));
             }
             if term < had.term {
                 return Some(format!("term {}", had.term));

@@ -38,7 +38,7 @@ struct KeyHints {
 }
 
 impl Hints {
-    /// Collects the facts. `guesses` are the kinds of writes with an unknown outcome. A hasty
+    /// Collects the facts. `guesses` are the kinds of writes with an unknown outcome. A pruned
     /// search also skips placements that could be needed.
     pub(super) fn of<'s>(
         partition: &Partition<'_>,

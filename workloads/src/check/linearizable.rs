@@ -87,7 +87,7 @@ pub fn linearizable_within(history: &History, steps_max: u64) -> Verdict {
     verdict
 }
 
-/// The hasty search usually finds an order if there is one. The lenient search usually proves that
+/// The pruned search usually finds an order if there is one. The lenient search usually proves that
 /// there is none. The exact search handles the remaining cases.
 fn check_partition(partition: &Partition<'_>, steps_max: u64) -> Verdict {
     let hasty = search(partition, Mode::Hasty, steps_max.div_ceil(10));

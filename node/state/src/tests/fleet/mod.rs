@@ -111,7 +111,7 @@ impl TestFleet {
         self.run(command).unwrap()
     }
 
-    /// Runs a command that must be refused with a message containing `says`; returns the reason.
+    /// Runs a command that must be refused with `says` in the message; returns the reason.
     fn refused(&mut self, command: Command, says: &str) -> Refusal {
         let refused = self.run(command).unwrap_err();
         assert!(refused.message.contains(says), "{}", refused.message);
