@@ -140,7 +140,7 @@ pub struct Options {
     /// At least 1. With more live segments than this, [`Wal::trim`] writes the entries of slow
     /// groups again instead of waiting for the groups, or names them in [`Trimmed::held_by`].
     pub segments_held_max: usize,
-    /// Maximum bytes of entries that one [`Wal::trim`] writes again for slow groups.
+    /// Most bytes of entries that one [`Wal::trim`] writes again for slow groups.
     pub rewritten_bytes_max: u64,
 }
 

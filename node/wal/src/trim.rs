@@ -35,7 +35,7 @@ pub struct SlowGroups {
     jobs: Vec<(GroupId, ReadJob)>,
     /// Groups with longer entries.
     too_long: Vec<GroupId>,
-    /// Maximum bytes to write again.
+    /// Most bytes to write again.
     bytes_max: u64,
 }
 
