@@ -26,7 +26,7 @@ use workloads::sampling::PlannedStep;
 const ONE_IN: u64 = 20;
 /// How far times may move either way, seconds, widest first.
 const TIME_SPREADS_S: [f64; 4] = [1.0, 0.4, 0.1, 0.0];
-/// Most probes that a file expects.
+/// Maximum number of probes that a file expects.
 const PROBES_MAX: usize = 3;
 
 #[derive(Args)]
@@ -39,7 +39,7 @@ pub(crate) struct SaveArgs {
     #[arg(long)]
     out: Option<PathBuf>,
     /// Number of seeds to try with each version of the file
-    #[arg(long, default_value_t = 60)]
+    #[arg(long, value_name = "N", default_value_t = 60)]
     seeds: u64,
     /// Parallel runs; 0 means one per core
     #[arg(long, default_value_t = 0)]

@@ -20,7 +20,7 @@ Examples:
         /// Number of partitions [default: 1]
         #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         partitions: Option<u32>,
-        /// Copies of each partition [default: 3; 1 if there are fewer than 3 managers]
+        /// Replication factor [default: 3; 1 if there are fewer than 3 managers]
         #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         replicas: Option<u32>,
         /// Settings that differ from the defaults
@@ -55,7 +55,7 @@ Examples:
         settings: Vec<String>,
     },
     /// Delete topics with all their records
-    #[command(visible_alias = "delete")]
+    #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// The topics
         #[arg(required = true)]
@@ -158,7 +158,7 @@ Examples:
 Stop the members first: they would commit their own offsets again.")]
     ResetOffsets(ResetOffsets),
     /// Delete groups without members, and their offsets
-    #[command(visible_alias = "delete")]
+    #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// The groups
         #[arg(required = true)]
@@ -216,7 +216,7 @@ The rates apply on each manager. Clients that exceed them are slowed down.")]
         requests: Option<NonZeroU64>,
     },
     /// Remove a quota
-    #[command(visible_alias = "delete")]
+    #[command(visible_aliases = ["remove", "delete"])]
     Rm(QuotaSubject),
 }
 

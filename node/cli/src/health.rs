@@ -28,7 +28,7 @@ use std::time::Duration;
 const FREE_PERCENT_MIN: u64 = 15;
 /// With so much free space, even a small share is enough, bytes.
 const FREE_BYTES_MIN: u64 = 16 << 30;
-/// Most problems of a kind that are listed.
+/// Maximum number of problems of a kind that are listed.
 const PROBLEMS_MAX: usize = 10;
 
 struct MemberHealth {
@@ -129,9 +129,9 @@ fn unhealthy_components(answer: &Value) -> String {
     let parts = answer.get("components").and_then(Value::as_object);
     let told = parts.into_iter().flatten().filter_map(|(name, part)| {
         let status = part.as_str().or_else(|| part.get("status")?.as_str())?;
-        let words = ["message", "detail", "words"].iter();
-        let words = words.filter_map(|key| part.get(key)?.as_str()).next();
-        (status != "healthy").then(|| format!("{name}: {}", words.unwrap_or(status)))
+        let keys = ["message", "detail"].iter();
+        let message = keys.filter_map(|key| part.get(key)?.as_str()).next();
+        (status != "healthy").then(|| format!("{name}: {}", message.unwrap_or(status)))
     });
     told.collect::<Vec<_>>().join("; ")
 }

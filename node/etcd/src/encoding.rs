@@ -9,7 +9,8 @@ use prost::Message;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
-/// Most objects, lists and fields in a JSON message. Each takes far more memory than its text.
+/// Maximum number of objects, lists and fields in a JSON message. Each takes far more memory than
+/// its text.
 const JSON_ITEMS_MAX: usize = 20_000;
 /// Answers up to this length do not count in the common limit, bytes.
 const SHORT_ANSWER_BYTES: usize = 4 << 10;

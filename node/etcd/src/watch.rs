@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-/// Most watches of one stream.
+/// Maximum number of watches of one stream.
 const WATCHES_MAX: usize = 10_000;
 /// Other tasks run after so many events were selected for the watches of a stream.
 const YIELD_EVENTS: usize = 10_000;
