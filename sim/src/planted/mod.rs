@@ -226,7 +226,7 @@ static BUGS: [Bug; 29] = [
         description: "the log segment with the latest vote is deleted, and the vote is not written again",
         injected_how: "files: after each crash, a log that was trimmed is rewritten without its vote",
         injection: Injection::TrimmedVote,
-        scenarios: &["leader-crash", "power-loss"],
+        scenarios: &["trimmed-logs"],
         checkers: &[Checker::DurableBeforeSent],
         crash_mode: None,
     },
@@ -463,7 +463,7 @@ pub fn find(name: &str) -> Option<&'static Bug> {
 }
 
 /// Scenarios for planted bugs that are rare in other scenarios.
-const SCENARIOS: [&str; 12] = [
+const SCENARIOS: [&str; 13] = [
     include_str!("faults/clean-restarts.toml"),
     include_str!("faults/lost-disk.toml"),
     include_str!("faults/rival-candidates.toml"),
@@ -476,6 +476,7 @@ const SCENARIOS: [&str; 12] = [
     include_str!("faults/paused-writer.toml"),
     include_str!("faults/short-power-loss.toml"),
     include_str!("faults/quick-restarts.toml"),
+    include_str!("faults/trimmed-logs.toml"),
 ];
 
 /// The scenario called `name`, from these or from the registry.
