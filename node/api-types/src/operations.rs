@@ -64,7 +64,7 @@ use crate::streams::{
     TopicsAnswer,
 };
 use crate::tokens::{TokenCreated, TokenRequest, TokensAnswer};
-use crate::traffic::TrafficAnswer;
+use crate::traffic::{CallsAnswer, TrafficAnswer};
 use crate::txn::{TxnAnswer, TxnRequest};
 use crate::upgrade::{RestartAnswer, UpgradeAnswer, UpgradeRequest};
 use crate::usage::UsageAnswer;
@@ -246,9 +246,12 @@ operations! {
     /// Explains why tasks of a service are pending, moved or failed.
     ExplainService: GET "/v1/services/{name}/explain" -> Json<ExplainAnswer>,
         Read, Read(Service), [SERVICE], [NotFound];
-    /// Returns the connections to the published ports of a service, by worker and task.
+    /// Returns the connections to a service by worker and task, and its calls by service.
     ShowServiceTraffic: GET "/v1/services/{name}/traffic" -> Json<TrafficAnswer>,
         Read, Read(Service), [SERVICE], [NotFound];
+    /// Returns which service calls which, as the proxies of all workers have counted it.
+    ShowTraffic: GET "/v1/traffic" -> Json<CallsAnswer>,
+        Read, Read, [], [];
     /// Lists the tasks of a service, including recently ended ones.
     ListServiceTasks: GET "/v1/services/{name}/tasks" -> Json<TasksAnswer>,
         Read, Read(Service), [SERVICE, LIMIT, CONTINUE, ON_NODE, IN_STATE], [NotFound];

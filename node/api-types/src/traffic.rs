@@ -1,4 +1,4 @@
-//! Connections to published ports.
+//! Connections to services, and who calls whom.
 
 use base::types::{ServiceId, TaskId};
 use schemars::JsonSchema;
@@ -42,6 +42,18 @@ pub struct TaskTraffic {
     pub reachable: Reachable,
 }
 
+/// The calls of one caller to a service, through one worker.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CallerTraffic {
+    /// Absent: clients outside of the cluster, and callers that the proxy cannot identify.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub caller: Option<ServiceId>,
+    /// Connections, and requests to HTTP routes.
+    pub calls: u64,
+    /// Calls that were refused, reached no task, got no response, or got a status from 500.
+    pub errors: u64,
+}
+
 /// The connections to one service, through one worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceTraffic {
@@ -54,6 +66,8 @@ pub struct ServiceTraffic {
     /// Connections that were closed because no task could be reached.
     pub unserved: u64,
     pub tasks: Vec<TaskTraffic>,
+    #[serde(default)]
+    pub callers: Vec<CallerTraffic>,
 }
 
 /// What the proxy of one worker has forwarded.
@@ -79,4 +93,31 @@ pub struct NodeTraffic {
 pub struct TrafficAnswer {
     /// One entry for each worker that is not down.
     pub nodes: Vec<NodeTraffic>,
+    /// The calls from and to the service, without services that the request may not read.
+    #[serde(default)]
+    pub calls: Vec<ServiceCalls>,
+}
+
+/// The calls from one service to another, through all workers, since these started.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ServiceCalls {
+    /// Name of the calling service. Absent: clients outside of the cluster, and callers that the
+    /// proxies cannot identify.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub caller: Option<String>,
+    /// Name of the called service.
+    pub service: String,
+    /// Connections, and requests to HTTP routes.
+    pub calls: u64,
+    /// Calls that were refused, reached no task, got no response, or got a status from 500.
+    pub errors: u64,
+}
+
+/// Response with the calls between all services.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CallsAnswer {
+    /// Ordered by caller, then by service.
+    pub calls: Vec<ServiceCalls>,
+    /// For each worker that is not down and was not read: why. Its calls are missing.
+    pub problems: Vec<String>,
 }

@@ -123,6 +123,7 @@ handlers! {
     RestartService => services::restart,
     ExplainService => explain::explain,
     ShowServiceTraffic => traffic::traffic,
+    ShowTraffic => traffic::calls,
     ListServiceTasks => services::tasks,
     ListTasks => services::all_tasks,
     WatchTasks => fleet_watch::tasks,

@@ -106,10 +106,10 @@ Examples:
 
 With several tasks, each line starts with service, slot and node.")]
     Logs(Logs),
-    /// Show the connections to the published ports of a service, by task
+    /// Show which service calls which, and the connections to the tasks of one service
     Traffic {
-        /// The service
-        name: String,
+        /// The service; without it, the calls between all services
+        name: Option<String>,
     },
     /// Explain why tasks are pending, were moved or failed
     Explain(Explain),

@@ -60,7 +60,8 @@ pub async fn run(
         }
         Service::Exec(options) => return super::exec::run(options, remote, output, context).await,
         Service::Logs(options) => return logs::run(&options, remote, output, context).await,
-        Service::Traffic { name } => traffic::traffic(&name, remote).await?,
+        Service::Traffic { name: Some(name) } => traffic::traffic(&name, remote).await?,
+        Service::Traffic { name: None } => traffic::calls(remote).await?,
         Service::Explain(options) => explain::explain(&options, remote).await?,
         Service::Plan(options) => explain::plan(&options, remote, context).await?,
         Service::Convert {

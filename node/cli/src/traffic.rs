@@ -5,9 +5,9 @@ use super::exit::Error;
 use super::remote::Remote;
 use super::table;
 use api_types::Call;
-use api_types::operations::{ListServiceTasks, ShowServiceTraffic};
+use api_types::operations::{ListServiceTasks, ShowServiceTraffic, ShowTraffic};
 use api_types::params::SERVICE;
-use api_types::traffic::{NodeTraffic, Reachable, TaskTraffic, TrafficAnswer};
+use api_types::traffic::{NodeTraffic, Reachable, ServiceCalls, TaskTraffic, TrafficAnswer};
 use base::types::TaskId;
 use std::collections::BTreeMap;
 
@@ -33,8 +33,34 @@ pub(super) async fn traffic(name: &str, remote: &Remote) -> Result<CommandOutput
     Ok(CommandOutput { json, text })
 }
 
-/// A table of the tasks, and a line for everything unusual. `places` are slot and node of each
-/// task.
+/// The calls between all services.
+pub(super) async fn calls(remote: &Remote) -> Result<CommandOutput, Error> {
+    let (told, json) = remote.call(Call::<ShowTraffic>::new()).await?;
+    let mut text = match told.calls.is_empty() {
+        true => "no calls yet to a published port, a route or the name of a service\n".to_owned(),
+        false => calls_table(&told.calls),
+    };
+    for problem in &told.problems {
+        text += &format!("{problem}\n");
+    }
+    Ok(CommandOutput { json, text })
+}
+
+fn calls_table(calls: &[ServiceCalls]) -> String {
+    let rows = calls.iter().map(|one| {
+        vec![
+            // No service has parentheses in its name.
+            one.caller.as_deref().unwrap_or("(outside)").to_owned(),
+            one.service.clone(),
+            one.calls.to_string(),
+            one.errors.to_string(),
+        ]
+    });
+    table::table(&["caller", "service", "calls", "errors"], rows)
+}
+
+/// A table of the tasks, a line for everything unusual, and a table of the calls. `places` are slot
+/// and node of each task.
 fn text(told: &TrafficAnswer, places: &BTreeMap<TaskId, (String, String)>) -> String {
     let rows = rows(&told.nodes);
     let rows = rows.into_iter().map(|(task, Row { sum, avoided_by })| {
@@ -67,6 +93,9 @@ fn text(told: &TrafficAnswer, places: &BTreeMap<TaskId, (String, String)>) -> St
     let mut text = table::table(&heading, rows);
     for one in &told.nodes {
         text += &notes(one);
+    }
+    if !told.calls.is_empty() {
+        text += &format!("\n{}", calls_table(&told.calls));
     }
     text
 }
@@ -146,6 +175,12 @@ mod tests {
         };
         let told = TrafficAnswer {
             nodes: vec![node("w1", Reachable::Yes, 0), node("w2", Reachable::No, 5)],
+            calls: vec![ServiceCalls {
+                caller: None,
+                service: "web".to_owned(),
+                calls: 9,
+                errors: 5,
+            }],
         };
         let places = BTreeMap::from([(TaskId(7), ("web.1".to_owned(), "w1".to_owned()))]);
         let text = text(&told, &places);
@@ -157,5 +192,11 @@ mod tests {
             "{text}"
         );
         assert_eq!(lines[2], "w2: 5 connections were closed because of a limit");
+        assert!(
+            lines[5]
+                .split_whitespace()
+                .eq(["(outside)", "web", "9", "5"]),
+            "{text}"
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! The life of one connection: come in, find a task that answers, forward both directions, end.
 
 use crate::breaker::Outcome;
+use crate::callers::Caller;
 use crate::listener::{Proxy, Shared};
 use crate::pool::{Choice, Nobody, Target};
 use base::types::TaskId;
@@ -56,18 +57,26 @@ impl Drop for Place {
 }
 
 /// Forwards the connection of a client to a task that listens on `target`.
-pub(crate) async fn forward(proxy: Proxy, shared: Arc<Shared>, target: Target, client: Stream) {
+pub(crate) async fn forward(
+    proxy: Proxy,
+    shared: Arc<Shared>,
+    caller: Caller,
+    target: Target,
+    client: Stream,
+) {
+    shared.callers().begin(caller);
+    let failed = || shared.callers().fail(caller);
     let (clock, limits) = (&proxy.clock, &proxy.limits);
     let Some(_admitted) = shared.admission.enter(clock, limits.wait_max).await else {
-        return;
+        return failed();
     };
     let Some((place, server)) = connect(&proxy, &shared, target, BTreeSet::new()).await else {
         shared.unserved.fetch_add(1, Ordering::Relaxed);
-        return;
+        return failed();
     };
     let ended = tokio::select! {
         biased; // Data before the end of the idle time.
-        ended = exchange(&place, limits.idle_max, client, server) => ended,
+        ended = exchange(&place, limits.idle_max, client, server, failed) => ended,
         () = lost(&place, limits.lost_max) => Err(io::ErrorKind::TimedOut.into()),
     };
     if let Err(error) = ended {
@@ -168,12 +177,13 @@ async fn try_all(
 
 /// Forwards both directions until both have ended, one fails, or both are idle for `idle_max`. A
 /// task that ends the connection without a byte, although the client waits for a response, has
-/// failed.
+/// failed: then `failed` is called.
 async fn exchange(
     place: &Place,
     idle_max: Duration,
     client: Stream,
     server: Stream,
+    failed: impl Fn(),
 ) -> io::Result<()> {
     let (from_client, to_client) = tokio::io::split(client);
     let (from_server, to_server) = tokio::io::split(server);
@@ -192,6 +202,7 @@ async fn exchange(
             && place.received.load(Ordering::Relaxed) > 0
             && place.sent.load(Ordering::Relaxed) == 0
         {
+            failed();
             place.judge(Outcome::Failure);
             place
                 .shared

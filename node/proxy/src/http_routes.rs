@@ -6,6 +6,7 @@
 
 use crate::admission::Admitted;
 use crate::breaker::Outcome;
+use crate::callers::Caller;
 use crate::connection::{self, Place};
 use crate::listener::{Proxy, Shared};
 use crate::metered::Metered;
@@ -70,6 +71,7 @@ struct Client {
     proxy: Proxy,
     port: u16,
     peer: String,
+    caller: Caller,
     /// The secret with the certificate of this connection.
     certificate: Option<String>,
     state: Mutex<State>,
@@ -91,6 +93,22 @@ struct Upstream {
     _close: DropGuard,
 }
 
+/// A request that has its service. It is an error of its caller unless it was served.
+struct Call<'a> {
+    shared: &'a Shared,
+    caller: Caller,
+    /// Whether a task has responded with a status below 500.
+    is_served: bool,
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        if !self.is_served {
+            self.shared.callers().fail(self.caller);
+        }
+    }
+}
+
 /// Serves a connection until it ends or is idle for too long.
 pub(crate) async fn serve(proxy: Proxy, port: u16, is_tls: bool, accepted: Accepted) {
     let moved = Arc::new(AtomicBool::new(true));
@@ -107,6 +125,7 @@ pub(crate) async fn serve(proxy: Proxy, port: u16, is_tls: bool, accepted: Accep
     let client = Client {
         proxy: proxy.clone(),
         port,
+        caller: proxy.table().caller_at(&accepted.peer),
         peer: accepted.peer,
         certificate: None,
         state: Mutex::default(),
@@ -163,6 +182,13 @@ impl Client {
         let host = http_headers::authority(&head).ok_or(BAD_HOST)?;
         let destination = self.route(host.host(), head.uri.path())?;
         let shared = self.proxy.service(destination.0).ok_or(NO_ROUTE)?;
+        shared.callers().begin(self.caller);
+        // Counts also if the client gives up, and this future is dropped.
+        let mut call = Call {
+            shared: &shared,
+            caller: self.caller,
+            is_served: false,
+        };
         let entering = shared
             .admission
             .enter(&self.proxy.clock, self.proxy.limits.wait_max);
@@ -176,9 +202,11 @@ impl Client {
             if !is_websocket || !is_agreed {
                 return Err(FAILED);
             }
+            call.is_served = true;
             self.state().upgrade = Some((near, hyper::upgrade::on(&mut response), admitted));
             return Ok(response.map(BodyExt::boxed));
         }
+        call.is_served = !response.status().is_server_error();
         // The request counts until its body is dropped.
         let hold = move |error| {
             let _held = &admitted;

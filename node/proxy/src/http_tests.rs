@@ -5,6 +5,7 @@
 )]
 
 use crate::tests::{World, port};
+use base::types::ServiceId;
 use rt::Stream;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -54,8 +55,9 @@ async fn respond(mut stream: Stream, port: u16, crashes: bool) -> io::Result<u64
             let (mut from, mut to) = tokio::io::split(stream);
             return tokio::io::copy(&mut from, &mut to).await;
         }
+        let status = if body.contains("/broken ") { 500 } else { 200 };
         let response = format!(
-            "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
+            "HTTP/1.1 {status} OK\r\ncontent-length: {}\r\n\r\n{body}",
             body.len()
         );
         stream.write_all(response.as_bytes()).await?;
@@ -87,6 +89,7 @@ async fn only_idempotent_requests_are_sent_again() {
             &answer[9..12] == status && answer.ends_with(end),
             "{answer}"
         );
+        assert_eq!(world.callers(), [(None, 1, u64::from(status != "200"))]);
     }
 }
 
@@ -154,4 +157,19 @@ async fn a_websocket_passes_in_both_directions() {
     let mut rest = String::new();
     client.read_to_string(&mut rest).await.unwrap();
     assert_eq!(rest, "hello echo");
+}
+
+#[tokio::test]
+async fn each_request_of_a_container_is_a_call_of_its_service() {
+    let world = world().await;
+    world.publish(&[task(&world, false).await]);
+    let container = ([127, 0, 0, 1].into(), ServiceId(8));
+    world
+        .change(|table| table.containers.extend([container]))
+        .await;
+    let mut client = world.connect().await;
+    for line in ["GET /api", "GET /api/broken", "GET /no-route", "GET /api"] {
+        ask(&mut client, line, "\r\n").await;
+    }
+    assert_eq!(world.callers(), [(Some(8), 3, 1)]);
 }

@@ -18,8 +18,9 @@
 //!
 //! Reading order: [`table`], what the proxy knows. The pure machines: [`pool`], the choice of a
 //! task, with [`breaker`], [`retry`] and [`share`]; [`rate`] and [`gate`], the limits of a service.
-//! Then `listener`, the ports; `admission`, the wait for a place; `connection`, the life of one
-//! connection. For HTTP: `http_routes`, with `http_headers`, `metered` and `tls`.
+//! [`callers`] counts who calls a service. Then `listener`, the ports; `admission`, the wait for a
+//! place; `connection`, the life of one connection. For HTTP: `http_routes`, with `http_headers`,
+//! `metered` and `tls`.
 //!
 //! The proxy knows neither workers nor managers, so that it can become a process of its own. It
 //! uses only the runtime interface ([`rt`]).
@@ -29,6 +30,7 @@
 
 mod admission;
 pub mod breaker;
+pub mod callers;
 mod connection;
 pub mod gate;
 mod http_headers;

@@ -1,6 +1,7 @@
 //! One listener for each port of the table.
 
 use crate::admission::Admission;
+use crate::callers::{Caller, Callers, Calls};
 use crate::pool::{Listed, Pool, Target};
 use crate::table::{Frontend, Named, Service, Table};
 use crate::{connection, http_routes};
@@ -64,6 +65,7 @@ pub(crate) struct Shared {
     /// Name of the service.
     name: Mutex<String>,
     pool: Mutex<Pool>,
+    callers: Mutex<Callers>,
     pub(crate) admission: Arc<Admission>,
     /// Notified when the tasks have changed, or one of them works again.
     pub(crate) changed: watch::Sender<()>,
@@ -79,6 +81,11 @@ impl Shared {
         self.admission.set_limits(service.limits);
         self.pool().update(service);
         self.changed.send_replace(());
+    }
+
+    pub(crate) fn callers(&self) -> MutexGuard<'_, Callers> {
+        let callers = self.callers.lock();
+        callers.expect("no code panics while it holds this lock")
     }
 
     pub(crate) fn pool(&self) -> MutexGuard<'_, Pool> {
@@ -100,6 +107,7 @@ pub struct ServiceCounts {
     /// Connections that were closed because no task could be reached.
     pub unserved: u64,
     pub tasks: Vec<Listed>,
+    pub callers: BTreeMap<Caller, Calls>,
 }
 
 /// Host and port of a listener.
@@ -214,8 +222,9 @@ impl Proxy {
             return tracing::debug!(%caller, "a task has too many connections");
         };
         let (this, count) = (self.clone(), Arc::clone(count));
+        let service = self.table().caller(caller);
         self.tasks.spawn(async move {
-            this.forward_named(named, client).await;
+            this.forward_named(service, named, client).await;
             drop((place, count));
         });
     }
@@ -230,8 +239,7 @@ impl Proxy {
         let shown = services.iter().filter(|(id, shared)| {
             let known = table.services.get(id);
             known.is_some_and(|one| !one.ports.is_empty() || !one.routes.is_empty())
-                || shared.unserved.load(Ordering::Relaxed) > 0
-                || shared.pool().is_used()
+                || shared.callers().is_called()
         });
         let counts = shown.map(|(id, shared)| {
             let (waiting, refused) = shared.admission.counts();
@@ -245,6 +253,7 @@ impl Proxy {
                 refused,
                 unserved: shared.unserved.load(Ordering::Relaxed),
                 tasks: shared.pool().tasks().collect(),
+                callers: shared.callers().counts(),
             }
         });
         counts.collect()
@@ -299,7 +308,7 @@ impl Proxy {
     }
 
     async fn serve(self, address: Address, frontends: watch::Receiver<Frontend>) {
-        let is_for_tasks = matches!(*frontends.borrow(), Frontend::Named(_));
+        let is_for_tasks = matches!(*frontends.borrow(), Frontend::Named(..));
         let places = Arc::clone(if is_for_tasks {
             &self.task_places
         } else {
@@ -322,17 +331,23 @@ impl Proxy {
         match frontend {
             Frontend::Published(id, port) => {
                 if let Some(shared) = self.service(id) {
-                    connection::forward(self, shared, Target::any(port), accepted.stream).await;
+                    let caller = self.table().caller_at(&accepted.peer);
+                    let target = Target::any(port);
+                    connection::forward(self, shared, caller, target, accepted.stream).await;
                 }
             }
-            Frontend::Named(named) => self.forward_named(named, accepted.stream).await,
+            Frontend::Named(caller, named) => {
+                self.forward_named(Some(caller), named, accepted.stream)
+                    .await;
+            }
             Frontend::Routes { port, is_tls } => {
                 Box::pin(http_routes::serve(self, port, is_tls, accepted)).await;
             }
         }
     }
 
-    async fn forward_named(mut self, Named { name, stack, port }: Named, client: Stream) {
+    async fn forward_named(mut self, caller: Caller, named: Named, client: Stream) {
+        let Named { name, stack, port } = named;
         let table = self.table();
         // An upstream is listed on purpose, so it may name any service.
         let found = table
@@ -344,6 +359,8 @@ impl Proxy {
         };
         let tasks = &table.services[&id].tasks;
         if !tasks.is_empty() && !tasks.values().any(|task| task.ports.contains_key(&port)) {
+            shared.callers().begin(caller);
+            shared.callers().fail(caller);
             // Only now and then, however often the caller tries.
             if (shared.unserved.fetch_add(1, Ordering::Relaxed) + 1).is_power_of_two() {
                 tracing::warn!(
@@ -356,7 +373,7 @@ impl Proxy {
         }
         drop(table);
         self.limits.idle_max = NAMED_IDLE_MAX;
-        connection::forward(self, shared, Target { port, slot }, client).await;
+        connection::forward(self, shared, caller, Target { port, slot }, client).await;
     }
 
     /// Listens on a port, and retries until it is free.

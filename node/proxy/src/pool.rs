@@ -235,11 +235,6 @@ impl Pool {
             .is_none_or(|member| member.backend.is_none())
     }
 
-    /// Whether any task was ever chosen.
-    pub fn is_used(&self) -> bool {
-        self.turn > 0
-    }
-
     /// The task has ended a connection without a response.
     pub fn dropped(&mut self, task: TaskId, now: Instant) {
         if let Some(member) = self.members.get_mut(&task) {

@@ -1,10 +1,12 @@
 //! What the proxy knows: services with their names, ports and routes, and the tasks behind them.
 
+use crate::callers::Caller;
 use crate::tls::Certificate;
 use base::types::{ServiceId, TaskId};
 use service::spec::{Route, Traffic};
 use service::upstreams::slot_and_service;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 
 /// Follows the full name of a service, with the same meaning for all callers.
 const DOMAIN: &str = ".seaworthy.internal";
@@ -13,8 +15,11 @@ const DOMAIN: &str = ".seaworthy.internal";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
     pub services: BTreeMap<ServiceId, Service>,
-    /// Loopback ports on which tasks of this machine call services.
-    pub upstreams: BTreeMap<u16, Named>,
+    /// Loopback ports on which tasks of this machine call services. Each belongs to one task, and
+    /// has the service of that task.
+    pub upstreams: BTreeMap<u16, (ServiceId, Named)>,
+    /// The service of each container of this machine, by its address.
+    pub containers: BTreeMap<IpAddr, ServiceId>,
     /// Certificates of routes, by secret.
     pub certificates: BTreeMap<String, Certificate>,
     /// Why certificates are missing or outdated, one sentence each.
@@ -38,7 +43,8 @@ pub struct Named {
 pub(crate) enum Frontend {
     /// Forwards them to this target.
     Published(ServiceId, u16),
-    Named(Named),
+    /// An upstream of a task of this service.
+    Named(ServiceId, Named),
     Routes {
         port: u16,
         is_tls: bool,
@@ -98,6 +104,16 @@ impl Table {
         slot.is_none_or(exists).then_some((*id, slot))
     }
 
+    /// Who connects from this address.
+    pub(crate) fn caller(&self, address: IpAddr) -> Caller {
+        self.containers.get(&address.to_canonical()).copied()
+    }
+
+    /// As [`Table::caller`], for the `host:port` of an accepted connection.
+    pub(crate) fn caller_at(&self, peer: &str) -> Caller {
+        self.caller(peer.parse::<SocketAddr>().ok()?.ip())
+    }
+
     /// The route of a request: the most specific host, then the longest path.
     pub(crate) fn route(&self, port: u16, host: &str, path: &str) -> Option<(ServiceId, &Route)> {
         let ranked = self.routes(port).filter_map(|(id, route)| {
@@ -140,8 +156,8 @@ impl Table {
                 add(host, port, Frontend::Routes { port, is_tls });
             }
         }
-        for (port, named) in &self.upstreams {
-            add("127.0.0.1", *port, Frontend::Named(named.clone()));
+        for (port, (caller, named)) in &self.upstreams {
+            add("127.0.0.1", *port, Frontend::Named(*caller, named.clone()));
         }
         all
     }

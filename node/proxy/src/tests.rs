@@ -4,7 +4,7 @@
     reason = "each test builds the runtime it runs on"
 )]
 
-use crate::{Backend, Limits, Proxy, Service, Table};
+use crate::{Backend, Limits, Named, Proxy, Service, Table};
 use base::types::{ServiceId, TaskId};
 use rt::net::Listener;
 use rt::{Env, Stream, TaskGroup, real};
@@ -55,6 +55,22 @@ impl World {
             port,
             routes: Vec::new(),
         }
+    }
+
+    /// Changes the table that was published last.
+    pub(crate) async fn change(&self, change: impl FnOnce(&mut Table)) {
+        self.tables
+            .send_modify(|table| change(Arc::make_mut(table)));
+        let (wanted, mut tables) = (Arc::clone(&self.tables.borrow()), self.proxy.tables());
+        tables.wait_for(|table| *table == wanted).await.unwrap();
+    }
+
+    /// The id of each caller, with its calls and errors.
+    pub(crate) fn callers(&self) -> Vec<(Option<u64>, u64, u64)> {
+        let callers = self.proxy.counts().remove(0).callers.into_iter();
+        callers
+            .map(|(id, calls)| (id.map(|id| id.0), calls.total, calls.errors))
+            .collect()
     }
 
     /// Publishes tasks that listen on these ports, the first one as the only local one.
@@ -108,13 +124,25 @@ impl World {
     }
 
     pub(crate) async fn connect(&self) -> Stream {
-        let address = format!("127.0.0.1:{}", self.port);
+        self.connect_to(self.port).await
+    }
+
+    async fn connect_to(&self, port: u16) -> Stream {
+        let address = format!("127.0.0.1:{port}");
         loop {
             match self.env.net.connect(&address).await {
                 Ok(stream) => return stream,
                 Err(_) => self.env.clock.sleep(Duration::from_millis(5)).await,
             }
         }
+    }
+}
+
+fn web(port: u16) -> Named {
+    Named {
+        name: "web".to_owned(),
+        stack: None,
+        port,
     }
 }
 
@@ -147,6 +175,7 @@ async fn a_task_that_cannot_be_reached_costs_no_request() {
     for _ in 0..10 {
         assert_eq!(ask(world.connect().await, "x").await, format!("{web} x"));
     }
+    assert_eq!(world.callers(), [(None, 10, 0)]);
 }
 
 #[tokio::test]
@@ -206,6 +235,7 @@ async fn connections_above_the_limit_wait_or_are_refused() {
     assert_eq!(ask(first, "").await, format!("{web} 1"));
     assert_eq!(ask(second, "2").await, format!("{web} 2"));
     assert_eq!((counts().refused, counts().waiting), (1, 0));
+    assert_eq!(world.callers(), [(None, 3, 1)]);
 }
 
 #[tokio::test]
@@ -229,6 +259,7 @@ async fn a_breaker_closes_connections_at_once() {
     }
     let counts = world.proxy.counts().remove(0);
     assert_eq!((counts.unserved, counts.tasks[0].counts.errors), (2, 2));
+    assert_eq!(world.callers(), [(None, 2, 2)]);
 }
 
 #[tokio::test]
@@ -238,14 +269,9 @@ async fn one_caller_cannot_take_all_places_and_a_lost_task_frees_them() {
     drop(world.connect().await);
     let call = |caller: u8| -> Stream {
         let (near, far) = tokio::io::duplex(64);
-        let named = crate::Named {
-            name: "web".to_owned(),
-            stack: None,
-            port: 80,
-        };
         world
             .proxy
-            .adopt(named, [10, 0, 0, caller].into(), Box::new(far));
+            .adopt(web(80), [10, 0, 0, caller].into(), Box::new(far));
         Box::new(near)
     };
     let mut greedy: Vec<Stream> = (0..300).map(|_| call(1)).collect();
@@ -261,4 +287,45 @@ async fn one_caller_cannot_take_all_places_and_a_lost_task_frees_them() {
         .clock
         .timeout(Duration::from_secs(60), greedy[0].read_u8());
     assert!(closed.await.unwrap().is_err());
+}
+
+#[tokio::test]
+async fn calls_are_counted_by_the_service_of_their_caller() {
+    let world = World::new().await;
+    world.publish(&[world.task().await]);
+    let upstream = free_port(&world.env).await;
+    world
+        .change(|table| {
+            table.upstreams.insert(upstream, (ServiceId(7), web(80)));
+            table.containers.insert([10, 0, 0, 8].into(), ServiceId(8));
+        })
+        .await;
+    ask(world.connect().await, "").await;
+    ask(world.connect_to(upstream).await, "").await;
+    // A container, also with a port that the service does not have, and an unknown address.
+    for (host, port) in [(8, 80), (8, 80), (8, 81), (9, 80)] {
+        let (near, far) = tokio::io::duplex(64);
+        world
+            .proxy
+            .adopt(web(port), [10, 0, 0, host].into(), Box::new(far));
+        ask(Box::new(near), "").await;
+    }
+    assert_eq!(
+        world.callers(),
+        [(None, 2, 0), (Some(7), 1, 0), (Some(8), 3, 1)]
+    );
+}
+
+#[tokio::test]
+async fn a_connection_without_a_response_is_an_error_of_its_caller() {
+    let world = World::new().await;
+    let mut task = world.env.net.listen("127.0.0.1:0").await.unwrap();
+    world.publish(&[port(&*task)]);
+    let mut client = world.connect().await;
+    client.write_all(b"x").await.unwrap();
+    let (mut server, _) = task.accept().await.unwrap();
+    server.read_u8().await.unwrap();
+    drop(server);
+    assert!(client.read_u8().await.is_err());
+    assert_eq!(world.callers(), [(None, 1, 1)]);
 }

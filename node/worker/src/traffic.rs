@@ -13,6 +13,7 @@ use proxy::{Backend, Named, Service, Table};
 use rt::Clock;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -28,7 +29,9 @@ pub(super) struct Local {
     /// The healthy tasks.
     serving: Vec<(ServiceId, TaskId, Backend)>,
     /// See [`Table::upstreams`].
-    upstreams: BTreeMap<u16, Named>,
+    upstreams: BTreeMap<u16, (ServiceId, Named)>,
+    /// See [`Table::containers`].
+    containers: BTreeMap<IpAddr, ServiceId>,
     /// Ports on which containers listen in the network of the worker. The proxy cannot have them.
     occupied: BTreeSet<(ServiceId, u16)>,
 }
@@ -55,7 +58,11 @@ impl Local {
                 stack: own.spec.stack.clone(),
                 port: upstream.port,
             };
-            self.upstreams.insert(port, named);
+            self.upstreams.insert(port, (own.service, named));
+        }
+        if let Some(container) = &own.container {
+            self.containers
+                .insert(container.address.into(), own.service);
         }
         if own.container.is_none() && own.spec.image.is_some() {
             self.occupied
@@ -151,6 +158,7 @@ impl Catalog {
         Table {
             services: self.services.iter().map(service).collect(),
             upstreams: local.upstreams.clone(),
+            containers: local.containers.clone(),
             peers: self.workers.clone(),
             ..Table::default()
         }

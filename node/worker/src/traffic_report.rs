@@ -1,7 +1,8 @@
 //! What the proxy has forwarded, for managers and for Prometheus.
 
-use api_types::traffic::{Reachable, ServiceTraffic, TaskTraffic, WorkerTraffic};
+use api_types::traffic::{CallerTraffic, Reachable, ServiceTraffic, TaskTraffic, WorkerTraffic};
 use proxy::breaker::State;
+use proxy::callers::{Caller, Calls};
 use proxy::pool::Listed;
 use proxy::{Proxy, ServiceCounts};
 use std::time::Duration;
@@ -21,6 +22,15 @@ fn service(counts: ServiceCounts) -> ServiceTraffic {
         refused: counts.refused,
         unserved: counts.unserved,
         tasks: counts.tasks.iter().map(task).collect(),
+        callers: counts.callers.into_iter().map(caller).collect(),
+    }
+}
+
+fn caller((caller, calls): (Caller, Calls)) -> CallerTraffic {
+    CallerTraffic {
+        caller,
+        calls: calls.total,
+        errors: calls.errors,
     }
 }
 

@@ -92,6 +92,7 @@ fn containers_reach_each_other_by_name_across_machines() {
 
     create_services(one);
     names_lead_to_tasks(one);
+    calls_have_their_callers(one);
     only_the_intended_ways_are_open(one, two);
     routes_use_the_newest_certificate(one, two);
     restarts_without_managers_change_nothing(one, two);
@@ -150,6 +151,31 @@ fn names_lead_to_tasks(one: &Machine) {
         &inside("192.0.2.2", "wget -qO- http://shop-app:81"),
         "shop-app-1",
     );
+}
+
+fn calls_have_their_callers(one: &Machine) {
+    // A container calls a published port of its own worker, and a port that a service lacks.
+    assert_eq!(one.run(&app_gets("192.0.2.1:8080")), "shop-app-1");
+    one.run(&inside("192.0.2.2", "wget -qO- http://my-db:99"));
+    let pairs = |command: &str| {
+        let script = format!("{command} | sed -n '/^CALLER/,$p' | awk 'NR > 1 {{ print $1, $2 }}'");
+        one.run(&script).replace('\n', ", ")
+    };
+    assert_eq!(
+        pairs("$S service traffic"),
+        "(outside) shop-app, (outside) web, my-db web, shop-app shop-app, shop-app shop-my-db, \
+         shop-app web, web my-db, web shop-app"
+    );
+    assert_eq!(pairs("$S service traffic my-db"), "my-db web, web my-db");
+    one.run("$S service traffic | grep -E '^web +my-db +[0-9]+ +[1-9]'");
+    // A key does not learn the names of services that it may not read.
+    one.run("$S key create shop --grant read:service/shop- | grep -o 'swk-.*' > shop.key");
+    let limited = "SEAWORTHY_API_KEY=$(cat shop.key) $S service traffic";
+    assert_eq!(
+        pairs(&format!("{limited} shop-app")),
+        "(outside) shop-app, shop-app shop-app, shop-app shop-my-db"
+    );
+    one.refuses(limited, "the right `read`");
 }
 
 fn only_the_intended_ways_are_open(one: &Machine, two: &Machine) {

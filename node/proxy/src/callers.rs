@@ -1,0 +1,79 @@
+//! Counts the calls to one service by their caller. Pure.
+//!
+//! A call is a connection, or a request to an HTTP route.
+
+use base::types::ServiceId;
+use std::collections::BTreeMap;
+
+/// Callers of one service whose counts are kept. A new one replaces the least recent one.
+const CALLERS_MAX: usize = 128;
+
+/// The service whose task makes a call. None: a client outside, or one that cannot be identified.
+pub type Caller = Option<ServiceId>;
+
+/// The calls of one caller.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Calls {
+    /// Calls that have begun.
+    pub total: u64,
+    /// Calls that have failed for the caller. An attempt that another task made up for is none.
+    pub errors: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Callers {
+    /// With the number of each caller's last call.
+    counts: BTreeMap<Caller, (u64, Calls)>,
+    /// Number of the last call.
+    turn: u64,
+}
+
+impl Callers {
+    pub(crate) fn begin(&mut self, caller: Caller) {
+        self.turn += 1;
+        let (last, calls) = self.counts.entry(caller).or_default();
+        *last = self.turn;
+        calls.total += 1;
+        if self.counts.len() > CALLERS_MAX {
+            let oldest = self.counts.values().map(|(last, _)| *last).min();
+            self.counts.retain(|_, (last, _)| Some(*last) != oldest);
+        }
+    }
+
+    /// A call that has begun has failed.
+    pub(crate) fn fail(&mut self, caller: Caller) {
+        // The caller may have been replaced since the call began.
+        if let Some((_, calls)) = self.counts.get_mut(&caller) {
+            calls.errors = calls.total.min(calls.errors + 1);
+        }
+    }
+
+    pub(crate) fn is_called(&self) -> bool {
+        self.turn > 0
+    }
+
+    pub(crate) fn counts(&self) -> BTreeMap<Caller, Calls> {
+        let counts = self.counts.iter();
+        counts.map(|(id, (_, calls))| (*id, *calls)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_caller_replaces_the_least_recent_one() {
+        let mut callers = Callers::default();
+        for id in 0..1_000 {
+            callers.begin(Some(ServiceId(id)));
+            callers.begin(None);
+        }
+        callers.fail(Some(ServiceId(0)));
+        let counts = callers.counts();
+        assert_eq!(counts.len(), CALLERS_MAX);
+        assert_eq!(counts[&None].total, 1_000);
+        assert!(counts.contains_key(&Some(ServiceId(999))));
+        assert!(!counts.contains_key(&Some(ServiceId(0))));
+    }
+}
