@@ -312,6 +312,7 @@ fn welcome_text(
             members.len()
         ),
     };
+    text += &format!("Open the web page: http://{}/\n\n", members[0].http);
     for member in members {
         text += &format!("  {}   http://{}\n", member.name, member.http);
     }
@@ -337,8 +338,7 @@ fn welcome_text(
         DataDir::Temporary(_) => "removed on exit; use --data-dir to keep it",
         DataDir::Kept(_) => "kept",
     };
-    text += &format!("\nWeb page: http://{}/\n", members[0].http);
-    text += &format!("Data: {} ({kept})\n", home.path().display());
+    text += &format!("\nData: {} ({kept})\n", home.path().display());
     text += &next_steps(members, options.workers > 0);
     text
 }
