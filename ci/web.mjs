@@ -21,7 +21,9 @@ const browser = await chromium.launch({
   executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
   args: ["--disable-gpu", "--disable-background-networking"],
 });
-const page = await browser.newPage({ viewport: { width: 1280, height: 860 } });
+// The certificate of a manager is signed by the cluster's own authority.
+const page = await browser.newPage({ viewport: { width: 1280, height: 860 }, ignoreHTTPSErrors: true });
+const secureUrl = url.replace("http:", "https:");
 page.setDefaultTimeout(20_000);
 page.on("pageerror", (error) => check(false, `script error: ${error.message}`));
 // The browser also logs each refused request, and the login page is made of them.
@@ -30,12 +32,14 @@ page.on("console", (message) => {
   if (message.type() === "error" && !isRefusal) check(false, `console: ${message.text()}`);
 });
 page.on("request", (request) => {
-  if (!request.url().startsWith(url)) check(false, `request to another host: ${request.url()}`);
+  const isOwn = [url, secureUrl].some((own) => request.url().startsWith(own));
+  if (!isOwn) check(false, `request to another host: ${request.url()}`);
 });
 
 const go = (path) => page.goto(`${url}/#/${path}`);
 const see = (text, options) => page.getByText(text, options).first().waitFor(options);
 const shot = (name) => page.screenshot({ path: `${shots}/${name}.png` });
+const headline = (name) => page.getByRole("heading", { level: 1, name }).waitFor({ timeout: 90_000 });
 const click = (name) => page.getByRole("button", { name, exact: true }).click();
 
 /** Lets axe judge the page as it is, in both colour schemes, and looks at it on a phone. */
@@ -51,11 +55,16 @@ async function judge(name) {
       found.length === 0,
       `${name}, ${colorScheme}: axe finds ${found.join("; ") || "nothing"}`,
     );
+    await shot(`${name}-${colorScheme}`);
   }
   await page.setViewportSize({ width: 390, height: 800 });
   await page.waitForTimeout(300);
   const overflow = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
   check(overflow <= 0, `${name}: fits on a phone (${overflow} px too wide)`);
+  const hidden = await page.$$eval("nav a", (links) =>
+    links.filter((one) => one.getBoundingClientRect().right > innerWidth).map((one) => one.textContent),
+  );
+  if (hidden.length) check(false, `${name}: a phone does not show the links ${hidden}`);
   await shot(`${name}-phone`);
   await page.setViewportSize({ width: 1280, height: 860 });
   await page.emulateMedia({ colorScheme: "light" });
@@ -71,14 +80,21 @@ process.on("uncaughtException", async (error) => {
 const loop = "while true; do echo '<b id=injected>ahoy</b>' $SEAWORTHY_SLOT; sleep 1; done";
 await go("");
 await see("No services yet");
+await judge("empty");
+// The command that a newcomer is told to run works as it is.
+const hint = (await page.locator(".empty code").first().textContent()).split(" ");
+seaworthy(...hint.slice(1));
+await see("3/3");
+seaworthy("service", "rm", "hello");
+await see("No services yet");
 seaworthy("service", "create", "web", "--replicas", "4", "--", "sh", "-c", loop);
 seaworthy("service", "create", "mail", "--replicas", "2", "--", "sleep", "1000");
 const nowhere = ["--constraint", "node.labels.gpu==yes"];
 seaworthy("service", "create", "images", "--image", "registry.example/images:1", ...nowhere);
 await see("service images has 0 of 1 tasks");
+await headline("1 service is missing tasks");
 check(true, "new services appear without reloading");
 await judge("overview");
-await shot("overview");
 
 // Scale, with the plan shown first.
 await page.getByRole("link", { name: "web", exact: true }).click();
@@ -123,7 +139,6 @@ await judge("alerts");
 await page.locator("li", { hasText: "service images" }).getByText("What to do").click();
 await see("seaworthy service explain NAME");
 await judge("alert");
-await shot("alert");
 
 // The lag of a topic moves. Only one manager coordinates groups, but all can say it.
 seaworthy("topic", "create", "orders", "--partitions", "3");
@@ -132,12 +147,10 @@ seaworthy("group", "reset-offsets", "billing", "--topic", "orders", "--to", "sta
 await go("topics");
 await page.getByRole("row", { name: /orders.* 1 billing/ }).waitFor();
 await judge("topics");
-await shot("topics");
 await page.getByRole("link", { name: "orders" }).click();
 seaworthy("topic", "produce", "orders", "second");
 await page.getByRole("row", { name: /billing.* 2$/ }).waitFor();
 await judge("topic");
-await shot("topic");
 const json = async (address) => (await fetch(address)).json();
 for (const { name, http } of (await json(`${url}/v1/cluster`)).members) {
   const { groups } = await json(`http://${http}/v1/groups?forward=true`);
@@ -152,11 +165,24 @@ seaworthy("service", "create", "shop", "-p", port, "--wait", "--", process.execP
 await go("services/shop");
 const calling = setInterval(() => json(`http://127.0.0.2:${port}`).catch(() => {}), 500);
 await see(/→ shop\.1/);
-clearInterval(calling);
+await page.getByRole("row", { name: /outside → shop [1-9]\d* 0$/ }).waitFor();
+
+// Calls between services. One of them goes to a port that `stock` does not have.
+const calls = `setInterval(() => {
+  for (const [name, address] of Object.entries(process.env))
+    if (name.startsWith('SEAWORTHY_ADDRESS_')) fetch('http://' + address, { method: 'HEAD' }).catch(() => {});
+}, 1000)`;
+// Not on the worker that dies: its counts would be lost.
+const node = ["--constraint", "node.name!=w4", "--wait", "--", process.execPath, "-e"];
+seaworthy("service", "create", "stock", "-p", String(Number(port) + 1), ...node, server);
+seaworthy("service", "create", "report", "--upstream", `shop:${port}`, "--upstream", "stock:81", ...node, calls);
+await page.getByRole("row", { name: /report → shop [1-9]\d* 0$/ }).waitFor();
 await judge("traffic");
-await shot("traffic");
-await go("");
-seaworthy("service", "rm", "shop");
+await go("services");
+await page.getByRole("row", { name: /report → stock [1-9]\d* [1-9]\d*$/ }).waitFor();
+await judge("services");
+clearInterval(calling);
+check(/^report +shop +[1-9]\d* +0$/m.test(seaworthy("service", "traffic")), "page and command show who calls whom");
 
 // Drain a worker.
 await go("nodes/w1");
@@ -172,12 +198,18 @@ check(true, "drained and activated w1");
 // A worker dies.
 process.kill(Number(victim), "SIGKILL");
 await go("");
-await see(/worker w4 is down since/, { timeout: 90_000 });
+await headline(/^1 worker is down, \d services? (is|are) missing tasks$/);
+await see(/worker w4 is down since/);
+await see("worker w4 marked down");
+await see("report → shop");
+await see("are missing: no response", { state: "hidden" });
 check(true, "the page says that w4 is down, without reloading");
+await page.mouse.move(0, 0);
 await shot("worker-down");
 await page.getByRole("link", { name: "web", exact: true }).click();
 await page.locator(".facts").getByText("8/8").waitFor();
 check(true, "its tasks run elsewhere");
+for (const name of ["report", "stock", "shop"]) seaworthy("service", "rm", name);
 
 // With the keyboard only: digits choose pages, `/` the filter, arrows the row.
 await page.keyboard.press("4");
@@ -246,6 +278,11 @@ for (let tries = 60; ; tries--) {
   }
 }
 await see("API key");
+// With a real key, over HTTPS.
+const secure = await page.goto(`${secureUrl}/`);
+const { protocol } = (await secure.securityDetails()) ?? {};
+check(protocol?.startsWith("TLS"), `the login page comes over ${protocol}`);
+await see("API key");
 await judge("login");
 await page.getByLabel("API key").fill("swk-wrong");
 await click("Log in");
@@ -253,15 +290,19 @@ await page.getByRole("alert").waitFor();
 await page.getByLabel("API key").fill(key);
 await click("Log in");
 await see("Log out");
-await go("services");
+await page.getByRole("link", { name: "Services" }).first().click();
 await see("registry.example/images:1");
+process.env.SEAWORTHY_API_KEY = key;
+seaworthy("service", "create", "later", "--", "sleep", "1001");
+await see("sleep 1001");
+check(true, "the page is live over HTTPS");
 const kept = await page.evaluate(() =>
   [localStorage.length, document.cookie, location.href].join(" "),
 );
-check(kept === `0  ${url}/#/services`, "the key is in no cookie, address or lasting storage");
+check(kept === `0  ${secureUrl}/#/services`, "the key is in no cookie, address or lasting storage");
 await click("Log out");
 await page.getByLabel("API key").waitFor();
-check(true, "login and logout");
+check(true, "login and logout over HTTPS");
 
 await browser.close();
 console.log(problems.length ? `web: ${problems.length} problems` : "web: everything works");

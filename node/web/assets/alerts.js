@@ -13,15 +13,30 @@ const FREE_BYTES_MIN = 16 * 2 ** 30;
 const FULL_SOON_S = 4 * 86_400;
 const BEHIND_ENTRIES = 5_000;
 
-/** Each has a `text`, perhaps the `name` of its section in the handbook and the `href` of its object. */
+/** What a headline says after the number of objects, for one and for several. */
+const SUMMARIES = {
+  manager: ["manager needs attention", "managers need attention"],
+  topic: ["topic needs attention", "topics need attention"],
+  down: ["worker is down", "workers are down"],
+  silent: ["worker is not responding", "workers are not responding"],
+  service: ["service is missing tasks", "services are missing tasks"],
+};
+
+/**
+ * The worst come first. Each has a `text`, a `summary` and the name of its `object`, perhaps the
+ * `name` of its section in the handbook and the `href` of its object.
+ */
 export const alerts = () => [...managerAlerts(), ...topicAlerts(), ...fleetAlerts()];
 
 function* managerAlerts() {
   const { cluster, managers } = state;
-  if (!cluster.leader) yield { name: "SeaworthyNoLeader", text: `manager ${cluster.name} knows no leader` };
+  const summary = SUMMARIES.manager;
+  if (!cluster.leader) {
+    yield { name: "SeaworthyNoLeader", summary, object: cluster.name, text: `manager ${cluster.name} knows no leader` };
+  }
   const newest = Math.max(...managers.map(({ health }) => health?.applied_index ?? 0));
   for (const manager of managers) {
-    const about = (name, text) => ({ name, text: `manager ${manager.name} ${text}` });
+    const about = (name, text) => ({ name, summary, object: manager.name, text: `manager ${manager.name} ${text}` });
     const { health, unreachable } = manager;
     if (!health) {
       yield about("SeaworthyManagerDown", `is unreachable: ${unreachable}`);
@@ -50,7 +65,13 @@ function alertOf(status, message) {
 function* topicAlerts() {
   for (const topic of state.topics) {
     const href = `#/topics/${encodeURIComponent(topic.name)}`;
-    const about = (name, count, what) => ({ name, href, text: `topic ${topic.name} has ${plural(count, "partition")} ${what}` });
+    const about = (name, count, what) => ({
+      name,
+      href,
+      summary: SUMMARIES.topic,
+      object: topic.name,
+      text: `topic ${topic.name} has ${plural(count, "partition")} ${what}`,
+    });
     if (topic.without_leader) yield about("SeaworthyTopicUnavailable", topic.without_leader, "without a leader");
     else if (topic.under_replicated) yield about("SeaworthyTopicUnderReplicated", topic.under_replicated, "with too few replicas");
   }
@@ -60,13 +81,26 @@ function* fleetAlerts() {
   for (const node of state.nodes.filter((one) => one.worker && one.status === "down").sort(byName)) {
     yield {
       name: "SeaworthyWorkerDown",
+      summary: SUMMARIES.down,
+      object: node.name,
       text: `worker ${node.name} is down since ${clockTime(node.worker.changed_ms)}`,
+      href: `#/nodes/${encodeURIComponent(node.name)}`,
+    };
+  }
+  for (const node of state.nodes.filter((one) => one.worker?.suspected && one.status !== "down").sort(byName)) {
+    yield {
+      name: "SeaworthyHeartbeatsLate",
+      summary: SUMMARIES.silent,
+      object: node.name,
+      text: `worker ${node.name} is not responding`,
       href: `#/nodes/${encodeURIComponent(node.name)}`,
     };
   }
   for (const service of [...state.services.values()].filter(missesTasks).sort(byName)) {
     yield {
       name: service.tasks_by_state.pending > 0 ? "SeaworthyTaskWaits" : "SeaworthyTasksFail",
+      summary: SUMMARIES.service,
+      object: service.name,
       text: `service ${service.name} has ${service.running_tasks} of ${service.desired_tasks} tasks`,
       href: `#/services/${encodeURIComponent(service.name)}`,
     };

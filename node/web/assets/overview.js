@@ -6,6 +6,7 @@ import { pageOf } from "./client.js";
 import { isOutdated, state } from "./cluster.js";
 import { Events, Mark, State } from "./parts.js";
 import { ServiceTable } from "./services.js";
+import { Calls } from "./traffic.js";
 import { byName, clockTime, hasEnded, nodeState, plural, taskState } from "./words.js";
 
 const PROBLEMS_MAX = 8;
@@ -16,6 +17,9 @@ const SERVICES_MAX = 15;
 const NAMED_WORKERS_MAX = 60;
 /** Most tasks that are drawn on a worker. */
 const CELLS_MAX = 40;
+const CALLS_MAX = 8;
+/** Reading the calls asks every worker. With more workers, only the page of services does that. */
+const ASKED_WORKERS_MAX = 60;
 
 export function Overview() {
   const workers = state.nodes.filter((node) => node.worker).sort(byName);
@@ -39,6 +43,7 @@ export function Overview() {
           <h2><a href="#/nodes">Workers</a></h2>
           <${Workers} workers=${workers} service=${pointed} />
         </section>
+        ${services.length > 0 && workers.length <= ASKED_WORKERS_MAX && html`<${Calls} max=${CALLS_MAX} />`}
       </div>
       <div>
         <section>
@@ -75,28 +80,34 @@ const important = (services) =>
         ...services.filter((one) => one.converged),
       ].slice(0, SERVICES_MAX);
 
-/** The sentence of `seaworthy cluster health`. */
+/** The mark and the sentence for the whole cluster. It names the two worst kinds of problems. */
+function headline(all) {
+  if (isOutdated()) return ["wait", `No news since ${clockTime(state.currentMs)}`];
+  if (!state.cluster.leader) return ["bad", "No leader: the cluster accepts no writes"];
+  if (all.length === 0) return ["ok", "Everything is healthy"];
+  const kinds = [...new Set(all.map((one) => one.summary))];
+  const parts = kinds.slice(0, 2).map((summary) => {
+    const objects = new Set(all.filter((one) => one.summary === summary).map((one) => one.object));
+    return plural(objects.size, ...summary);
+  });
+  return ["bad", [...parts, ...(kinds.length > 2 ? ["and more"] : [])].join(", ")];
+}
+
 function Health({ workers, services }) {
   const all = alerts();
-  const managers = state.managers.filter(({ health }) => health?.status !== "healthy");
-  let [kind, text] = ["ok", "Everything is healthy"];
-  if (isOutdated()) [kind, text] = ["wait", `No news since ${clockTime(state.currentMs)}`];
-  else if (!state.cluster.leader)
-    [kind, text] = ["bad", "No leader: the cluster accepts no writes"];
-  else if (managers.length) [kind, text] = ["bad", "Some managers are not healthy"];
-  else if (all.length) [kind, text] = ["wait", "All managers are healthy"];
+  const [kind, text] = headline(all);
   const wanted = services.reduce((sum, one) => sum + one.desired_tasks, 0);
   // A rollout may start new tasks before it stops the old ones.
   const running = services.reduce(
     (sum, one) => sum + Math.min(one.running_tasks, one.desired_tasks),
     0,
   );
-  const ready = workers.filter((node) => node.status === "ready").length;
+  const ready = workers.filter((node) => nodeState(node).word === "ready").length;
   return html`
     <header class="health">
       <h1 class=${kind} aria-live="polite"><${Mark} kind=${kind} />${text}</h1>
       <p class="dim">
-        ${ready} of ${plural(workers.length, "worker")} ready, ${plural(services.length, "service")},
+        ${ready.toLocaleString("en")} of ${plural(workers.length, "worker")} ready, ${plural(services.length, "service")},
         ${" "}${running.toLocaleString("en")} of ${plural(wanted, "task")} running
       </p>
       ${all.length > 0 && html`<${AlertList} list=${all} max=${PROBLEMS_MAX} />`}

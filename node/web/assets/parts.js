@@ -64,7 +64,8 @@ export function usePoll(read, inputs, pauseMs = 2_000) {
 const ROW_PX = 34;
 /** Rows are drawn in blocks of this size, one more above and below the window. */
 const BLOCK_ROWS = 10;
-const narrow = matchMedia("(max-width: 720px)");
+/** Matches on phones. */
+export const narrow = matchMedia("(max-width: 720px)");
 
 /** The rows of a long table that the window shows. */
 function useVisibleRows(count) {
@@ -146,7 +147,7 @@ function moveFocus(event) {
 }
 
 export const Filter = ({ value, onChange, label }) => html`
-  <input class="filter" type="search" placeholder=${`${label}  /`} aria-label=${label} value=${value}
+  <input class="filter" type="search" placeholder=${narrow.matches ? label : `${label} (press /)`} aria-label=${label} value=${value}
     spellcheck="false" onInput=${(event) => onChange(event.target.value.toLowerCase())} />
 `;
 

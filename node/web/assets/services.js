@@ -6,7 +6,7 @@ import { state } from "./cluster.js";
 import { ServiceActions } from "./actions.js";
 import { Ago, Events, Facts, Filter, Share, State, Table } from "./parts.js";
 import { TaskTable } from "./tasks.js";
-import { Traffic } from "./traffic.js";
+import { Calls, Traffic } from "./traffic.js";
 import { byName, missesTasks, program, serviceState } from "./words.js";
 
 /** Pause between two readings of the explanation. */
@@ -37,7 +37,7 @@ const COLUMNS = [
 export const ServiceTable = ({ services, onPoint }) => html`
   <${Table} label="Services" columns=${COLUMNS} items=${services} keyOf=${(one) => one.id}
     href=${(one) => `#/services/${encodeURIComponent(one.name)}`} onPoint=${onPoint}
-    empty=${html`No services yet. Create one: <code>seaworthy service create web.toml</code>`} />
+    empty=${html`No services yet. Create one: <code>seaworthy service create hello --replicas 3 -- sleep 3600</code>`} />
 `;
 
 export function Services() {
@@ -52,6 +52,7 @@ export function Services() {
       <${Filter} value=${filter} onChange=${setFilter} label="Filter services" />
     </header>
     <${ServiceTable} services=${services} />
+    <${Calls} />
   `;
 }
 

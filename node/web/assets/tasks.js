@@ -20,7 +20,7 @@ const COLUMNS = [
   },
   { name: "Node", width: "minmax(4rem, 0.7fr)", cell: (task) => task.node ?? "–", of: "node" },
   {
-    name: "For",
+    name: "In state",
     width: "4rem",
     cell: (task) => html`<${Ago} ms=${task.changed_ms} />`,
     class: "number",

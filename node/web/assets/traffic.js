@@ -1,4 +1,4 @@
-// The connections to a service: from the proxy of each worker to each task.
+// Which service calls which, and the connections to a service from each worker to each task.
 
 import { html } from "./ui.js";
 import { get } from "./client.js";
@@ -30,24 +30,82 @@ const COLUMNS = [
   number("Sent", (one) => size(one.sent_bytes), true),
 ];
 
+const serviceLink = (name) => html`<a href=${`#/services/${encodeURIComponent(name)}`}>${name}</a>`;
+
+const CALL_COLUMNS = [
+  {
+    name: "Caller → service",
+    width: "minmax(0, 1fr)",
+    class: "links",
+    cell: ({ caller, service }) =>
+      html`${caller ? serviceLink(caller) : html`<i class="dim">outside</i>`} → ${serviceLink(service)}`,
+  },
+  { ...number("Calls", (one) => count(one.calls)), width: "5.5rem" },
+  {
+    ...number("Errors", (one) => html`<span class=${one.errors ? "bad" : ""}>${count(one.errors)}</span>`),
+    width: "4.5rem",
+  },
+];
+
+const CallTable = ({ calls }) => html`
+  <${Table} label="Calls between services" columns=${CALL_COLUMNS} items=${calls}
+    keyOf=${(one) => `${one.caller ?? ""} ${one.service}`}
+    empty="No calls yet to a published port, a route or the name of a service." />
+  ${calls.length > 0 && html`<p class="note dim">Connections, and requests to routes, since the workers started.</p>`}
+`;
+
+/** The manager asks every worker for each answer. */
+const useTraffic = (path) =>
+  usePoll(() => get(`${path}?consistency=local`), [path], 2_000 + 30 * state.nodes.length);
+
+const Unreadable = ({ error }) => html`<p class="note problem">The traffic cannot be read: ${error.message}</p>`;
+
+const Silent = ({ workers }) =>
+  workers > 0 && html`<p class="note problem">The counts of ${plural(workers, "worker")} are missing: no response.</p>`;
+
+/** The calls between all services. Of more than `max` pairs, those with most errors and calls. */
+export function Calls({ max = Infinity }) {
+  const { value, error } = useTraffic("/v1/traffic");
+  if (!value && !error) return null;
+  const all = value?.calls ?? [];
+  const isCut = all.length > max;
+  const calls = isCut ? [...all].sort((a, b) => b.errors - a.errors || b.calls - a.calls).slice(0, max) : all;
+  return html`
+    <section class="calls">
+      <h2>Traffic between services</h2>
+      ${error ? html`<${Unreadable} error=${error} />` : html`<${CallTable} calls=${calls} />`}
+      ${isCut && html`<p class="note"><a href="#/services">All ${count(all.length)} pairs</a></p>`}
+      <${Silent} workers=${value?.problems.length} />
+    </section>
+  `;
+}
+
 const sum = (items, field) => items.reduce((total, one) => total + one[field], 0);
 
-/** Nothing for a service that no proxy knows. */
+/** Nothing for a service that no proxy knows, and that has called no other. */
 export function Traffic({ name }) {
-  const path = `/v1/services/${encodeURIComponent(name)}/traffic?consistency=local`;
-  // The manager asks every worker for each answer.
-  const { value, error } = usePoll(() => get(path), [name], 2_000 + 30 * state.nodes.length);
-  if (error) return html`<p class="note problem">The traffic cannot be read: ${error.message}</p>`;
+  const { value, error } = useTraffic(`/v1/services/${encodeURIComponent(name)}/traffic`);
+  if (error) return html`<${Unreadable} error=${error} />`;
   const nodes = value?.nodes.filter((one) => one.traffic) ?? [];
-  if (nodes.length === 0) return null;
+  if (!nodes.length && !value?.calls.length) return null;
+  return html`
+    <section class="calls">
+      <h2>Traffic between services</h2>
+      <${CallTable} calls=${value.calls} />
+      <${Silent} workers=${value.nodes.filter((one) => one.error).length} />
+    </section>
+    ${nodes.length > 0 && html`<${Connections} nodes=${nodes} />`}
+  `;
+}
+
+function Connections({ nodes }) {
   const proxies = nodes.map((one) => one.traffic);
   const rows = nodes
     .flatMap(({ node, traffic }) => traffic.tasks.map((task) => ({ ...task, node })))
     .filter((one) => one.connections + one.errors > 0);
-  const silent = value.nodes.filter((one) => one.error).length;
   return html`
     <section class="traffic">
-      <h2>Traffic</h2>
+      <h2>Connections to its tasks</h2>
       <${Facts} facts=${[
         ["Connections", count(sum(rows, "connections"))],
         ["Open", count(sum(rows, "open"))],
@@ -55,9 +113,8 @@ export function Traffic({ name }) {
         ["Refused by a limit", count(sum(proxies, "refused"))],
         ["Reached no task", count(sum(proxies, "unserved"))],
       ]} />
-      <${Table} label="Traffic" columns=${COLUMNS} items=${rows} empty="No connections yet."
+      <${Table} label="Connections" columns=${COLUMNS} items=${rows} empty="No connections yet."
         keyOf=${(one) => `${one.node} ${one.task}`} />
-      ${silent > 0 && html`<p class="note problem">Without ${plural(silent, "worker")} that did not respond.</p>`}
     </section>
   `;
 }
