@@ -114,6 +114,13 @@ await see("<b id=injected>ahoy</b> 1");
 check((await page.locator("#injected").count()) === 0, "output with HTML is shown as text");
 await judge("task");
 
+// A task that wrote only to stderr shows that.
+seaworthy("service", "create", "noisy", "--wait", "--", "sh", "-c", "echo $((6 * 7)) missing >&2; sleep 1000");
+await go("services/noisy");
+await page.getByRole("link", { name: "noisy.1", exact: true }).click();
+await see("42 missing");
+seaworthy("service", "rm", "noisy");
+
 // Update and roll back.
 await go("services/mail");
 await click("Update");

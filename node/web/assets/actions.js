@@ -2,7 +2,7 @@
 
 import { html, useEffect, useRef, useState } from "./ui.js";
 import { send } from "./client.js";
-import { duration, plural } from "./words.js";
+import { duration, hasEnded, plural } from "./words.js";
 
 const PLAN_DELAY_MS = 250;
 
@@ -231,9 +231,7 @@ const Continue = ({ service, path, close }) => html`
 
 function Drain({ node, tasks, close }) {
   const counts = new Map();
-  for (const task of tasks.filter(
-    (task) => task.desired === "run" && !["complete", "failed"].includes(task.state),
-  )) {
+  for (const task of tasks.filter((task) => task.desired === "run" && !hasEnded(task))) {
     counts.set(task.service, (counts.get(task.service) ?? 0) + 1);
   }
   const path = `/v1/nodes/${encodeURIComponent(node.name)}/drain`;

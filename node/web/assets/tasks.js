@@ -115,19 +115,25 @@ function Output({ task }) {
   const [output, setOutput] = useState({ text: "", problem: null });
   const view = useRef(null);
   const isAtEnd = useRef(true);
+  const isFirstRead = useRef(true);
   useEffect(() => {
+    const path = `/v1/tasks/${task.id}/logs?consistency=local`;
     let timer, from;
     let isOver = false;
     setOutput({ text: "", problem: null });
     const read = async () => {
       const part = from === undefined ? "tail=400" : `since_offset=${from}`;
       try {
-        const answer = await get(
-          `/v1/tasks/${task.id}/logs?consistency=local&stream=${stream}&${part}`,
-        );
+        const answer = await get(`${path}&stream=${stream}&${part}`);
         if (isOver) return;
         from = answer.next_offset;
         const text = answer.text ?? decode(answer.text_base64 ?? "");
+        // A program that fails at once often writes only to stderr.
+        const mayChange = isFirstRead.current;
+        isFirstRead.current = false;
+        if (mayChange && !text && (await get(`${path}&stream=stderr&tail=1`)).text && !isOver)
+          return setStream("stderr");
+        if (isOver) return;
         setOutput((old) => ({ text: (old.text + text).slice(-OUTPUT_CHARS_MAX), problem: null }));
       } catch (problem) {
         if (isOver) return;
@@ -158,7 +164,7 @@ function Output({ task }) {
       </h2>
       ${output.problem && html`<p class="problem">${output.problem.message}</p>`}
       <pre class="output" tabindex="0" aria-label="Output" ref=${view} onScroll=${onScroll}>${
-        output.text || (output.problem ? "" : "No output yet.")
+        output.text || (output.problem ? "" : `No output on ${stream} yet.`)
       }</pre>
     </section>
   `;
