@@ -74,7 +74,6 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         let error = Error::new(Code::Conflict, format!("member {id} is the leader"));
         return Err(error.hint("transfer leadership first: seaworthy cluster transfer"));
     }
-    // The topics that still need the manager, or only those that would be lost with it.
     let topics = |streams: &Streams, is_lost: bool| -> String {
         let members = handle.status().members;
         let responds = |node: NodeId| {
@@ -83,38 +82,42 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         };
         let is_gone = |node: NodeId| node == id || !responds(node);
         let concerned = streams.with_voter(id);
-        let concerned =
-            concerned.filter(|one| !one.survives(is_gone) || !(is_lost || one.keeps_voter(id)));
+        let concerned = concerned.filter(|one| !is_lost || !one.survives(is_gone));
         let names: BTreeSet<&str> = concerned.map(|one| one.topic.as_str()).collect();
         names.into_iter().collect::<Vec<_>>().join(", ")
     };
-    let leave = Command::BrokerLeave {
-        node: id,
-        is_leaving: true,
-    };
-    handle.command(&leave, call.timeout()).await?;
     let mut unreachable_since = handle.clock().now();
+    let mut is_leaving = false;
     loop {
-        fleet = handle.fleet();
-        if topics(&fleet.streams, false).is_empty() {
-            return Ok(());
-        }
         let now = handle.clock().now();
         let members = handle.status().members;
         let mut member = members.iter().filter(|one| one.member.id == id.0);
-        if member.any(|one| one.release.is_some()) {
+        let responds = id == handle.status().id || member.any(|one| one.release.is_some());
+        if responds {
             unreachable_since = now;
         }
-        if now.since(unreachable_since) >= UNREACHABLE_MAX {
-            let lost = topics(&fleet.streams, true);
-            if !lost.is_empty() {
-                let message = format!(
-                    "manager {id} does not respond, and records of {lost} would be lost with it"
-                );
-                let hint =
-                    "start it again, or remove these topics; `--lose-records` gives the records up";
-                return Err(Error::new(Code::Conflict, message).hint(hint));
-            }
+        let lost = topics(&fleet.streams, true);
+        // A manager never gets a replica back. So none moves while the removal would be refused.
+        if !is_leaving && (responds || lost.is_empty()) {
+            let leave = Command::BrokerLeave {
+                node: id,
+                is_leaving: true,
+            };
+            handle.command(&leave, call.timeout()).await?;
+            is_leaving = true;
+        }
+        fleet = handle.fleet();
+        if fleet.streams.with_voter(id).next().is_none() {
+            return Ok(());
+        }
+        let is_late = !is_leaving && now.plus(MOVE_CHECK_PAUSE) >= deadline;
+        if !lost.is_empty() && (is_late || now.since(unreachable_since) >= UNREACHABLE_MAX) {
+            let message = format!(
+                "manager {id} does not respond, and records of {lost} would be lost with it"
+            );
+            let hint =
+                "start it again, or remove these topics; `--lose-records` gives the records up";
+            return Err(Error::new(Code::Conflict, message).hint(hint));
         }
         if now.plus(MOVE_CHECK_PAUSE) >= deadline {
             break;
@@ -126,7 +129,7 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         topics(&fleet.streams, false)
     );
     let error = Error::new(Code::Conflict, message)
-        .hint("repeat the command; to keep the manager, restart it");
+        .hint("repeat the command; replicas that have moved do not return to this manager");
     Err(Error {
         retryable: true,
         ..error

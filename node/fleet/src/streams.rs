@@ -106,14 +106,6 @@ impl Partition {
         left * 2 > self.voters.len()
     }
 
-    /// Whether the node should keep its vote, and no replica moves.
-    pub fn keeps_voter(&self, node: NodeId) -> bool {
-        let is_settled = self.cancelled.is_empty()
-            && self.voters.len() == self.replicas.len()
-            && self.voters.iter().all(|one| self.replicas.contains(one));
-        is_settled && self.voters.contains(&node)
-    }
-
     /// Whether the node has, or should get, a replica.
     pub fn has_replica(&self, node: NodeId) -> bool {
         self.replicas.contains(&node) || self.may_vote(node)
@@ -285,16 +277,6 @@ impl Streams {
                 }
                 replicas.insert(if leads_less { 0 } else { replicas.len() }, *next);
                 loads.add(*next, leads_less);
-            }
-            // A broker never gets a replica back, and its removal may still be refused. So it keeps
-            // a replica that nobody can replace, if the others are a majority without it.
-            let is_leaving = |node: &&NodeId| self.brokers.contains_key(node) && !stays(node);
-            let kept = old.iter().filter(is_leaving);
-            let kept = kept.filter(|node| partition.voters.contains(node));
-            let missing = (self.wanted_replicas(partition) as usize).saturating_sub(replicas.len());
-            let kept: Vec<NodeId> = kept.take(missing).copied().collect();
-            if kept.len() < replicas.len() {
-                replicas.extend(kept);
             }
             if replicas != *old && !replicas.is_empty() {
                 changed.push((*group, replicas));
@@ -488,27 +470,6 @@ mod tests {
             assert!(!partition.replicas.contains(&NodeId(2)), "{partition:?}");
             assert_eq!(partition.replicas.len(), 3, "{partition:?}");
         }
-    }
-
-    #[test]
-    fn a_leaving_broker_keeps_a_replica_without_replacement_until_it_is_removed() {
-        let mut fleet = with_brokers(3);
-        run(&mut fleet, &create("a", 1, 3)).unwrap();
-        let partition = |fleet: &Fleet| fleet.streams.partitions.get(&GroupId(2)).unwrap().clone();
-        let leave = |node| Command::BrokerLeave {
-            node: NodeId(node),
-            is_leaving: true,
-        };
-        run(&mut fleet, &leave(3)).unwrap();
-        assert!(partition(&fleet).keeps_voter(NodeId(3)));
-
-        // One of three voters is no majority: then both must give up their votes first.
-        let mut both = fleet.clone();
-        run(&mut both, &leave(2)).unwrap();
-        assert_eq!(partition(&both).replicas, [NodeId(1)]);
-
-        run(&mut fleet, &Command::BrokerRemove { node: NodeId(3) }).unwrap();
-        assert!(!partition(&fleet).replicas.contains(&NodeId(3)));
     }
 
     #[test]

@@ -383,6 +383,15 @@ async fn a_manager_whose_removal_was_refused_still_has_its_replicas() {
     let id = NodeId(if leader == NodeId(1) { 2 } else { 1 });
     let at = cluster.with_id(id.0 as i32).unwrap();
     cluster.stop(at).await;
+    let is_connected = |node: &Node| {
+        let members = node.running.handle.status().members;
+        let mut member = members.iter().filter(|one| one.member.id == id.0);
+        member.any(|one| one.release.is_some())
+    };
+    while cluster.nodes.iter().flatten().any(is_connected) {
+        let clock = &cluster.any().env.clock;
+        clock.sleep(Duration::from_millis(20)).await;
+    }
 
     let (env, tasks) = (cluster.any().env.clone(), TaskGroup::default());
     let endpoints = cluster.members.iter().map(|one| one.http.clone());
