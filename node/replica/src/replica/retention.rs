@@ -208,7 +208,13 @@ impl Transfers {
         knobs: &Knobs,
     ) -> Vec<Index> {
         let log_bytes_max = knobs.snapshot_log_bytes * LOG_GROWTH_MAX;
-        if log_bytes > log_bytes_max.max(snapshot_bytes) {
+        // The log of a large state is already longer than the state when a snapshot is due.
+        let factor = if is_large(snapshot_bytes, knobs) {
+            2
+        } else {
+            1
+        };
+        if log_bytes > log_bytes_max.max(snapshot_bytes * factor) {
             return Vec::new();
         }
         let moving = |one: &&Transfer| now.since(one.moved_at) < patience;
@@ -369,6 +375,7 @@ mod tests {
         };
         assert_eq!(grown(0), [], "too much log");
         assert_eq!(grown(400), sending, "less than the snapshot");
+        assert_eq!(grown(260), sending, "a large snapshot is only just due");
         assert!(!transfers.remove(NodeId(2)), "never requested");
         transfers.idle_for(NodeId(2), Index(2_500), at(0));
         transfers.matched(NodeId(3), Index(1_999));

@@ -76,6 +76,8 @@ pub(super) struct Snapshots {
     /// True if the older snapshot must be removed, provided that the newest is intact: there is no
     /// space for the next one, or the log must become shorter.
     must_remove_older: bool,
+    /// True if an older snapshot may have stayed because it was being sent.
+    has_held_older: bool,
     /// The last check of the disk; none if the group shares its log.
     disk: Option<DiskReport>,
 }
@@ -100,6 +102,7 @@ impl Snapshots {
             transfers: Transfers::default(),
             verifying: false,
             must_remove_older: false,
+            has_held_older: false,
             disk: None,
         }
     }
@@ -184,6 +187,7 @@ impl<M: StateMachine> Replica<M> {
     /// Has a frozen view written to a file.
     pub(super) fn write_snapshot(&mut self, view: M::View, now: Instant) {
         let held = self.active_transfers(now);
+        self.snapshots.has_held_older = held.iter().any(|index| *index < newest);
         self.effects.push(Effect::WriteSnapshot { view, held });
     }
 
@@ -246,7 +250,7 @@ impl<M: StateMachine> Replica<M> {
     /// Without space for another snapshot, removes the older one and the log that it needs, if the
     /// newest is intact.
     pub(super) fn free_space(&mut self) {
-        if self.snapshots.newest > self.snapshots.previous {
+        if self.snapshots.newest > self.snapshots.previous || self.snapshots.has_held_older {
             self.remove_older();
         }
     }
