@@ -5,10 +5,9 @@ use super::request::ApiRequest;
 use api_types::operation::Response as _;
 use api_types::{Call, CallParts, Operation};
 use base::error::{Code, Error, Leader};
-use http::HeaderValue;
-use http::header::{AUTHORIZATION, HOST};
+use http_client::request;
 use identity::Expected;
-use rt::connection::{Outgoing, RawResponse};
+use rt::connection::RawResponse;
 use std::time::Duration;
 
 type ResponseOf<O> = <<O as Operation>::Response as api_types::operation::Response>::Value;
@@ -42,18 +41,9 @@ async fn send(
 ) -> Result<RawResponse, String> {
     let expected = Expected::Manager(manager.id);
     let mut connection = connect(call, expected, &manager.http).await?;
-    let request = http::Request::builder()
-        .method(parts.route.method.clone())
-        .uri(parts.target)
-        .header(HOST, &manager.http)
-        .body(Outgoing::new(parts.body));
-    let mut request = request.map_err(|error| error.to_string())?;
-    if let Some(key) = call.bearer() {
-        let value = HeaderValue::from_str(&format!("Bearer {}", &*key));
-        let mut value = value.map_err(|error| error.to_string())?;
-        value.set_sensitive(true);
-        request.headers_mut().insert(AUTHORIZATION, value);
-    }
+    let key = call.bearer();
+    let request = request::build(&manager.http, parts, key.as_ref().map(|key| key.as_str()));
+    let request = request.map_err(|error| error.message)?;
     let answered = connection.exchange(request).await;
     answered.map_err(|failure| failure.reason)
 }

@@ -43,12 +43,12 @@ impl From<String> for WorkerRequest {
     }
 }
 
-/// The response of a worker.
-struct WorkerResponse {
+/// The response of another node.
+pub(super) struct NodeResponse {
     status: StatusCode,
     headers: HeaderMap,
     /// Output, or a JSON error.
-    body: Bytes,
+    pub(super) body: Bytes,
 }
 
 pub(super) async fn logs(call: ApiRequest) -> Result<Reply<LogsAnswer>, Error> {
@@ -105,7 +105,7 @@ async fn ask(
     worker: WorkerId,
     (node, address): (&str, &str),
     target: WorkerRequest,
-) -> Result<WorkerResponse, Error> {
+) -> Result<NodeResponse, Error> {
     let asking = request(call, (worker, address), target);
     match call.api.clock.timeout(WORKER_TIMEOUT, asking).await {
         Ok(Ok(page)) => Ok(page),
@@ -130,17 +130,26 @@ async fn request(
     call: &ApiRequest,
     (worker, address): (WorkerId, &str),
     target: WorkerRequest,
-) -> Result<WorkerResponse, String> {
-    let mut connection = connect(call, Expected::Worker(worker), address).await?;
+) -> Result<NodeResponse, String> {
+    let connection = connect(call, Expected::Worker(worker), address).await?;
     let request = target
         .head
         .header(http::header::HOST, address)
         .body(Outgoing::new(target.body))
         .map_err(|error| error.to_string())?;
+    exchange(connection, request, PAGE_BYTES_MAX).await
+}
+
+/// Sends one request, and reads a response of at most `bytes_max`.
+pub(super) async fn exchange(
+    mut connection: Connection,
+    request: Request<Outgoing>,
+    bytes_max: usize,
+) -> Result<NodeResponse, String> {
     let started = connection.start(request).await;
     let (head, body) = started.map_err(|failure| failure.reason)?.into_parts();
-    let body = Limited::new(body, PAGE_BYTES_MAX).collect().await;
-    Ok(WorkerResponse {
+    let body = Limited::new(body, bytes_max).collect().await;
+    Ok(NodeResponse {
         status: head.status,
         headers: head.headers,
         body: body.map_err(|error| error.to_string())?.to_bytes(),
@@ -148,6 +157,7 @@ async fn request(
 }
 
 /// Connects to another node: with TLS if both have a certificate, and always if auth is `required`.
+/// No pool keeps these connections: each request checks the node by the current mode and authority.
 pub(super) async fn connect(
     call: &ApiRequest,
     node: Expected,
@@ -177,7 +187,7 @@ fn worker_unreachable(node: &str, address: &str, reason: &str) -> Error {
 
 /// Returns the response if it is a success, otherwise the worker's error. A worker must not send
 /// clients to another address: they would show their API key there.
-fn check(node: &str, response: WorkerResponse) -> Result<WorkerResponse, Error> {
+fn check(node: &str, response: NodeResponse) -> Result<NodeResponse, Error> {
     if response.status.is_success() {
         return Ok(response);
     }
@@ -194,7 +204,7 @@ fn check(node: &str, response: WorkerResponse) -> Result<WorkerResponse, Error> 
     }))
 }
 
-fn answer(id: TaskId, node: String, page: WorkerResponse) -> Result<Reply<LogsAnswer>, Error> {
+fn answer(id: TaskId, node: String, page: NodeResponse) -> Result<Reply<LogsAnswer>, Error> {
     let page = check(&node, page)?;
     let offset = |name: &str| -> Result<u64, Error> {
         let value = page.headers.get(name).and_then(|value| value.to_str().ok());
@@ -228,7 +238,7 @@ mod tests {
             http: "thief:1".to_owned(),
         };
         let told = Error::new(Code::NoLeader, "ask there").leader(Some(leader));
-        let response = WorkerResponse {
+        let response = NodeResponse {
             status: http::StatusCode::SERVICE_UNAVAILABLE,
             headers: http::HeaderMap::new(),
             body: serde_json::to_vec(&told).unwrap().into(),

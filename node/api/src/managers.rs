@@ -3,6 +3,7 @@
 
 use super::Api;
 use super::health::own_health;
+use super::logs::exchange;
 use super::reply::{Reply, reply};
 use super::request::ApiRequest;
 use api_types::Call;
@@ -10,10 +11,8 @@ use api_types::cluster::{HealthAnswer, ManagerHealth, ManagersHealthAnswer};
 use api_types::operations::ShowHealth;
 use base::error::Error;
 use base::types::NodeId;
-use http::Request;
-use http::header::HOST;
-use http_body_util::{BodyExt, Limited};
-use rt::connection::{Connection, Outgoing};
+use http_client::request;
+use rt::connection::Connection;
 use std::time::Duration;
 
 /// Timeout of a request to another manager.
@@ -56,14 +55,9 @@ async fn ask(api: &Api, address: &str) -> Result<HealthAnswer, String> {
 
 async fn request_health(api: &Api, address: &str) -> Result<bytes::Bytes, String> {
     let env = &api.dialer;
-    let mut connection = Connection::open(&env.net, &env.tasks, address).await?;
-    let request = Request::get(Call::<ShowHealth>::new().into_parts().target)
-        .header(HOST, address)
-        .body(Outgoing::default())
-        .map_err(|error| error.to_string())?;
-    let started = connection.start(request).await;
+    let connection = Connection::open(&env.net, &env.tasks, address).await?;
+    let request = request::build(address, Call::<ShowHealth>::new().into_parts(), None);
+    let request = request.map_err(|error| error.message)?;
     // An unhealthy manager sends its reasons with the status 503.
-    let body = started.map_err(|failure| failure.reason)?.into_body();
-    let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
-    Ok(body.map_err(|error| error.to_string())?.to_bytes())
+    Ok(exchange(connection, request, ANSWER_BYTES_MAX).await?.body)
 }

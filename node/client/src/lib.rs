@@ -1,8 +1,8 @@
 //! The client library: typed requests over HTTP/1.1. Used by the command line and by workloads.
 //!
-//! Reading order: [`retry`], what may be retried; [`Client`], here; `leader_discovery`, leader
-//! discovery while a node does not respond; `calls`, the typed methods; [`watch`], the event
-//! stream. Each connection is an [`rt::connection::Connection`].
+//! Reading order: [`Client`], here; `leader_discovery`, leader discovery while a node does not
+//! respond; `calls`, the typed methods; [`watch`], the event stream. The connection pool and the
+//! retry policy are in [`http_client`].
 //!
 //! Rules:
 //! - A call returns the node's response, or an [`Error`] that says whether a write may have been
@@ -20,16 +20,14 @@
 //!   error `not_leader` names. Other requests stay with the leader of the cluster.
 
 mod calls;
-mod errors;
 mod leader_discovery;
-pub mod retry;
 pub mod watch;
 
 #[cfg(test)]
 mod tests;
 
 pub use calls::{Page, Range, ReadOptions, WriteOptions};
-pub use retry::Retry;
+pub use http_client::Retry;
 
 use api_types::operation::{Class, Response as _};
 use api_types::operations::Id;
@@ -38,23 +36,21 @@ use api_types::{Call, CallParts, Idempotency, Operation};
 use base::config::TokenText;
 use base::error::{Code, Error, Leader};
 use base::types::SessionId;
-use errors::{connection_error, response_error, timeout_error};
 use http::HeaderValue;
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
+use http::header::ACCEPT;
+use http_client::errors::response_error;
+use http_client::{Attempts, Pool};
 use identity::{Expected, Fingerprint, Peer, Tls};
 use leader_discovery::LeaderDiscovery;
 use rand_chacha::ChaCha8Rng;
 use rt::connection::{Connection, Outgoing, RawResponse};
-use rt::{Clock, Env, Instant, Net, TaskGroup};
+use rt::{Clock, Env, Net, TaskGroup};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-const IDLE_LEN_MAX: usize = 8;
-/// Idle connections are not reused after this time: the server may be about to close them.
-const IDLE_MAX: Duration = Duration::from_secs(4);
 /// An attempt with less time would end without a response, and hide the error of the one before.
 const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(100);
 /// Idle sessions kept for later writes.
@@ -124,6 +120,7 @@ struct Inner {
     /// Runs the connections.
     tasks: TaskGroup,
     tls: Tls,
+    pool: Pool,
     options: Options,
     state: Mutex<State>,
 }
@@ -140,8 +137,6 @@ struct State {
     leader_discovery: LeaderDiscovery,
     /// Number of attempts that were abandoned for another leader.
     failovers: u64,
-    /// Idle connections by endpoint, with the time since when they are idle.
-    idle: BTreeMap<String, Vec<(Instant, Connection)>>,
     /// Idle sessions.
     sessions: Vec<Session>,
     /// Random numbers for pauses between attempts.
@@ -247,7 +242,6 @@ impl Client {
             leader: None,
             leader_discovery: LeaderDiscovery::default(),
             failovers: 0,
-            idle: BTreeMap::new(),
             sessions: Vec::new(),
             rng: env.rngs.stream(&options.stream),
         };
@@ -256,6 +250,7 @@ impl Client {
             clock: env.clock.clone(),
             tasks: tasks.clone(),
             tls: Tls::new(env.clock.clone(), Arc::new(|_: &Peer| false)),
+            pool: Pool::new(env.clock.clone()),
             options,
             state: Mutex::new(state),
         }))
@@ -280,13 +275,19 @@ impl Client {
         request: &ClientRequest,
         limit: Duration,
     ) -> Result<http::Request<Outgoing>, Error> {
-        let mut built = http_request(endpoint, request, limit)?;
-        if let Some(TokenText(key)) = &self.0.options.api_key {
-            let value = HeaderValue::from_str(&format!("Bearer {key}"));
-            let mut value = value
-                .map_err(|_| Error::new(Code::InvalidArgument, "the API key is not plain text"))?;
-            value.set_sensitive(true);
-            built.headers_mut().insert(AUTHORIZATION, value);
+        let mut parts = request.parts.clone();
+        if parts.route.has(&TIMEOUT_MS.info) {
+            // The node gives up before the client does, and can report the outcome.
+            let node_limit_ms = (limit * 9 / 10).as_millis().max(1);
+            parts.add_query(TIMEOUT_MS.info.name, node_limit_ms.to_string().as_bytes());
+        }
+        let key = self.0.options.api_key.as_ref().map(|key| key.0.as_str());
+        let mut built = http_client::request::build(endpoint, parts, key)?;
+        let headers = built.headers_mut();
+        headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
+        if let Some((session, seq)) = request.session {
+            headers.insert(SESSION.info.name, HeaderValue::from(session.0));
+            headers.insert(SEQ.info.name, HeaderValue::from(seq));
         }
         Ok(built)
     }
@@ -392,7 +393,7 @@ impl Client {
         let time_left = || deadline.map_or(timeout, |end| end.since(clock.now()));
         let retry = &self.0.options.retry;
         let in_session = request.session.is_some();
-        let mut tries = retry::Attempts::new(retry, request.idempotency(), in_session);
+        let mut tries = Attempts::new(retry, request.idempotency(), in_session);
         let mut next = request.first.clone();
         // Why endpoints did not respond, since the last response.
         let mut silent: BTreeMap<String, String> = BTreeMap::new();
@@ -516,7 +517,6 @@ impl Client {
         request: &ClientRequest,
         limit: Duration,
     ) -> Result<RawResponse, Error> {
-        let writes = request.is_write();
         let mut news = pin!(self.wait_for_leader_change(endpoint, request));
         let opened = tokio::select! {
             // An open connection is used, whoever leads.
@@ -524,23 +524,15 @@ impl Client {
             opened = self.connection(endpoint, limit) => opened,
             leader = &mut news => Err(self.abandoned_error(endpoint, leader, false)),
         };
-        let mut connection = opened?;
-        let sending = connection.exchange(self.http_request(endpoint, request, limit)?);
-        let answered = tokio::select! {
+        let sending = self.exchange(endpoint, opened?, request, limit);
+        tokio::select! {
             // A response takes precedence over a leader change.
             biased;
-            answered = self.0.clock.timeout(limit, sending) => answered,
+            answered = sending => answered,
             leader = self.wait_until_abandoned(endpoint, request, news) => {
-                return Err(self.abandoned_error(endpoint, leader, writes));
+                Err(self.abandoned_error(endpoint, leader, request.is_write()))
             }
-        };
-        let raw = match answered {
-            Ok(Ok(raw)) => raw,
-            Ok(Err(failure)) => return Err(connection_error(endpoint, failure, writes)),
-            Err(late) => return Err(timeout_error(endpoint, late.after, writes)),
-        };
-        self.release_connection(endpoint, connection);
-        Ok(raw)
+        }
     }
 
     /// Resolves when the client waits for `endpoint` and another node is known to be the leader.
@@ -575,19 +567,10 @@ impl Client {
         request: &ClientRequest,
         limit: Duration,
     ) -> Result<RawResponse, Error> {
-        let writes = request.is_write();
         let deadline = self.0.clock.now().plus(limit);
-        let mut connection = self.connection(endpoint, limit).await?;
+        let connection = self.connection(endpoint, limit).await?;
         let left = deadline.since(self.0.clock.now());
-        let sending = connection.exchange(self.http_request(endpoint, request, left)?);
-        match self.0.clock.timeout(left, sending).await {
-            Ok(Ok(raw)) => {
-                self.release_connection(endpoint, connection);
-                Ok(raw)
-            }
-            Ok(Err(failure)) => Err(connection_error(endpoint, failure, writes)),
-            Err(late) => Err(timeout_error(endpoint, late.after, writes)),
-        }
+        self.exchange(endpoint, connection, request, left).await
     }
 
     /// Sends a request once, to `endpoint` only. A response without success status is an error.
@@ -615,21 +598,23 @@ impl Client {
         O::Response::decode(&raw.body)
     }
 
+    async fn exchange(
+        &self,
+        endpoint: &str,
+        connection: Connection,
+        request: &ClientRequest,
+        limit: Duration,
+    ) -> Result<RawResponse, Error> {
+        let (pool, built) = (&self.0.pool, self.http_request(endpoint, request, limit)?);
+        pool.exchange(endpoint, connection, built, limit, request.is_write())
+            .await
+    }
+
     /// An idle connection to `endpoint`, or a new one.
     async fn connection(&self, endpoint: &str, limit: Duration) -> Result<Connection, Error> {
-        if let Some(connection) = self.idle_connection(endpoint) {
-            return Ok(connection);
-        }
         let limit = limit.min(self.0.options.connect_timeout);
-        let opening = self.open_connection(endpoint);
-        let opened = self.0.clock.timeout(limit, opening).await;
-        let message = match opened {
-            Ok(Ok(connection)) => return Ok(connection),
-            Ok(Err(reason)) => format!("cannot reach {endpoint}: {reason}"),
-            Err(late) => timeout_error(endpoint, late.after, false).message,
-        };
-        Err(Error::new(Code::Unreachable, message)
-            .hint("check that the node is running and the address is correct"))
+        let open = || self.open_connection(endpoint);
+        self.0.pool.connection(endpoint, limit, open).await
     }
 
     async fn open_connection(&self, endpoint: &str) -> Result<Connection, String> {
@@ -647,69 +632,6 @@ impl Client {
         checked.map_err(|error| error.to_string())?;
         Connection::over(stream, tasks).await
     }
-
-    /// An idle connection that is still usable.
-    fn idle_connection(&self, endpoint: &str) -> Option<Connection> {
-        let now = self.0.clock.now();
-        let mut state = self.state();
-        let idle = state.idle.get_mut(endpoint)?;
-        while let Some((since, connection)) = idle.pop() {
-            if now.since(since) < IDLE_MAX && connection.is_usable() {
-                return Some(connection);
-            }
-        }
-        None
-    }
-
-    /// Keeps a connection for reuse, unless there are enough.
-    fn release_connection(&self, endpoint: &str, connection: Connection) {
-        if !connection.is_usable() {
-            return;
-        }
-        let now = self.0.clock.now();
-        let mut state = self.state();
-        let idle = state.idle.entry(endpoint.to_owned()).or_default();
-        idle.retain(|(since, _)| now.since(*since) < IDLE_MAX);
-        if idle.len() < IDLE_LEN_MAX {
-            idle.push((now, connection));
-        }
-    }
-}
-
-/// Builds the HTTP request without an API key.
-fn http_request(
-    endpoint: &str,
-    request: &ClientRequest,
-    limit: Duration,
-) -> Result<http::Request<Outgoing>, Error> {
-    let mut parts = request.parts.clone();
-    if parts.route.has(&TIMEOUT_MS.info) {
-        // The node gives up before the client does, and can report the outcome.
-        let node_limit_ms = (limit * 9 / 10).as_millis().max(1);
-        parts.add_query(TIMEOUT_MS.info.name, node_limit_ms.to_string().as_bytes());
-    }
-    let route = parts.route;
-    let mut built = http::Request::builder()
-        .method(route.method.clone())
-        .uri(parts.target)
-        .header(http::header::HOST, endpoint)
-        .header(ACCEPT, HeaderValue::from_static("*/*"))
-        .body(Outgoing::new(parts.body))
-        .map_err(|error| Error::new(Code::InvalidArgument, error.to_string()))?;
-    let headers = built.headers_mut();
-    for (name, value) in parts.headers {
-        let value = HeaderValue::from_maybe_shared(value);
-        let value = value.map_err(|error| Error::new(Code::InvalidArgument, error.to_string()))?;
-        headers.insert(name, value);
-    }
-    if route.request.is_json() {
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    }
-    if let Some((session, seq)) = request.session {
-        headers.insert(SESSION.info.name, HeaderValue::from(session.0));
-        headers.insert(SEQ.info.name, HeaderValue::from(seq));
-    }
-    Ok(built)
 }
 
 /// True when a write was certainly not applied because its session no longer exists.

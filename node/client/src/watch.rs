@@ -3,15 +3,17 @@
 //! When the connection fails, the watch resumes at another endpoint after the last complete
 //! revision. Events of an incomplete revision are not returned twice.
 
-use super::{Client, ClientRequest, retry};
+use super::{Client, ClientRequest};
+use api_types::Call;
 use api_types::kv::{WatchChange, WatchProgress};
 use api_types::operations::WatchKeys;
 use api_types::params::FROM;
-use api_types::{Call, Idempotency};
 use base::error::{Code, Error};
 use base::types::Revision;
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use http_client::Attempts;
+use http_client::errors::{connection_error, response_error, timeout_error};
 use hyper::body::Incoming;
 use rt::connection::{Connection, RawResponse};
 use std::collections::VecDeque;
@@ -112,7 +114,7 @@ impl Watch {
     /// [`Code::Compacted`] means that the next changes were compacted.
     pub async fn next(&mut self) -> Result<WatchUpdate, Error> {
         let retry = &self.client.0.options.retry;
-        let mut tries = retry::Attempts::new(retry, Idempotency::Idempotent, false);
+        let mut tries = Attempts::idempotent(retry);
         loop {
             if self.stream.is_none() {
                 self.connect().await?;
@@ -139,7 +141,7 @@ impl Watch {
     /// Waits before the watch is opened again, or returns `error` if there are no attempts left.
     async fn pause_before_reconnect(
         &mut self,
-        tries: &mut retry::Attempts,
+        tries: &mut Attempts,
         error: Error,
     ) -> Result<(), Error> {
         self.stream = None;
@@ -204,8 +206,8 @@ impl Client {
         let started = self.0.clock.timeout(limit, starting).await;
         let answer = match started {
             Ok(Ok(answer)) => answer,
-            Ok(Err(failure)) => return Err(super::connection_error(endpoint, failure, false)),
-            Err(late) => return Err(super::timeout_error(endpoint, late.after, false)),
+            Ok(Err(failure)) => return Err(connection_error(endpoint, failure, false)),
+            Err(late) => return Err(timeout_error(endpoint, late.after, false)),
         };
         let (head, body) = answer.into_parts();
         if !head.status.is_success() {
@@ -215,7 +217,7 @@ impl Client {
                 status: head.status,
                 body: body.unwrap_or_default(),
             };
-            return Ok(Err(super::response_error(endpoint, &raw, false)));
+            return Ok(Err(response_error(endpoint, &raw, false)));
         }
         Ok(Ok(Stream {
             _connection: connection,

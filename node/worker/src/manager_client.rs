@@ -16,9 +16,9 @@
 //! A removed worker learns about its removal when it registers: it stops its tasks, and then
 //! registers only rarely, in case the cluster is restored to an older state.
 //!
-//! Each of the connections tries the managers round robin by itself, with random delays that
-//! double. This module makes no decisions: it sends the messages of the core ([`Outbox`]), and
-//! returns the answers as inputs of the core ([`ManagerEvent`]).
+//! Each of the connections tries the managers round robin by itself, with the pool and the pauses
+//! of [`http_client`]. This module makes no decisions: it sends the messages of the core
+//! ([`Outbox`]), and returns the answers as inputs of the core ([`ManagerEvent`]).
 
 mod endpoints;
 
@@ -31,7 +31,7 @@ use super::worker_types::Input;
 use api_types::operation::Response as ResponseType;
 use api_types::operations::{PollAssignments, RegisterWorker, SendHeartbeat, SendReports};
 use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, EPOCH, TIMEOUT_MS, WAIT_MS, WORKER};
-use api_types::{Call, CallParts, Operation};
+use api_types::{Call, Operation};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::{ClusterId, Epoch, Incarnation, WorkerId};
@@ -39,13 +39,11 @@ use fleet::command::{MachineInfo, WorkerReports};
 use fleet::report::Registration;
 use fleet::report::Report;
 use fleet::worker_protocol::{AssignmentsAnswer, HeartbeatCall, RegisterCall, Reply};
-use http::HeaderValue;
-use http::header::{CONTENT_TYPE, HOST};
+use http_client::{Attempts, Pool, Retry, request};
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
-use rt::connection::RawResponse;
-use rt::connection::{Connection, Outgoing};
-use rt::{Backoff, Clock, Env, Instant, Net, TaskGroup};
+use rt::connection::{Connection, RawResponse};
+use rt::{Clock, Env, Instant, Net, TaskGroup};
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -130,8 +128,7 @@ pub(super) struct ManagerClient {
     token: Option<String>,
     managers: Mutex<Managers>,
     security: Security,
-    /// Retry delays: for calls, and for both kinds of polls.
-    backoffs: [Mutex<Backoff>; 3],
+    retry: Retry,
     /// The tasks behind published ports.
     catalog: watch::Sender<Catalog>,
     rng: Mutex<ChaCha8Rng>,
@@ -149,21 +146,16 @@ pub(super) struct ManagerClient {
     report_len_max: usize,
 }
 
-/// A connection to a manager.
-struct ManagerConnection {
-    /// Address, `host:port`.
-    manager: String,
-    connection: Connection,
-}
-
 /// One of the connections of a registration, with its position in the list of managers.
 struct Channel {
-    /// Index of its retry delays.
-    number: usize,
     /// Position in the round robin over the managers.
     turn: u64,
-    /// The connection, if open.
-    current: Option<ManagerConnection>,
+    /// The manager that it was last connected to, `host:port`.
+    manager: String,
+    /// Has the connection between two requests. Channels share none, so a heartbeat never waits for
+    /// a new connection because a long poll took the idle one.
+    pool: Pool,
+    attempts: Attempts,
     /// Whether a registration began since this flag was last reset.
     is_registered: bool,
 }
@@ -194,7 +186,6 @@ impl ManagerClient {
         knobs: &Knobs,
         plan: ManagerClientConfig,
     ) -> Self {
-        let backoff = Backoff::new(knobs.worker_retry_min, knobs.worker_retry_max);
         ManagerClient {
             net: env.net.clone(),
             clock: env.clock.clone(),
@@ -206,7 +197,7 @@ impl ManagerClient {
             token: plan.token,
             managers: Mutex::new(plan.managers),
             security: plan.security,
-            backoffs: [backoff, backoff, backoff].map(Mutex::new),
+            retry: Retry::unlimited(knobs.worker_retry_min, knobs.worker_retry_max),
             catalog: plan.catalog,
             rng: Mutex::new(env.rngs.stream("worker.managers")),
             call_timeout: knobs.worker_call_timeout,
@@ -223,10 +214,12 @@ impl ManagerClient {
     pub(super) async fn run(self) {
         // Random, so that not all workers begin with the same manager.
         let turn = lock(&self.rng).next_u64();
-        let mut calls = Channel::new(0, turn);
+        let mut calls = self.channel(turn);
+        let mut polls = [self.channel(turn), self.channel(turn)];
         let mut told = BTreeSet::new();
         loop {
-            let failure = self.run_registration(&mut calls).await;
+            let failure = self.run_registration(&mut calls, &mut polls).await;
+            polls.iter_mut().for_each(|one| one.disconnect(false));
             let is_busy = matches!(failure, Failure::Busy(_));
             let (reason, moves_on, pauses) = match failure {
                 Failure::TryNext(reason) => (reason, true, 1),
@@ -259,34 +252,39 @@ impl ManagerClient {
             }
             calls.disconnect(moves_on);
             for _ in 0..pauses {
-                self.pause(&calls).await;
+                self.pause(&mut calls).await;
             }
         }
     }
 
     /// Registers, then exchanges messages until the registration ends.
-    async fn run_registration(&self, calls: &mut Channel) -> Failure {
+    async fn run_registration(
+        &self,
+        calls: &mut Channel,
+        [polls, endpoints]: &mut [Channel; 2],
+    ) -> Failure {
         let registered = match self.register(calls).await {
             Ok(registered) => registered,
             Err(failure) => return failure,
         };
-        lock(&self.backoffs[0]).reset();
+        calls.attempts.reset();
         calls.is_registered = true;
-        let mut polls = Channel::new(1, calls.turn);
-        let mut endpoints = Channel::new(2, calls.turn);
+        (polls.turn, endpoints.turn) = (calls.turn, calls.turn);
         tokio::select! {
             // The first failure is the reason. If both fail together, that of the calls is more
             // precise.
             biased;
             failure = self.send_messages(calls, &registered) => failure,
-            failure = self.poll_assignments(&mut polls, &registered) => failure,
-            failure = self.poll_endpoints(&mut endpoints, &registered) => failure,
+            failure = self.poll_assignments(polls, &registered) => failure,
+            failure = self.poll_endpoints(endpoints, &registered) => failure,
         }
     }
 
     /// Registers with the current manager.
     async fn register(&self, calls: &mut Channel) -> Result<Registered, Failure> {
-        let manager = self.connect(calls).await?.manager.clone();
+        let connection = self.connect(calls).await?;
+        let manager = calls.manager.clone();
+        calls.pool.release(&manager, connection);
         self.outbox.begin();
         self.send_event(ManagerEvent::Connected { manager }).await?;
         // The core answers immediately, unless the state that the registration describes cannot be
@@ -381,7 +379,7 @@ impl ManagerClient {
             match failure {
                 Ok(()) => {
                     heard = self.clock.now();
-                    lock(&self.backoffs[calls.number]).reset();
+                    calls.attempts.reset();
                 }
                 Err(Failure::TryNext(reason) | Failure::Busy(reason)) => {
                     if self.clock.now().since(heard) >= self.silence_max {
@@ -514,13 +512,13 @@ impl ManagerClient {
                 if let Err(failure) = self.send_event(assigned).await {
                     return failure;
                 }
-                lock(&self.backoffs[polls.number]).reset();
+                polls.attempts.reset();
             } else if self.is_hasty(asked) {
                 // An empty response without a wait: pause, to avoid a tight loop with such a
                 // manager.
                 self.pause(polls).await;
             } else {
-                lock(&self.backoffs[polls.number]).reset();
+                polls.attempts.reset();
             }
         }
     }
@@ -584,33 +582,20 @@ impl ManagerClient {
         }
     }
 
-    /// Sends a request and reads the response. A connection that fails or times out is not used
-    /// again.
+    /// Sends a request and reads the response.
     async fn send_request<O: Operation>(
         &self,
         channel: &mut Channel,
         call: Call<O>,
         limit: Duration,
     ) -> Result<<O::Response as ResponseType>::Value, Failure> {
-        self.connect(channel).await?;
-        // Take the connection out: if this future is dropped, the connection has a request in
-        // flight and must not be reused.
-        let Some(mut line) = channel.current.take() else {
-            return Err(Failure::TryNext("no connection".to_owned()));
-        };
-        let call = call.into_parts();
+        let connection = self.connect(channel).await?;
+        let (manager, pool, call) = (&channel.manager, &channel.pool, call.into_parts());
         let path = call.route.path;
-        let request = request(&line.manager, call)?;
-        let answered = self
-            .clock
-            .timeout(limit, line.connection.exchange(request))
-            .await;
-        let raw = match answered {
-            Ok(Ok(raw)) => raw,
-            Ok(Err(failure)) => return Err(Failure::TryNext(failure.reason)),
-            Err(elapsed) => return Err(Failure::TryNext(elapsed.to_string())),
-        };
-        channel.current = Some(line);
+        let request = request::build(manager, call, None).map_err(no_response)?;
+        // All calls of workers may be repeated, so an unknown outcome does not matter.
+        let sending = pool.exchange(manager, connection, request, limit, false);
+        let raw = sending.await.map_err(no_response)?;
         if !raw.status.is_success() {
             return Err(refused(path, &raw));
         }
@@ -618,37 +603,26 @@ impl ManagerClient {
         decoded.map_err(|error| Failure::TryNext(format!("{path}: {error}")))
     }
 
-    /// Returns the channel's connection; opens it if necessary.
-    async fn connect<'a>(
-        &self,
-        channel: &'a mut Channel,
-    ) -> Result<&'a ManagerConnection, Failure> {
-        let line = match channel
-            .current
-            .take()
-            .filter(|line| line.connection.is_usable())
-        {
-            Some(line) => line,
-            None => {
-                let manager = self.manager(channel);
-                let opening = self.security.connect(&self.net, &self.tasks, &manager);
-                let opened = self.clock.timeout(self.request_timeout(), opening).await;
-                let connection = match opened {
-                    Ok(Ok(connection)) => connection,
-                    Ok(Err(reason)) => {
-                        return Err(Failure::TryNext(format!("{manager}: {reason}")));
-                    }
-                    Err(elapsed) => {
-                        return Err(Failure::TryNext(format!("{manager}: {elapsed}")));
-                    }
-                };
-                ManagerConnection {
-                    manager,
-                    connection,
-                }
-            }
-        };
-        Ok(channel.current.insert(line))
+    /// Takes the channel's connection, or opens one to the manager whose turn it is.
+    async fn connect(&self, channel: &mut Channel) -> Result<Connection, Failure> {
+        if let Some(connection) = channel.pool.take(&channel.manager) {
+            return Ok(connection);
+        }
+        channel.manager = self.manager(channel);
+        let (manager, pool) = (&channel.manager, &channel.pool);
+        let open = || self.security.connect(&self.net, &self.tasks, manager);
+        let opening = pool.connection(manager, self.request_timeout(), open);
+        opening.await.map_err(no_response)
+    }
+
+    fn channel(&self, turn: u64) -> Channel {
+        Channel {
+            turn,
+            manager: String::new(),
+            pool: Pool::new(self.clock.clone()),
+            attempts: Attempts::idempotent(&self.retry),
+            is_registered: false,
+        }
     }
 
     /// The manager whose turn it is.
@@ -672,13 +646,10 @@ impl ManagerClient {
     }
 
     /// Waits before the next attempt on a channel.
-    async fn pause(&self, channel: &Channel) {
+    async fn pause(&self, channel: &mut Channel) {
         // A leader that asks for frequent heartbeats also marks a worker down quickly.
         let longest = lock(&self.heartbeat_interval).unwrap_or(Duration::MAX);
-        let pause = {
-            let mut backoff = lock(&self.backoffs[channel.number]);
-            backoff.next_within(longest, &mut *lock(&self.rng))
-        };
+        let pause = channel.attempts.pause(longest, &mut lock(&self.rng));
         self.clock.sleep(pause).await;
     }
 
@@ -696,30 +667,15 @@ impl ManagerClient {
 }
 
 impl Channel {
-    fn new(number: usize, turn: u64) -> Self {
-        Channel {
-            number,
-            turn,
-            current: None,
-            is_registered: false,
-        }
-    }
-
     /// Closes the connection; switches to the next manager if `moves_on`.
     fn disconnect(&mut self, moves_on: bool) {
-        self.current = None;
+        self.pool.clear();
         self.turn = self.turn.wrapping_add(u64::from(moves_on));
     }
 }
 
-fn request(manager: &str, call: CallParts) -> Result<http::Request<Outgoing>, Failure> {
-    http::Request::builder()
-        .method(call.route.method.clone())
-        .uri(call.target)
-        .header(HOST, manager)
-        .header(CONTENT_TYPE, HeaderValue::from_static("application/json"))
-        .body(Outgoing::new(call.body))
-        .map_err(|error| Failure::TryNext(format!("invalid request to {manager}: {error}")))
+fn no_response(error: Error) -> Failure {
+    Failure::TryNext(error.message)
 }
 
 /// Converts an error response. A conflict that is not retryable concerns the registration.

@@ -1,6 +1,6 @@
 //! Long polls for the tasks behind published ports.
 
-use super::{Channel, Failure, ManagerClient, Registered, lock, millis};
+use super::{Channel, Failure, ManagerClient, Registered, millis};
 use api_types::Call;
 use api_types::operations::PollEndpoints;
 use api_types::params::{CLUSTER, ENDPOINTS_INDEX, WAIT_MS, WORKER};
@@ -46,7 +46,7 @@ impl ManagerClient {
                 }
             };
             match is_news || !self.is_hasty(asked) {
-                true => lock(&self.backoffs[polls.number]).reset(),
+                true => polls.attempts.reset(),
                 false => self.pause(polls).await,
             }
         }

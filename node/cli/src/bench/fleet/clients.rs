@@ -1,26 +1,26 @@
 //! Sends many requests with a few clients, each with one connection and one request in flight.
 
-use super::connection::{Dialer, Failure, ManagerConnection};
+use super::connection::{Dialer, ManagerConnection, kind_of};
 use crate::Error;
 use crate::bench::report::Tally;
 use api_types::CallParts;
-use base::error::Code;
+use base::error::{self, Code};
 use futures::future::join_all;
 use http::Method;
+use http_client::{Attempts, Retry};
+use rand_chacha::ChaCha8Rng;
+use rt::Rngs;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
-
-/// Attempts until the benchmark fails.
-const TRIES: u32 = 8;
-/// Pause before a retry.
-const PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) struct Clients {
     pub(super) dialer: Dialer,
     /// Addresses of managers. Clients are spread over them.
     pub(super) managers: Vec<String>,
     pub(super) count: u32,
+    /// For the pauses between attempts.
+    pub(super) rngs: Rngs,
 }
 
 impl Clients {
@@ -36,14 +36,15 @@ impl Clients {
             let (next, tally, wish) = (&next, &tally, &wish);
             async move {
                 let at = usize::try_from(client).unwrap_or(0) % self.managers.len();
-                let mut line =
-                    ManagerConnection::new(self.dialer.clone(), self.managers[at].clone());
+                let mut rng = self.rngs.stream(&format!("bench client {client}"));
+                let line = ManagerConnection::new(self.dialer.clone(), self.managers[at].clone());
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     if number >= requests {
                         return Ok(());
                     }
-                    self.send_until_done(&mut line, wish(number), tally).await?;
+                    self.send_until_done(&line, wish(number), tally, &mut rng)
+                        .await?;
                 }
             }
         });
@@ -55,49 +56,35 @@ impl Clients {
     /// Sends one request until it succeeds.
     async fn send_until_done(
         &self,
-        line: &mut ManagerConnection,
+        line: &ManagerConnection,
         wish: CallParts,
         tally: &Mutex<Tally>,
+        rng: &mut ChaCha8Rng,
     ) -> Result<(), Error> {
         let clock = &self.dialer.clock;
         let began = clock.now();
-        for attempt in 1..=TRIES {
-            let failure = match line.send(wish.clone(), Duration::ZERO).await {
-                Ok(_) => None,
-                Err(failure) if attempt > 1 && was_applied(&wish.route.method, &failure) => None,
-                Err(failure) => Some(failure),
-            };
-            let Some(failure) = failure else {
-                lock(tally).done(clock.now().since(began), true);
-                return Ok(());
-            };
-            lock(tally).failed(&failure.kind());
-            if attempt == TRIES || !failure.is_retryable() {
-                return Err(request_error(&wish, failure));
+        let mut attempts = Attempts::idempotent(&Retry::default());
+        let mut is_retry = false;
+        while let Err(error) = line.send(wish.clone(), Duration::ZERO).await {
+            if is_retry && was_applied(&wish.route.method, &error) {
+                break;
             }
-            clock.sleep(PAUSE).await;
+            lock(tally).failed(&kind_of(&error));
+            let pause = attempts.next(&error, rng);
+            clock.sleep(pause.ok_or(error)?).await;
+            is_retry = true;
         }
+        lock(tally).done(clock.now().since(began), true);
         Ok(())
     }
 }
 
 /// Whether the error of a retry means that an earlier attempt was applied.
-fn was_applied(method: &Method, failure: &Failure) -> bool {
+fn was_applied(method: &Method, error: &error::Error) -> bool {
     match *method {
-        Method::POST => failure.has_code(Code::Conflict),
-        Method::DELETE => failure.has_code(Code::NotFound),
+        Method::POST => error.code == Code::Conflict,
+        Method::DELETE => error.code == Code::NotFound,
         _ => false,
-    }
-}
-
-fn request_error(wish: &CallParts, failure: Failure) -> Error {
-    match failure {
-        Failure::Refused(error) => Error::Remote(error),
-        Failure::NoResponse(why) => {
-            let (method, target) = (&wish.route.method, &wish.target);
-            let hint = "check the cluster: seaworthy cluster health";
-            Error::local(format!("no response to {method} {target}: {why}"), hint)
-        }
     }
 }
 

@@ -2,12 +2,12 @@
 
 use api_types::operation::Response as _;
 use api_types::{Call, CallParts, Operation};
-use base::error::{Code, Error};
+use base::error::Error;
 use bytes::Bytes;
 use client::ResponseOf;
-use http::header::{CONTENT_TYPE, HOST};
-use http::{HeaderValue, StatusCode};
-use rt::connection::{Connection, Outgoing};
+use http_client::errors::response_error;
+use http_client::{Pool, request};
+use rt::connection::Connection;
 use rt::{Clock, Net, TaskGroup};
 use std::time::Duration;
 
@@ -22,110 +22,48 @@ pub(super) struct Dialer {
     pub(super) timeout: Duration,
 }
 
-/// A failed request.
-#[derive(Debug)]
-pub(super) enum Failure {
-    /// The manager responded with an error.
-    Refused(Error),
-    /// There was no valid response. The text is the kind to count.
-    NoResponse(String),
-}
-
-impl Failure {
-    /// The kind under which the failure is counted.
-    pub(super) fn kind(&self) -> String {
-        match self {
-            Failure::Refused(error) => format!("{:?}", error.code),
-            Failure::NoResponse(why) => why.clone(),
-        }
-    }
-
-    /// Whether a retry may succeed.
-    pub(super) fn is_retryable(&self) -> bool {
-        match self {
-            Failure::Refused(error) => error.retryable || error.outcome_unknown,
-            Failure::NoResponse(_) => true,
-        }
-    }
-
-    /// Whether the manager responded with `code`.
-    pub(super) fn has_code(&self, code: Code) -> bool {
-        matches!(self, Failure::Refused(error) if error.code == code)
-    }
-}
-
 /// A connection that is opened when it is first needed.
 pub(super) struct ManagerConnection {
     dialer: Dialer,
     /// `host:port`.
-    pub(super) manager: String,
-    /// The open connection, if it is usable.
-    open: Option<Connection>,
+    manager: String,
+    pool: Pool,
 }
 
 impl ManagerConnection {
     pub(super) fn new(dialer: Dialer, manager: String) -> Self {
         ManagerConnection {
+            pool: Pool::new(dialer.clock.clone()),
             dialer,
             manager,
-            open: None,
         }
     }
 
     /// Calls an operation. The timeout is extended by `more`, for requests that the manager holds.
     pub(super) async fn call<O: Operation>(
-        &mut self,
+        &self,
         call: Call<O>,
         more: Duration,
-    ) -> Result<ResponseOf<O>, Failure> {
-        let body = self.send(call.into_parts(), more).await?;
-        O::Response::decode(&body).map_err(|error| Failure::NoResponse(format!("answer: {error}")))
+    ) -> Result<ResponseOf<O>, Error> {
+        O::Response::decode(&self.send(call.into_parts(), more).await?)
     }
 
     /// Sends a request and returns the body of a successful response.
-    pub(super) async fn send(
-        &mut self,
-        request: CallParts,
-        more: Duration,
-    ) -> Result<Bytes, Failure> {
-        let clock = self.dialer.clock.clone();
-        let limit = self.dialer.timeout + more;
-        let answered = clock.timeout(limit, self.exchange(request));
-        let (status, body) = match answered.await {
-            Ok(answer) => answer?,
-            Err(_) => return Err(Failure::NoResponse("timeout".to_owned())),
-        };
-        if !status.is_success() {
-            let error = serde_json::from_slice(&body);
-            return Err(error.map_or_else(
-                |_| Failure::NoResponse(format!("status {status}")),
-                Failure::Refused,
-            ));
+    pub(super) async fn send(&self, call: CallParts, more: Duration) -> Result<Bytes, Error> {
+        let (dialer, manager, pool) = (&self.dialer, &self.manager, &self.pool);
+        let request = request::build(manager, call, None)?;
+        let open = || Connection::open(&dialer.net, &dialer.tasks, manager);
+        let connection = pool.connection(manager, dialer.timeout, open).await?;
+        let sending = pool.exchange(manager, connection, request, dialer.timeout + more, false);
+        let raw = sending.await?;
+        match raw.status.is_success() {
+            true => Ok(raw.body),
+            false => Err(response_error(manager, &raw, false)),
         }
-        Ok(body)
     }
+}
 
-    /// Sends a request and reads the response. A connection that fails, or is dropped in the middle
-    /// of a request, is not used again.
-    async fn exchange(&mut self, request: CallParts) -> Result<(StatusCode, Bytes), Failure> {
-        let mut connection = match self.open.take().filter(Connection::is_usable) {
-            Some(open) => open,
-            None => {
-                let Dialer { net, tasks, .. } = &self.dialer;
-                let opened = Connection::open(net, tasks, &self.manager).await;
-                opened.map_err(|_| Failure::NoResponse("connect".to_owned()))?
-            }
-        };
-        let request = http::Request::builder()
-            .method(request.route.method.clone())
-            .uri(request.target)
-            .header(HOST, &self.manager)
-            .header(CONTENT_TYPE, HeaderValue::from_static("application/json"))
-            .body(Outgoing::new(request.body))
-            .map_err(|error| Failure::NoResponse(format!("request: {error}")))?;
-        let answer = connection.exchange(request).await;
-        let raw = answer.map_err(|_| Failure::NoResponse("connection".to_owned()))?;
-        self.open = Some(connection);
-        Ok((raw.status, raw.body))
-    }
+/// The name under which an error is counted.
+pub(super) fn kind_of(error: &Error) -> String {
+    format!("{:?}", error.code)
 }

@@ -229,6 +229,7 @@ impl FleetBench<'_> {
         let clients = Clients {
             dialer: self.dialer.clone(),
             managers: self.remote.endpoints.clone(),
+            rngs: self.context.env.rngs.clone(),
             count: self.options.clients,
         };
         let (all, replicas) = (u64::from(count), self.options.replicas);
@@ -306,6 +307,7 @@ impl FleetBench<'_> {
         let clients = Clients {
             dialer: self.dialer.clone(),
             managers: self.remote.endpoints.clone(),
+            rngs: self.context.env.rngs.clone(),
             count: self.options.clients.max(16),
         };
         let service = |number: u64| {

@@ -4,7 +4,7 @@
 //! registration writes no log entry. So this is no more expensive than the behaviour of a real
 //! worker, and simpler.
 
-use super::connection::{Dialer, Failure, ManagerConnection};
+use super::connection::{Dialer, ManagerConnection};
 use super::worker_pool::WorkerPool;
 use api_types::Call;
 use api_types::operations::{PollAssignments, RegisterWorker, SendHeartbeat, SendReports};
@@ -18,6 +18,7 @@ use fleet::report::Observation;
 use fleet::report::Report;
 use fleet::report::{Identity, Registration};
 use fleet::worker_protocol::{HeartbeatCall, RegisterCall, Reply};
+use http_client::{Attempts, Retry};
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use rt::{Env, Instant};
@@ -34,8 +35,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const LONG_POLL_MS: u64 = 20_000;
 /// Maximum number of reports in one request.
 const REPORTS_MAX: usize = 256;
-/// Minimum pause after an error, milliseconds. The pause is drawn from this to twice this.
-const PAUSE_MS: u64 = 100;
+/// Longest pause after an error. It does not grow: the benchmark measures the managers.
+const PAUSE: Duration = Duration::from_millis(200);
 /// Capacity of each worker: enough for any number of tasks without reservations, and for some with.
 const CAPACITY: Amounts = Amounts {
     cpu_milli: 64_000,
@@ -100,28 +101,28 @@ impl Worker {
     pub(super) async fn run(mut self) {
         let began = self.dialer.clock.now();
         let mut is_known = false;
+        let mut attempts = Attempts::idempotent(&Retry::unlimited(PAUSE, PAUSE));
         loop {
-            let mut calls = self.connect();
-            let failure = match self.register(&mut calls).await {
+            let calls = self.connect();
+            let failure = match self.register(&calls).await {
                 Ok(registered) => {
                     if !std::mem::replace(&mut is_known, true) {
                         self.pool
                             .count_registration(self.dialer.clock.now().since(began));
                     }
                     let beat_from = self.random_part(HEARTBEAT_INTERVAL);
-                    let mut polls = self.connect();
+                    let polls = self.connect();
                     tokio::select! {
                         biased; // The first failure is reported.
-                        failure = self.send_all(&mut calls, &registered, beat_from) => failure,
-                        failure = self.poll_assignments(&mut polls, &registered) => failure,
+                        failure = self.send_all(&calls, &registered, beat_from) => failure,
+                        failure = self.poll_assignments(&polls, &registered) => failure,
                     }
                 }
                 Err(failure) => failure,
             };
             self.pool.count_error(&failure);
             self.manager += 1;
-            let pause = Duration::from_millis(PAUSE_MS);
-            let pause = pause + self.random_part(pause);
+            let pause = attempts.pause(PAUSE, &mut self.rng);
             self.dialer.clock.sleep(pause).await;
         }
     }
@@ -139,7 +140,7 @@ impl Worker {
         Duration::from_millis(self.rng.next_u64() % millis.max(1))
     }
 
-    async fn register(&mut self, calls: &mut ManagerConnection) -> Result<Registered, Failure> {
+    async fn register(&mut self, calls: &ManagerConnection) -> Result<Registered, Error> {
         let call = Call::<RegisterWorker>::new().body(&RegisterCall {
             token: Some(self.pool.token.clone()),
             signing_request: None,
@@ -195,10 +196,10 @@ impl Worker {
     /// Sends heartbeats and reports.
     async fn send_all(
         &self,
-        calls: &mut ManagerConnection,
+        calls: &ManagerConnection,
         registered: &Registered,
         beat_from: Duration,
-    ) -> Failure {
+    ) -> Error {
         let clock = &self.dialer.clock;
         let mut due = clock.now().plus(beat_from);
         let mut number = 0;
@@ -227,10 +228,10 @@ impl Worker {
     /// Sends a heartbeat. Returns the time until the next one.
     async fn heartbeat(
         &self,
-        calls: &mut ManagerConnection,
+        calls: &ManagerConnection,
         registered: &Registered,
         number: u64,
-    ) -> Result<Duration, Failure> {
+    ) -> Result<Duration, Error> {
         let clock = &self.dialer.clock;
         let began = clock.now();
         let (assignments_version, reports) = {
@@ -268,9 +269,9 @@ impl Worker {
 
     async fn report(
         &self,
-        calls: &mut ManagerConnection,
+        calls: &ManagerConnection,
         registered: &Registered,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         let reports = self.lock().next_reports();
         let call = Call::<SendReports>::new().with(&CLUSTER, self.identity.cluster);
         let call = call.body(&WorkerReports {
@@ -291,11 +292,7 @@ impl Worker {
     }
 
     /// Polls for assignments.
-    async fn poll_assignments(
-        &self,
-        polls: &mut ManagerConnection,
-        registered: &Registered,
-    ) -> Failure {
+    async fn poll_assignments(&self, polls: &ManagerConnection, registered: &Registered) -> Error {
         loop {
             let call = Call::<PollAssignments>::new()
                 .with(&WORKER, registered.worker)
@@ -323,9 +320,9 @@ impl Worker {
 }
 
 /// A reply, unless it says that the worker must register again.
-fn accepted(reply: Reply) -> Result<Reply, Failure> {
+fn accepted(reply: Reply) -> Result<Reply, Error> {
     match reply {
-        Reply::RegistrationEnded { .. } => Err(Failure::NoResponse("registration over".to_owned())),
+        Reply::RegistrationEnded { reason } => Err(Error::new(Code::Conflict, reason)),
         reply => Ok(reply),
     }
 }
@@ -406,9 +403,9 @@ fn observation_of(state: State) -> Observation {
     }
 }
 
-fn unexpected(reply: &Reply) -> Failure {
+fn unexpected(reply: &Reply) -> Error {
     let message = format!("unexpected response: {reply:?}");
-    Failure::Refused(Error::new(Code::Internal, message))
+    Error::new(Code::Internal, message)
 }
 
 #[cfg(test)]

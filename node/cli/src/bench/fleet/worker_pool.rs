@@ -1,7 +1,8 @@
 //! State shared by all mock workers: their identity and their counts.
 
-use super::connection::Failure;
+use super::connection::kind_of;
 use crate::bench::report::Tally;
+use base::error::Error;
 use rt::Instant;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -76,9 +77,9 @@ impl WorkerPool {
     }
 
     /// Counts an error of a worker.
-    pub(super) fn count_error(&self, failure: &Failure) {
+    pub(super) fn count_error(&self, error: &Error) {
         let mut counts = self.lock();
-        *counts.errors.entry(failure.kind()).or_default() += 1;
+        *counts.errors.entry(kind_of(error)).or_default() += 1;
     }
 
     /// Counts tasks that a manager acknowledged as running and as stopped.

@@ -39,6 +39,16 @@ impl Retry {
         }
     }
 
+    /// Retries without a limit, for callers that decide themselves when to stop.
+    pub fn unlimited(pause_min: Duration, pause_max: Duration) -> Self {
+        Retry {
+            tries_max: u32::MAX,
+            pause_min,
+            pause_max,
+            needs_response: false,
+        }
+    }
+
     /// Retries until the timeout, but only while at least one endpoint responds.
     pub fn while_responding() -> Self {
         Retry {
@@ -75,6 +85,11 @@ impl Attempts {
         }
     }
 
+    /// The attempts of a request that is harmless to repeat.
+    pub fn idempotent(retry: &Retry) -> Self {
+        Attempts::new(retry, Idempotency::Idempotent, false)
+    }
+
     /// The pause before the next attempt after `error`; `None` if there must not be one.
     pub fn next(&mut self, error: &Error, rng: &mut ChaCha8Rng) -> Option<Duration> {
         self.count += 1;
@@ -88,8 +103,19 @@ impl Attempts {
         again.then(|| self.backoff.next(rng))
     }
 
+    /// The next pause, at most `longest`, for a caller whose protocol says that it must try again.
+    pub fn pause(&mut self, longest: Duration, rng: &mut ChaCha8Rng) -> Duration {
+        self.backoff.next_within(longest, rng)
+    }
+
+    /// Begins the next call, after a success.
+    pub fn reset(&mut self) {
+        self.backoff.reset();
+        (self.count, self.unknown) = (0, false);
+    }
+
     /// The final error of the call, whose last attempt ended with `error`.
-    pub(crate) fn final_error(&self, mut error: Error) -> Error {
+    pub fn final_error(&self, mut error: Error) -> Error {
         // These errors come from the applied state and are the same for each attempt of one write
         // in a session, so they settle the outcome. All other errors only describe the last
         // attempt.
@@ -172,5 +198,8 @@ mod tests {
             .map(|_| tries.next(&error, &mut rng).is_some())
             .collect();
         assert_eq!(again, [true, true, false, false]);
+        tries.reset();
+        let pause = tries.next(&error, &mut rng);
+        assert!(pause.is_some_and(|pause| pause <= retry.pause_min));
     }
 }

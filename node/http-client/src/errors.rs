@@ -5,7 +5,7 @@ use rt::connection::{Failure, RawResponse};
 use std::time::Duration;
 
 /// The error of a node that did not respond in time.
-pub(crate) fn timeout_error(endpoint: &str, waited: Duration, writes: bool) -> Error {
+pub fn timeout_error(endpoint: &str, waited: Duration, writes: bool) -> Error {
     let message = format!("no response from {endpoint} within {waited:.1?}");
     let mut error = Error::new(Code::Timeout, message);
     error.outcome_unknown = writes;
@@ -13,7 +13,7 @@ pub(crate) fn timeout_error(endpoint: &str, waited: Duration, writes: bool) -> E
 }
 
 /// The error of a connection that failed during a request.
-pub(crate) fn connection_error(endpoint: &str, failure: Failure, writes: bool) -> Error {
+pub fn connection_error(endpoint: &str, failure: Failure, writes: bool) -> Error {
     let message = format!("the connection to {endpoint} failed: {}", failure.reason);
     let mut error = Error::new(Code::Unreachable, message);
     error.outcome_unknown = writes && failure.sent;
@@ -22,7 +22,7 @@ pub(crate) fn connection_error(endpoint: &str, failure: Failure, writes: bool) -
 
 /// The error in a response without success status. A response in another format (of a proxy, for
 /// example) proves nothing about a write.
-pub(crate) fn response_error(endpoint: &str, raw: &RawResponse, writes: bool) -> Error {
+pub fn response_error(endpoint: &str, raw: &RawResponse, writes: bool) -> Error {
     serde_json::from_slice(&raw.body).unwrap_or_else(|_| {
         let code = match raw.status.as_u16() {
             429 => Code::Overloaded,
