@@ -14,6 +14,8 @@ use api_types::operations::{
 use api_types::params::{LOSE_RECORDS, MEMBER};
 use base::error;
 use base::types::NodeId;
+use http_client::{Attempts, Retry};
+use rand_chacha::ChaCha8Rng;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -21,6 +23,8 @@ use std::time::Duration;
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout of one attempt. A manager needs 5 s to decide that a member does not respond.
 const REMOVAL_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Shortest and longest pause between two attempts.
+const REMOVAL_PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 pub async fn run(
     verb: Cluster,
@@ -32,7 +36,9 @@ pub async fn run(
         Cluster::Info => info(remote).await?,
         Cluster::Health => return super::health::run(remote, output, context).await,
         Cluster::Diagnose { dir } => return super::diagnose::run(dir, remote, context).await,
-        Cluster::Members { verb } => members(verb.unwrap_or(Members::List), remote).await?,
+        Cluster::Members { verb } => {
+            members(verb.unwrap_or(Members::List), remote, context).await?
+        }
         Cluster::Transfer { to } => transfer(to.as_deref(), remote).await?,
         Cluster::Upgrade(command) => super::upgrade::upgrade(command, remote).await?,
         Cluster::Restart(command) => {
@@ -139,7 +145,11 @@ fn listing(members: &[Value]) -> String {
     )
 }
 
-async fn members(verb: Members, remote: &Remote) -> Result<CommandOutput, Error> {
+async fn members(
+    verb: Members,
+    remote: &Remote,
+    context: &Context,
+) -> Result<CommandOutput, Error> {
     match verb {
         Members::List => {
             let (json, members) = remote.members().await?;
@@ -161,7 +171,8 @@ async fn members(verb: Members, remote: &Remote) -> Result<CommandOutput, Error>
             lose_records,
         } => {
             let id = resolve_member(&member, remote).await?;
-            let json = remove_member(id, lose_records, remote).await?;
+            let rng = context.env.rngs.stream("member removal");
+            let json = remove_member(id, lose_records, remote, rng).await?;
             let text = format!("member {id} removed; you can now stop its process\n");
             Ok(CommandOutput { json, text })
         }
@@ -178,10 +189,17 @@ async fn members(verb: Members, remote: &Remote) -> Result<CommandOutput, Error>
 
 /// Removes a member. Replicas of topics may have to be copied first. One long request would not
 /// notice that its manager has lost power, so this repeats short ones.
-async fn remove_member(id: NodeId, lose_records: bool, remote: &Remote) -> Result<Value, Error> {
+async fn remove_member(
+    id: NodeId,
+    lose_records: bool,
+    remote: &Remote,
+    mut rng: ChaCha8Rng,
+) -> Result<Value, Error> {
     let end = remote.clock.now().plus(remote.timeout.max(REMOVAL_TIMEOUT));
     let mut remote = remote.clone();
     remote.timeout = REMOVAL_ATTEMPT_TIMEOUT;
+    let (pause_min, pause_max) = REMOVAL_PAUSES;
+    let mut attempts = Attempts::idempotent(&Retry::unlimited(pause_min, pause_max));
     let mut may_be_done = false;
     loop {
         let mut call = Call::<RemoveMember>::new().with(&MEMBER, id);
@@ -193,6 +211,7 @@ async fn remove_member(id: NodeId, lose_records: bool, remote: &Remote) -> Resul
             Err(error) => error,
         };
         let can_repeat = match error.code {
+            // The leader says so only when the removal is confirmed.
             error::Code::NotFound if may_be_done => return Ok(serde_json::json!({ "id": id })),
             error::Code::Conflict => error.retryable,
             code => code == error::Code::Timeout || error.outcome_unknown,
@@ -202,6 +221,10 @@ async fn remove_member(id: NodeId, lose_records: bool, remote: &Remote) -> Resul
             error.outcome_unknown = may_be_done;
             return Err(error.into());
         }
+        remote
+            .clock
+            .sleep(attempts.pause(pause_max, &mut rng))
+            .await;
     }
 }
 

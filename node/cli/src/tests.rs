@@ -13,6 +13,7 @@ use base::error::{Code, Error, Leader};
 use base::types::NodeId;
 use clap::CommandFactory;
 use serde_json::{Value, json};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 fn ok(value: Value) -> (u16, String) {
@@ -369,6 +370,21 @@ async fn members_are_listed_by_the_leader_if_the_first_manager_is_cut_off() {
     let listed = cut_off.run("cluster members").await;
     assert!(listed.out.contains("n1    leader"), "{}", listed.out);
     assert!(!listed.out.contains("n3"), "{}", listed.out);
+}
+
+#[tokio::test]
+async fn a_removal_with_an_unknown_outcome_is_repeated_after_pauses() {
+    let count = AtomicU32::new(0);
+    let fake = TestTerminal::new(move |_| match count.fetch_add(1, Ordering::Relaxed) {
+        0..3 => refused(Error::new(Code::Timeout, "not confirmed").with_unknown_outcome()),
+        _ => refused(Error::new(Code::NotFound, "there is no member 2")),
+    })
+    .await;
+    let began = fake.env.clock.now();
+    assert_eq!(fake.run("cluster members remove 2").await.code, 0);
+    assert_eq!(fake.request_lines().len(), 4);
+    assert!(fake.env.clock.now().since(began) >= Duration::from_millis(50 + 100 + 200));
+    assert_eq!(fake.run("cluster members remove 2").await.code, 3);
 }
 
 #[tokio::test]

@@ -61,6 +61,8 @@ mod level;
 mod level_tests;
 pub mod raft;
 mod recovered_log;
+#[cfg(test)]
+mod removal_tests;
 pub mod replica;
 pub mod restore;
 #[cfg(test)]

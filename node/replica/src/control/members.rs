@@ -15,11 +15,11 @@
 //! token is revoked between the two entries, the node is not admitted.
 
 use super::Control;
-use super::responder::{Responder, respond_with_error};
+use super::responder::{Responder, failure_error, respond_with_error};
 use crate::host::Host;
 use crate::host::event_loop::TaskResult;
 use crate::raft::core::Progress;
-use crate::replica::Input;
+use crate::replica::{Failure, Input};
 use base::error::{Code, Error};
 use base::types::{Incarnation, NodeId, Role};
 use fleet::access::AuthMode;
@@ -219,6 +219,11 @@ impl Control {
 
     /// Plans to remove a member, unless the others would have no majority.
     fn plan_remove(&self, host: &Host, id: NodeId) -> Result<ConfChange, Error> {
+        let is_removed = id.0 < self.members.next_id && self.members.get(id).is_none();
+        if is_removed && !self.raft().is_change_confirmed() {
+            // A caller that repeats a removal takes "not found" for done, and stops the member.
+            return Err(failure_error(Failure::Unconfirmed, self.leader_info()));
+        }
         let member = self.member(id)?;
         let voters = self.raft().configuration().voters;
         if id == host.identity.id {
