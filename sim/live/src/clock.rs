@@ -6,8 +6,6 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-const DAY_S: i64 = 86_400;
-
 /// The clock of one run. Clones share the same zero.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunClock {
@@ -56,50 +54,14 @@ fn since_1970() -> Duration {
 
 /// Today's date, UTC, such as `2026-11-21`.
 pub(crate) fn today() -> String {
-    let seconds = i64::try_from(since_1970().as_secs()).unwrap_or_default();
-    let (year, month, day) = civil(seconds.div_euclid(DAY_S));
-    format!("{year:04}-{month:02}-{day:02}")
+    let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+    now[.."2026-11-21".len()].to_owned()
 }
 
 /// Parses a UTC timestamp into the time since 1970.
 fn parse_timestamp(stamp: &str) -> Option<Duration> {
-    let (date, time) = stamp.strip_suffix('Z')?.split_once('T')?;
-    let mut date = date.splitn(3, '-').map(str::parse::<i64>);
-    let (year, month, day) = (date.next()?.ok()?, date.next()?.ok()?, date.next()?.ok()?);
-    let mut time = time.splitn(3, ':');
-    let hours: i64 = time.next()?.parse().ok()?;
-    let minutes: i64 = time.next()?.parse().ok()?;
-    let seconds: f64 = time.next()?.parse().ok()?;
-    let in_range = (1..=12).contains(&month) && (1..=31).contains(&day) && seconds >= 0.0;
-    let whole = days(year, month, day) * DAY_S + hours * 3_600 + minutes * 60;
-    let whole = u64::try_from(whole).ok().filter(|_| in_range)?;
-    Some(Duration::from_secs(whole) + Duration::try_from_secs_f64(seconds).ok()?)
-}
-
-/// Days from 1970 to a date of the Gregorian calendar. Years start in March here, so that the leap
-/// day is the last day.
-fn days(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let (era, of_era) = (year.div_euclid(400), year.rem_euclid(400));
-    let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468
-}
-
-/// Returns year, month and day of a day number since 1970.
-fn civil(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let (era, of_era) = (days.div_euclid(146_097), days.rem_euclid(146_097));
-    let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let shifted = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 {
-        shifted + 3
-    } else {
-        shifted - 9
-    };
-    let year = year + era * 400 + i64::from(month <= 2);
-    (year, month, day)
+    let time = humantime::parse_rfc3339(stamp).ok()?;
+    time.duration_since(UNIX_EPOCH).ok()
 }
 
 #[cfg(test)]
@@ -117,15 +79,6 @@ mod tests {
         assert_eq!(later.as_millis(), 1_795_275_324_250);
         assert_eq!(at("2026-11-21 15:35"), None);
         assert_eq!(at("2026-13-21T00:00:00Z"), None);
-    }
-
-    #[test]
-    fn days_and_civil_are_inverse() {
-        for day in (-1_000..60_000).step_by(13) {
-            let (year, month, date) = civil(day);
-            assert_eq!(days(year, month, date), day);
-        }
-        assert_eq!(civil(days(2024, 2, 29)), (2024, 2, 29));
     }
 
     #[test]
