@@ -99,7 +99,7 @@ def copy(source, target, identifier):
         offsets = [TopicPartition(source, at, end) for at, end in ends.items()]
         writer.send_offsets_to_transaction(offsets, member, 60)
         writer.flush(60)
-        # Most kills shall hit an open transaction.
+        # Most kills should hit an open transaction.
         time.sleep(0.2)
         writer.commit_transaction(60)
 

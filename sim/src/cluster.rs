@@ -110,7 +110,7 @@ const GRACEFUL_STOP_MAX: Duration = Duration::from_secs(8);
 
 impl Cluster {
     pub fn start(plan: &Plan, prefix: &str, world: SimWorld, recorder: Recorder) -> Self {
-        let ground = plan.planted_bug.map(|planted| {
+        let injector = plan.planted_bug.map(|planted| {
             let rng = world.rngs().stream("planted");
             BugInjector::new(planted, &plan.knobs, &recorder, rng)
         });
@@ -121,7 +121,7 @@ impl Cluster {
             world,
             nodes: Arc::default(),
             executor,
-            injector: ground,
+            injector,
             observer: (plan.workers > 0).then(|| FleetObserver::new(recorder.clone())),
             groups: plan.groups.then(|| GroupOwner::new(recorder.clone())),
             process_log: ProcessLog::new(recorder.clone(), plan.knobs.worker_lease, CAPACITY),
@@ -184,7 +184,7 @@ impl Cluster {
         let handle: Arc<Mutex<Option<handle::Handle>>> = Arc::default();
         let exited: Arc<Mutex<Option<replica::Ended>>> = Arc::default();
         let (world, recorder, place) = (self.world.clone(), self.recorder.clone(), name.to_owned());
-        let (ground, overseer) = (self.injector.clone(), self.observer.clone());
+        let (injector, observer) = (self.injector.clone(), self.observer.clone());
         let (groups, levels) = (self.groups.clone(), self.levels.clone());
         let (plan, threads) = (Arc::clone(&self.plan), self.plan.storage_threads);
         let (to_handle, to_exited) = (Arc::clone(&handle), Arc::clone(&exited));
@@ -192,7 +192,7 @@ impl Cluster {
         let to_config = Arc::clone(&newest);
         let init = move || {
             let (world, recorder, place) = (world.clone(), recorder.clone(), place.clone());
-            let (ground, overseer) = (ground.clone(), overseer.clone());
+            let (injector, observer) = (injector.clone(), observer.clone());
             let groups = groups.clone();
             let (config, mut knobs, plan) = (
                 get_shared(&to_config).unwrap_or_else(|| config.clone()),
@@ -211,14 +211,14 @@ impl Cluster {
                 env.io_threads = rt::IoThreads::new(io_threads.with_price(Price::of(&plan)));
                 env.net = frames::with_frame_reader(env.net, &place, &recorder);
                 env.spawner = Processor::spawner(&plan, &recorder, &place);
-                let env = match ground {
-                    Some(ground) => ground.manager_env(&place, env),
+                let env = match injector {
+                    Some(injector) => injector.manager_env(&place, env),
                     None => env,
                 };
                 let tell = |running: &server::Running| {
-                    if let Some(overseer) = overseer {
+                    if let Some(observer) = observer {
                         let fleets = running.handle.subscribe_fleet();
-                        drop(madsim::task::spawn(overseer.follow(place.clone(), fleets)));
+                        drop(madsim::task::spawn(observer.follow(place.clone(), fleets)));
                     }
                     if let Some(groups) = groups {
                         let (handle, on_node) = (running.handle.clone(), running.groups.clone());
@@ -333,8 +333,8 @@ impl Cluster {
 
     /// Runs `tend` if a bug is planted.
     pub fn with_injector(&self, tend: impl FnOnce(&BugInjector)) {
-        if let Some(ground) = &self.injector {
-            tend(ground);
+        if let Some(injector) = &self.injector {
+            tend(injector);
         }
     }
 
@@ -358,7 +358,7 @@ impl Cluster {
         executor: SharedExecutor,
     ) -> (Env, SharedExecutor) {
         match &self.injector {
-            Some(ground) => ground.worker_env(name, env, executor),
+            Some(injector) => injector.worker_env(name, env, executor),
             None => (env, executor),
         }
     }
@@ -490,7 +490,7 @@ impl Cluster {
         let Some(task_node) = self.set_run_state(name, RunState::Off) else {
             return;
         };
-        self.with_injector(|ground| ground.on_process_ended(name, how));
+        self.with_injector(|injector| injector.on_process_ended(name, how));
         let mode = self
             .injector
             .as_ref()
@@ -562,7 +562,7 @@ impl Cluster {
         if disk.is_down() {
             disk.power_on();
         }
-        self.with_injector(|ground| ground.before_start(name));
+        self.with_injector(|injector| injector.before_start(name));
         self.world.network.host_up(name);
         self.recorder.log(name, Level::Story, "is started");
         self.executor.restart(task_node);

@@ -141,12 +141,12 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
         if let Some(monitor) = monitor {
             monitor.start(&cluster);
         }
-        cluster.with_injector(|ground| {
-            ground.on_cluster_ready(&cluster.manager_names(), &cluster.world.clocks)
+        cluster.with_injector(|injector| {
+            injector.on_cluster_ready(&cluster.manager_names(), &cluster.world.clocks)
         });
         workers::start(&cluster, &plan).await;
-        cluster.with_injector(|ground| {
-            ground.on_workers_ready(&cluster.worker_names(), &cluster.world.clocks)
+        cluster.with_injector(|injector| {
+            injector.on_workers_ready(&cluster.worker_names(), &cluster.world.clocks)
         });
         run_with_faults(&plan, &cluster, &mut report).await;
     } else {
@@ -338,8 +338,8 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
                 .insert("services_converged_after_faults_ms".to_owned(), took_ms);
             workers::check_stays_converged(cluster).await;
         }
-        if let (Some(churn), Some(overseer)) = (churn, &cluster.observer) {
-            let fleet = overseer.newest();
+        if let (Some(churn), Some(observer)) = (churn, &cluster.observer) {
+            let fleet = observer.newest();
             let wanted = workers::expected_workers(cluster, &fleet);
             for wrong in churn.differences(&fleet, &wanted) {
                 recorder.fail(format!("services_as_wanted: {wrong}"));

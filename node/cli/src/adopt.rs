@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// What happens to a task when its worker registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum TaskOutcome {
     /// It runs on.
     Continues,
     /// The cluster does not know it, or does not want it any more.
@@ -33,12 +33,12 @@ enum Fate {
     IsReplaced,
 }
 
-impl Fate {
+impl TaskOutcome {
     fn word(self) -> &'static str {
         match self {
-            Fate::Continues => "continues",
-            Fate::Stops => "stops",
-            Fate::IsReplaced => "is replaced",
+            TaskOutcome::Continues => "continues",
+            TaskOutcome::Stops => "stops",
+            TaskOutcome::IsReplaced => "is replaced",
         }
     }
 }
@@ -47,7 +47,7 @@ struct Row {
     worker: String,
     task: u64,
     service: String,
-    fate: Fate,
+    outcome: TaskOutcome,
 }
 
 pub(super) async fn run(
@@ -84,7 +84,7 @@ pub(super) async fn run(
             row.worker.clone(),
             row.service.clone(),
             row.task.to_string(),
-            row.fate.word().to_owned(),
+            row.outcome.word().to_owned(),
         ]
     });
     let mut text = match rows.is_empty() {
@@ -107,7 +107,7 @@ pub(super) async fn run(
         text += "nothing was changed; to accept the workers, add --yes\n";
     }
     let tasks = rows.iter().map(|row| {
-        json!({ "worker": row.worker, "service": row.service, "task": row.task, "then": row.fate.word() })
+        json!({ "worker": row.worker, "service": row.service, "task": row.task, "then": row.outcome.word() })
     });
     let unused = unused.iter();
     let unused = unused.map(|(worker, dir)| json!({ "worker": worker, "dir": dir }));
@@ -140,17 +140,17 @@ fn compare(worker: &str, running: Vec<WorkerTaskInfo>, known: &[TaskInfo]) -> Ve
     for task in running {
         let known = expected.remove(&task.task.0);
         let wanted = known.is_some_and(|known| known.desired == Desired::Run);
-        let fate = match (task.state.is_end(), wanted) {
-            (false, true) => Fate::Continues,
-            (false, false) => Fate::Stops,
-            (true, true) => Fate::IsReplaced,
+        let outcome = match (task.state.is_end(), wanted) {
+            (false, true) => TaskOutcome::Continues,
+            (false, false) => TaskOutcome::Stops,
+            (true, true) => TaskOutcome::IsReplaced,
             (true, false) => continue,
         };
         rows.push(Row {
             worker: worker.to_owned(),
             task: task.task.0,
             service: format!("{}.{}", task.service_name, task.slot),
-            fate,
+            outcome,
         });
     }
     let missing = expected.into_values();
@@ -159,7 +159,7 @@ fn compare(worker: &str, running: Vec<WorkerTaskInfo>, known: &[TaskInfo]) -> Ve
         worker: worker.to_owned(),
         task: task.id.0,
         service: format!("{}.{}", task.service, task.slot),
-        fate: Fate::IsReplaced,
+        outcome: TaskOutcome::IsReplaced,
     }));
     rows
 }

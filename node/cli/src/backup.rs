@@ -160,7 +160,7 @@ pub async fn run(
     Ok(Exit::Ok)
 }
 
-/// Creates a backup without further wishes.
+/// Creates a backup with the default options.
 pub(super) async fn new_backup(
     remote: &Remote,
     place: &Place,

@@ -18,7 +18,7 @@ const NOW_MS: u64 = 1_000_000;
 
 /// Workers with free capacity, and services of 100 replicas each without tasks.
 fn fleet(tasks: u64) -> ClusterView {
-    let mut snapshot = ClusterView {
+    let mut view = ClusterView {
         next_task: TaskId(1),
         ..ClusterView::default()
     };
@@ -37,7 +37,7 @@ fn fleet(tasks: u64) -> ClusterView {
             epoch: Epoch(1),
             ..Worker::default()
         };
-        snapshot.workers.insert(worker.id, worker);
+        view.workers.insert(worker.id, worker);
     }
     for id in 1..=tasks / 100 {
         let mut spec = Spec::new(format!("s{id}"), &["run"]);
@@ -45,26 +45,26 @@ fn fleet(tasks: u64) -> ClusterView {
         spec.placement.spread = vec!["zone".to_owned()];
         spec.resources.reservations.cpu_milli = 100;
         let id = ServiceId(id);
-        snapshot.services.insert(id, Service::new(id, spec));
+        view.services.insert(id, Service::new(id, spec));
     }
-    snapshot
+    view
 }
 
 /// The same fleet with every task running.
 fn running(tasks: u64) -> ClusterView {
-    let mut snapshot = fleet(tasks);
+    let mut view = fleet(tasks);
     let moment = moment();
-    let plan = reconcile(&snapshot, &moment);
+    let plan = reconcile(&view, &moment);
     for change in &plan.changes {
-        snapshot.apply(change, moment.now_ms);
+        view.apply(change, moment.now_ms);
     }
-    for task in snapshot.tasks.values_mut() {
+    for task in view.tasks.values_mut() {
         assert_eq!(task.desired, Desired::Run);
         task.state = State::Running;
         task.running_since_ms = Some(NOW_MS);
     }
-    assert_eq!(snapshot.tasks.len() as u64, tasks);
-    snapshot
+    assert_eq!(view.tasks.len() as u64, tasks);
+    view
 }
 
 fn moment() -> LeaderContext {

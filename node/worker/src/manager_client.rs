@@ -95,15 +95,15 @@ struct Registered {
     /// Incarnation of the worker's disk.
     incarnation: Incarnation,
     /// Newest version of the assignments that a heartbeat response has named.
-    told: watch::Sender<u64>,
+    announced: watch::Sender<u64>,
 }
 
 impl Registered {
     /// A heartbeat response names version `assignments_version` of the assignments.
     fn announce_version(&self, assignments_version: u64) {
-        self.told.send_if_modified(|told| {
-            let is_news = assignments_version > *told;
-            *told = (*told).max(assignments_version);
+        self.announced.send_if_modified(|announced| {
+            let is_news = assignments_version > *announced;
+            *announced = (*announced).max(assignments_version);
             is_news
         });
     }
@@ -216,7 +216,7 @@ impl ManagerClient {
         let turn = lock(&self.rng).next_u64();
         let mut calls = self.channel(turn);
         let mut polls = [self.channel(turn), self.channel(turn)];
-        let mut told = BTreeSet::new();
+        let mut logged = BTreeSet::new();
         loop {
             let failure = self.run_registration(&mut calls, &mut polls).await;
             polls.iter_mut().for_each(|one| one.disconnect(false));
@@ -230,9 +230,9 @@ impl ManagerClient {
                 Failure::Gone => return,
             };
             if std::mem::take(&mut calls.is_registered) {
-                told.clear();
+                logged.clear();
             }
-            if told.len() < REASONS_MAX && told.insert(reason.clone()) {
+            if logged.len() < REASONS_MAX && logged.insert(reason.clone()) {
                 // Log each reason once until the next registration, because every retry fails with
                 // the same one.
                 let (worker, manager) = (&self.machine.name, self.manager(&calls));
@@ -314,7 +314,7 @@ impl ManagerClient {
             Failure::Over(reason) => Failure::TryNext(reason),
             other => other,
         })?;
-        let (cluster, worker, welcomed, managers, certificate, adopted_from) = match reply {
+        let (cluster, worker, new_epoch, managers, certificate, adopted_from) = match reply {
             Reply::Registered {
                 cluster,
                 worker,
@@ -341,12 +341,12 @@ impl ManagerClient {
             // The next connection shows the certificate.
             calls.disconnect(false);
         }
-        let assignments_version = if welcomed == epoch {
+        let assignments_version = if new_epoch == epoch {
             assignments_version
         } else {
             0
         };
-        let epoch = welcomed;
+        let epoch = new_epoch;
         for from in adopted_from {
             self.send_event(ManagerEvent::Input(Input::Adopted { from, by: cluster }))
                 .await?;
@@ -363,13 +363,13 @@ impl ManagerClient {
             epoch,
             assignments_version,
             incarnation,
-            told: watch::Sender::new(0),
+            announced: watch::Sender::new(0),
         })
     }
 
     /// Sends heartbeats and reports as they arrive in the outbox.
     async fn send_messages(&self, calls: &mut Channel, registered: &Registered) -> Failure {
-        let mut heard = self.clock.now();
+        let mut last_response = self.clock.now();
         loop {
             let failure = match self.outbox.next_message(self.report_len_max).await {
                 Message::RegistrationRejected(why) => return Failure::Over(why),
@@ -378,11 +378,11 @@ impl ManagerClient {
             };
             match failure {
                 Ok(()) => {
-                    heard = self.clock.now();
+                    last_response = self.clock.now();
                     calls.attempts.reset();
                 }
                 Err(Failure::TryNext(reason) | Failure::Busy(reason)) => {
-                    if self.clock.now().since(heard) >= self.silence_max {
+                    if self.clock.now().since(last_response) >= self.silence_max {
                         return Failure::TryNext(reason);
                     }
                     tracing::debug!(
@@ -527,9 +527,9 @@ impl ManagerClient {
     /// `assignments_version`. The polled manager is then behind or dead, and without this check the
     /// worker would notice only after the whole poll timeout (deploy-and-scale, seed 153).
     async fn poll_is_stale(&self, registered: &Registered, assignments_version: u64) {
-        let mut told = registered.told.subscribe();
-        if told
-            .wait_for(|told| *told > assignments_version)
+        let mut announced = registered.announced.subscribe();
+        if announced
+            .wait_for(|announced| *announced > assignments_version)
             .await
             .is_err()
         {
@@ -632,14 +632,14 @@ impl ManagerClient {
 
     /// Updates the list of managers, and saves it for the next start of the worker.
     async fn learn(&self, managers: &[String]) {
-        let told = {
+        let changed = {
             let mut known = lock(&self.managers);
             known
                 .update(managers)
                 .then(|| known.cluster_list().to_vec())
         };
-        if let Some(told) = told
-            && let Err(error) = self.disk.save_managers(&told).await
+        if let Some(changed) = changed
+            && let Err(error) = self.disk.save_managers(&changed).await
         {
             tracing::warn!(%error, "cannot save the list of managers");
         }

@@ -50,7 +50,7 @@ impl ProcessRecorder {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
         let known = Arc::new(Mutex::new(Processes::default()));
-        let door = {
+        let accepting = {
             let (known, story) = (Arc::clone(&known), story.clone());
             tokio::spawn(async move {
                 loop {
@@ -72,7 +72,7 @@ impl ProcessRecorder {
             story,
             processes: known,
             address,
-            listener: Arc::new(door),
+            listener: Arc::new(accepting),
         })
     }
 

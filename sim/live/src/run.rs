@@ -32,7 +32,7 @@ use workloads::history::{Entry, Event, Key};
 use workloads::measure::{self, JournalEvent, MEASURES, RunObservations};
 use workloads::nemesis::{Nemesis, Period};
 use workloads::sampling::PlannedStep;
-use workloads::service_measures::Evidence as CrewEvidence;
+use workloads::service_measures::Evidence as WorkerEvidence;
 use workloads::verdict::{self, CheckInput};
 
 /// Timeout until a new cluster has a leader that all managers know.
@@ -68,7 +68,7 @@ struct FaultPhase {
     /// Times of labelled steps.
     labels: BTreeMap<String, Period>,
     /// Observations of workers and tasks, if there are any.
-    workers: Option<CrewEvidence>,
+    workers: Option<WorkerEvidence>,
 }
 
 impl Drop for RunContext {

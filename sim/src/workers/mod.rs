@@ -47,17 +47,17 @@ const DRAIN_MAX: Duration = Duration::from_secs(40);
 
 /// Collects what measures and checks need.
 pub fn evidence(cluster: &Cluster, storm: (Duration, Duration)) -> service_measures::Evidence {
-    let overseer = cluster.observer.as_ref();
+    let observer = cluster.observer.as_ref();
     service_measures::Evidence {
         runs: cluster.process_log.runs(),
-        samples: overseer.map(|one| one.looks()).unwrap_or_default(),
-        events: overseer.map(|one| one.notes()).unwrap_or_default(),
-        specs: overseer
+        samples: observer.map(|one| one.looks()).unwrap_or_default(),
+        events: observer.map(|one| one.notes()).unwrap_or_default(),
+        specs: observer
             .map(|one| service_measures::specs(&one.newest()))
             .unwrap_or_default(),
         capacity: Some(worker::CAPACITY),
         calls: cluster.calls.all(),
-        slot_tasks: overseer.map_or(0, |one| one.slot_tasks()),
+        slot_tasks: observer.map_or(0, |one| one.slot_tasks()),
         alerts: Some(cluster.alerts.all()),
         fault_span: storm,
         end: cluster.recorder.now(),
@@ -66,8 +66,8 @@ pub fn evidence(cluster: &Cluster, storm: (Duration, Duration)) -> service_measu
 
 /// The newest fleet state that any manager showed; empty without workers.
 fn newest(cluster: &Cluster) -> Arc<Fleet> {
-    let overseer = cluster.observer.as_ref();
-    overseer.map(|one| one.newest()).unwrap_or_default()
+    let observer = cluster.observer.as_ref();
+    observer.map(|one| one.newest()).unwrap_or_default()
 }
 
 /// Whether all of these workers are ready.
@@ -152,11 +152,11 @@ pub async fn check_stays_converged(cluster: &Cluster) {
 
 /// What has not converged yet, as messages.
 fn not_converged(cluster: &Cluster) -> Vec<String> {
-    let Some(overseer) = &cluster.observer else {
+    let Some(observer) = &cluster.observer else {
         return Vec::new();
     };
     let (runs, now) = (cluster.process_log.runs(), cluster.recorder.now());
-    service_measures::not_converged(&overseer.newest(), &runs, now, |name| {
+    service_measures::not_converged(&observer.newest(), &runs, now, |name| {
         cluster.is_stopped(name)
     })
 }

@@ -59,9 +59,9 @@ pub(super) struct User {
 }
 
 impl User {
-    /// Resolves `wish` (`user` or `user:group`, names or numbers, may be empty) with the image's
+    /// Resolves `user` (`user` or `user:group`, names or numbers, may be empty) with the image's
     /// `/etc/passwd` and `/etc/group`.
-    pub(super) fn find(wish: &str, passwd: &str, group: &str) -> Result<User, ExecutorError> {
+    pub(super) fn find(user: &str, passwd: &str, group: &str) -> Result<User, ExecutorError> {
         let fields = |line: &str| line.split(':').map(str::to_owned).collect::<Vec<_>>();
         let row = |text: &str, key: &str| {
             let mut rows = text.lines().map(fields).filter(|row| row.len() > 2);
@@ -69,10 +69,10 @@ impl User {
         };
         let number = |text: &str, file: &str| {
             text.parse::<u32>().map_err(|_| {
-                permanent_error(format!("the user {wish:?} is not in the image's {file}"))
+                permanent_error(format!("the user {user:?} is not in the image's {file}"))
             })
         };
-        let (name, team) = wish.split_once(':').unwrap_or((wish, ""));
+        let (name, team) = user.split_once(':').unwrap_or((user, ""));
         let name = if name.is_empty() { "0" } else { name };
         let known = row(passwd, name);
         let field = |index: usize| known.as_ref().and_then(|row| row.get(index));
@@ -152,12 +152,17 @@ impl Bundle<'_> {
                 "the image runs as user {uid}:{gid}, which needs a worker that runs as root: run the worker as root, or build the image for user root"
             )));
         }
-        let wish = self
+        let of_image = self
             .image_config
             .working_dir
             .as_deref()
             .filter(|dir| !dir.is_empty());
-        let cwd = self.spec().working_dir.as_deref().or(wish).unwrap_or("/");
+        let cwd = self
+            .spec()
+            .working_dir
+            .as_deref()
+            .or(of_image)
+            .unwrap_or("/");
         if !cwd.starts_with('/') {
             return Err(permanent_error(format!(
                 "the working directory {cwd:?} of a container must be an absolute path"
@@ -403,8 +408,8 @@ mod tests {
 
     #[test]
     fn users_are_found_by_name_and_number() {
-        let find = |wish: &str| {
-            User::find(wish, PASSWD, GROUP).map(|user| (user.uid, user.gid, user.home))
+        let find = |user: &str| {
+            User::find(user, PASSWD, GROUP).map(|user| (user.uid, user.gid, user.home))
         };
         assert_eq!(find(""), Ok((0, 0, "/root".to_owned())));
         assert_eq!(find("web"), Ok((101, 102, "/srv".to_owned())));

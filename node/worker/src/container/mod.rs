@@ -295,9 +295,12 @@ impl ContainerExecutor {
         match is_there.await? {
             true => Ok(()),
             false => {
-                let wishes = store::Wishes::of(&self.dir, assignment)?;
+                let options = store::BundleOptions::of(&self.dir, assignment)?;
                 let gone = self.preparing.begin(assignment.task);
-                let provided = self.store.create_bundle(image, bundle, wishes, &gone).await;
+                let provided = self
+                    .store
+                    .create_bundle(image, bundle, options, &gone)
+                    .await;
                 self.preparing.end(assignment.task);
                 if gone.is_cancelled() {
                     // The copy may have finished after the task's other data was removed.

@@ -93,14 +93,14 @@ pub(super) struct Store {
 }
 
 /// What a task needs from the files of its image, before its first container can change them.
-pub(super) struct Wishes {
+pub(super) struct BundleOptions {
     /// Replaces the user of the image.
     user: Option<String>,
     /// Targets and directories of its writable volumes.
     volumes: Vec<(String, PathBuf)>,
 }
 
-impl Wishes {
+impl BundleOptions {
     /// `dir` is the worker's directory.
     pub(super) fn of(
         dir: &Path,
@@ -112,7 +112,7 @@ impl Wishes {
             .iter()
             .zip(crate::volumes::paths(dir, assignment)?);
         let volumes = volumes.filter(|(mount, _)| !mount.read_only);
-        Ok(Wishes {
+        Ok(BundleOptions {
             user: assignment.spec.container.user.clone(),
             volumes: volumes
                 .map(|(mount, (_, path))| (mount.target.clone(), path))
@@ -144,7 +144,7 @@ impl Store {
         &self,
         image: &str,
         bundle: PathBuf,
-        wishes: Wishes,
+        options: BundleOptions,
         gone: &CancellationToken,
     ) -> Result<(), ExecutorError> {
         let source = Source::parse(image)?;
@@ -167,7 +167,7 @@ impl Store {
             .expect("the semaphore is never closed");
         let io_thread = self.io_threads.open("image-copy");
         on_io_thread(&io_thread, move || {
-            assemble_bundle(&image, &from, &kept, &wishes, &bundle, is_root, budget)
+            assemble_bundle(&image, &from, &kept, &options, &bundle, is_root, budget)
         })
         .await
     }
@@ -470,14 +470,14 @@ fn assemble_bundle(
     image: &str,
     from: &Path,
     kept: &CachedImage,
-    wishes: &Wishes,
+    options: &BundleOptions,
     bundle: &Path,
     is_root: bool,
     budget: Budget,
 ) -> Result<(), ExecutorError> {
     let tmp = bundle.with_extension("tmp");
     remove_dir(&tmp);
-    let made = fill_bundle(image, from, kept, wishes, &tmp, is_root, budget).and_then(|()| {
+    let made = fill_bundle(image, from, kept, options, &tmp, is_root, budget).and_then(|()| {
         fs::rename(&tmp, bundle).map_err(|error| disk_error("create", bundle, &error))
     });
     if made.is_err() {
@@ -491,7 +491,7 @@ fn fill_bundle(
     image: &str,
     from: &Path,
     kept: &CachedImage,
-    wishes: &Wishes,
+    options: &BundleOptions,
     tmp: &Path,
     is_root: bool,
     mut budget: Budget,
@@ -507,14 +507,14 @@ fn fill_bundle(
         }
     };
     laid.map_err(|error| unpacking(image, tmp, &error))?;
-    for (target, volume) in &wishes.volumes {
+    for (target, volume) in &options.volumes {
         super::mounts::fill_volume(&root, (target, volume), is_root, &mut budget)
             .map_err(|error| disk_error("copy the image's files to", volume, &error))?;
     }
-    let wish = wishes.user.as_deref().or(kept.config.user.as_deref());
+    let user_name = options.user.as_deref().or(kept.config.user.as_deref());
     let own = TaskImage {
         config: kept.config.clone(),
-        user: user(image, &root, wish.unwrap_or_default())?,
+        user: user(image, &root, user_name.unwrap_or_default())?,
     };
     write_record(tmp, &own)?;
     sync_tree(tmp)
@@ -561,7 +561,7 @@ fn assemble(
 
 /// The user of the image's first process, looked up in the image's files before any container can
 /// change them.
-fn user(image: &str, root: &Path, wish: &str) -> Result<User, ExecutorError> {
+fn user(image: &str, root: &Path, user_name: &str) -> Result<User, ExecutorError> {
     let read = |name: &str| -> Result<String, ExecutorError> {
         let tree = Tree::open(root).map_err(|error| disk_error("open", root, &error))?;
         let bytes = tree.read(Path::new(name), USERS_BYTES_MAX);
@@ -570,7 +570,7 @@ fn user(image: &str, root: &Path, wish: &str) -> Result<User, ExecutorError> {
         // Without a readable file, users must be given as numbers.
         Ok(String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default())
     };
-    User::find(wish, &read("etc/passwd")?, &read("etc/group")?)
+    User::find(user_name, &read("etc/passwd")?, &read("etc/group")?)
 }
 
 fn write_record(dir: &Path, kept: &impl Serialize) -> Result<(), ExecutorError> {

@@ -20,8 +20,8 @@ fn web(id: u64) -> Assignment {
 impl TestCluster {
     /// Waits until managers have received a report that the task is in `state`.
     async fn hears(&self, task: u64, state: State) {
-        let heard = |harbour: &TestCluster| {
-            let script = harbour.script();
+        let heard = |cluster: &TestCluster| {
+            let script = cluster.script();
             let report = script.reports.get(&TaskId(task));
             report.is_some_and(|report| report.observation.state == state)
         };
@@ -35,127 +35,127 @@ impl TestCluster {
 
 #[tokio::test]
 async fn a_killed_worker_adopts_its_tasks_after_its_restart() {
-    let harbour = TestCluster::new(1).await;
-    let worker = harbour.start().await;
-    harbour.script().assign(vec![web(1), web(2)]);
-    harbour.hears(1, State::Running).await;
-    harbour.hears(2, State::Running).await;
+    let cluster = TestCluster::new(1).await;
+    let worker = cluster.start().await;
+    cluster.script().assign(vec![web(1), web(2)]);
+    cluster.hears(1, State::Running).await;
+    cluster.hears(2, State::Running).await;
     worker.kill().await;
-    harbour.table.end(2, 1, 0);
-    harbour.table.lock().found_fails = 2; // Until `found` succeeds, nothing is started.
-    let worker = harbour.start().await;
-    harbour
-        .until("task 2 again", |harbour| {
-            harbour.table.lock().started.len() == 3
+    cluster.table.end(2, 1, 0);
+    cluster.table.lock().found_fails = 2; // Until `found` succeeds, nothing is started.
+    let worker = cluster.start().await;
+    cluster
+        .until("task 2 again", |cluster| {
+            cluster.table.lock().started.len() == 3
         })
         .await;
-    let status = harbour
+    let status = cluster
         .until_status(&worker, "a registration", |status| {
             status.connection.registered
         })
         .await;
     assert_eq!(status.epoch.0, 2, "a new process has a new registration");
-    let started = harbour.table.lock().started.clone();
+    let started = cluster.table.lock().started.clone();
     let wanted = [(TaskId(1), 1), (TaskId(2), 1), (TaskId(2), 2)];
     assert_eq!(started, wanted, "a running task is not restarted");
-    let last = harbour.script().hellos.last().cloned().unwrap();
+    let last = cluster.script().hellos.last().cloned().unwrap();
     assert!(last.process_restarted);
     assert_eq!(last.tasks[&TaskId(1)].state, State::Running);
     // Adopted processes are watched too.
-    harbour.table.end(1, 1, 3);
-    harbour
-        .until("task 1 again", |harbour| {
-            harbour.table.lock().started.contains(&(TaskId(1), 2))
+    cluster.table.end(1, 1, 3);
+    cluster
+        .until("task 1 again", |cluster| {
+            cluster.table.lock().started.contains(&(TaskId(1), 2))
         })
         .await;
     worker.stop().await;
-    let alive = harbour.table.lock().alive.len();
+    let alive = cluster.table.lock().alive.len();
     assert_eq!(alive, 2, "a stopped worker leaves its tasks running");
 }
 
 #[tokio::test]
 async fn data_of_unknown_tasks_is_removed_at_startup() {
-    let harbour = TestCluster::new(1).await;
-    let worker = harbour.start().await;
-    harbour.script().assign(vec![web(1)]);
-    harbour.hears(1, State::Running).await;
+    let cluster = TestCluster::new(1).await;
+    let worker = cluster.start().await;
+    cluster.script().assign(vec![web(1)]);
+    cluster.hears(1, State::Running).await;
     worker.kill().await;
     let orphan = (TaskId(3), 1);
     {
-        let mut table = harbour.table.lock();
+        let mut table = cluster.table.lock();
         table.alive.insert(orphan, ProcessHandle("3.1".to_owned()));
         table.kept = [1, 2, 3].map(TaskId).to_vec();
     }
-    let worker = harbour.start().await;
-    harbour
-        .until("the orphan is killed", |harbour| {
-            harbour.table.lock().orphans.contains(&orphan)
+    let worker = cluster.start().await;
+    cluster
+        .until("the orphan is killed", |cluster| {
+            cluster.table.lock().orphans.contains(&orphan)
         })
         .await;
     worker.stop().await;
-    assert_eq!(harbour.table.lock().forgotten, [TaskId(2)]);
+    assert_eq!(cluster.table.lock().forgotten, [TaskId(2)]);
 }
 
 #[tokio::test]
 async fn unassigned_tasks_are_stopped_and_removed() {
-    let harbour = TestCluster::new(1).await;
-    let worker = harbour.start().await;
-    harbour.script().assign(vec![web(1), web(2)]);
-    harbour.hears(1, State::Running).await;
-    harbour.hears(2, State::Running).await;
+    let cluster = TestCluster::new(1).await;
+    let worker = cluster.start().await;
+    cluster.script().assign(vec![web(1), web(2)]);
+    cluster.hears(1, State::Running).await;
+    cluster.hears(2, State::Running).await;
     let stopped = Assignment {
         desired: Desired::Stop,
         ..web(1)
     };
-    harbour.script().assign(vec![stopped]);
-    harbour.hears(1, State::Stopped).await;
-    harbour
-        .until("2 is removed", |harbour| {
-            harbour.table.lock().forgotten == [TaskId(2)]
+    cluster.script().assign(vec![stopped]);
+    cluster.hears(1, State::Stopped).await;
+    cluster
+        .until("2 is removed", |cluster| {
+            cluster.table.lock().forgotten == [TaskId(2)]
         })
         .await;
-    assert!(harbour.table.lock().alive.is_empty());
+    assert!(cluster.table.lock().alive.is_empty());
     worker.stop_with_tasks(std::time::Duration::ZERO).await;
 }
 
 #[tokio::test]
 async fn while_the_disk_fails_nothing_starts_and_running_tasks_continue() {
-    let harbour = TestCluster::new(1).await;
-    let worker = harbour.start().await;
-    harbour.script().assign(vec![web(1)]);
-    harbour.hears(1, State::Running).await;
+    let cluster = TestCluster::new(1).await;
+    let worker = cluster.start().await;
+    cluster.script().assign(vec![web(1)]);
+    cluster.hears(1, State::Running).await;
     // A directory in place of the temporary file makes all writes fail.
-    let obstacle = harbour.dir().join("worker.state.tmp");
+    let obstacle = cluster.dir().join("worker.state.tmp");
     std::fs::create_dir(&obstacle).unwrap();
-    harbour.script().assign(vec![web(1), web(2)]);
-    let status = harbour
+    cluster.script().assign(vec![web(1), web(2)]);
+    let status = cluster
         .until_status(&worker, "an unsaved state", |status| {
             status.unsaved.is_some() && status.tasks.len() == 2
         })
         .await;
     assert!(!status.problems().is_empty());
-    let before = harbour.beats();
-    harbour
-        .until("heartbeats", |harbour| harbour.beats() > before + 3)
+    let before = cluster.beats();
+    cluster
+        .until("heartbeats", |cluster| cluster.beats() > before + 3)
         .await;
-    assert_eq!(harbour.table.lock().started.len(), 1, "nothing is started");
-    assert!(!harbour.script().reports.contains_key(&TaskId(2)));
+    assert_eq!(cluster.table.lock().started.len(), 1, "nothing is started");
+    assert!(!cluster.script().reports.contains_key(&TaskId(2)));
     // A task is stopped immediately, even if the disk fails.
-    harbour.script().assign(vec![web(2)]);
-    harbour
-        .until("1 has ended", |harbour| {
-            harbour.table.lock().alive.is_empty()
+    cluster.script().assign(vec![web(2)]);
+    cluster
+        .until("1 has ended", |cluster| {
+            cluster.table.lock().alive.is_empty()
         })
         .await;
-    assert!(harbour.table.lock().forgotten.is_empty());
+    assert!(cluster.table.lock().forgotten.is_empty());
     std::fs::remove_dir(&obstacle).unwrap();
-    harbour.hears(2, State::Running).await;
-    harbour
-        .until("1 is removed", |harbour| {
-            harbour.table.lock().forgotten == [TaskId(1)]
+    cluster.hears(2, State::Running).await;
+    cluster
+        .until("1 is removed", |cluster| {
+            cluster.table.lock().forgotten == [TaskId(1)]
         })
         .await;
-    let status = harbour
+    let status = cluster
         .until_status(&worker, "no complaint", |status| {
             status.problems().is_empty()
         })
@@ -166,32 +166,32 @@ async fn while_the_disk_fails_nothing_starts_and_running_tasks_continue() {
 
 #[tokio::test]
 async fn tasks_run_without_managers_and_reports_follow_later() {
-    let harbour = TestCluster::new(1).await;
-    let worker = harbour.start().await;
-    harbour.script().assign(vec![web(1)]);
-    harbour.hears(1, State::Running).await;
-    harbour.script().moods.insert(0, ManagerMode::Silent);
-    harbour
+    let cluster = TestCluster::new(1).await;
+    let worker = cluster.start().await;
+    cluster.script().assign(vec![web(1)]);
+    cluster.hears(1, State::Running).await;
+    cluster.script().moods.insert(0, ManagerMode::Silent);
+    cluster
         .until_status(&worker, "no registration", |status| {
             !status.connection.registered
         })
         .await;
-    harbour.table.end(1, 1, 7);
-    harbour
-        .until("a restart without managers", |harbour| {
-            harbour.table.lock().started.len() == 2
+    cluster.table.end(1, 1, 7);
+    cluster
+        .until("a restart without managers", |cluster| {
+            cluster.table.lock().started.len() == 2
         })
         .await;
-    harbour.script().moods.clear();
-    harbour
-        .until("the report of the restart", |harbour| {
-            let script = harbour.script();
+    cluster.script().moods.clear();
+    cluster
+        .until("the report of the restart", |cluster| {
+            let script = cluster.script();
             script.reports[&TaskId(1)].observation.attempts == 2
         })
         .await;
-    assert_eq!(harbour.script().hellos.len(), 2);
+    assert_eq!(cluster.script().hellos.len(), 2);
     assert_eq!(
-        harbour.script().epoch,
+        cluster.script().epoch,
         1,
         "the worker's process was not restarted"
     );
@@ -201,94 +201,94 @@ async fn tasks_run_without_managers_and_reports_follow_later() {
 #[tokio::test]
 async fn the_worker_switches_managers_without_a_new_registration() {
     for mood in [ManagerMode::Silent, ManagerMode::Lost] {
-        let harbour = TestCluster::new(2).await;
-        let worker = harbour.start().await;
-        harbour
-            .until("heartbeats", |harbour| harbour.beats() > 2)
+        let cluster = TestCluster::new(2).await;
+        let worker = cluster.start().await;
+        cluster
+            .until("heartbeats", |cluster| cluster.beats() > 2)
             .await;
-        let first = *harbour.script().beats.keys().next().unwrap();
+        let first = *cluster.script().beats.keys().next().unwrap();
         let other = 1 - first;
-        harbour.script().moods.insert(first, mood);
-        harbour
-            .until("heartbeats at the other manager", |harbour| {
-                harbour.script().beats.get(&other).copied() > Some(2)
+        cluster.script().moods.insert(first, mood);
+        cluster
+            .until("heartbeats at the other manager", |cluster| {
+                cluster.script().beats.get(&other).copied() > Some(2)
             })
             .await;
         // Assignments also come from the other manager.
-        harbour.script().assign(vec![web(1)]);
-        harbour.hears(1, State::Running).await;
-        assert_eq!(harbour.script().hellos.len(), 1, "{mood:?}");
+        cluster.script().assign(vec![web(1)]);
+        cluster.hears(1, State::Running).await;
+        assert_eq!(cluster.script().hellos.len(), 1, "{mood:?}");
         worker.kill().await;
     }
 }
 
 #[tokio::test]
 async fn a_short_heartbeat_interval_also_shortens_the_timeout_of_a_manager() {
-    let mut harbour = TestCluster::new(2).await;
+    let mut cluster = TestCluster::new(2).await;
     // With its own settings, the worker would neither send a heartbeat nor switch managers during
     // this test.
     let hours = std::time::Duration::from_secs(36_000);
     (
-        harbour.knobs.worker_heartbeat,
-        harbour.knobs.worker_call_timeout,
+        cluster.knobs.worker_heartbeat,
+        cluster.knobs.worker_call_timeout,
     ) = (hours, hours);
     (
-        harbour.knobs.worker_retry_min,
-        harbour.knobs.worker_retry_max,
+        cluster.knobs.worker_retry_min,
+        cluster.knobs.worker_retry_max,
     ) = (hours, hours);
-    harbour.script().heartbeat_interval_ms = Some(50);
-    let worker = harbour.start().await;
-    harbour
-        .until("heartbeats", |harbour| harbour.beats() > 4)
+    cluster.script().heartbeat_interval_ms = Some(50);
+    let worker = cluster.start().await;
+    cluster
+        .until("heartbeats", |cluster| cluster.beats() > 4)
         .await;
-    let first = *harbour.script().beats.keys().next().unwrap();
-    harbour.script().moods.insert(first, ManagerMode::Silent);
-    harbour
-        .until("heartbeats at the other manager", |harbour| {
-            harbour.script().beats.get(&(1 - first)).copied() > Some(2)
+    let first = *cluster.script().beats.keys().next().unwrap();
+    cluster.script().moods.insert(first, ManagerMode::Silent);
+    cluster
+        .until("heartbeats at the other manager", |cluster| {
+            cluster.script().beats.get(&(1 - first)).copied() > Some(2)
         })
         .await;
-    assert_eq!(harbour.script().hellos.len(), 1);
+    assert_eq!(cluster.script().hellos.len(), 1);
     worker.kill().await;
 }
 
 #[tokio::test]
-async fn the_worker_registers_again_when_its_session_is_over() {
-    let harbour = TestCluster::new(1).await;
-    let worker = harbour.start().await;
-    harbour.script().assign(vec![web(1)]);
-    harbour.hears(1, State::Running).await;
-    harbour.script().is_over = true;
-    let status = harbour
+async fn the_worker_registers_again_when_its_registration_is_over() {
+    let cluster = TestCluster::new(1).await;
+    let worker = cluster.start().await;
+    cluster.script().assign(vec![web(1)]);
+    cluster.hears(1, State::Running).await;
+    cluster.script().is_over = true;
+    let status = cluster
         .until_status(&worker, "the next registration", |status| {
             status.epoch.0 == 2 && status.connection.registered
         })
         .await;
-    assert!(!harbour.script().hellos[1].process_restarted);
+    assert!(!cluster.script().hellos[1].process_restarted);
     assert_eq!(status.tasks.len(), 1);
-    assert_eq!(harbour.table.lock().started.len(), 1);
+    assert_eq!(cluster.table.lock().started.len(), 1);
     worker.kill().await;
 }
 
 /// One of its managers may have been replaced by a cluster that was restored from a backup.
 #[tokio::test]
 async fn a_worker_that_one_manager_refuses_registers_with_the_next_one() {
-    let harbour = TestCluster::new(2).await;
-    let worker = harbour.start().await;
-    harbour
-        .until("heartbeats", |harbour| harbour.beats() > 2)
+    let cluster = TestCluster::new(2).await;
+    let worker = cluster.start().await;
+    cluster
+        .until("heartbeats", |cluster| cluster.beats() > 2)
         .await;
     {
-        let mut script = harbour.script();
+        let mut script = cluster.script();
         let current = *script.beats.keys().next().unwrap();
         script
             .moods
             .insert(current, ManagerMode::RefusesRegistrations);
         script.is_over = true;
     }
-    harbour
-        .until("the next registration", |harbour| {
-            harbour.script().hellos.len() == 2
+    cluster
+        .until("the next registration", |cluster| {
+            cluster.script().hellos.len() == 2
         })
         .await;
     worker.kill().await;
@@ -296,26 +296,26 @@ async fn a_worker_that_one_manager_refuses_registers_with_the_next_one() {
 
 #[tokio::test]
 async fn a_removed_worker_stops_its_tasks_and_reports_why() {
-    let harbour = TestCluster::new(2).await;
-    let worker = harbour.start().await;
-    harbour.script().assign(vec![web(1), web(2)]);
-    harbour.hears(1, State::Running).await;
-    harbour.hears(2, State::Running).await;
-    harbour.script().is_removed = true;
-    let status = harbour
+    let cluster = TestCluster::new(2).await;
+    let worker = cluster.start().await;
+    cluster.script().assign(vec![web(1), web(2)]);
+    cluster.hears(1, State::Running).await;
+    cluster.hears(2, State::Running).await;
+    cluster.script().is_removed = true;
+    let status = cluster
         .until_status(&worker, "the end of its tasks", |status| {
             status.connection.removed && status.tasks.is_empty()
         })
         .await;
-    assert!(harbour.table.lock().alive.is_empty());
+    assert!(cluster.table.lock().alive.is_empty());
     let problems = status.problems();
     assert_eq!(problems, ["worker w1 was removed from this cluster"]);
     // The worker registers again, but rarely; each delay is at least 50 ms by now.
-    let asked = harbour.script().hellos.len();
+    let asked = cluster.script().hellos.len();
     assert!(asked <= 4, "{asked} registrations");
     // The cluster accepts the worker again, for example after a restore.
-    harbour.script().is_removed = false;
-    harbour
+    cluster.script().is_removed = false;
+    cluster
         .until_status(&worker, "a registration", |status| {
             status.connection.registered && !status.connection.removed
         })
@@ -325,23 +325,23 @@ async fn a_removed_worker_stops_its_tasks_and_reports_why() {
 
 #[tokio::test]
 async fn a_single_writer_is_stopped_before_its_lease_expires() {
-    let harbour = TestCluster::new(1).await;
-    harbour.script().lease_ms = 1_500;
-    let worker = harbour.start().await;
-    harbour
+    let cluster = TestCluster::new(1).await;
+    cluster.script().lease_ms = 1_500;
+    let worker = cluster.start().await;
+    cluster
         .script()
         .assign(vec![assignment(1, writer("data")), web(2)]);
-    harbour.hears(1, State::Running).await;
-    harbour.hears(2, State::Running).await;
-    harbour.script().moods.insert(0, ManagerMode::Silent);
-    let status = harbour
+    cluster.hears(1, State::Running).await;
+    cluster.hears(2, State::Running).await;
+    cluster.script().moods.insert(0, ManagerMode::Silent);
+    let status = cluster
         .until_status(&worker, "the end of the writer", |status| {
             status.tasks[0].observation.state == State::Stopped
         })
         .await;
     assert!(status.lease_left_ms > 0, "stopped before the lease expires");
     worker.kill().await;
-    let table = harbour.table.lock();
+    let table = cluster.table.lock();
     assert_eq!(table.signals[0].1, Signal::Term);
     let alive: Vec<TaskId> = table.alive.keys().map(|(task, _)| *task).collect();
     assert_eq!(alive, [TaskId(2)], "the other task needs no lease");
@@ -349,43 +349,43 @@ async fn a_single_writer_is_stopped_before_its_lease_expires() {
 
 #[tokio::test]
 async fn managers_are_remembered_across_restarts() {
-    let harbour = TestCluster::new(2).await;
-    let worker = harbour.start().await;
-    harbour
-        .until("heartbeats", |harbour| harbour.beats() > 0)
+    let cluster = TestCluster::new(2).await;
+    let worker = cluster.start().await;
+    cluster
+        .until("heartbeats", |cluster| cluster.beats() > 0)
         .await;
     worker.stop().await;
-    let text = std::fs::read_to_string(harbour.dir().join("managers.json")).unwrap();
+    let text = std::fs::read_to_string(cluster.dir().join("managers.json")).unwrap();
     let managers: Vec<String> = serde_json::from_str(&text).unwrap();
     assert_eq!(managers.len(), 2);
     // A damaged list must not prevent the start.
-    std::fs::write(harbour.dir().join("managers.json"), "{").unwrap();
-    let worker = harbour.start().await;
-    let before = harbour.beats();
-    harbour
-        .until("heartbeats again", |harbour| harbour.beats() > before)
+    std::fs::write(cluster.dir().join("managers.json"), "{").unwrap();
+    let worker = cluster.start().await;
+    let before = cluster.beats();
+    cluster
+        .until("heartbeats again", |cluster| cluster.beats() > before)
         .await;
     worker.kill().await;
 }
 
 #[tokio::test]
 async fn the_http_server_reports_status_metrics_and_tasks() {
-    let harbour = TestCluster::new(1).await;
-    let worker = harbour.start().await;
-    harbour.script().assign(vec![web(1)]);
-    harbour.hears(1, State::Running).await;
+    let cluster = TestCluster::new(1).await;
+    let worker = cluster.start().await;
+    cluster.script().assign(vec![web(1)]);
+    cluster.hears(1, State::Running).await;
     let address = worker.http_address.clone();
-    let health = harbour.get(&address, "/health").await;
+    let health = cluster.get(&address, "/health").await;
     assert!(health.starts_with("HTTP/1.1 200"), "{health}");
     assert!(health.contains("\"status\":\"healthy\""), "{health}");
-    let metrics = harbour.get(&address, "/metrics").await;
+    let metrics = cluster.get(&address, "/metrics").await;
     for line in [
         "seaworthy_worker_tasks{state=\"running\"} 1",
         "seaworthy_worker_registered 1",
     ] {
         assert!(metrics.contains(line), "{metrics}");
     }
-    let tasks = harbour.get(&address, "/v1/tasks").await;
+    let tasks = cluster.get(&address, "/v1/tasks").await;
     assert!(tasks.contains("\"state\":\"running\""), "{tasks}");
     for (path, status) in [
         ("/v1/tasks/1/logs", 404),
@@ -393,7 +393,7 @@ async fn the_http_server_reports_status_metrics_and_tasks() {
         ("/v1/tasks/1/logs?stream=x", 400),
         ("/elsewhere", 404),
     ] {
-        let answer = harbour.get(&address, path).await;
+        let answer = cluster.get(&address, path).await;
         assert!(
             answer.starts_with(&format!("HTTP/1.1 {status}")),
             "{answer}"
@@ -407,7 +407,7 @@ async fn the_http_server_reports_status_metrics_and_tasks() {
         "Host: x\r\nSec-Fetch-Site: cross-site\r\n",
     ] {
         for path in ["/health", "/metrics", "/v1/tasks", "/v1/tasks/1/logs"] {
-            let answer = harbour.get_with(&address, path, headers).await;
+            let answer = cluster.get_with(&address, path, headers).await;
             assert!(answer.starts_with("HTTP/1.1 403"), "{path}: {answer}");
         }
     }
@@ -416,83 +416,83 @@ async fn the_http_server_reports_status_metrics_and_tasks() {
 
 #[tokio::test]
 async fn two_workers_cannot_share_a_directory() {
-    let harbour = TestCluster::new(1).await;
-    let worker = harbour.start().await;
-    let error = harbour.try_start().await.err().unwrap().to_string();
+    let cluster = TestCluster::new(1).await;
+    let worker = cluster.start().await;
+    let error = cluster.try_start().await.err().unwrap().to_string();
     assert!(error.contains("in use by another worker"), "{error}");
     worker.kill().await;
-    harbour.start().await.stop().await;
+    cluster.start().await.stop().await;
 }
 
 #[tokio::test]
-async fn without_disk_and_session_the_number_of_waiting_effects_is_bounded() {
-    let harbour = TestCluster::new(1).await;
-    let worker = harbour.start().await;
-    harbour.script().assign(vec![web(1)]);
-    harbour.hears(1, State::Running).await;
-    let obstacle = harbour.dir().join("worker.state.tmp");
+async fn without_disk_and_registration_the_number_of_waiting_effects_is_bounded() {
+    let cluster = TestCluster::new(1).await;
+    let worker = cluster.start().await;
+    cluster.script().assign(vec![web(1)]);
+    cluster.hears(1, State::Running).await;
+    let obstacle = cluster.dir().join("worker.state.tmp");
     std::fs::create_dir(&obstacle).unwrap();
-    harbour.script().assign(vec![web(1), web(2)]);
-    harbour.script().is_over = true;
+    cluster.script().assign(vec![web(1), web(2)]);
+    cluster.script().is_over = true;
     for _ in 0..3 {
-        let status = harbour
+        let status = cluster
             .until_status(&worker, "a registration that waits", |status| {
                 let lost = status.connection.error.as_deref().unwrap_or_default();
                 lost.contains("cannot be written")
             })
             .await;
         assert!(status.effects_held < 5, "{status:?}");
-        harbour
+        cluster
             .until_status(&worker, "another try", |status| {
                 status.connection.error.is_some() && status.unsaved.is_some()
             })
             .await;
     }
-    assert_eq!(harbour.script().hellos.len(), 1);
+    assert_eq!(cluster.script().hellos.len(), 1);
     std::fs::remove_dir(&obstacle).unwrap();
-    harbour.hears(2, State::Running).await;
+    cluster.hears(2, State::Running).await;
     worker.kill().await;
 }
 
 #[tokio::test]
 async fn a_stopping_worker_stops_single_writers_first_and_keeps_its_lease() {
-    let harbour = TestCluster::new(1).await;
-    harbour.script().lease_ms = 30_000;
-    let worker = harbour.start().await;
+    let cluster = TestCluster::new(1).await;
+    cluster.script().lease_ms = 30_000;
+    let worker = cluster.start().await;
     let mut db = writer("v");
     db.restart.delay_ms = 10;
-    harbour.script().assign(vec![web(1), assignment(2, db)]);
-    harbour.hears(1, State::Running).await;
-    harbour.hears(2, State::Running).await;
-    harbour.table.lock().is_slow = true;
-    let (before, stopping) = (harbour.beats(), worker.stop());
+    cluster.script().assign(vec![web(1), assignment(2, db)]);
+    cluster.hears(1, State::Running).await;
+    cluster.hears(2, State::Running).await;
+    cluster.table.lock().is_slow = true;
+    let (before, stopping) = (cluster.beats(), worker.stop());
     let ends = async {
-        harbour
-            .until("heartbeats while it ends", |harbour| {
-                !harbour.table.lock().signals.is_empty() && harbour.beats() > before + 3
+        cluster
+            .until("heartbeats while it ends", |cluster| {
+                !cluster.table.lock().signals.is_empty() && cluster.beats() > before + 3
             })
             .await;
         assert_eq!(
-            harbour.table.lock().alive.len(),
+            cluster.table.lock().alive.len(),
             2,
             "the worker waits for the task"
         );
-        harbour.table.end(2, 1, 0);
+        cluster.table.end(2, 1, 0);
     };
     tokio::join!(stopping, ends);
     let (told, started) = {
-        let table = harbour.table.lock();
+        let table = cluster.table.lock();
         (table.signals.clone(), table.started.len())
     };
     assert_eq!(told, [(ProcessHandle("2.1".to_owned()), Signal::Term)]);
     assert_eq!(started, 2, "nothing starts during the shutdown");
-    let worker = harbour.start().await;
-    harbour
-        .until("the database again", |harbour| {
-            harbour.table.lock().started.contains(&(TaskId(2), 2))
+    let worker = cluster.start().await;
+    cluster
+        .until("the database again", |cluster| {
+            cluster.table.lock().started.contains(&(TaskId(2), 2))
         })
         .await;
-    harbour.table.lock().is_slow = false;
+    cluster.table.lock().is_slow = false;
     worker.stop_with_tasks(std::time::Duration::MAX).await;
-    assert!(harbour.table.lock().alive.is_empty());
+    assert!(cluster.table.lock().alive.is_empty());
 }

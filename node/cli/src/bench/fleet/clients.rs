@@ -24,26 +24,27 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Sends the requests `wish(0)` to `wish(requests - 1)`. The latency of each is measured from
-    /// its first attempt to its success.
+    /// Sends the requests `request(0)` to `request(requests - 1)`. The latency of each is measured
+    /// from its first attempt to its success.
     pub(super) async fn send(
         &self,
         requests: u64,
-        wish: impl Fn(u64) -> CallParts,
+        request: impl Fn(u64) -> CallParts,
     ) -> Result<Tally, Error> {
         let (next, tally) = (AtomicU64::new(0), Mutex::new(Tally::new()));
         let clients = (0..self.count).map(|client| {
-            let (next, tally, wish) = (&next, &tally, &wish);
+            let (next, tally, request) = (&next, &tally, &request);
             async move {
                 let at = usize::try_from(client).unwrap_or(0) % self.managers.len();
                 let mut rng = self.rngs.stream(&format!("bench client {client}"));
-                let line = ManagerConnection::new(self.dialer.clone(), self.managers[at].clone());
+                let connection =
+                    ManagerConnection::new(self.dialer.clone(), self.managers[at].clone());
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     if number >= requests {
                         return Ok(());
                     }
-                    self.send_until_done(&line, wish(number), tally, &mut rng)
+                    self.send_until_done(&connection, request(number), tally, &mut rng)
                         .await?;
                 }
             }
@@ -56,8 +57,8 @@ impl Clients {
     /// Sends one request until it succeeds.
     async fn send_until_done(
         &self,
-        line: &ManagerConnection,
-        wish: CallParts,
+        connection: &ManagerConnection,
+        request: CallParts,
         tally: &Mutex<Tally>,
         rng: &mut ChaCha8Rng,
     ) -> Result<(), Error> {
@@ -65,8 +66,8 @@ impl Clients {
         let began = clock.now();
         let mut attempts = Attempts::idempotent(&Retry::default());
         let mut is_retry = false;
-        while let Err(error) = line.send(wish.clone(), Duration::ZERO).await {
-            if is_retry && was_applied(&wish.route.method, &error) {
+        while let Err(error) = connection.send(request.clone(), Duration::ZERO).await {
+            if is_retry && was_applied(&request.route.method, &error) {
                 break;
             }
             lock(tally).failed(&kind_of(&error));

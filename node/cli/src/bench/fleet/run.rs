@@ -244,7 +244,7 @@ impl FleetBench<'_> {
         ] {
             let before = self.costs().await;
             let began = self.start_count();
-            let wish = |number| match verb {
+            let request = |number| match verb {
                 "created" => Call::<CreateService>::new()
                     .body(&spec(number, 1))
                     .into_parts(),
@@ -254,7 +254,7 @@ impl FleetBench<'_> {
                     .into_parts(),
                 _ => remove_service(&name(number)).into_parts(),
             };
-            let sent = clients.send(all, wish).await?;
+            let sent = clients.send(all, request).await?;
             let sent_in = self.now().since(began);
             let done = match verb {
                 "created" => {
