@@ -428,7 +428,7 @@ Examples:
         /// Right of the key, such as read or operate:service/web-; repeat for several
         #[arg(long = "grant", value_name = "RIGHT", required_unless_present = "all")]
         grants: Vec<String>,
-        /// Give the key all rights
+        /// Give the key all rights that this version has
         #[arg(long, conflicts_with = "grants")]
         all: bool,
         /// Time to live [default: unlimited]
