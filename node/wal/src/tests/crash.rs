@@ -90,7 +90,7 @@ fn append_without_sync(path: &Path, chance: &mut TestRng) -> (Image, Image, Vec<
 
 #[test]
 fn any_mixture_of_unsynced_sectors_recovers() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (life, cut) = (dir.path().join("life"), dir.path().join("cut"));
     let mut outcomes = [0_usize; 8];
     for seed in 0..40 {
@@ -117,7 +117,7 @@ fn any_mixture_of_unsynced_sectors_recovers() {
 
 #[test]
 fn a_crash_while_the_log_is_repaired_changes_nothing() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (life, cut) = (dir.path().join("life"), dir.path().join("cut"));
     for seed in 100..130 {
         let mut chance = TestRng(seed);
@@ -153,7 +153,7 @@ fn a_crash_while_the_log_is_repaired_changes_nothing() {
 
 #[test]
 fn a_crash_at_any_step_of_a_trim_loses_nothing() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (life, cut) = (dir.path().join("life"), dir.path().join("cut"));
     for seed in 200..240 {
         let mut chance = TestRng(seed);

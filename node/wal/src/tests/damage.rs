@@ -33,7 +33,7 @@ fn synced_log(path: &Path) -> (Image, Vec<(String, usize)>) {
 
 #[test]
 fn every_flipped_byte_of_synced_data_is_damage() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (life, hurt) = (dir.path().join("life"), dir.path().join("hurt"));
     let (good, live) = synced_log(&life);
     assert!(live.len() > 15);
@@ -55,7 +55,7 @@ fn every_flipped_byte_of_synced_data_is_damage() {
 
 #[test]
 fn flips_anywhere_are_damage_or_change_nothing() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (life, hurt) = (dir.path().join("life"), dir.path().join("hurt"));
     let (good, _) = synced_log(&life);
     let (_, expected) = open(&life);
@@ -88,7 +88,7 @@ fn flips_anywhere_are_damage_or_change_nothing() {
 
 #[test]
 fn a_lost_write_in_front_of_synced_data_is_damage() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (life, hurt) = (dir.path().join("life"), dir.path().join("hurt"));
     let (good, live) = synced_log(&life);
     // The last batch has one sector and no later sector proves that it was synced: its loss is the
@@ -104,7 +104,7 @@ fn a_lost_write_in_front_of_synced_data_is_damage() {
 
 #[test]
 fn the_loss_of_any_segment_is_damage() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (life, hurt) = (dir.path().join("life"), dir.path().join("hurt"));
     let (good, live) = synced_log(&life);
     let segments: std::collections::BTreeSet<&String> = live.iter().map(|(name, _)| name).collect();
@@ -129,7 +129,7 @@ fn the_loss_of_any_segment_is_damage() {
 
 #[test]
 fn a_lost_anchor_is_damage_and_one_bad_slot_is_not() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (life, hurt) = (dir.path().join("life"), dir.path().join("hurt"));
     let (good, _) = synced_log(&life);
     let mut image = good.clone();
@@ -158,7 +158,7 @@ fn a_lost_anchor_is_damage_and_one_bad_slot_is_not() {
 
 #[test]
 fn random_files_never_panic() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let mut chance = TestRng(3);
     for _ in 0..30 {
         let noise: Vec<u8> = (0..SEGMENT).map(|_| chance.next() as u8).collect();

@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 
 #[test]
 fn a_new_log_is_empty_and_clean() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let path = dir.path().join("deep/wal");
     let (wal, recovered) = open(&path);
     assert_eq!(recovered.verdict, RecoveryStatus::Clean);
@@ -17,7 +17,7 @@ fn a_new_log_is_empty_and_clean() {
 
 #[test]
 fn a_full_segment_rolls_over() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     for index in 1..=30 {
         wal.append_and_sync(&[entries(0, index, 1, 1, 700)])
@@ -31,7 +31,7 @@ fn a_full_segment_rolls_over() {
 
 #[test]
 fn a_batch_larger_than_a_segment_is_all_or_nothing() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     wal.append_and_sync(&[hard_state(0, 1, 0)]).unwrap();
     let before = image(dir.path());
@@ -58,7 +58,7 @@ fn a_batch_larger_than_a_segment_is_all_or_nothing() {
 
 #[test]
 fn old_entries_in_recycled_segments_never_come_back() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     let mut recycled = 0;
     for index in 1..=200 {
@@ -95,7 +95,7 @@ fn image_of_files(path: &Path) -> Image {
 
 #[test]
 fn a_removed_group_frees_its_segments_and_never_comes_back() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     wal.append_and_sync(&[genesis(4), entries(0, 1, 1, 1, 9)])
         .unwrap();
@@ -109,7 +109,7 @@ fn a_removed_group_frees_its_segments_and_never_comes_back() {
     let removal = Record::Removal { group: GroupId(7) };
     wal.append_and_sync(&[removal]).unwrap();
     let groups = |recovered: Recovered| recovered.groups.into_keys().collect::<Vec<_>>();
-    let copy = tempfile::tempdir().unwrap();
+    let copy = temp_dir();
     restore(copy.path(), &image(dir.path()));
     assert_eq!(groups(open(copy.path()).1), [GroupId(0)]);
     assert!(wal.trim().unwrap().segments > 5);
@@ -119,7 +119,7 @@ fn a_removed_group_frees_its_segments_and_never_comes_back() {
 
 #[test]
 fn entries_are_read_back_while_the_log_is_in_use() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     wal.append_and_sync(&[entries(0, 1, 6, 1, 300), entries(7, 1, 6, 9, 300)])
         .unwrap();
@@ -153,7 +153,7 @@ fn entries_are_read_back_while_the_log_is_in_use() {
 
 #[test]
 fn trimming_keeps_promises_marks_and_genesis() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     wal.append_and_sync(&[genesis(4), hard_state(9, 3, 0), mark(8, 77, 6)])
         .unwrap();
@@ -180,7 +180,7 @@ fn trimming_keeps_promises_marks_and_genesis() {
 
 #[test]
 fn a_slow_group_does_not_hold_back_the_log() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     wal.append_and_sync(&[entries(5, 1, 3, 1, 100)]).unwrap();
     for index in 1..=40 {
@@ -198,7 +198,7 @@ fn a_slow_group_does_not_hold_back_the_log() {
 
 #[test]
 fn a_slow_group_with_many_entries_is_named() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     wal.append_and_sync(&[entries(5, 1, 4, 1, 700)]).unwrap();
     for index in 1..=40 {
@@ -219,7 +219,7 @@ fn a_slow_group_with_many_entries_is_named() {
 
 #[test]
 fn entries_of_a_single_group_are_not_rewritten() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     for index in 1..=60 {
         wal.append_and_sync(&[entries(0, index, 1, 1, 1)]).unwrap();
@@ -234,7 +234,7 @@ fn entries_of_a_single_group_are_not_rewritten() {
 
 #[test]
 fn a_mark_that_contradicts_the_log_is_replayed_after_trimming() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     for index in 1..=20 {
         wal.append_and_sync(&[entries(0, index, 1, 1, 700)])
@@ -254,7 +254,7 @@ fn a_mark_that_contradicts_the_log_is_replayed_after_trimming() {
 
 #[test]
 fn only_entries_that_a_snapshot_covers_are_released() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     for index in 1..=40 {
         wal.append_and_sync(&[entries(0, index, 1, 1, 700)])
@@ -268,7 +268,7 @@ fn only_entries_that_a_snapshot_covers_are_released() {
 
 #[test]
 fn rejected_batches_change_nothing() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     wal.append_and_sync(&[entries(0, 1, 5, 1, 10), mark(0, 3, 1)])
         .unwrap();
@@ -301,7 +301,7 @@ fn rejected_batches_change_nothing() {
 
 #[test]
 fn a_full_disk_writes_nothing_and_can_be_retried() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     wal.append_and_sync(&[hard_state(0, 1, 0)]).unwrap();
     let before = image(dir.path());
@@ -318,7 +318,7 @@ fn a_full_disk_writes_nothing_and_can_be_retried() {
 
 #[test]
 fn a_failed_write_poisons_the_log_permanently() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     wal.append_and_sync(&[hard_state(0, 1, 0)]).unwrap();
     let read_only = wal.dir.file(&segment::name(1), false).unwrap().unwrap();
@@ -341,7 +341,7 @@ fn a_failed_write_poisons_the_log_permanently() {
 
 #[test]
 fn a_spare_from_another_thread_is_used_next() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     let job = wal.spare_job().unwrap().unwrap();
     wal.append_and_sync(&[hard_state(0, 1, 0)]).unwrap();
@@ -357,7 +357,7 @@ fn a_spare_from_another_thread_is_used_next() {
 
 #[test]
 fn a_newer_format_is_refused_and_left_alone() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     wal.append_and_sync(&[hard_state(0, 1, 0)]).unwrap();
     drop(wal);
@@ -376,7 +376,7 @@ fn a_newer_format_is_refused_and_left_alone() {
 
 #[test]
 fn a_new_segment_size_applies_to_new_segments() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     wal.append_and_sync(&[entries(0, 1, 3, 1, 900)]).unwrap();
     wal.prepare_spare().unwrap();
@@ -392,7 +392,7 @@ fn a_new_segment_size_applies_to_new_segments() {
 
 #[test]
 fn a_damaged_log_can_be_set_aside() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let path = dir.path().join("wal");
     for round in 1..=2 {
         let (mut wal, _) = open(&path);
@@ -412,7 +412,7 @@ fn a_damaged_log_can_be_set_aside() {
 
 #[test]
 fn inspection_lists_every_record_and_the_verdict() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     wal.append_and_sync(&[genesis(1), hard_state(0, 2, 1)])
         .unwrap();

@@ -36,7 +36,7 @@ fn version_1_still_reads() {
     if std::env::var("SEAWORTHY_RECORD").is_ok() {
         record(source);
     }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     restore(dir.path(), &image(source));
     let (wal, recovered) = Wal::open(dir.path(), OPTIONS).unwrap();
     assert_eq!(recovered.verdict, RecoveryStatus::Clean);

@@ -31,6 +31,17 @@ pub(super) fn open(path: &Path) -> (Wal, Recovered) {
     Wal::open(path, options()).unwrap()
 }
 
+/// A directory in memory, unless `TMPDIR` names another place. On a disk, the tests would mostly
+/// wait for syncs. They need none: they make the effects of a power cut themselves.
+pub(super) fn temp_dir() -> tempfile::TempDir {
+    let in_memory = || tempfile::tempdir_in("/dev/shm");
+    match std::env::var_os("TMPDIR") {
+        Some(_) => tempfile::tempdir(),
+        None => in_memory().or_else(|_| tempfile::tempdir()),
+    }
+    .unwrap()
+}
+
 /// A deterministic random number generator (splitmix64).
 pub(super) struct TestRng(pub(super) u64);
 

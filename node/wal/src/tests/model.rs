@@ -4,7 +4,7 @@ use super::*;
 use proptest::prelude::*;
 
 fn run_random_history(seed: u64, steps: u64) -> Result<(), String> {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let mut chance = TestRng(seed);
     let mut model = Model::default();
     let (mut wal, _) = open(dir.path());
