@@ -229,6 +229,7 @@ impl FleetBench<'_> {
         let clients = Clients {
             dialer: self.dialer.clone(),
             managers: self.remote.endpoints.clone(),
+            rngs: self.context.env.rngs.clone(),
             count: self.options.clients,
         };
         let (all, replicas) = (u64::from(count), self.options.replicas);
@@ -243,7 +244,7 @@ impl FleetBench<'_> {
         ] {
             let before = self.costs().await;
             let began = self.start_count();
-            let wish = |number| match verb {
+            let request = |number| match verb {
                 "created" => Call::<CreateService>::new()
                     .body(&spec(number, 1))
                     .into_parts(),
@@ -253,7 +254,7 @@ impl FleetBench<'_> {
                     .into_parts(),
                 _ => remove_service(&name(number)).into_parts(),
             };
-            let sent = clients.send(all, wish).await?;
+            let sent = clients.send(all, request).await?;
             let sent_in = self.now().since(began);
             let done = match verb {
                 "created" => {
@@ -306,6 +307,7 @@ impl FleetBench<'_> {
         let clients = Clients {
             dialer: self.dialer.clone(),
             managers: self.remote.endpoints.clone(),
+            rngs: self.context.env.rngs.clone(),
             count: self.options.clients.max(16),
         };
         let service = |number: u64| {
