@@ -14,14 +14,21 @@ use rand_core::RngCore;
 use rt::net::{Accepted, BoxFuture, LimitedListener, Listener, Stream};
 use rt::{Clock, Env, Instant, TaskGroup};
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// Requests of one connection that wait for their answers. Producers send up to five.
+/// Requests of one connection that wait for their answers. Idempotent producers send up to five.
 const PENDING_LEN_MAX: usize = 8;
+/// The same limit for short `Produce` requests. One sync covers all that are in progress, so the
+/// rate of a producer that sends single records is proportional to this number.
+const PIPELINED_LEN_MAX: usize = 1_024;
+/// Longest such request, and the bytes of them and of their answers in one read or write.
+const PIPELINED_BYTES_MAX: usize = 64 << 10;
 /// Unit of the memory limits, bytes: a semaphore counts up to 2^32.
 const UNIT_BYTES: usize = 1 << 10;
 /// Bytes that a client must read within [`Limits::transfer_max`].
@@ -52,6 +59,9 @@ pub struct Limits {
     pub fetch_bytes_max: usize,
     /// Memory for the requests of all connections, bytes.
     pub requests_bytes_max: usize,
+    /// Memory for the `Produce` requests of all connections beyond the first eight of each, bytes.
+    /// Each counts as at least 1 KiB, so this also limits their share of the queue of the broker.
+    pub pipelined_bytes_max: usize,
     /// Memory for the records in answers to all connections, bytes. Above it, an answer has one
     /// batch.
     pub answers_bytes_max: usize,
@@ -71,6 +81,7 @@ impl Default for Limits {
             request_bytes_max: 16 << 20,
             fetch_bytes_max: 8 << 20,
             requests_bytes_max: 256 << 20,
+            pipelined_bytes_max: 2 << 20,
             answers_bytes_max: 256 << 20,
             idle_max: Duration::from_secs(600),
             transfer_max: Duration::from_secs(60),
@@ -94,6 +105,7 @@ pub struct Context {
     failed_logins: RefusalLog,
     /// In units of [`UNIT_BYTES`].
     requests_memory: Arc<Semaphore>,
+    pipelined_memory: Arc<Semaphore>,
     answers_memory: Arc<Semaphore>,
 }
 
@@ -118,6 +130,7 @@ impl Context {
             refusals: Arc::new(RefusalLog::new(&env.clock)),
             failed_logins: RefusalLog::new(&env.clock),
             requests_memory: memory(limits.requests_bytes_max),
+            pipelined_memory: memory(limits.pipelined_bytes_max),
             answers_memory: memory(limits.answers_bytes_max),
         }
     }
@@ -241,7 +254,9 @@ struct Pending {
     reply: BoxFuture<'static, Reply>,
     /// It came while no rights were needed, and may read or change something later.
     is_unchecked: bool,
+    is_produce: bool,
     _memory: Option<OwnedSemaphorePermit>,
+    _place: Option<OwnedSemaphorePermit>,
 }
 
 struct Connection {
@@ -253,6 +268,8 @@ struct Connection {
     received: BytesMut,
     /// Memory for the request that is being received.
     memory: Option<OwnedSemaphorePermit>,
+    /// Its place beyond [`PENDING_LEN_MAX`].
+    place: Option<OwnedSemaphorePermit>,
     /// When the rest of that request must be here. None while nothing of it is, or while the server
     /// does not read.
     until: Option<Instant>,
@@ -269,6 +286,7 @@ impl Connection {
             context,
             received: opened.received,
             memory: None,
+            place: None,
             until: None,
             pending: VecDeque::new(),
         }
@@ -278,7 +296,10 @@ impl Connection {
     /// it.
     async fn run(mut self) -> Result<(), String> {
         loop {
-            while self.pending.len() < PENDING_LEN_MAX && self.begin_request().await? {}
+            let mut has_place = self.has_place()?;
+            while has_place && self.begin_request().await? {
+                has_place = self.has_place()?;
+            }
             let held = match self.admission {
                 Admission::Held { until, .. } => Some(until),
                 _ => None,
@@ -293,8 +314,11 @@ impl Connection {
                     _ => continue,
                 }
             }
-            let may_read =
-                held.is_none() && self.pending.len() < PENDING_LEN_MAX && self.has_memory();
+            let may_read = held.is_none() && has_place && self.has_memory();
+            let is_pipelined = self.pending.len() > PENDING_LEN_MAX;
+            if may_read && is_pipelined && self.received.capacity() < BUFFER_BYTES {
+                self.received.reserve(PIPELINED_BYTES_MAX);
+            }
             self.until = self.deadline().filter(|_| may_read);
             let late = passed(&self.context.clock, self.until);
             let first = self.pending.front_mut().expect("a request is in progress");
@@ -304,11 +328,7 @@ impl Connection {
                 reply = &mut first.reply => {
                     self.check_first()?;
                     self.pending.pop_front();
-                    match reply {
-                        Reply::Answer(bytes) => self.send(&bytes).await?,
-                        Reply::None => {}
-                        Reply::Close(reason) => return Err(reason),
-                    }
+                    self.answer(reply).await?;
                     self.check_first()?;
                 }
                 received = receive(&mut self.stream, &mut self.received), if may_read => {
@@ -320,6 +340,53 @@ impl Connection {
                 () = passed(&self.context.clock, held) => {}
             }
         }
+    }
+
+    /// Whether the next request may be received and begun.
+    fn has_place(&mut self) -> Result<bool, String> {
+        if self.pending.len() < PENDING_LEN_MAX || self.place.is_some() {
+            return Ok(true);
+        }
+        if self.pending.len() >= PIPELINED_LEN_MAX {
+            return Ok(false);
+        }
+        let (Some(length), Some(key)) = (self.next_length()?, self.received.get(4..6)) else {
+            // Its beginning says what it is.
+            return Ok(true);
+        };
+        if key == PRODUCE.to_be_bytes() && length <= PIPELINED_BYTES_MAX {
+            let memory = Arc::clone(&self.context.pipelined_memory);
+            self.place = memory.try_acquire_many_owned(units(length)).ok();
+        }
+        Ok(self.place.is_some())
+    }
+
+    /// Sends a reply, in one write with those of the following `Produce` requests that are ready.
+    async fn answer(&mut self, mut reply: Reply) -> Result<(), String> {
+        let mut answers = BytesMut::new();
+        let result = loop {
+            match reply {
+                Reply::Answer(bytes) if answers.is_empty() => answers = bytes.into(),
+                Reply::Answer(bytes) => answers.extend_from_slice(&bytes),
+                Reply::None => {}
+                Reply::Close(reason) => break Err(reason),
+            }
+            let has_room = answers.len() < PIPELINED_BYTES_MAX;
+            let next = self.pending.front_mut();
+            let Some(next) = next.filter(|next| next.is_produce && has_room) else {
+                break Ok(());
+            };
+            let polled = poll_fn(|context| Poll::Ready(next.reply.as_mut().poll(context)));
+            let Poll::Ready(ready) = polled.await else {
+                break Ok(());
+            };
+            self.pending.pop_front();
+            reply = ready;
+        };
+        if !answers.is_empty() {
+            self.send(&answers).await?;
+        }
+        result
     }
 
     /// Begins the next request if it has arrived. Returns whether it has.
@@ -342,7 +409,9 @@ impl Connection {
         self.pending.push_back(Pending {
             is_unchecked: !caller.is_checked() && key != PRODUCE,
             reply: handle(context, session, caller, throttle, request),
+            is_produce: key == PRODUCE,
             _memory: self.memory.take(),
+            _place: self.place.take(),
         });
         (self.until, self.admission) = (None, Admission::Unknown);
         Ok(true)

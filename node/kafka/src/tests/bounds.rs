@@ -9,6 +9,7 @@ use super::broker::{OneKey, OneTopic, PARTITIONS, TOPIC};
 use crate::apis::*;
 use crate::messages::cluster::*;
 use crate::messages::groups::*;
+use crate::messages::records::*;
 use crate::request::{Reply, Session, handle};
 use crate::server::{Context, Limits, Server};
 use crate::wire::{Reader, Wire, Writer};
@@ -18,6 +19,7 @@ use rt::{Env, TaskGroup, real};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use stream_log::records::{self, ProducerStamp, Record};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// A request without its length.
@@ -131,10 +133,10 @@ async fn offsets_of_unknown_partitions_are_refused_in_linear_time() {
 }
 
 /// Starts a server, and returns how to connect to it.
-async fn serve(env: &Env, limits: Limits) -> (TaskGroup, String) {
+async fn serve(broker: &Arc<OneTopic>, env: &Env, limits: Limits) -> (TaskGroup, String) {
     let listener = env.net.listen("127.0.0.1:0").await.unwrap();
     let (address, tasks) = (listener.local_address(), TaskGroup::default());
-    let context = context(&Arc::new(OneTopic::default()), env, limits);
+    let context = context(broker, env, limits);
     tasks.spawn(Server::new(context, tasks.clone()).run(listener));
     (tasks, address)
 }
@@ -153,7 +155,7 @@ async fn announced_requests_take_no_memory_and_end() {
         transfer_max: Duration::from_secs(2),
         ..Limits::default()
     };
-    let (_tasks, address) = serve(&env, limits).await;
+    let (_tasks, address) = serve(&Arc::default(), &env, limits).await;
     let mut slow = Vec::new();
     for _ in 0..16 {
         let mut stream = env.net.connect(&address).await.unwrap();
@@ -189,4 +191,72 @@ async fn announced_requests_take_no_memory_and_end() {
     };
     let closed = env.clock.timeout(Duration::from_secs(10), dripping).await;
     closed.expect("the server closes the connection");
+}
+
+/// Sends `count` single records and a request for metadata without waiting. Checks that the broker
+/// gets `expected` of them before the first sync, and that all answers come in order.
+async fn check_pipeline(limits: Limits, count: usize, expected: usize) {
+    let (env, broker) = (real::env("n1").unwrap(), Arc::new(OneTopic::default()));
+    let (_tasks, address) = serve(&broker, &env, limits).await;
+    let batch = records::encode(&[Record::default()], ProducerStamp::NONE);
+    let request = ProduceRequest {
+        acks: -1,
+        topic_data: vec![ProduceTopic {
+            name: TOPIC.to_owned(),
+            partition_data: vec![ProducePartition {
+                index: 0,
+                records: Some(batch.into()),
+            }],
+        }],
+        ..ProduceRequest::default()
+    };
+    let mut requests = vec![encode(PRODUCE, 9, &request); count];
+    requests.push(encode(METADATA, 9, &MetadataRequest::default()));
+    let stream = env.net.connect(&address).await.unwrap();
+    let (mut answers, mut out) = tokio::io::split(stream);
+    let sending = async {
+        for request in requests {
+            let length = i32::try_from(request.len()).unwrap().to_be_bytes();
+            out.write_all(&[&length[..], &request].concat())
+                .await
+                .unwrap();
+        }
+    };
+    let receiving = async {
+        while broker.proposed.load(Ordering::Relaxed) < expected {
+            env.clock.sleep(Duration::from_millis(10)).await;
+        }
+        env.clock.sleep(Duration::from_millis(100)).await;
+        assert_eq!(broker.proposed.load(Ordering::Relaxed), expected);
+        // A read waits for the writes before it.
+        assert_eq!(broker.lookups.load(Ordering::Relaxed), 0);
+        broker.is_synced.send_replace(true);
+        for offset in 0..count as i64 {
+            let mut bytes = vec![0; answers.read_i32().await.unwrap() as usize];
+            answers.read_exact(&mut bytes).await.unwrap();
+            let answer: ProduceResponse = decode(PRODUCE, 9, bytes.into());
+            let partition = &answer.responses[0].partition_responses[0];
+            assert_eq!((partition.error_code, partition.base_offset), (0, offset));
+        }
+        assert!(answers.read_i32().await.unwrap() > 0);
+        assert_eq!(broker.lookups.load(Ordering::Relaxed), 1);
+    };
+    let both = async { tokio::join!(sending, receiving) };
+    let done = env.clock.timeout(Duration::from_secs(30), both).await;
+    done.expect("the broker gets the records before the first answer");
+}
+
+#[tokio::test]
+async fn single_records_of_one_connection_share_a_sync() {
+    check_pipeline(Limits::default(), 1_000, 1_000).await;
+}
+
+#[tokio::test]
+async fn pipelined_requests_have_a_bound() {
+    check_pipeline(Limits::default(), 1_500, 1_024).await;
+    let limits = Limits {
+        pipelined_bytes_max: 20 << 10,
+        ..Limits::default()
+    };
+    check_pipeline(limits, 100, 8 + 20).await;
 }

@@ -16,6 +16,7 @@ use stream::isolation::{Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::topics::Refusal;
 use stream::transactions::ProducerEpoch;
+use tokio::sync::watch;
 
 pub(crate) const TOPIC: &str = "a";
 pub(crate) const PARTITIONS: usize = 100;
@@ -24,6 +25,10 @@ pub(crate) const PARTITIONS: usize = 100;
 pub(crate) struct OneTopic {
     /// How often topics were looked up.
     pub(crate) lookups: AtomicUsize,
+    /// Number of batches that were passed to the broker.
+    pub(crate) proposed: AtomicUsize,
+    /// Batches are acknowledged while this is true.
+    pub(crate) is_synced: watch::Sender<bool>,
 }
 
 impl Broker for OneTopic {
@@ -86,7 +91,16 @@ impl Broker for OneTopic {
         _: &TopicPartition,
         _: Bytes,
     ) -> BoxFuture<'static, Result<Produced, ErrorCode>> {
-        unreachable!()
+        let base_offset = self.proposed.fetch_add(1, Ordering::Relaxed) as i64;
+        let mut is_synced = self.is_synced.subscribe();
+        Box::pin(async move {
+            is_synced.wait_for(|is_synced| *is_synced).await.unwrap();
+            Ok(Produced {
+                base_offset,
+                append_time_ms: -1,
+                start: 0,
+            })
+        })
     }
 
     fn read<'a>(
