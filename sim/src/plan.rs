@@ -284,6 +284,7 @@ fn base_knobs(scenario: &Scenario, rng: &mut ChaCha8Rng) -> Knobs {
         store_memtable_bytes: 256 << 10,
         stream_segment_bytes: 16 << 10,
         stream_unsaved_bytes: 64 << 10,
+        stream_scrub_pause: Duration::from_secs(15),
         ..Knobs::default()
     }
 }

@@ -266,4 +266,8 @@ knobs! {
     /// Bytes of commands that all stream partitions of a node together may have since they were
     /// saved. A restart applies them again, and the log keeps them on disk.
     stream_unsaved_bytes: usize = 64 << 20, (64 << 10, 4 << 20);
+    /// Bytes of stream partitions that the scrubber reads per second.
+    stream_scrub_bytes_per_s: u64 = 8 << 20, (256 << 10, 8 << 20);
+    /// Pause of the scrubber before each round over all partitions.
+    stream_scrub_pause: Duration = Duration::from_secs(3_600), (5_000, 30_000);
 }

@@ -7,6 +7,7 @@ use crate::local::lock;
 use crate::machine::Sizes;
 use crate::markers::{self, Markers};
 use crate::reconcile::Reconciler;
+use crate::scrub::Scrubber;
 use crate::shared::{Led, Shared, broker_id, find_group, leader_of};
 use crate::topics::info;
 use crate::{retention, space};
@@ -98,6 +99,13 @@ impl ClusterBroker {
         let reads = env.io_threads.open("stream-read");
         let retention = retention::run(Arc::clone(&shared), coordinator.clone(), reads.clone());
         tasks.spawn(retention);
+        let scrubber = Scrubber {
+            shared: Arc::clone(&shared),
+            thread: reads.clone(),
+            metrics: metrics.clone(),
+            knobs: knobs.clone(),
+        };
+        tasks.spawn(scrubber.run());
         let files = env.io_threads.open("stream-space");
         tasks.spawn(space::run(
             Arc::clone(&shared),
@@ -152,16 +160,18 @@ impl ClusterBroker {
         let job = move || lock(&local.log).as_mut().map(job);
         let result = self.reads.run(job).await;
         let result = result.ok().flatten().ok_or(ErrorCode::KafkaStorageError)?;
-        let error = match result {
+        match result {
             Ok(result) => return Ok(result),
             Err(stream_log::Error::OutOfRange { .. }) => return Err(ErrorCode::OffsetOutOfRange),
-            Err(error) => error,
-        };
-        let TopicPartition { topic, partition } = place;
-        tracing::error!("reading partition {partition} of topic {topic}: {error}");
-        if !matches!(error, stream_log::Error::Full(_)) {
-            let reported = self.shared.groups.report_damage(group, error.to_string());
-            drop(reported.await);
+            Err(error @ stream_log::Error::Full(_)) => {
+                let TopicPartition { topic, partition } = place;
+                tracing::error!("reading partition {partition} of topic {topic}: {error}");
+            }
+            Err(error) => {
+                self.shared
+                    .report_damage(group, &error, &self.metrics)
+                    .await
+            }
         }
         Err(ErrorCode::KafkaStorageError)
     }

@@ -11,9 +11,9 @@
 //! ```
 //!
 //! Reading order: `command`, the entries of a group; `local`, a partition on this node; `machine`
-//! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention` and `space`, the
-//! disk; `coordinator`, consumer groups; `broker`, the implementation of the trait, with `topics`;
-//! `transactions` with `markers`.
+//! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `scrub` and
+//! `space`, the disk; `coordinator`, consumer groups; `broker`, the implementation of the trait,
+//! with `topics`; `transactions` with `markers`.
 //!
 //! # Safety
 //!
@@ -33,6 +33,7 @@ mod markers;
 mod moves;
 mod reconcile;
 mod retention;
+mod scrub;
 mod shared;
 mod snapshot;
 mod space;

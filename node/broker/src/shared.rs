@@ -6,6 +6,7 @@ use base::error::{Code, Error};
 use base::types::{GroupId, NodeId, Role, Term};
 use fleet::streams::{Partition, Streams};
 use handle::Handle;
+use handle::metrics::Metrics;
 use replica::Groups;
 use replica::groups::GroupRoles;
 use rt::Clock;
@@ -103,6 +104,27 @@ impl Shared {
             .offsets()
             .ok_or(ErrorCode::CoordinatorNotAvailable)?;
         self.led(group).map_err(|_| ErrorCode::NotCoordinator)
+    }
+
+    /// Reports that the records of a partition cannot be read. If there is another replica, this
+    /// one gets them from there.
+    pub(crate) async fn report_damage(
+        &self,
+        group: GroupId,
+        error: &stream_log::Error,
+        metrics: &Metrics,
+    ) {
+        let fleet = self.handle.fleet();
+        let partition = fleet.streams.partitions.get(&group);
+        // The files of a partition that has left this node are being removed.
+        let Some(partition) = partition.filter(|one| one.has_replica(self.handle.status().id))
+        else {
+            return;
+        };
+        let (topic, number) = (&partition.topic, partition.number);
+        tracing::error!("reading partition {number} of topic {topic}: {error}");
+        metrics.stream_damage.increment(1);
+        drop(self.groups.report_damage(group, error.to_string()).await); // The node is stopping.
     }
 
     /// Proposes a command now. The order of the calls is the order in the log.

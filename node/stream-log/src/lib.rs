@@ -13,7 +13,7 @@
 //!
 //! - After `sync`, `open` with the same offsets returns the same batches, or [`Error::Damaged`].
 //! - Each batch is checked before it is written and when it is read. A damaged batch is never
-//!   returned. [`StreamLog::verify`] checks whole segments, also the fields that a batch's own
+//!   returned. [`StreamLog::scrub`] checks whole segments, also the fields that a batch's own
 //!   checksum does not cover.
 //! - Offsets have no gaps.
 //!
@@ -22,7 +22,7 @@
 //! # Reading order
 //!
 //! `batch` and `records` (the format of clients) with `compression`, `index`, `segment`, `disk`,
-//! this file.
+//! this file, `scrub`.
 //!
 //! # What is left out
 //!
@@ -33,10 +33,13 @@ mod compression;
 mod disk;
 mod index;
 pub mod records;
+mod scrub;
 mod segment;
 
 #[cfg(test)]
 mod tests;
+
+pub use scrub::Scrubbed;
 
 use base::disk_error::is_shortage;
 use batch::BatchError;
@@ -113,6 +116,8 @@ struct Known {
     next: i64,
     bytes: u64,
     max_time: i64,
+    /// CRC-32C of all bytes.
+    checksum: u32,
     /// True if something was not synced.
     dirty: bool,
     /// Open if it is the last segment, dirty, or the one that was read last.
@@ -127,6 +132,7 @@ impl Known {
             next: index.next,
             bytes: index.bytes,
             max_time: index.max_time,
+            checksum: index.checksum,
             dirty: !segment.is_indexed,
             open: Some(segment),
         }
@@ -144,6 +150,7 @@ pub struct StreamLog {
     start: i64,
     /// First offset of the closed segment that was read last.
     read_last: Option<i64>,
+    scrubbing: scrub::Cursor,
 }
 
 impl StreamLog {
@@ -184,6 +191,7 @@ impl StreamLog {
             segments,
             start: durable.start,
             read_last: None,
+            scrubbing: scrub::Cursor::default(),
         };
         if log.segments.is_empty() {
             log.begin_segment(durable.end)?;
@@ -229,6 +237,7 @@ impl StreamLog {
         last.next = segment.index.next;
         last.bytes = segment.index.bytes;
         last.max_time = segment.index.max_time;
+        last.checksum = segment.index.checksum;
         Ok(())
     }
 
@@ -340,17 +349,6 @@ impl StreamLog {
         Ok(())
     }
 
-    /// Reads the segment that contains `offset` and compares it with its checksum. Returns the
-    /// first offset of the next segment, if there is one.
-    pub fn verify(&mut self, offset: i64) -> Result<Option<i64>, Error> {
-        let at = self.segments.partition_point(|one| one.next <= offset);
-        if at == self.segments.len() {
-            return Ok(None);
-        }
-        self.use_segment(at)?.verify()?;
-        Ok(self.segments.get(at + 1).map(|one| one.base))
-    }
-
     fn last(&self) -> &Known {
         self.segments.back().expect("there is always a segment")
     }
@@ -391,6 +389,7 @@ fn open_segment(dir: &Dir, base: i64, next: Option<i64>, end: i64) -> Result<Kno
                 next,
                 bytes: index.bytes,
                 max_time: index.max_time,
+                checksum: index.checksum,
                 dirty: false,
                 open: None,
             });

@@ -9,9 +9,6 @@ use base::disk_error::is_unreadable;
 use bytes::Bytes;
 use std::io;
 
-/// Bytes per read when a whole segment is read.
-const PIECE_BYTES: usize = 1 << 20;
-
 pub(crate) const LOG_SUFFIX: &str = ".log";
 pub(crate) const INDEX_SUFFIX: &str = ".idx";
 
@@ -156,20 +153,6 @@ impl Segment {
         Ok(None)
     }
 
-    /// Compares all bytes with the checksum in the index.
-    pub(crate) fn verify(&self) -> Result<(), Error> {
-        let (mut position, mut checksum) = (0, 0);
-        while position < self.index.bytes {
-            let bytes = (self.index.bytes - position).min(PIECE_BYTES as u64);
-            checksum = crc32c::crc32c_append(checksum, &self.read_exact(position, bytes)?);
-            position += bytes;
-        }
-        match checksum == self.index.checksum {
-            true => Ok(()),
-            false => Err(self.damaged(0, "the checksum of the segment is wrong")),
-        }
-    }
-
     /// The checked batch at `position` of a file that is used up to `end`.
     fn batch_at(&self, position: u64, end: u64) -> Result<(Header, Vec<u8>), Error> {
         let left = end.saturating_sub(position);
@@ -187,22 +170,44 @@ impl Segment {
     }
 
     fn read_exact(&self, position: u64, bytes: u64) -> Result<Vec<u8>, Error> {
-        let bytes = usize::try_from(bytes).map_err(|error| self.damaged(position, error))?;
-        self.file.read_at(bytes, position).map_err(|source| {
-            let lost = source.kind() == io::ErrorKind::UnexpectedEof || is_unreadable(&source);
-            match lost {
-                true => self.damaged(position, source),
-                false => Error::io("reading a segment", source),
-            }
-        })
+        read_exact(&self.file, self.index.base, position, bytes)
     }
 
     fn damaged(&self, position: u64, detail: impl ToString) -> Error {
-        Error::Damaged {
-            file: log_name(self.index.base),
-            position,
-            detail: detail.to_string(),
+        damaged(self.index.base, position, detail)
+    }
+}
+
+/// Reads bytes that the file of the segment `base` must have.
+pub(crate) fn read_exact(
+    file: &FileHandle,
+    base: i64,
+    position: u64,
+    bytes: u64,
+) -> Result<Vec<u8>, Error> {
+    let bytes = usize::try_from(bytes).map_err(|error| damaged(base, position, error))?;
+    file.read_at(bytes, position).map_err(|source| {
+        let lost = source.kind() == io::ErrorKind::UnexpectedEof || is_unreadable(&source);
+        match lost {
+            true => damaged(base, position, source),
+            false => Error::io("reading a segment", source),
         }
+    })
+}
+
+pub(crate) fn damaged(base: i64, position: u64, detail: impl ToString) -> Error {
+    Error::Damaged {
+        file: log_name(base),
+        position,
+        detail: detail.to_string(),
+    }
+}
+
+/// Compares the checksum of all bytes of the segment `base` with the one in its index.
+pub(crate) fn compare_checksums(base: i64, found: u32, expected: u32) -> Result<(), Error> {
+    match found == expected {
+        true => Ok(()),
+        false => Err(damaged(base, 0, "the checksum of the segment is wrong")),
     }
 }
 

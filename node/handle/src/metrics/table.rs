@@ -170,6 +170,10 @@ unlabelled! {
     marked_down: Counter "seaworthy_workers_marked_down_total";
     /// Highest failure suspicion (phi) of all workers. Only reported by the leader.
     suspicion: Gauge "seaworthy_worker_suspicion_phi";
+    /// Bytes of segment files that the scrubber has read.
+    stream_scrubbed: Counter "seaworthy_stream_scrubbed_bytes_total";
+    /// How often the scrubber or a read has found a segment file damaged or missing.
+    stream_damage: Counter "seaworthy_stream_damage_found_total";
     /// Partitions of topics that this manager leads.
     partitions_led: Gauge "seaworthy_stream_partitions_led";
     /// Partitions that this manager leads, and whose replicas are missing or behind.

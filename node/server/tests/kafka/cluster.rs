@@ -588,6 +588,38 @@ async fn a_consumer_gets_the_records_that_are_damaged_on_the_leader() {
     cluster.stop_all().await;
 }
 
+/// Nobody reads from a follower.
+#[tokio::test]
+async fn the_scrubber_finds_and_repairs_damage_on_a_follower() {
+    let home = tempfile::tempdir().unwrap();
+    let knobs = Knobs {
+        stream_scrub_pause: Duration::from_millis(200),
+        ..small_log()
+    };
+    let cluster = Cluster::start(home.path(), knobs).await;
+    cluster.create("a", 1).await;
+    cluster.fill(10).await;
+    let leader = cluster.metadata("a").await.partitions[0].leader_id;
+    let follower = (cluster.with_id(leader).unwrap() + 1) % 3;
+    cluster.wait_for_state(follower).await;
+    let (name, group) = (&cluster.members[follower].name, cluster.group("a"));
+    let file = format!("{name}/groups/{}/partition/{:020}.log", group.0, 0);
+    let file = home.path().join(file);
+    let intact = std::fs::read(&file).unwrap();
+    let mut damaged = intact.clone();
+    damaged[30_000] ^= 1;
+    std::fs::write(&file, damaged).unwrap();
+    let clock = &cluster.any().env.clock;
+    let repairing = async {
+        while !std::fs::read(&file).is_ok_and(|bytes| bytes == intact) {
+            clock.sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let repaired = clock.timeout(PATIENCE, repairing).await;
+    repaired.expect("the follower gets the segment again");
+    cluster.stop_all().await;
+}
+
 /// A coordinator that has lost the others may not know that there is a new one, with newer offsets.
 #[tokio::test]
 async fn a_coordinator_without_majority_returns_no_offsets() {

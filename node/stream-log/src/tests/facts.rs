@@ -135,10 +135,7 @@ fn a_changed_byte_is_never_served() {
                 from = header(&chunk).next_offset();
                 all.extend(&chunk);
             }
-            let mut next = Some(0);
-            while let Some(offset) = next {
-                next = log.verify(offset)?;
-            }
+            while !log.scrub(1_000)?.is_done {}
             Ok(all)
         });
         match result {
@@ -214,4 +211,43 @@ proptest! {
         std::hint::black_box(records::first_since(&bytes, 0));
         std::hint::black_box(records::decode(&Bytes::from(bytes))).ok();
     }
+}
+
+#[test]
+fn scrubbing_reads_each_byte_once_and_continues_after_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = StreamLog::open(dir.path(), SMALL, 0..0).unwrap();
+    for offset in 0..40 {
+        log.append(&batch(offset, 1, 300, 0)).unwrap();
+    }
+    log.sync().unwrap();
+    let round = |log: &mut StreamLog| {
+        let (mut bytes, mut errors) = (0, 0);
+        loop {
+            match log.scrub(500) {
+                Ok(step) if step.is_done => return (bytes, errors),
+                Ok(step) => {
+                    assert!(step.bytes <= 500);
+                    bytes += step.bytes;
+                }
+                Err(_) => errors += 1,
+            }
+        }
+    };
+    assert_eq!(round(&mut log), (log.bytes(), 0));
+    // Appends and retention during a round are no damage.
+    for offset in 40..80 {
+        log.scrub(500).unwrap();
+        log.append(&batch(offset, 1, 10, 0)).unwrap();
+        log.advance_start(offset / 4).unwrap();
+        log.remove_old_segments().unwrap();
+    }
+    assert_eq!(round(&mut log).1, 0);
+    // No checksum of a batch covers its leader epoch.
+    let [first, second] = [0, 1].map(|at| dir.path().join(log_name(log.segments[at].base)));
+    let mut bytes = fs::read(&first).unwrap();
+    bytes[13] ^= 1;
+    fs::write(first, bytes).unwrap();
+    fs::remove_file(second).unwrap();
+    assert_eq!(round(&mut log).1, 2);
 }
