@@ -2,7 +2,7 @@
 
 import subprocess
 
-from common import ADDRESS, name, report, restart
+from common import ADDRESS, name, report, restart, seaworthy, wait_for
 
 # Some builds of librdkafka have no zstd.
 CODECS = ["none", "gzip", "snappy", "lz4"]
@@ -56,5 +56,29 @@ def restarts():
     assert topic in kcat("-L")
 
 
+def compaction():
+    """A compacted topic keeps the last record of each key, also through kill -9"""
+    topic, last, offset = name("compacted"), {}, 0
+    settings = ["cleanup.policy=compact", "delete.retention.ms=0", "min.cleanable.dirty.ratio=0"]
+    seaworthy("topic", "create", topic, *settings)
+    keyless = subprocess.run(["kcat", "-b", ADDRESS, "-P", "-t", topic], input=b"a\n", capture_output=True)
+    assert b"validate record" in keyless.stderr, keyless.stderr
+    for codec in CODECS:
+        records = [(f"{codec}{at % 70}" if at % 2 else f"all{at % 10}", "x" * 50) for at in range(500)]
+        # The partition ends with a tombstone.
+        records.append((f"{codec}1", ""))
+        lines = "".join(f"{key}:{value}\n" for key, value in records)
+        kcat("-P", "-t", topic, "-K:", "-Z", "-z", codec, text=lines)
+        for key, value in records:
+            last[key], offset = (offset, value), offset + 1
+    kept = sorted((at, key, value) for key, (at, value) in last.items() if value)
+    expected = "".join(f"{at} {key} {value}\n" for at, key, value in kept)
+    options = ("-o", "beginning", "-e", "-q", "-X", "check.crcs=true", "-f", "%o %k %s\n")
+    wait_for(lambda: kcat("-C", "-t", topic, *options) == expected, 150, "the topic is compacted")
+    restart()
+    assert kcat("-C", "-t", topic, *options) == expected
+    assert len(seaworthy("topic", "consume", topic).splitlines()) == len(kept)
+
+
 if __name__ == "__main__":
-    report([codecs, times, groups, restarts])
+    report([codecs, times, groups, restarts, compaction])

@@ -57,6 +57,13 @@ pub(super) async fn produce(
     let batch = Bytes::from(encode(&records, ProducerStamp::NONE));
     let produced = within(&call, broker.produce(&place, batch)).await?;
     let produced = produced.map_err(|code| {
+        if code == ErrorCode::InvalidRecord {
+            let message = format!(
+                "topic {} is compacted: each record needs a key",
+                place.topic
+            );
+            return invalid(message);
+        }
         let error = partition_error(&call, &*broker, &place, code);
         match code {
             ErrorCode::MessageTooLarge | ErrorCode::UnknownTopicOrPartition => error,

@@ -270,4 +270,8 @@ knobs! {
     stream_scrub_bytes_per_s: u64 = 8 << 20, (256 << 10, 8 << 20);
     /// Pause of the scrubber before each round over all partitions.
     stream_scrub_pause: Duration = Duration::from_secs(3_600), (5_000, 30_000);
+    /// Interval at which the leader of a partition decides whether to compact it.
+    stream_compaction_interval: Duration = Duration::from_secs(30), (3_000, 10_000);
+    /// Keys that one pass of compaction remembers, with about 40 bytes each.
+    stream_compaction_keys_max: usize = 1 << 20, (16, 128);
 }

@@ -2,13 +2,14 @@
 //! administrates topics through the control group.
 
 use crate::command::{Commits, Op, Outcome};
+use crate::compaction::Compactor;
 use crate::coordinator::Coordinator;
 use crate::local::lock;
 use crate::machine::Sizes;
 use crate::markers::{self, Markers};
 use crate::reconcile::Reconciler;
 use crate::scrub::Scrubber;
-use crate::shared::{Led, Shared, broker_id, find_group, leader_of};
+use crate::shared::{Led, Shared, broker_id, find_group, leader_of, settings_of};
 use crate::topics::info;
 use crate::{retention, space};
 use base::knobs::Knobs;
@@ -33,6 +34,7 @@ use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::partition::{self, AdvanceStart, Append};
 use stream::topics::{Refusal, Settings};
 use stream_log::batch;
+use stream_log::records::{RecordsError, has_keys};
 use tokio::sync::watch;
 
 /// Ids of idempotent producers that a broker reserves at once.
@@ -106,6 +108,13 @@ impl ClusterBroker {
             knobs: knobs.clone(),
         };
         tasks.spawn(scrubber.run());
+        let compactor = Compactor {
+            shared: Arc::clone(&shared),
+            thread: env.io_threads.open("stream-compact"),
+            metrics: metrics.clone(),
+            knobs: knobs.clone(),
+        };
+        tasks.spawn(compactor.run());
         let files = env.io_threads.open("stream-space");
         tasks.spawn(space::run(
             Arc::clone(&shared),
@@ -200,6 +209,18 @@ impl ClusterBroker {
     }
 }
 
+/// Checks a batch against the settings of its topic.
+fn check_batch(batch: &[u8], settings: &Settings) -> Result<(), ErrorCode> {
+    if batch.len() > settings.message_bytes_max {
+        return Err(ErrorCode::MessageTooLarge);
+    }
+    match settings.is_compacted.then(|| has_keys(batch)) {
+        None | Some(Ok(true)) => Ok(()),
+        Some(Err(RecordsError::TooLong)) => Err(ErrorCode::MessageTooLarge),
+        Some(_) => Err(ErrorCode::InvalidRecord),
+    }
+}
+
 fn to_commits(group: &str, commits: Vec<Commit>) -> Commits {
     Commits {
         group: group.to_owned(),
@@ -282,13 +303,10 @@ impl Broker for ClusterBroker {
                 return Err(ErrorCode::KafkaStorageError);
             }
             let led = self.shared.led(group)?;
-            let topic = fleet.streams.topics.get(&place.topic);
-            let settings = topic.and_then(|topic| Settings::read(&topic.settings).ok());
+            let settings = settings_of(&fleet.streams, &place.topic);
             let settings = settings.ok_or(ErrorCode::InvalidConfig)?;
-            match batch.len() > settings.message_bytes_max {
-                true => Err(ErrorCode::MessageTooLarge),
-                false => Ok((led, settings.has_append_time)),
-            }
+            check_batch(&batch, &settings)?;
+            Ok((led, settings.has_append_time))
         };
         let (led, has_append_time) = match prepare() {
             Ok(prepared) => prepared,
@@ -336,18 +354,23 @@ impl Broker for ClusterBroker {
                 // start again somewhere else.
                 self.confirm(&led, ErrorCode::NotLeaderOrFollower).await?;
             }
-            let reading = self.with_log(place, move |log| log.read(offset, bytes_max));
-            let batches = reading.await?;
-            // The topic may have been created again, or the replica opened again.
-            if !Arc::ptr_eq(&led.local, &self.shared.find(place)?.local) {
-                return Err(ErrorCode::NotLeaderOrFollower);
-            }
-            let fetched = match isolation {
-                Isolation::ReadCommitted => lock(&led.local.state).committed(offset, batches)?,
-                Isolation::ReadUncommitted => Fetched {
-                    batches,
-                    aborted: Vec::new(),
-                },
+            let fetched = loop {
+                let compacted = lock(&led.local.state).progress.done.end;
+                let reading = self.with_log(place, move |log| log.read(offset, bytes_max));
+                let batches = reading.await?;
+                // The topic may have been created again, or the replica opened again.
+                if !Arc::ptr_eq(&led.local, &self.shared.find(place)?.local) {
+                    return Err(ErrorCode::NotLeaderOrFollower);
+                }
+                if isolation == Isolation::ReadUncommitted {
+                    let aborted = Vec::new();
+                    break Fetched { batches, aborted };
+                }
+                let state = lock(&led.local.state);
+                // Otherwise it may have forgotten that records among these were aborted.
+                if state.progress.done.end == compacted {
+                    break state.committed(offset, batches)?;
+                }
             };
             let batches = &fetched.batches;
             let (records, bytes) = (batch::count_records(batches), batches.len());
@@ -431,6 +454,10 @@ impl Broker for ClusterBroker {
         Box::pin(async move {
             self.shared.check_writable()?;
             let led = self.shared.find(place)?;
+            let settings = settings_of(&self.shared.handle.fleet().streams, &place.topic);
+            if settings.is_some_and(|settings| !settings.has_retention) {
+                return Err(ErrorCode::PolicyViolation);
+            }
             let end = self.position(place)?.end;
             let offset = offset.unwrap_or(end);
             if offset < 0 || offset > end {

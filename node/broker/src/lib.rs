@@ -11,9 +11,9 @@
 //! ```
 //!
 //! Reading order: `command`, the entries of a group; `local`, a partition on this node; `machine`
-//! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `scrub` and
-//! `space`, the disk; `coordinator`, consumer groups; `broker`, the implementation of the trait,
-//! with `topics`; `transactions` with `markers`.
+//! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
+//! `scrub` and `space`, the disk; `coordinator`, consumer groups; `broker`, the implementation of
+//! the trait, with `topics`; `transactions` with `markers`.
 //!
 //! # Safety
 //!
@@ -25,6 +25,7 @@
 
 mod broker;
 mod command;
+mod compaction;
 mod coordinator;
 mod files;
 mod local;

@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use kafka::broker::{Fetched, Position};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use stream::ErrorCode;
+use stream::compaction::{Compaction, Progress};
 use stream::offsets::Offsets;
 use stream::partition::Partition;
 use stream::transactions::Transactions;
-use stream_log::{StreamLog, batch};
+use stream_log::{Replacement, StreamLog, batch};
+use tokio::sync::oneshot;
 
 #[derive(Debug, Default)]
 pub(crate) struct LocalPartition {
@@ -21,6 +23,34 @@ pub(crate) struct LocalPartition {
     pub(crate) is_unsaved: AtomicBool,
     /// Whether commands were applied since `retention` has looked.
     pub(crate) is_busy: AtomicBool,
+    /// A compacted segment, which the state machine puts into the log.
+    pub(crate) handover: Mutex<Option<Handover>>,
+    /// Each snapshot that is being written has a clone.
+    pub(crate) readers: Arc<()>,
+}
+
+impl LocalPartition {
+    /// Whether a snapshot is being written. No segment is replaced meanwhile: the snapshot could
+    /// get the old record of a key, and miss the tombstone.
+    pub(crate) fn is_frozen(&self) -> bool {
+        Arc::strong_count(&self.readers) > 1
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Handover {
+    /// The [`State::generation`] of the records that it was made from.
+    pub(crate) generation: u64,
+    pub(crate) segment: Replacement,
+    /// Dropped if the segment is not used.
+    pub(crate) replaced: oneshot::Sender<()>,
+}
+
+/// The compaction of a partition as it would be after a crash.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SavedCompaction {
+    pub(crate) wanted: Compaction,
+    pub(crate) done: Compaction,
 }
 
 #[derive(Debug, Default)]
@@ -30,6 +60,11 @@ pub(crate) struct State {
     pub(crate) offsets: Offsets,
     /// The state of the transaction coordinator; in the same partition.
     pub(crate) transactions: Transactions,
+    /// How far this replica has compacted its records.
+    pub(crate) progress: Progress,
+    pub(crate) saved_compaction: SavedCompaction,
+    /// Rises when the log is replaced by another one, while that is locked.
+    pub(crate) generation: u64,
     /// What readers see: `partition` after the records were written.
     visible: Option<Position>,
 }
@@ -61,6 +96,11 @@ impl State {
             batches: batches.slice(..length),
             aborted: self.partition.transactions.aborted(offset..next),
         })
+    }
+
+    pub(crate) fn is_compaction_saved(&self) -> bool {
+        let SavedCompaction { wanted, done } = self.saved_compaction;
+        wanted == self.partition.compaction && done == self.progress.done
     }
 
     pub(crate) fn position(&self) -> Option<Position> {

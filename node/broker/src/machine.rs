@@ -7,7 +7,7 @@
 
 use crate::command::{Command, Commits, Op, Outcome};
 use crate::files;
-use crate::local::{LocalPartition, State, lock};
+use crate::local::{LocalPartition, SavedCompaction, State, lock};
 use crate::snapshot::Frozen;
 use base::disk_error::is_shortage;
 use base::types::{ClusterId, Index, Revision, Term};
@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use store::snapshot::{self, SnapshotInfo};
+use stream::compaction::Progress;
 use stream::offsets::{Offsets, SavedOffsets, TopicPartition};
 use stream::partition::{self, BatchInfo, Partition};
 use stream::transactions::Transactions;
@@ -53,6 +54,18 @@ pub(crate) struct Saved {
     pub(crate) offsets: SavedOffsets,
     #[prost(message, required, tag = "7")]
     pub(crate) transactions: Transactions,
+    /// How far the records that belong to this state are compacted, at least.
+    #[prost(message, required, tag = "8")]
+    pub(crate) progress: Progress,
+}
+
+impl Saved {
+    fn compaction(&self) -> SavedCompaction {
+        SavedCompaction {
+            wanted: self.partition.compaction,
+            done: self.progress.done,
+        }
+    }
 }
 
 /// A command that has changed the state, while its batch is not written yet.
@@ -256,6 +269,7 @@ impl Machine {
             partition: state.partition.clone(),
             offsets: state.offsets.save(),
             transactions: state.transactions.clone(),
+            progress: state.progress.clone(),
         }
     }
 
@@ -265,8 +279,10 @@ impl Machine {
         let state = self.state();
         let mut records = lock(&self.local.log);
         let log = records.as_mut().ok_or("the partition is not open")?;
+        log.close_before(state.partition.compaction.end)?;
         log.sync()?;
         files::save(&self.dir, &state).map_err(Failure::io("saving the state of a partition"))?;
+        lock(&self.local.state).saved_compaction = state.compaction();
         log.remove_old_segments()?;
         self.saved = self.applied.0;
         self.unsaved_bytes = 0;
@@ -282,7 +298,8 @@ impl Machine {
     }
 
     fn try_save(&mut self) -> Result<(), String> {
-        if self.unsaved_bytes == 0 || self.unwritten.is_some() {
+        let is_saved = self.unsaved_bytes == 0 && lock(&self.local.state).is_compaction_saved();
+        if is_saved || self.unwritten.is_some() {
             return Ok(());
         }
         match self.save() {
@@ -293,6 +310,33 @@ impl Machine {
             Err(Failure::Broken(reason)) => Err(reason),
             Ok(()) => Ok(()),
         }
+    }
+
+    /// Puts a compacted segment into the log, if one waits. Only the state machine changes the
+    /// segments, so this never coincides with an installation or a second opening of the partition.
+    fn replace_segments(&mut self) -> Result<(), String> {
+        if self.local.is_frozen() || lock(&self.local.handover).is_none() {
+            return Ok(());
+        }
+        let mut records = lock(&self.local.log);
+        let generation = lock(&self.local.state).generation;
+        let handover = lock(&self.local.handover).take();
+        let handover = handover.filter(|one| one.generation == generation);
+        let (Some(handover), Some(log)) = (handover, records.as_mut()) else {
+            return Ok(());
+        };
+        match log.replace(handover.segment) {
+            Ok(()) => {
+                self.unsaved_bytes += 1; // Its index.
+                _ = handover.replaced.send(());
+            }
+            Err(error @ Error::Io { .. }) => {
+                *records = None;
+                return Err(error.to_string());
+            }
+            Err(error) => tracing::debug!(%error, "a compacted segment is not used"),
+        }
+        Ok(())
     }
 
     fn result(&self) -> Applied<Self> {
@@ -308,10 +352,14 @@ impl Machine {
     fn set(&mut self, saved: Saved, log: StreamLog) {
         self.applied = (Index(saved.index), Term(saved.term));
         self.saved = self.applied.0;
+        let compaction = saved.compaction();
         (self.conf, self.hash) = (saved.conf, saved.hash);
         (self.unsaved_bytes, self.unwritten) = (0, None);
-        *lock(&self.local.log) = Some(log);
+        let mut records = lock(&self.local.log);
+        *records = Some(log);
         let mut state = lock(&self.local.state);
+        state.generation += 1;
+        (state.progress, state.saved_compaction) = (saved.progress, compaction);
         state.partition = saved.partition;
         state.offsets = Offsets::load(&saved.offsets);
         state.transactions = saved.transactions;
@@ -324,6 +372,7 @@ impl Machine {
         files::remove(&self.dir).map_err(Failure::io("removing an old partition"))?;
         files::create(&self.dir).map_err(Failure::io("creating a partition"))?;
         let (meta, saved, mut log) = crate::snapshot::read(file, &self.dir, self.options())?;
+        log.close_before(saved.partition.compaction.end)?;
         log.sync()?;
         files::save(&self.dir, &saved).map_err(Failure::io("saving the state of a partition"))?;
         self.set(saved, log);
@@ -417,6 +466,7 @@ impl StateMachine for Machine {
             cluster: self.cluster,
             state,
             local: Arc::clone(&self.local),
+            _reader: Arc::clone(&self.local.readers),
         };
         Ok(Applied {
             view: Some(view),
@@ -425,6 +475,7 @@ impl StateMachine for Machine {
     }
 
     fn answer(&mut self, (): ()) -> Result<Applied<Self>, String> {
+        self.replace_segments()?;
         self.try_save()?;
         Ok(self.result())
     }

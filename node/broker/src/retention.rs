@@ -120,6 +120,9 @@ fn expired(shared: &Shared, now_ms: i64) -> Vec<(GroupId, i64)> {
             // A newer version knows more settings.
             continue;
         };
+        if !settings.has_retention {
+            continue;
+        }
         let retention = Retention {
             age_ms: settings.retention_ms,
             bytes: settings.retention_bytes,

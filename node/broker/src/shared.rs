@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use stream::ErrorCode;
 use stream::offsets::TopicPartition;
 use stream::partition;
+use stream::topics::Settings;
 use tokio::sync::watch;
 
 pub(crate) struct Shared {
@@ -188,6 +189,11 @@ pub(crate) fn find_group(streams: &Streams, place: &TopicPartition) -> Result<Gr
     let groups = topic.map(|topic| &topic.partitions);
     let group = groups.zip(number).and_then(|(all, at)| all.get(at));
     group.copied().ok_or(ErrorCode::UnknownTopicOrPartition)
+}
+
+/// None if there is no such topic, or if a newer version has written its settings.
+pub(crate) fn settings_of(streams: &Streams, topic: &str) -> Option<Settings> {
+    Settings::read(&streams.topics.get(topic)?.settings).ok()
 }
 
 /// A node's id in the Kafka protocol.

@@ -21,12 +21,14 @@ const RECORDS: &[u8] = b"records";
 /// Length of the records under one key, if there are several batches.
 const PART_BYTES: usize = 1 << 20;
 
-/// A partition at one moment. Its records stay where they are: they never change.
+/// A partition at one moment. Its records stay where they are: they do not change meanwhile.
 pub(crate) struct Frozen {
     pub(crate) cluster: ClusterId,
     /// None if there was no space to write all records.
     pub(crate) state: Option<Saved>,
     pub(crate) local: Arc<LocalPartition>,
+    /// Makes compaction wait.
+    pub(crate) _reader: Arc<()>,
 }
 
 impl Frozen {
@@ -170,7 +172,7 @@ impl Unpacked {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use crate::command::Op;
     use crate::local::{LocalPartition, lock};
     use crate::machine::{Machine, Sizes};
@@ -184,18 +186,23 @@ mod tests {
     use stream_log::records::{ProducerStamp, Record, encode};
 
     fn machine(dir: &Path) -> Machine {
+        open(dir).0
+    }
+
+    pub(crate) fn open(dir: &Path) -> (Machine, Arc<LocalPartition>) {
         let sizes = Sizes {
             segment_bytes: 1_000,
             unsaved_bytes_max: Arc::new(usize::MAX.into()),
         };
         let founded = (replica::BOOTSTRAP_POSITION, ConfState::default());
         let local = Arc::new(LocalPartition::default());
-        let mut machine = Machine::new(ClusterId(7), dir, sizes, founded, local, Arc::default());
+        let shared = Arc::clone(&local);
+        let mut machine = Machine::new(ClusterId(7), dir, sizes, founded, shared, Arc::default());
         machine.load_saved(true).unwrap();
-        machine
+        (machine, local)
     }
 
-    fn apply(machine: &mut Machine, index: u64, op: partition::Op) {
+    pub(crate) fn apply(machine: &mut Machine, index: u64, op: partition::Op) {
         let command = partition::Command {
             time_ms: 5,
             op: Some(op),
@@ -214,7 +221,7 @@ mod tests {
         assert_eq!(applied.unwrap().entries.len(), 1);
     }
 
-    fn target(dir: &Path) -> SnapshotTarget {
+    pub(crate) fn target(dir: &Path) -> SnapshotTarget {
         SnapshotTarget {
             dir: dir.to_owned(),
             group: GroupId(5),

@@ -12,6 +12,7 @@ pub enum Topic {
 Examples:
   seaworthy topic create orders --partitions 6
   seaworthy topic create logs retention.ms=86400000 retention.bytes=1000000000
+  seaworthy topic create prices cleanup.policy=compact
 
 `seaworthy topic inspect` shows all settings.")]
     Create {

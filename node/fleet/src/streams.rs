@@ -517,7 +517,7 @@ mod tests {
             (create(OFFSETS, 1, 1), "reserved"),
             (create("b", 1, 4), "3 brokers"),
             (grow(2), "can only grow"),
-            (set("cleanup.policy", "compact"), "not supported"),
+            (set("cleanup.policy", "archive"), "not supported"),
             (set("retention.days", "7"), "there is no setting"),
             (
                 Command::TopicRemove { name: "b".into() },

@@ -164,7 +164,7 @@ pub trait Broker: Send + Sync {
         None
     }
     /// Appends a batch that [`stream_log::batch::check_new`] has accepted. The order of the calls
-    /// is the order of the batches.
+    /// is the order of the batches. `InvalidRecord` means that the topic needs keys.
     fn produce(
         &self,
         place: &TopicPartition,

@@ -2,7 +2,7 @@
 //!
 //! A batch is stored and served as the client sent it, compressed or not. A broker writes only the
 //! base offset and the leader epoch, which the batch's checksum does not cover, and the append time
-//! if the topic asks for it. All numbers are big-endian.
+//! if the topic asks for it. Compaction removes records later. All numbers are big-endian.
 
 /// Length of the header, bytes; also the length of the shortest batch.
 pub const HEADER_BYTES: usize = 61;
@@ -12,7 +12,10 @@ pub(crate) const PREFIX_BYTES: usize = 12;
 pub(crate) const CHECKED_FROM: usize = 21;
 pub(crate) const CHECKSUM_AT: usize = 17;
 const ATTRIBUTES_AT: usize = 21;
+const LAST_OFFSET_AT: usize = 23;
+const BASE_TIMESTAMP_AT: usize = 27;
 const MAX_TIMESTAMP_AT: usize = 35;
+const RECORD_COUNT_AT: usize = 57;
 pub(crate) const MAGIC: u8 = 2;
 
 const COMPRESSION_BITS: i16 = 0b111;
@@ -72,13 +75,13 @@ impl Header {
             leader_epoch: i32_at(head, 12),
             checksum: i32_at(head, CHECKSUM_AT).cast_unsigned(),
             attributes: i16_at(head, ATTRIBUTES_AT),
-            last_offset_delta: i32_at(head, 23),
-            base_timestamp: i64_at(head, 27),
+            last_offset_delta: i32_at(head, LAST_OFFSET_AT),
+            base_timestamp: i64_at(head, BASE_TIMESTAMP_AT),
             max_timestamp: i64_at(head, MAX_TIMESTAMP_AT),
             producer_id: i64_at(head, 43),
             producer_epoch: i16_at(head, 51),
             base_sequence: i32_at(head, 53),
-            record_count: i32_at(head, 57),
+            record_count: i32_at(head, RECORD_COUNT_AT),
         };
         if header.bytes < HEADER_BYTES {
             return Err(BatchError::Invalid("the batch is shorter than its header"));
@@ -199,7 +202,40 @@ pub(crate) fn set_control(batch: &mut [u8]) {
 }
 
 fn add_attributes(batch: &mut [u8], bits: i16) {
-    let attributes = i16_at(batch, ATTRIBUTES_AT) | bits;
+    set_attributes(batch, i16_at(batch, ATTRIBUTES_AT) | bits);
+}
+
+/// A batch without records, in the place of the offsets that compaction has removed.
+pub fn empty(base_offset: i64, last_offset_delta: i32, leader_epoch: i32) -> Vec<u8> {
+    let mut head = [0; HEADER_BYTES];
+    stamp(&mut head, base_offset, leader_epoch);
+    head[16] = MAGIC;
+    head[LAST_OFFSET_AT..BASE_TIMESTAMP_AT].copy_from_slice(&last_offset_delta.to_be_bytes());
+    // No times, and no producer.
+    head[BASE_TIMESTAMP_AT..RECORD_COUNT_AT].fill(0xff);
+    with_records(&head, 0, &[], 0, -1)
+}
+
+/// `batch` with other records, which are compressed with `codec`. It keeps its offsets.
+pub(crate) fn with_records(
+    batch: &[u8],
+    codec: i16,
+    records: &[u8],
+    count: i32,
+    max_timestamp: i64,
+) -> Vec<u8> {
+    let mut out = [&batch[..HEADER_BYTES], records].concat();
+    let length = i32::try_from(out.len() - PREFIX_BYTES).expect("a batch is below 2 GiB");
+    out[8..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+    out[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&max_timestamp.to_be_bytes());
+    out[RECORD_COUNT_AT..HEADER_BYTES].copy_from_slice(&count.to_be_bytes());
+    let others = i16_at(batch, ATTRIBUTES_AT) & !COMPRESSION_BITS;
+    set_attributes(&mut out, others | codec);
+    out
+}
+
+/// Also updates the checksum.
+fn set_attributes(batch: &mut [u8], attributes: i16) {
     batch[ATTRIBUTES_AT..ATTRIBUTES_AT + 2].copy_from_slice(&attributes.to_be_bytes());
     let checksum = crc32c::crc32c(&batch[CHECKED_FROM..]);
     batch[CHECKSUM_AT..CHECKED_FROM].copy_from_slice(&checksum.to_be_bytes());

@@ -1,12 +1,14 @@
-//! Decompresses the records of a batch, for clients that do not speak Kafka's protocol.
+//! Decompresses the records of a batch, for compaction and for clients that do not speak Kafka's
+//! protocol.
 
 use crate::records::RecordsError;
 use flate2::read::MultiGzDecoder;
+use flate2::write::GzEncoder;
 use lz4_flex::frame::FrameDecoder;
 use ruzstd::decoding::StreamingDecoder;
-use std::io::Read;
+use std::io::{Read, Write};
 
-const GZIP: i16 = 1;
+pub(crate) const GZIP: i16 = 1;
 const SNAPPY: i16 = 2;
 const LZ4: i16 = 3;
 const ZSTD: i16 = 4;
@@ -25,6 +27,13 @@ pub(crate) fn open(codec: i16, bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>
         ZSTD => read(StreamingDecoder::new(bytes).map_err(failed)?, bytes_max),
         _ => Err(failed(format!("codec {codec} is unknown"))),
     }
+}
+
+/// Compresses with gzip, which every client reads.
+pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut out = GzEncoder::new(Vec::new(), flate2::Compression::default());
+    let written = out.write_all(bytes).and_then(|()| out.finish());
+    written.expect("writing to memory does not fail")
 }
 
 fn failed(reason: impl ToString) -> RecordsError {
@@ -77,20 +86,14 @@ fn open_snappy_block(
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use ruzstd::encoding::{CompressionLevel, compress_to_vec};
-    use std::io::Write;
 
-    fn compress(codec: i16, bytes: &[u8]) -> Vec<u8> {
+    pub(crate) fn compress(codec: i16, bytes: &[u8]) -> Vec<u8> {
         let snappy = |bytes: &[u8]| snap::raw::Encoder::new().compress_vec(bytes).unwrap();
         match codec {
-            GZIP => {
-                let mut out =
-                    flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-                out.write_all(bytes).unwrap();
-                out.finish().unwrap()
-            }
+            GZIP => gzip(bytes),
             SNAPPY => snappy(bytes),
             LZ4 => {
                 let mut out = lz4_flex::frame::FrameEncoder::new(Vec::new());

@@ -48,6 +48,17 @@ pub(crate) struct Dir {
     path: PathBuf,
     /// Held open for `fsync`.
     handle: File,
+    /// What was done to its entries, so that tests can cut the power after each step.
+    #[cfg(test)]
+    pub(crate) steps: std::cell::RefCell<Vec<Step>>,
+}
+
+#[cfg(test)]
+#[derive(Clone, Debug)]
+pub(crate) enum Step {
+    Rename(String, String),
+    Remove(String),
+    Sync,
 }
 
 impl Dir {
@@ -62,6 +73,8 @@ impl Dir {
         Ok(Dir {
             path: path.to_owned(),
             handle: File::open(path)?,
+            #[cfg(test)]
+            steps: Default::default(),
         })
     }
 
@@ -109,8 +122,17 @@ impl Dir {
         fs::rename(self.path.join(temporary), self.path.join(name))
     }
 
+    /// Durable after [`Dir::sync`].
+    pub(crate) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        #[cfg(test)]
+        self.record(Step::Rename(from.to_owned(), to.to_owned()));
+        fs::rename(self.path.join(from), self.path.join(to))
+    }
+
     /// Removes a file if it exists; durable after [`Dir::sync`].
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
+        #[cfg(test)]
+        self.record(Step::Remove(name.to_owned()));
         match fs::remove_file(self.path.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -119,7 +141,14 @@ impl Dir {
 
     /// Makes all creations, renames and removals so far durable.
     pub(crate) fn sync(&self) -> io::Result<()> {
+        #[cfg(test)]
+        self.record(Step::Sync);
         self.handle.sync_all()
+    }
+
+    #[cfg(test)]
+    fn record(&self, step: Step) {
+        self.steps.borrow_mut().push(step);
     }
 }
 

@@ -15,30 +15,34 @@
 //! - Each batch is checked before it is written and when it is read. A damaged batch is never
 //!   returned. [`StreamLog::scrub`] checks whole segments, also the fields that a batch's own
 //!   checksum does not cover.
-//! - Offsets have no gaps.
+//! - The offsets of batches have no gaps. Where compaction has removed all records, there is an
+//!   empty batch.
 //!
 //! The format is described in `docs/format/stream-log-v1.md`.
 //!
 //! # Reading order
 //!
 //! `batch` and `records` (the format of clients) with `compression`, `index`, `segment`, `disk`,
-//! this file, `scrub`.
+//! this file, `scrub`, `compaction` with `replacement`.
 //!
 //! # What is left out
 //!
-//! Key compaction, and segments in object storage.
+//! Segments in object storage.
 
 pub mod batch;
+pub mod compaction;
 mod compression;
 mod disk;
 mod index;
 pub mod records;
+mod replacement;
 mod scrub;
 mod segment;
 
 #[cfg(test)]
 mod tests;
 
+pub use replacement::Replacement;
 pub use scrub::Scrubbed;
 
 use base::disk_error::is_shortage;
@@ -50,6 +54,9 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
+
+/// A read gives up after this many bytes of empty batches, and returns them.
+const EMPTY_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -151,6 +158,8 @@ pub struct StreamLog {
     /// First offset of the closed segment that was read last.
     read_last: Option<i64>,
     scrubbing: scrub::Cursor,
+    /// The offsets of a compacted segment whose file does not have its final name yet.
+    swap: Option<Range<i64>>,
 }
 
 impl StreamLog {
@@ -159,6 +168,7 @@ impl StreamLog {
     pub fn open(path: &Path, options: Options, durable: Range<i64>) -> Result<StreamLog, Error> {
         let reading = |source| Error::io("opening the directory of a partition", source);
         let dir = Dir::open_or_create(path).map_err(reading)?;
+        replacement::complete_all(&dir)?;
         let names = dir.names().map_err(reading)?;
         let mut bases: Vec<i64> = names
             .iter()
@@ -192,6 +202,7 @@ impl StreamLog {
             start: durable.start,
             read_last: None,
             scrubbing: scrub::Cursor::default(),
+            swap: None,
         };
         if log.segments.is_empty() {
             log.begin_segment(durable.end)?;
@@ -212,6 +223,15 @@ impl StreamLog {
     /// Bytes of all segments.
     pub fn bytes(&self) -> u64 {
         self.segments.iter().map(|one| one.bytes).sum()
+    }
+
+    /// Bytes of the batches before `offset`. An estimate within its segment.
+    pub fn bytes_before(&self, offset: i64) -> u64 {
+        let share = |one: &Known| {
+            let part = (offset.clamp(one.base, one.next) - one.base) as u128;
+            (u128::from(one.bytes) * part / (one.next - one.base).max(1) as u128) as u64
+        };
+        self.segments.iter().map(share).sum()
     }
 
     /// Appends a batch whose base offset is [`StreamLog::end`]. Not durable before
@@ -243,6 +263,7 @@ impl StreamLog {
 
     /// Whole batches from the one that contains `offset`: at least one, and more while they fit
     /// into `bytes_max`. Nothing at the end of the log. The first batch may begin before `offset`.
+    /// Empty batches come with the records after them: some clients fail without any record.
     pub fn read(&mut self, offset: i64, bytes_max: usize) -> Result<Bytes, Error> {
         let (start, end) = (self.start, self.end());
         if offset < start || offset > end {
@@ -251,6 +272,23 @@ impl StreamLog {
         if offset == end {
             return Ok(Bytes::new());
         }
+        let mut last = self.read_segment(offset, bytes_max)?;
+        let mut empty = Vec::new();
+        while empty.len() < EMPTY_BYTES_MAX
+            && batch::count_records(&last) == 0
+            && let Some((_, next)) = batch::before(&last, end).filter(|(_, next)| *next < end)
+        {
+            empty.extend_from_slice(&last);
+            last = self.read_segment(next, bytes_max.saturating_sub(empty.len()))?;
+        }
+        match empty.is_empty() {
+            true => Ok(last),
+            false => Ok([&empty[..], &last].concat().into()),
+        }
+    }
+
+    /// Batches of the segment that has `offset`.
+    fn read_segment(&mut self, offset: i64, bytes_max: usize) -> Result<Bytes, Error> {
         let at = self.segments.partition_point(|one| one.next <= offset);
         self.use_segment(at)?.read(offset, bytes_max)
     }
@@ -276,8 +314,18 @@ impl StreamLog {
         kept.map(|one| one.max_time).max()
     }
 
+    /// Begins a new segment if the last one has records before `offset`. Compaction changes only
+    /// closed segments.
+    pub fn close_before(&mut self, offset: i64) -> Result<(), Error> {
+        match self.last().bytes > 0 && self.last().base < offset {
+            true => self.begin_segment(self.end()),
+            false => Ok(()),
+        }
+    }
+
     /// Makes everything so far durable.
     pub fn sync(&mut self) -> Result<(), Error> {
+        self.complete_swap()?;
         let writing = |source| Error::io("writing an index", source);
         let mut changed = false;
         for one in self.segments.iter_mut().filter(|one| one.dirty) {
@@ -339,6 +387,7 @@ impl StreamLog {
 
     /// Removes segments before the log's start. The owner has durably recorded the start.
     pub fn remove_old_segments(&mut self) -> Result<(), Error> {
+        self.complete_swap()?;
         let removing = |source| Error::io("removing a segment", source);
         while self.segments.len() > 1 && self.segments[0].next <= self.start {
             let base = self.segments[0].base;

@@ -1,11 +1,12 @@
 //! The records in a batch: written for clients that do not speak Kafka's protocol, and read to find
-//! a time.
+//! a time or a key.
 //!
 //! Reading is bounded by the batch and never panics.
 
 use crate::batch::{CHECKED_FROM, CHECKSUM_AT, HEADER_BYTES, Header, MAGIC, PREFIX_BYTES};
 use crate::compression;
 use bytes::Bytes;
+use std::borrow::Cow;
 
 /// Longest records of a compressed batch that are opened, bytes.
 pub const OPENED_BYTES_MAX: usize = 16 << 20;
@@ -146,6 +147,69 @@ fn decode_body(header: &Header, body: &Bytes) -> Option<Vec<(i64, Record)>> {
         records.push((offset, record));
     }
     Some(records)
+}
+
+/// Whether each record of a checked batch has a key, as compacted topics require.
+pub fn has_keys(batch: &[u8]) -> Result<bool, RecordsError> {
+    let opened = Opened::new(batch)?;
+    Ok(opened.records().all(|record| record.key.is_some()))
+}
+
+/// The decompressed records of a batch. They are valid, and their offsets ascend within the batch.
+pub(crate) struct Opened<'a> {
+    header: Header,
+    body: Cow<'a, [u8]>,
+}
+
+/// A record as it is stored.
+pub(crate) struct Stored<'a> {
+    pub(crate) offset: i64,
+    pub(crate) timestamp: i64,
+    pub(crate) key: Option<&'a [u8]>,
+    pub(crate) has_value: bool,
+    /// All of it, with its length.
+    pub(crate) bytes: &'a [u8],
+}
+
+impl<'a> Opened<'a> {
+    pub(crate) fn new(batch: &'a [u8]) -> Result<Self, RecordsError> {
+        let header = Header::parse(batch).map_err(|_| RecordsError::Invalid)?;
+        let body = batch.get(HEADER_BYTES..header.bytes);
+        let body = body.ok_or(RecordsError::Invalid)?;
+        let body = match header.codec() {
+            0 => Cow::Borrowed(body),
+            codec => Cow::Owned(compression::open(codec, body, OPENED_BYTES_MAX)?),
+        };
+        let opened = Opened { header, body };
+        let (mut next, mut count, mut bytes) = (0, 0, 0);
+        for record in opened.records() {
+            // A new batch has any base offset.
+            let delta = record.offset.wrapping_sub(header.base_offset);
+            if !(next..=i64::from(header.last_offset_delta)).contains(&delta) {
+                return Err(RecordsError::Invalid);
+            }
+            (next, count, bytes) = (delta + 1, count + 1, bytes + record.bytes.len());
+        }
+        match count == header.record_count && bytes == opened.body.len() {
+            true => Ok(opened),
+            false => Err(RecordsError::Invalid),
+        }
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = Stored<'_>> {
+        let mut rest = &self.body[..];
+        std::iter::from_fn(move || {
+            let before = rest;
+            let (offset, timestamp, mut record) = next_record(&self.header, &mut rest)?;
+            Some(Stored {
+                offset,
+                timestamp,
+                key: take_bytes(&mut record)?,
+                has_value: take_bytes(&mut record)?.is_some(),
+                bytes: &before[..before.len() - rest.len()],
+            })
+        })
+    }
 }
 
 /// Offset and timestamp of the first record that is not older than `time_ms`. For a compressed

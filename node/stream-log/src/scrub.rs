@@ -2,6 +2,7 @@
 
 use crate::segment::{compare_checksums, log_name, read_exact};
 use crate::{Error, StreamLog};
+use std::ops::Range;
 
 /// Result of one step of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +19,13 @@ pub(crate) struct Cursor {
     /// An offset in the segment.
     offset: i64,
     begun: Option<Begun>,
+}
+
+impl Cursor {
+    /// The segments with these offsets have other bytes now.
+    pub(crate) fn on_replaced(&mut self, offsets: &Range<i64>) {
+        self.begun.take_if(|begun| offsets.contains(&begun.base));
+    }
 }
 
 /// A segment of which a part was read.
@@ -38,7 +46,8 @@ impl StreamLog {
     pub fn scrub(&mut self, bytes_max: u64) -> Result<Scrubbed, Error> {
         let Cursor { offset, begun } = std::mem::take(&mut self.scrubbing);
         let at = self.segments.partition_point(|one| one.next <= offset);
-        let Some(one) = self.segments.get(at) else {
+        // During a swap, the files are not those of the segments.
+        let Some(one) = self.segments.get(at).filter(|_| self.swap.is_none()) else {
             return Ok(Scrubbed {
                 bytes: 0,
                 is_done: true,

@@ -13,7 +13,7 @@ use std::ops::Range;
 
 /// Producers whose last transaction is remembered.
 pub(crate) const ENDED_MAX: usize = 5_000;
-/// With so many aborted transactions, none begins until old records are removed.
+/// With so many aborted transactions, none begins until old records are removed or compacted.
 pub const ABORTED_MAX: usize = 100_000;
 
 /// Which records a reader gets.
@@ -65,7 +65,7 @@ pub struct PartitionTransactions {
     /// The greatest serial that was removed from `ended`.
     #[prost(message, required, tag = "3")]
     forgotten: Serial,
-    /// In the order of their markers.
+    /// In the order of their markers. A replica forgets those that it has compacted.
     #[prost(message, repeated, tag = "4")]
     aborted: Vec<Aborted>,
 }
@@ -120,7 +120,13 @@ impl PartitionTransactions {
             .partition_point(|one| one.marker_offset < offset)
     }
 
-    pub(crate) fn begin(&mut self, begin: Begin) -> Result<(), ErrorCode> {
+    /// Number of the aborted transactions that end at or after `offset`.
+    pub fn count_aborted(&self, offset: i64) -> usize {
+        self.aborted.len() - self.aborted_before(offset)
+    }
+
+    /// `compacted` is the end of the partition's compaction.
+    pub(crate) fn begin(&mut self, begin: Begin, compacted: i64) -> Result<(), ErrorCode> {
         let id = begin.producer.id;
         match self.open.get(&id) {
             Some(open) if open.begin == begin => return Ok(()),
@@ -130,7 +136,7 @@ impl PartitionTransactions {
         if begin.serial <= self.last_ended(id) {
             return Err(self.refusal(begin.producer));
         }
-        if self.aborted.len() >= ABORTED_MAX {
+        if self.count_aborted(compacted) >= ABORTED_MAX {
             return Err(ErrorCode::PolicyViolation);
         }
         let first_offset = None;
@@ -208,7 +214,8 @@ impl PartitionTransactions {
         }
     }
 
-    pub(crate) fn advance_start(&mut self, start: i64) {
-        self.aborted.drain(..self.aborted_before(start));
+    /// Forgets the aborted transactions that end before `offset`: their records are gone.
+    pub fn forget_aborted(&mut self, offset: i64) {
+        self.aborted.drain(..self.aborted_before(offset));
     }
 }

@@ -1,7 +1,8 @@
 //! The state of streams: partitions, consumer groups and their offsets. Pure.
 //!
 //! Replicated state, changed only by commands in a log:
-//! - [`partition`]: offsets, leader epochs and producers of one partition;
+//! - [`partition`]: offsets, leader epochs and producers of one partition, and how far it is
+//!   compacted ([`compaction`]);
 //! - [`offsets`]: the offsets that consumer groups have committed;
 //! - [`transactions`]: the transaction coordinator; [`isolation`]: transactions in a partition.
 //!
@@ -20,6 +21,7 @@
 //!
 //! Records are not here: the crate `stream-log` stores them.
 
+pub mod compaction;
 pub mod error;
 pub mod group;
 pub mod isolation;

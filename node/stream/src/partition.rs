@@ -3,6 +3,7 @@
 //! The log of commands holds only committed entries when it gets here, so the end of the partition
 //! is its high watermark.
 
+use crate::compaction::Compaction;
 use crate::isolation::{Begin, End, PartitionTransactions};
 use crate::{ErrorCode, UnknownOperation};
 use bytes::Bytes;
@@ -22,7 +23,7 @@ pub struct Command {
     /// The leader's wall clock, milliseconds since the Unix epoch.
     #[prost(int64, tag = "1")]
     pub time_ms: i64,
-    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14")]
+    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14, 15")]
     pub op: Option<Op>,
 }
 
@@ -38,6 +39,9 @@ pub enum Op {
     Begin(Begin),
     #[prost(message, tag = "14")]
     End(End),
+    /// Lets the replicas remove records.
+    #[prost(message, tag = "15")]
+    Compact(Compaction),
 }
 
 /// Appends a batch. The leader has checked its format.
@@ -122,6 +126,8 @@ pub struct Partition {
     pub leader_term: u64,
     #[prost(message, required, tag = "8")]
     pub transactions: PartitionTransactions,
+    #[prost(message, required, tag = "9")]
+    pub compaction: Compaction,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -170,7 +176,8 @@ impl Partition {
             },
             Op::Lead(lead) => self.lead(lead),
             Op::AdvanceStart(advance) => self.advance_start(advance.offset),
-            Op::Begin(begin) => match self.transactions.begin(*begin) {
+            Op::Compact(wanted) => self.compact(*wanted),
+            Op::Begin(begin) => match self.transactions.begin(*begin, self.compaction.end) {
                 Ok(()) => Outcome::Done,
                 Err(code) => Outcome::Refused(code),
             },
@@ -342,7 +349,18 @@ impl Partition {
             .partition_point(|one| one.offset <= self.start)
             .saturating_sub(1);
         self.epochs.drain(..gone);
-        self.transactions.advance_start(self.start);
+        self.transactions.forget_aborted(self.start);
+        Outcome::Done
+    }
+
+    fn compact(&mut self, wanted: Compaction) -> Outcome {
+        // A record of an open transaction must not supersede another one.
+        let end = self.compaction.end.max(wanted.end.min(self.stable()));
+        let before = self.compaction.tombstones_end;
+        self.compaction = Compaction {
+            end,
+            tombstones_end: before.max(wanted.tombstones_end.min(end)),
+        };
         Outcome::Done
     }
 }
@@ -472,6 +490,59 @@ mod tests {
         assert_eq!(one.end_of_epoch(5), Some((5, 10)));
         run(&mut one, Op::AdvanceStart(AdvanceStart { offset: 99 }));
         assert_eq!(one.start, 20);
+    }
+
+    /// Begins a transaction of the producer 7, and writes one record.
+    fn begin(partition: &mut Partition, number: i32) -> End {
+        let (mut begin, mut end) = (Begin::default(), End::default());
+        (begin.serial.number, begin.producer.id) = (number as u64 + 1, 7);
+        (end.serial, end.producer) = (begin.serial, begin.producer);
+        run(partition, Op::Begin(begin));
+        let batch = BatchInfo {
+            is_transactional: true,
+            ..from_producer(0, number, 1)
+        };
+        append(partition, batch);
+        end
+    }
+
+    fn compact(partition: &mut Partition, end: i64) -> (i64, i64) {
+        let wanted = Compaction {
+            end,
+            tombstones_end: end,
+        };
+        run(partition, Op::Compact(wanted));
+        (
+            partition.compaction.end,
+            partition.compaction.tombstones_end,
+        )
+    }
+
+    #[test]
+    fn compaction_stops_at_an_open_transaction_and_never_goes_back() {
+        let mut one = Partition::default();
+        append(&mut one, plain(10));
+        let end = begin(&mut one, 0);
+        append(&mut one, plain(10));
+        assert_eq!(compact(&mut one, 99), (10, 10));
+        assert_eq!(compact(&mut one, 5), (10, 10));
+        run(&mut one, Op::End(end));
+        assert_eq!(compact(&mut one, 99), (22, 22));
+    }
+
+    /// Replicas forget them at different times, and must give the same answers.
+    #[test]
+    fn compacted_transactions_do_not_count_as_aborted() {
+        let (mut one, most) = (Partition::default(), crate::isolation::ABORTED_MAX as i32);
+        for number in 0..most {
+            let end = begin(&mut one, number);
+            run(&mut one, Op::End(end));
+        }
+        begin(&mut one, most);
+        assert_eq!(one.transactions.open().count(), 0);
+        compact(&mut one, 2);
+        begin(&mut one, most);
+        assert_eq!(one.transactions.open().count(), 1);
     }
 
     #[test]

@@ -41,8 +41,18 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
 }
 
 /// The settings of a topic, with defaults.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
+    /// True if `retention_ms` and `retention_bytes` apply.
+    pub has_retention: bool,
+    /// True if each key keeps only its last record.
+    pub is_compacted: bool,
+    /// A tombstone stays for this long after the older records of its key are gone, milliseconds.
+    pub delete_retention_ms: i64,
+    /// Younger records are not compacted, milliseconds.
+    pub compaction_lag_ms: i64,
+    /// Share of new bytes from which on a partition is compacted again, thousandths.
+    pub dirty_permille: u64,
     /// Records are kept for this long, milliseconds; `None` for ever.
     pub retention_ms: Option<i64>,
     /// Bytes of a partition that are kept; `None` for all.
@@ -62,14 +72,38 @@ pub struct SettingInfo {
     read: fn(&mut Settings, &str) -> Option<()>,
 }
 
+/// The only setting whose value is a list, with commas.
+pub const CLEANUP_POLICY: &str = "cleanup.policy";
+
 /// All settings.
 pub const SETTINGS: &[SettingInfo] = &[
     SettingInfo {
-        name: "cleanup.policy",
+        name: CLEANUP_POLICY,
         default: "delete",
         is_number: false,
-        about: "What happens to old records. Only `delete` is supported.",
-        read: |_, value| (value == "delete").then_some(()),
+        about: "What happens to old records: `delete` removes them by age and size, `compact` \
+                keeps the last one of each key, `compact,delete` does both.",
+        read: |settings, value| {
+            for policy in value.split(',') {
+                match policy.trim() {
+                    "delete" => settings.has_retention = true,
+                    "compact" => settings.is_compacted = true,
+                    _ => return None,
+                }
+            }
+            Some(())
+        },
+    },
+    SettingInfo {
+        name: "delete.retention.ms",
+        default: "86400000",
+        is_number: true,
+        about: "How long a compacted topic keeps a tombstone after the older records of its key \
+                are gone, milliseconds.",
+        read: |settings, value| {
+            settings.delete_retention_ms = limit(value)??;
+            Some(())
+        },
     },
     SettingInfo {
         name: "max.message.bytes",
@@ -97,6 +131,27 @@ pub const SETTINGS: &[SettingInfo] = &[
                 "LogAppendTime" => true,
                 _ => return None,
             };
+            Some(())
+        },
+    },
+    SettingInfo {
+        name: "min.cleanable.dirty.ratio",
+        default: "0.5",
+        is_number: false,
+        about: "Share of new bytes from which on a partition is compacted again, from 0 to 1.",
+        read: |settings, value| {
+            let ratio: f64 = value.parse().ok()?;
+            settings.dirty_permille = (ratio * 1_000.0) as u64;
+            (0.0..=1.0).contains(&ratio).then_some(())
+        },
+    },
+    SettingInfo {
+        name: "min.compaction.lag.ms",
+        default: "0",
+        is_number: true,
+        about: "Younger records are not compacted, milliseconds.",
+        read: |settings, value| {
+            settings.compaction_lag_ms = limit(value)??;
             Some(())
         },
     },
@@ -137,12 +192,7 @@ fn limit(value: &str) -> Option<Option<i64>> {
 impl Settings {
     /// The defaults, changed by `settings`.
     pub fn read(settings: &BTreeMap<String, String>) -> Result<Settings, Refusal> {
-        let mut read = Settings {
-            retention_ms: None,
-            retention_bytes: None,
-            message_bytes_max: 0,
-            has_append_time: false,
-        };
+        let mut read = Settings::default();
         for info in SETTINGS {
             let value = settings.get(info.name).map_or(info.default, String::as_str);
             if (info.read)(&mut read, value).is_none() {
@@ -185,5 +235,25 @@ mod tests {
         assert_eq!(read.retention_bytes, Some(5000));
         assert_eq!(read.retention_ms, Some(7 * 86_400_000));
         assert_eq!(read.message_bytes_max, 1_048_588);
+    }
+
+    #[test]
+    fn the_cleanup_policy_is_a_list() {
+        let policy = |value| {
+            let read = Settings::read(&settings(CLEANUP_POLICY, value)).ok()?;
+            Some((read.is_compacted, read.has_retention))
+        };
+        assert_eq!(policy("delete"), Some((false, true)));
+        assert_eq!(policy("compact"), Some((true, false)));
+        assert_eq!(policy("delete, compact"), Some((true, true)));
+        assert_eq!((policy(""), policy("compact,archive")), (None, None));
+        for (name, value) in [
+            ("delete.retention.ms", "-1"),
+            ("min.compaction.lag.ms", "-1"),
+            ("min.cleanable.dirty.ratio", "1.5"),
+            ("min.cleanable.dirty.ratio", "NaN"),
+        ] {
+            assert!(Settings::read(&settings(name, value)).is_err(), "{name}");
+        }
     }
 }

@@ -174,6 +174,8 @@ unlabelled! {
     stream_scrubbed: Counter "seaworthy_stream_scrubbed_bytes_total";
     /// How often the scrubber or a read has found a segment file damaged or missing.
     stream_damage: Counter "seaworthy_stream_damage_found_total";
+    /// Records that compaction has removed from the replicas on this manager.
+    stream_compacted: Counter "seaworthy_stream_compacted_records_total";
     /// Partitions of topics that this manager leads.
     partitions_led: Gauge "seaworthy_stream_partitions_led";
     /// Partitions that this manager leads, and whose replicas are missing or behind.

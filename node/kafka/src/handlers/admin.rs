@@ -6,9 +6,9 @@ use crate::messages::admin::*;
 use crate::request::Header;
 use crate::server::Context;
 use identity::rights::{Kind, Role};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
-use stream::topics::Refusal;
+use stream::topics::{CLEANUP_POLICY, Refusal};
 
 /// Type of a resource whose settings are meant.
 const TOPIC: i8 = 2;
@@ -21,6 +21,10 @@ const FROM_DEFAULTS: i8 = 5;
 /// Types of values.
 const TEXT: i8 = 2;
 const NUMBER: i8 = 5;
+
+/// Operations that add values to a list, and remove them.
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
 
 fn refuse<T>(code: ErrorCode, message: &str) -> Result<T, Refusal> {
     Err(Refusal {
@@ -383,8 +387,10 @@ fn changed(
         return Ok(BTreeMap::new());
     }
     may_change(header, name)?;
-    let now = context.broker.settings(name)?.into_iter();
-    let own = now.filter(|setting| !setting.is_default);
+    let now = context.broker.settings(name)?;
+    let policy = now.iter().find(|setting| setting.name == CLEANUP_POLICY);
+    let policy = policy.map(|one| one.value.clone()).unwrap_or_default();
+    let own = now.into_iter().filter(|setting| !setting.is_default);
     let mut settings: BTreeMap<String, String> = own
         .map(|setting| (setting.name.to_owned(), setting.value))
         .collect();
@@ -392,8 +398,26 @@ fn changed(
         match (change.config_operation, change.value) {
             (0, Some(value)) => drop(settings.insert(change.name, value)),
             (0, None) | (1, _) => drop(settings.remove(&change.name)),
-            _ => return refuse(ErrorCode::InvalidConfig, "no setting of a topic is a list"),
+            (operation @ (APPEND | SUBTRACT), Some(value)) if change.name == CLEANUP_POLICY => {
+                let list = settings
+                    .entry(change.name)
+                    .or_insert_with(|| policy.clone());
+                *list = edit_list(list, &value, operation == APPEND);
+            }
+            _ => {
+                let message = format!("only {CLEANUP_POLICY} is a list: set or delete the others");
+                return refuse(ErrorCode::InvalidConfig, &message);
+            }
         }
     }
     Ok(settings)
+}
+
+/// Adds `items` to a list, or removes them. Both have commas.
+fn edit_list(list: &str, items: &str, is_added: bool) -> String {
+    let (list, items) = (list.split(','), items.split(','));
+    let items: BTreeSet<&str> = items.map(str::trim).collect();
+    let others = list.map(str::trim).filter(|one| !items.contains(one));
+    let added = items.iter().copied().filter(|_| is_added);
+    others.chain(added).collect::<Vec<_>>().join(",")
 }

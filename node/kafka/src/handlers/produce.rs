@@ -64,7 +64,7 @@ pub(crate) fn begin(
             let mut answers = Vec::new();
             for (index, appending) in partitions {
                 let result = match appending {
-                    Ok(appending) => appending.await.map_err(|code| (code, None)),
+                    Ok(appending) => appending.await.map_err(explain),
                     Err(failure) => Err(failure),
                 };
                 answers.push(answer(index, result));
@@ -87,6 +87,14 @@ pub(crate) fn begin(
             None => Reply::None,
         }
     })
+}
+
+fn explain(code: ErrorCode) -> Failure {
+    let text = "each record of a compacted topic must be valid and have a key";
+    (
+        code,
+        (code == ErrorCode::InvalidRecord).then(|| text.to_owned()),
+    )
 }
 
 fn check(records: Option<Bytes>, has_transactional_id: bool) -> Result<Bytes, Failure> {

@@ -77,7 +77,7 @@ impl<'h> Cluster<'h> {
         self.nodes[at].take().expect("it runs").stop().await;
     }
 
-    async fn restart(&mut self, at: usize) {
+    pub(crate) async fn restart(&mut self, at: usize) {
         let node = self.start_node(at).await;
         node.wait_until_running().await;
         self.nodes[at] = Some(node);
@@ -96,7 +96,7 @@ impl<'h> Cluster<'h> {
         self.nodes.iter().position(has_id)
     }
 
-    async fn create(&self, topic: &str, partitions: i32) {
+    pub(crate) async fn create(&self, topic: &str, partitions: i32) {
         let request = CreateTopicsRequest {
             topics: vec![NewTopic {
                 name: topic.to_owned(),
@@ -125,7 +125,7 @@ impl<'h> Cluster<'h> {
     }
 
     /// Sends a request to the leader of the first partition until `is_done`.
-    async fn ask_leader<A: kafka::wire::Wire + std::fmt::Debug>(
+    pub(crate) async fn ask_leader<A: kafka::wire::Wire + std::fmt::Debug>(
         &self,
         (key, version): (i16, i16),
         topic: &str,
@@ -197,7 +197,7 @@ impl<'h> Cluster<'h> {
     }
 
     /// The group of the first partition.
-    fn group(&self, topic: &str) -> GroupId {
+    pub(crate) fn group(&self, topic: &str) -> GroupId {
         let fleet = self.any().running.handle.fleet();
         fleet.streams.topics.get(topic).unwrap().partitions[0]
     }
@@ -443,7 +443,7 @@ async fn a_new_topic_of_an_old_name_begins_anew() {
 }
 
 /// Small limits, so that a replica that misses some records needs a snapshot.
-fn small_log() -> Knobs {
+pub(crate) fn small_log() -> Knobs {
     Knobs {
         stream_segment_bytes: 50_000,
         stream_unsaved_bytes: 50_000,

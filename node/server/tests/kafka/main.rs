@@ -8,6 +8,7 @@
 
 mod client;
 mod cluster;
+mod compaction;
 mod disk;
 mod http;
 mod transactions;

@@ -4,6 +4,7 @@
     reason = "the tests copy and damage the files"
 )]
 
+mod compaction;
 mod crash;
 mod facts;
 
