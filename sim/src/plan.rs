@@ -285,6 +285,7 @@ fn base_knobs(scenario: &Scenario, rng: &mut ChaCha8Rng) -> Knobs {
         stream_segment_bytes: 16 << 10,
         stream_unsaved_bytes: 64 << 10,
         stream_scrub_pause: Duration::from_secs(15),
+        stream_compaction_interval: Duration::from_secs(5),
         ..Knobs::default()
     }
 }

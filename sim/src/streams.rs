@@ -242,6 +242,12 @@ impl StreamClients {
                     continue;
                 };
                 slowest = slowest.max(took);
+                // Otherwise the next leader could have removed the tombstone of a key that was read.
+                if place.is_compacted()
+                    && let Err(why) = self.compare_copies(group, &replicas, 0).await
+                {
+                    self.fail(format!("copies_differ: {place}: {why}"));
+                }
                 let read = finish::read(&mut fetcher, &place, READ_MAX).await;
                 let Some(read) = read else {
                     self.fail(format!(
@@ -310,6 +316,19 @@ impl StreamClients {
         }
         if partitions.iter().any(|one| one.start > 0) {
             recorder.sometimes("retention removed records");
+        }
+        for partition in partitions.iter().filter(|one| one.place.is_compacted()) {
+            let offsets: BTreeSet<i64> = partition.records.iter().map(|one| one.offset).collect();
+            if (0..partition.end).any(|offset| !offsets.contains(&offset)) {
+                recorder.sometimes("compaction removed records");
+            }
+            let keys: BTreeSet<String> = partition.records.iter().map(|one| one.id.key()).collect();
+            let mut sent = history.sent.iter();
+            if sent.any(|(id, sent)| {
+                sent.place == partition.place && sent.offset.is_some() && !keys.contains(&id.key())
+            }) {
+                recorder.sometimes("compaction removed a deleted key");
+            }
         }
         if !history.commits.is_empty() {
             recorder.sometimes("a consumer group committed offsets");
@@ -397,7 +416,8 @@ fn describe_difference(names: &[&String], copies: &[BTreeMap<i64, Vec<u8>>]) -> 
     format!("its copies differ at offset {first}: {}", each.join("; "))
 }
 
-/// The batches in the segment files of a partition that end after `start`, by first offset.
+/// The batches in the segment files of a partition that end after `start`, by first offset. Empty
+/// ones do not count: they depend on where the segments of a replica begin.
 fn batches_on_disk(name: &str, group: GroupId, start: i64) -> BTreeMap<i64, Vec<u8>> {
     let disk = simdisk::disk(name);
     let dir = format!("/groups/{group}/partition/");
@@ -411,7 +431,7 @@ fn batches_on_disk(name: &str, group: GroupId, start: i64) -> BTreeMap<i64, Vec<
         while let Ok(header) = Header::parse(rest)
             && header.bytes <= rest.len()
         {
-            if header.next_offset() > start {
+            if header.next_offset() > start && header.record_count > 0 {
                 batches.insert(header.base_offset, rest[..header.bytes].to_vec());
             }
             rest.advance(header.bytes);

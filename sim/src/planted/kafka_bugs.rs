@@ -2,7 +2,7 @@
 
 use super::{BrokerBug, Bug, Checker, Injection};
 
-pub(super) static KAFKA_BUGS: [Bug; 9] = [
+pub(super) static KAFKA_BUGS: [Bug; 10] = [
     Bug {
         name: "answer-before-majority",
         description: "a producer gets its answer before a majority has the records",
@@ -37,6 +37,15 @@ pub(super) static KAFKA_BUGS: [Bug; 9] = [
         injection: Injection::Broker(BrokerBug::ActiveSegment),
         scenarios: &["streams-leader-crash"],
         checkers: &[Checker::Retention],
+        crash_mode: None,
+    },
+    Bug {
+        name: "compact-whole-batches",
+        description: "compaction removes a whole batch if one of its records is superseded",
+        injected_how: "proxy of Kafka clients: batches that lack a record become empty in answers",
+        injection: Injection::Broker(BrokerBug::WholeBatches),
+        scenarios: &["streams-leader-crash"],
+        checkers: &[Checker::Records],
         crash_mode: None,
     },
     Bug {

@@ -15,7 +15,7 @@ use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Net, Stream};
 use std::collections::VecDeque;
 use std::io;
-use stream_log::batch::Header;
+use stream_log::batch::{self, Header};
 use stream_log::records::{ProducerStamp, decode, encode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
@@ -36,6 +36,8 @@ pub(super) enum BrokerBug {
     ShiftedIndex,
     /// Retention also removes the segment that is written to.
     ActiveSegment,
+    /// Compaction removes all records of a batch, or none.
+    WholeBatches,
     /// Offsets that were refused are acknowledged.
     EarlyCommit,
     /// Records have the leader epoch that counts down.
@@ -204,6 +206,7 @@ impl ConnectionEditor {
                 })
             }
             (BrokerBug::EarlyCommit, OFFSET_COMMIT) => edit(&answer, 4, asked, accept_offsets),
+            (BrokerBug::WholeBatches, FETCH) => edit(&answer, 4, asked, empty_compacted),
             (BrokerBug::FallingEpoch, FETCH) => edit(&answer, 4, asked, count_down),
             _ => answer,
         }
@@ -281,6 +284,25 @@ fn accept_offsets(answer: &mut OffsetCommitResponse) {
     let topics = answer.topics.iter_mut();
     for partition in topics.flat_map(|topic| &mut topic.partitions) {
         partition.error_code = 0;
+    }
+}
+
+/// Removes the remaining records of the batches that have lost some.
+fn empty_compacted(answer: &mut FetchResponse) {
+    let topics = answer.responses.iter_mut();
+    for partition in topics.flat_map(|topic| &mut topic.partitions) {
+        let mut rest = partition.records.take().unwrap_or_default();
+        let mut edited = Vec::new();
+        while let Ok(header) = Header::parse(&rest) {
+            let (one, delta) = (rest.split_to(header.bytes), header.last_offset_delta);
+            match header.record_count > delta {
+                true => edited.extend(one),
+                false => {
+                    edited.extend(batch::empty(header.base_offset, delta, header.leader_epoch))
+                }
+            }
+        }
+        partition.records = Some(edited.into());
     }
 }
 

@@ -35,8 +35,10 @@ pub fn streams(history: &StreamHistory, partitions: &[FinalPartition]) -> Vec<St
                 .iter()
                 .map(|one| (one.offset, *one))
                 .collect(),
+            keys: Keys::new(history, partition),
         };
         let checks = [
+            ("wrong_answers", about.unwritten()),
             ("records_lost", about.records()),
             ("records_out_of_order", about.copies_and_order()),
             ("uncommitted_records_read", about.reads()),
@@ -79,12 +81,72 @@ struct Judged<'a> {
     partition: &'a FinalPartition,
     topic: &'a Topic,
     by_offset: BTreeMap<i64, FinalRecord>,
+    /// None unless the topic is compacted.
+    keys: Option<Keys>,
+}
+
+/// The keys of a compacted partition.
+#[derive(Default)]
+struct Keys {
+    /// The greatest offset of each key at the end.
+    last: BTreeMap<String, i64>,
+    /// The greatest offset that a tombstone of each key may have got.
+    deleted: BTreeMap<String, i64>,
+}
+
+impl Keys {
+    fn new(history: &StreamHistory, partition: &FinalPartition) -> Option<Keys> {
+        if !partition.place.is_compacted() {
+            return None;
+        }
+        let mut keys = Keys::default();
+        let records = partition.records.iter();
+        keys.last
+            .extend(records.map(|one| (one.id.key(), one.offset)));
+        for (id, sent) in &history.sent {
+            if sent.place == partition.place && id.is_tombstone() {
+                let last = keys.deleted.entry(id.key()).or_insert(-1);
+                *last = sent.offset.unwrap_or(i64::MAX).max(*last);
+            }
+        }
+        Some(keys)
+    }
+
+    /// Whether a later record or a tombstone explains that the record `id` at `offset` is gone. An
+    /// earlier record of a deleted key must be gone, too.
+    fn is_superseded(&self, id: RecordId, offset: i64) -> bool {
+        let key = id.key();
+        match self.last.get(&key) {
+            Some(last) => *last > offset,
+            None => self.deleted.get(&key).is_some_and(|last| *last >= offset),
+        }
+    }
 }
 
 impl Judged<'_> {
-    /// Whether retention may have removed the record at `offset`.
-    fn may_be_gone(&self, offset: i64) -> bool {
-        self.topic.retention_bytes.is_some() && offset < self.partition.start
+    /// Whether retention or compaction may have removed the record `id` at `offset`.
+    fn may_be_gone(&self, id: RecordId, offset: i64) -> bool {
+        let is_old = self.topic.retention_bytes.is_some() && offset < self.partition.start;
+        is_old || (!self.by_offset.contains_key(&offset) && self.is_superseded(id, offset))
+    }
+
+    fn is_superseded(&self, id: RecordId, offset: i64) -> bool {
+        let keys = self.keys.as_ref();
+        keys.is_some_and(|keys| keys.is_superseded(id, offset))
+    }
+
+    /// A compacted partition has only records that were sent to it, at their acknowledged offsets.
+    fn unwritten(&self) -> Vec<String> {
+        let records = self.partition.records.iter();
+        let wrong = records.filter(|record| {
+            let sent = self.history.sent.get(&record.id);
+            let sent = sent.filter(|sent| sent.place == self.partition.place);
+            let is_written =
+                sent.is_some_and(|one| one.offset.is_none_or(|at| at == record.offset));
+            self.keys.is_some() && !is_written
+        });
+        let text = |one: &FinalRecord| format!("nobody has written {} at {}", one.id, one.offset);
+        wrong.map(text).collect()
     }
 
     /// Each acknowledged record is at its offset.
@@ -100,7 +162,7 @@ impl Judged<'_> {
                 continue;
             }
             match sent.offset {
-                Some(offset) if self.may_be_gone(offset) => {}
+                Some(offset) if self.may_be_gone(*id, offset) => {}
                 Some(offset) => match self.by_offset.get(&offset) {
                     Some(there) if there.id == *id => {}
                     there => found.push(format!(
@@ -109,6 +171,7 @@ impl Judged<'_> {
                     )),
                 },
                 None if ids.contains(id) || self.topic.retention_bytes.is_some() => {}
+                None if self.is_superseded(*id, 0) => {}
                 None => found.push(format!("record {id} was acknowledged and is missing")),
             }
         }
@@ -155,7 +218,7 @@ impl Judged<'_> {
             let there = self.by_offset.get(&read.offset);
             let is_there =
                 there.is_some_and(|one| (one.id, one.leader_epoch) == (read.id, read.leader_epoch));
-            (!is_there && !self.may_be_gone(read.offset)).then(|| {
+            (!is_there && !self.may_be_gone(read.id, read.offset)).then(|| {
                 let (id, offset) = (read.id, read.offset);
                 format!("a consumer has read {id} at offset {offset}, where {there:?} is")
             })
@@ -228,7 +291,8 @@ impl Judged<'_> {
                 is_its && read.time.end >= self.topic.created.start
             });
             let read: BTreeSet<i64> = reads.map(|read| read.offset).collect();
-            let mut skipped = (0..end).filter(|offset| !read.contains(offset));
+            let remains = |offset: &i64| self.keys.is_none() || self.by_offset.contains_key(offset);
+            let mut skipped = (0..end).filter(|offset| !read.contains(offset) && remains(offset));
             if let Some(offset) = skipped.find(|_| self.topic.retention_bytes.is_none()) {
                 found.push(format!(
                     "group {group} has committed {end}, but nobody in it has read {offset}"

@@ -1,7 +1,7 @@
 //! Creates topics, and removes and creates one of them again and again.
 
 use super::client::{Client, error};
-use super::history::{StreamRecorder, Topic};
+use super::history::{COMPACTED, StreamRecorder, Topic};
 use kafka::apis::{CREATE_TOPICS, DELETE_TOPICS, METADATA};
 use kafka::messages::admin::{
     ConfigValue, CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest,
@@ -17,6 +17,11 @@ use stream::ErrorCode;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Name of the topic that is removed and created again.
 const REPLACED: &str = "replaced";
+/// Settings of the compacted topic. Reading it at the end takes less time than tombstones stay.
+const COMPACTION: [(&str, &str); 2] = [
+    ("cleanup.policy", "compact"),
+    ("delete.retention.ms", "6000"),
+];
 
 pub struct Admin {
     pub client: Client,
@@ -37,6 +42,7 @@ impl Admin {
             ("single", 1, 1, None),
             (REPLACED, 1, self.replicas, None),
             ("short", 1, self.replicas, Some(retention)),
+            (COMPACTED, 1, self.replicas, None),
         ];
         for (name, partitions, replicas, retention) in topics {
             self.create((name, partitions, replicas), retention, &is_done)
@@ -62,16 +68,21 @@ impl Admin {
         retention_bytes: Option<u64>,
         is_done: &impl Fn() -> bool,
     ) {
-        let config = |bytes: u64| ConfigValue {
-            name: "retention.bytes".to_owned(),
-            value: Some(bytes.to_string()),
+        let config = |(name, value): (&str, &str)| ConfigValue {
+            name: name.to_owned(),
+            value: Some(value.to_owned()),
+        };
+        let configs = match retention_bytes {
+            Some(bytes) => vec![config(("retention.bytes", &bytes.to_string()))],
+            None if name == COMPACTED => COMPACTION.map(config).into(),
+            None => Vec::new(),
         };
         let request = CreateTopicsRequest {
             topics: vec![NewTopic {
                 name: name.to_owned(),
                 num_partitions: partitions,
                 replication_factor: replicas,
-                configs: retention_bytes.map(config).into_iter().collect(),
+                configs,
                 ..NewTopic::default()
             }],
             timeout_ms: 10_000,

@@ -142,11 +142,16 @@ impl Fetcher {
             let one = rest.split_to(header.bytes);
             self.bytes += one.len();
             batch::check(&one).map_err(|error| error.to_string())?;
+            // Compaction leaves gaps only within batches.
+            if header.base_offset > position.offset {
+                let (offset, expected) = (header.base_offset, position.offset);
+                return Err(format!("offset {offset} follows instead of {expected}"));
+            }
             for (offset, record) in decode(&one).map_err(|error| error.to_string())? {
                 if offset < position.offset {
                     continue;
                 }
-                if offset > position.offset {
+                if offset > position.offset && !place.is_compacted() {
                     let expected = position.offset;
                     return Err(format!("offset {offset} follows instead of {expected}"));
                 }
@@ -156,8 +161,7 @@ impl Fetcher {
                         "record {offset} is behind the high watermark {end}"
                     ));
                 }
-                let value = record.value.unwrap_or_default();
-                let id = RecordId::parse(&value).ok_or("nobody has written this record")?;
+                let id = RecordId::of(&record, place).ok_or("nobody has written this record")?;
                 self.recorder.edit().reads.push(Read {
                     group: self.group.clone(),
                     place: place.clone(),
@@ -169,6 +173,10 @@ impl Fetcher {
                 position.offset = offset + 1;
                 (position.since, position.epoch) = (now, header.leader_epoch);
                 count += 1;
+            }
+            if place.is_compacted() && header.next_offset() > position.offset {
+                position.offset = header.next_offset();
+                (position.since, position.epoch) = (now, header.leader_epoch);
             }
         }
         Ok(count)

@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use stream_log::records::Record;
+
+/// Name of the topic that keeps only the last record of each key.
+pub const COMPACTED: &str = "compacted";
 
 /// A partition of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,6 +22,10 @@ impl Place {
             topic: topic.to_owned(),
             partition,
         }
+    }
+
+    pub fn is_compacted(&self) -> bool {
+        self.topic == COMPACTED
     }
 }
 
@@ -39,6 +47,41 @@ impl RecordId {
     pub fn text(self, bytes: usize) -> String {
         let text = format!("{}-{}", self.producer, self.number);
         format!("{text:<bytes$}")
+    }
+
+    /// Its key in the compacted topic. Most records share a few keys; one in eight has its own.
+    pub fn key(self) -> String {
+        match self.number % 8 {
+            0 => self.text(0),
+            shared => shared.to_string(),
+        }
+    }
+
+    /// Whether it deletes its key in the compacted topic. Only two keys are ever deleted.
+    pub fn is_tombstone(self) -> bool {
+        matches!(self.number % 8, 2 | 3) && self.number.is_multiple_of(3)
+    }
+
+    /// The record for a partition. A tombstone has its id in a header.
+    pub fn record(self, place: &Place, value_bytes: usize, timestamp: i64) -> Record {
+        let mut record = Record {
+            timestamp,
+            key: place.is_compacted().then(|| self.key().into()),
+            value: Some(self.text(value_bytes).into()),
+            headers: Vec::new(),
+        };
+        if place.is_compacted() && self.is_tombstone() {
+            record.headers.push(("id".to_owned(), record.value.take()));
+        }
+        record
+    }
+
+    /// The id of a record; none if no producer writes such a record.
+    pub fn of(record: &Record, place: &Place) -> Option<RecordId> {
+        let in_header = || record.headers.first()?.1.as_ref();
+        let text = record.value.as_ref().or_else(in_header)?;
+        let id = RecordId::parse(text)?;
+        (id.record(place, text.len(), record.timestamp) == *record).then_some(id)
     }
 
     pub fn parse(value: &[u8]) -> Option<RecordId> {

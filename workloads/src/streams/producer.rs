@@ -2,7 +2,6 @@
 
 use super::client::{Client, error};
 use super::history::{Loss, Place, RecordId, Sent, StreamRecorder};
-use bytes::Bytes;
 use kafka::apis::{INIT_PRODUCER_ID, PRODUCE};
 use kafka::messages::records::{
     InitProducerIdRequest, InitProducerIdResponse, ProducePartition, ProduceRequest,
@@ -13,7 +12,7 @@ use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use stream::ErrorCode;
-use stream_log::records::{ProducerStamp, Record, encode};
+use stream_log::records::{ProducerStamp, encode};
 
 /// Requests that a producer has in flight for a partition. Brokers remember as many batches.
 const IN_FLIGHT_MAX: usize = 5;
@@ -183,11 +182,8 @@ impl Producer {
     fn request(&self, place: &Place, producer: i64, at: usize) -> ProduceRequest {
         let batch = &self.lines[place].waiting[at];
         let now_ms = i64::try_from(self.client.clock.wall_ms()).unwrap_or(i64::MAX);
-        let records = batch.ids.iter().map(|id| Record {
-            timestamp: now_ms,
-            value: Some(Bytes::from(id.text(self.value_bytes))),
-            ..Record::default()
-        });
+        let records = batch.ids.iter();
+        let records = records.map(|id| id.record(place, self.value_bytes, now_ms));
         let stamp = match producer {
             -1 => ProducerStamp::NONE,
             id => ProducerStamp {

@@ -1,7 +1,7 @@
 //! One test for each rule, with the history that breaks it.
 
 use super::*;
-use crate::streams::history::{Loss, Read, Sent};
+use crate::streams::history::{COMPACTED, Loss, Read, Sent};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -202,4 +202,42 @@ fn an_answer_that_records_are_gone_counts_as_a_loss() {
     assert_finds("records_lost", &history, partition(&[0, 1, 2]));
     history.topics[0].retention_bytes = Some(1);
     assert_eq!(streams(&history, &[partition(&[0, 1, 2])]), [""; 0]);
+}
+
+/// The rules that a compacted partition breaks. The records `written` were acknowledged from offset
+/// 0 on, and those at the offsets `kept` remain.
+fn compacted(written: &[u32], kept: &[i64], edit: impl Fn(&mut FinalPartition)) -> Vec<String> {
+    let place = Place::new(COMPACTED, 0);
+    let mut history = history();
+    history.topics[0].name = COMPACTED.to_owned();
+    let first = history.sent[&id(0)].clone();
+    let sent = (0..).zip(written).map(|(offset, number)| {
+        let mut sent = first.clone();
+        (sent.place, sent.offset) = (place.clone(), Some(offset));
+        (id(*number), sent)
+    });
+    history.sent = sent.collect();
+    let mut partition = partition(written);
+    partition.place = place;
+    partition.records.retain(|one| kept.contains(&one.offset));
+    edit(&mut partition);
+    let found = streams(&history, &[partition]);
+    let rules = found.iter().filter_map(|one| one.split(':').next());
+    rules.map(str::to_owned).collect()
+}
+
+#[test]
+fn compaction_may_remove_only_superseded_records() {
+    let check = |written: &[u32], kept: &[i64]| compacted(written, kept, |_| {});
+    // 1, 9 and 17 have the same key. 8 has its own.
+    let written = [1, 8, 9, 17];
+    assert!(check(&written, &[1, 3]).is_empty() && check(&written, &[0, 1, 2, 3]).is_empty());
+    assert_eq!(check(&written, &[3]), ["records_lost"]);
+    assert_eq!(check(&written, &[1, 2]), ["records_lost"]);
+    let moved = compacted(&written, &[1, 3], |one| one.records[1].offset = 4);
+    assert_eq!(moved, ["wrong_answers"]);
+    // 18 deletes the key of 2 and 26.
+    assert!(check(&[2, 18], &[]).is_empty() && check(&[2, 18], &[1]).is_empty());
+    assert_eq!(check(&[2, 18], &[0]), ["records_lost"]);
+    assert_eq!(check(&[2, 18, 26], &[]), ["records_lost"]);
 }
