@@ -77,7 +77,7 @@ impl<'h> Cluster<'h> {
         self.nodes[at].take().expect("it runs").stop().await;
     }
 
-    async fn restart(&mut self, at: usize) {
+    pub(crate) async fn restart(&mut self, at: usize) {
         let node = self.start_node(at).await;
         node.wait_until_running().await;
         self.nodes[at] = Some(node);
@@ -96,7 +96,7 @@ impl<'h> Cluster<'h> {
         self.nodes.iter().position(has_id)
     }
 
-    async fn create(&self, topic: &str, partitions: i32) {
+    pub(crate) async fn create(&self, topic: &str, partitions: i32) {
         self.create_with_replicas(topic, partitions, 3).await;
     }
 
@@ -129,7 +129,7 @@ impl<'h> Cluster<'h> {
     }
 
     /// Sends a request to the leader of the first partition until `is_done`.
-    async fn ask_leader<A: kafka::wire::Wire + std::fmt::Debug>(
+    pub(crate) async fn ask_leader<A: kafka::wire::Wire + std::fmt::Debug>(
         &self,
         (key, version): (i16, i16),
         topic: &str,
@@ -201,7 +201,7 @@ impl<'h> Cluster<'h> {
     }
 
     /// The group of the first partition.
-    fn group(&self, topic: &str) -> GroupId {
+    pub(crate) fn group(&self, topic: &str) -> GroupId {
         let fleet = self.any().running.handle.fleet();
         fleet.streams.topics.get(topic).unwrap().partitions[0]
     }
@@ -488,7 +488,7 @@ async fn a_new_topic_of_an_old_name_begins_anew() {
 }
 
 /// Small limits, so that a replica that misses some records needs a snapshot.
-fn small_log() -> Knobs {
+pub(crate) fn small_log() -> Knobs {
     Knobs {
         stream_segment_bytes: 50_000,
         stream_unsaved_bytes: 50_000,
@@ -630,6 +630,38 @@ async fn a_consumer_gets_the_records_that_are_damaged_on_the_leader() {
     assert_eq!(cluster.read("a").await[..2].len(), 2);
     cluster.wait_for_state(damaged).await;
     cluster.read_without_each_other(damaged).await;
+    cluster.stop_all().await;
+}
+
+/// Nobody reads from a follower.
+#[tokio::test]
+async fn the_scrubber_finds_and_repairs_damage_on_a_follower() {
+    let home = tempfile::tempdir().unwrap();
+    let knobs = Knobs {
+        stream_scrub_pause: Duration::from_millis(200),
+        ..small_log()
+    };
+    let cluster = Cluster::start(home.path(), knobs).await;
+    cluster.create("a", 1).await;
+    cluster.fill(10).await;
+    let leader = cluster.metadata("a").await.partitions[0].leader_id;
+    let follower = (cluster.with_id(leader).unwrap() + 1) % 3;
+    cluster.wait_for_state(follower).await;
+    let (name, group) = (&cluster.members[follower].name, cluster.group("a"));
+    let file = format!("{name}/groups/{}/partition/{:020}.log", group.0, 0);
+    let file = home.path().join(file);
+    let intact = std::fs::read(&file).unwrap();
+    let mut damaged = intact.clone();
+    damaged[30_000] ^= 1;
+    std::fs::write(&file, damaged).unwrap();
+    let clock = &cluster.any().env.clock;
+    let repairing = async {
+        while !std::fs::read(&file).is_ok_and(|bytes| bytes == intact) {
+            clock.sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let repaired = clock.timeout(PATIENCE, repairing).await;
+    repaired.expect("the follower gets the segment again");
     cluster.stop_all().await;
 }
 
