@@ -11,7 +11,7 @@ use std::env;
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed=order.ld");
-    let is = |name: &str, value: &str| env::var(name).is_ok_and(|said| said == value);
+    let is = |name: &str, value: &str| env::var(name).is_ok_and(|actual| actual == value);
     // lld, the default of Rust on Linux, and GNU ld support INSERT. Without optimization the order
     // has no effect.
     if is("CARGO_CFG_TARGET_OS", "linux") && is("PROFILE", "release") {

@@ -85,14 +85,14 @@ pub fn unregistered_scenarios(tree: &Tree) -> Vec<Finding> {
 /// `_` is a test function or a finding of a checker, a name with `-` a scenario or a planted bug.
 pub fn missing_evidence(path: &str, text: &str, tree: &Tree) -> Vec<Finding> {
     let sources = || tree.iter().filter(|(path, _)| path.ends_with(".rs"));
-    let said = |words: &[String]| {
+    let is_mentioned = |words: &[String]| {
         sources().any(|(_, source)| words.iter().any(|words| source.contains(words.as_str())))
     };
     let is_there = |name: &str| match name.contains('_') {
-        true => said(&[format!("fn {name}("), format!("\"{name}: ")]),
+        true => is_mentioned(&[format!("fn {name}("), format!("\"{name}: ")]),
         false => {
             tree.contains_key(&format!("scenarios/files/{name}.toml"))
-                || said(&[format!("name: \"{name}\"")])
+                || is_mentioned(&[format!("name: \"{name}\"")])
         }
     };
     let mut found = Vec::new();

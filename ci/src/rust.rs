@@ -72,13 +72,13 @@ pub fn knows_no_simulator(path: &str, code: &str) -> Vec<Finding> {
 
 /// Finds marks of unfinished work, also in comments, and macros of unfinished code.
 pub fn unfinished(path: &str, text: &str, code: &str) -> Vec<Finding> {
-    let marks = [
+    let markers = [
         concat!("FIX", "ME"),
         concat!("TO", "DO"),
         concat!("XX", "X"),
     ];
     let macros = ["dbg!", "todo!", "unimplemented!"];
-    let mut found = lines_with(path, text, &marks, "do it now, or create an issue");
+    let mut found = lines_with(path, text, &markers, "do it now, or create an issue");
     found.extend(lines_with(path, code, &macros, "no unfinished code"));
     found
 }

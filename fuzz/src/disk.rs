@@ -160,14 +160,14 @@ fn wal_files(source: &mut Source) -> bool {
         };
         fs::write(dir.path().join(name), bytes).expect("a temporary file");
     }
-    let told = wal::inspect(dir.path()).map(|inspection| inspection.verdict);
+    let verdict = wal::inspect(dir.path()).map(|inspection| inspection.verdict);
     let options = wal::Options::new(SEGMENT_BYTES);
     let Ok((log, first)) = Wal::open(dir.path(), options) else {
         return false;
     };
     drop(log);
     assert_eq!(
-        told.ok().as_ref(),
+        verdict.ok().as_ref(),
         Some(&first.verdict),
         "inspection and opening agree"
     );

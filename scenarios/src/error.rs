@@ -41,11 +41,11 @@ impl Error {
 
     /// Converts an error of the TOML reader.
     pub(crate) fn from_toml(error: &toml::de::Error, text: &str) -> Self {
-        let said = error.message();
+        let message = error.message();
         let span = error.span().unwrap_or(0..text.len());
-        let Some((what, word, known)) = wrong_name(said) else {
+        let Some((what, word, known)) = wrong_name(message) else {
             return Error {
-                message: said.to_owned(),
+                message: message.to_owned(),
                 position: Some(place(text, span.start)),
             };
         };
@@ -75,10 +75,10 @@ pub(crate) fn unknown_variant(word: &str, known: &[&str]) -> String {
 }
 
 /// Parses kind, word and known names from serde's message.
-fn wrong_name(said: &str) -> Option<(&'static str, &str, Vec<String>)> {
-    let (what, rest) = match said.strip_prefix("unknown field `") {
+fn wrong_name(message: &str) -> Option<(&'static str, &str, Vec<String>)> {
+    let (what, rest) = match message.strip_prefix("unknown field `") {
         Some(rest) => ("key", rest),
-        None => ("value", said.strip_prefix("unknown variant `")?),
+        None => ("value", message.strip_prefix("unknown variant `")?),
     };
     let (word, rest) = rest.split_once('`')?;
     let known = rest.split('`').skip(1).step_by(2).map(str::to_owned);
@@ -136,13 +136,13 @@ fn place(text: &str, at: usize) -> (usize, usize) {
 mod tests {
     use crate::Scenario;
 
-    fn said(text: &str) -> String {
+    fn error_of(text: &str) -> String {
         Scenario::parse(text).unwrap_err().to_string()
     }
 
     #[test]
     fn misspelt_key_is_reported_with_position_and_suggestion() {
-        let error = said("name = \"a\"\n[cluster]\nnodes = [3]\nprofils = [\"lan\"]\n");
+        let error = error_of("name = \"a\"\n[cluster]\nnodes = [3]\nprofils = [\"lan\"]\n");
         let right =
             "line 4, column 1: unknown key `profils`: did you mean `profiles`? Valid keys: nodes, ";
         assert!(error.starts_with(right), "{error}");
@@ -165,18 +165,18 @@ mod tests {
                 "line 4, column 16: unknown value `cras`: did you mean `crash`?",
             ),
         ] {
-            let error = said(&step(what));
+            let error = error_of(&step(what));
             assert!(error.starts_with(right), "{error}");
         }
     }
 
     #[test]
     fn other_errors_have_a_position() {
-        let error = said("[cluster]\nduration_s = \"long\"\n");
+        let error = error_of("[cluster]\nduration_s = \"long\"\n");
         assert_eq!(
             error,
             "line 2, column 14: expected a number, or two: [from, to]"
         );
-        assert!(said("name = \n").starts_with("line 1, column 8: "));
+        assert!(error_of("name = \n").starts_with("line 1, column 8: "));
     }
 }

@@ -74,11 +74,11 @@ fn agree(statuses: &[(String, Status)], nodes: usize) -> bool {
 
 /// Describes the state of nodes that do not agree.
 pub fn describe_disagreement(cluster: &Cluster) -> String {
-    let mut words = Vec::new();
+    let mut parts = Vec::new();
     for name in cluster.manager_names() {
         match cluster.handle(&name).map(|handle| handle.status()) {
-            None => words.push(format!("{name} is not running")),
-            Some(one) => words.push(format!(
+            None => parts.push(format!("{name} is not running")),
+            Some(one) => parts.push(format!(
                 "{name}: {:?}, {} in term {}, leader {}, applied {} of {}, log to {}, {} members",
                 one.condition,
                 one.role,
@@ -91,7 +91,7 @@ pub fn describe_disagreement(cluster: &Cluster) -> String {
             )),
         }
     }
-    words.join("; ")
+    parts.join("; ")
 }
 
 /// The log of all changes, and the final values, according to `name`.
@@ -205,7 +205,7 @@ pub fn check_tasks(
 pub fn check_expectations(
     scenario: &Scenario,
     happened: &FaultLog,
-    (notes, evidence): (&ClientHistory, &Evidence),
+    (history, evidence): (&ClientHistory, &Evidence),
     report: &mut Report,
     recorder: &Recorder,
 ) {
@@ -237,7 +237,7 @@ pub fn check_expectations(
                 measure if service_measures::MEASURES.contains(&measure) => {
                     evidence.compute(measure, of, span)
                 }
-                measure => compute(measure, span, notes, recorder),
+                measure => compute(measure, span, history, recorder),
             };
             let Some(value) = taken else {
                 continue;
@@ -284,15 +284,15 @@ fn slowest(
 fn compute(
     name: &str,
     span: Option<(Duration, Duration)>,
-    notes: &ClientHistory,
+    history: &ClientHistory,
     recorder: &Recorder,
 ) -> Option<f64> {
     assert!(MEASURES.contains(&name), "unknown measure '{name}'");
     let now = recorder.now();
-    recorder.read(|marks| {
+    recorder.read(|recorded| {
         let seen = RunObservations {
-            journal: marks.events,
-            acknowledged: &notes.acknowledged,
+            journal: recorded.events,
+            acknowledged: &history.acknowledged,
             now,
         };
         measure::compute(name, span, &seen)

@@ -521,14 +521,14 @@ impl NewProcess {
     /// Waits for its report.
     fn report(self) -> Result<Report> {
         // The verdict does not matter here; a process that did not run leaves no report.
-        let told = self.process.wait_with_output()?;
+        let output = self.process.wait_with_output()?;
         let text = std::fs::read_to_string(&self.file).unwrap_or_default();
         std::fs::remove_file(&self.file).ok();
         serde_json::from_str(text.lines().next().unwrap_or_default()).with_context(|| {
             format!(
                 "no report in {}: {}",
                 self.file.display(),
-                String::from_utf8_lossy(&told.stderr)
+                String::from_utf8_lossy(&output.stderr)
             )
         })
     }

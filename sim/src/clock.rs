@@ -175,9 +175,12 @@ impl State {
             self.wakers.push(None);
             self.wakers.len() - 1
         });
-        let seat = &mut self.wakers[place];
-        if !seat.as_ref().is_some_and(|old| old.will_wake(waker)) {
-            *seat = Some(waker.clone());
+        let stored_waker = &mut self.wakers[place];
+        if !stored_waker
+            .as_ref()
+            .is_some_and(|old| old.will_wake(waker))
+        {
+            *stored_waker = Some(waker.clone());
         }
         place
     }

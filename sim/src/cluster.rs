@@ -278,9 +278,9 @@ impl Cluster {
         let (exited, term) = (Arc::clone(&boot.exited), Arc::clone(&boot.sigterm));
         let token = Arc::clone(&boot.next_token);
         let init = move || {
-            let life = boot.clone().run();
+            let running = boot.clone().run();
             async move {
-                life.await;
+                running.await;
                 // As for managers: the supervisor decides when the node has ended.
                 std::future::pending::<()>().await;
             }

@@ -53,8 +53,8 @@ pub(crate) struct CoverageArgs {
 pub(crate) fn coverage(args: &CoverageArgs) -> Result<bool> {
     edges::share_map();
     let scenarios = crate::cli::scenarios_named(&args.scenario)?;
-    let dealt = schedule(&scenarios, args.seeds);
-    let jobs = dealt
+    let scheduled = schedule(&scenarios, args.seeds);
+    let jobs = scheduled
         .into_iter()
         .map(|(place, turn)| Job::new(&scenarios[place], 1 + turn, None));
     let mut runs = 0;

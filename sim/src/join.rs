@@ -63,8 +63,8 @@ impl JoinedManagers {
 }
 
 /// Starts a machine with a token that an operator creates. If the token is invalid, watches the
-/// machine for `patience`.
-pub async fn add_manager(cluster: &Cluster, shown: TokenKind, patience: Duration) {
+/// machine for `timeout`.
+pub async fn add_manager(cluster: &Cluster, shown: TokenKind, timeout: Duration) {
     if cluster.member_names().len() >= MEMBERS_MAX {
         return;
     }
@@ -86,7 +86,7 @@ pub async fn add_manager(cluster: &Cluster, shown: TokenKind, patience: Duration
     match shown {
         TokenKind::Valid => wait_for_vote(cluster, &name).await,
         TokenKind::Revoked | TokenKind::Worker | TokenKind::Unknown => {
-            watch_rejected(cluster, &name, patience).await;
+            watch_rejected(cluster, &name, timeout).await;
         }
     }
 }
@@ -159,14 +159,16 @@ async fn wait_for_vote(cluster: &Cluster, name: &str) {
 }
 
 /// Watches `name`, whose token is invalid, and then removes its machine.
-async fn watch_rejected(cluster: &Cluster, name: &str, patience: Duration) {
-    let end = cluster.recorder.now() + patience;
-    let mut told = false;
+async fn watch_rejected(cluster: &Cluster, name: &str, timeout: Duration) {
+    let end = cluster.recorder.now() + timeout;
+    let mut is_reported = false;
     while cluster.recorder.now() < end {
         let condition = cluster.handle(name).map(|handle| handle.status().condition);
         match condition {
-            Some(Condition::Starting { waiting_for }) if waiting_for.contains("token") && !told => {
-                told = true;
+            Some(Condition::Starting { waiting_for })
+                if waiting_for.contains("token") && !is_reported =>
+            {
+                is_reported = true;
                 cluster.recorder.sometimes("a token was refused");
                 let text = format!("waits for {waiting_for}");
                 cluster.recorder.log(name, Level::Story, text);

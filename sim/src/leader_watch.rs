@@ -60,7 +60,7 @@ pub async fn check_repeatedly(cluster: Cluster, founders: Vec<NodeId>, watch: Le
 impl WatchState {
     /// Makes one check; returns the failures.
     fn check(&mut self, cluster: &Cluster) -> Vec<String> {
-        let ids = cluster.recorder.read(|marks| marks.ids.clone());
+        let ids = cluster.recorder.read(|recorded| recorded.ids.clone());
         let mut wrong = self.read_events(cluster, &ids);
         let now = cluster.recorder.now();
         let names: BTreeMap<NodeId, String> = cluster
@@ -91,19 +91,19 @@ impl WatchState {
     /// Reads the events since the last check.
     fn read_events(&mut self, cluster: &Cluster, ids: &BTreeMap<String, NodeId>) -> Vec<String> {
         let mut wrong = Vec::new();
-        cluster.recorder.read(|marks| {
-            for mark in &marks.events[self.events_read..] {
-                let Some(id) = ids.get(&mark.place) else {
+        cluster.recorder.read(|recorded| {
+            for entry in &recorded.events[self.events_read..] {
+                let Some(id) = ids.get(&entry.place) else {
                     continue;
                 };
-                match &mark.event {
+                match &entry.event {
                     Event::MembershipChanged {
                         group: CONTROL_GROUP,
                         index,
                         voters,
                         ..
-                    } => self.checker.configuration_applied(mark.at, *id, *index, voters),
-                    Event::Poisoned { .. } if cluster.has_lying_disk(&mark.place) => {
+                    } => self.checker.configuration_applied(entry.at, *id, *index, voters),
+                    Event::Poisoned { .. } if cluster.has_lying_disk(&entry.place) => {
                         self.distrusted.insert(*id);
                     }
                     Event::Voted {
@@ -114,7 +114,7 @@ impl WatchState {
                     _ => {}
                 }
             }
-            self.events_read = marks.events.len();
+            self.events_read = recorded.events.len();
         });
         wrong
     }

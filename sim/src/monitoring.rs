@@ -110,23 +110,23 @@ impl Scrapes {
 
 /// Samples in promtool's notation: equal values are shortened, missing ones are `_`.
 fn values(samples: &[Sample]) -> String {
-    let mut words: Vec<String> = Vec::new();
+    let mut parts: Vec<String> = Vec::new();
     let mut next = 0;
     let mut rest = samples;
     while let Some(first) = rest.first() {
-        words.extend((next..first.interval).map(|_| "_".to_owned()));
+        parts.extend((next..first.interval).map(|_| "_".to_owned()));
         let follows = |(place, sample): (u32, &Sample)| {
             sample.value == first.value && sample.interval == first.interval + place
         };
         let equal = (0..).zip(rest).take_while(|one| follows(*one)).count();
-        words.push(match first.value {
+        parts.push(match first.value {
             Some(value) => format!("{value}+0x{}", equal - 1),
             None => "stale".to_owned(),
         });
         next = first.interval + u32::try_from(equal).unwrap_or(u32::MAX);
         rest = &rest[equal..];
     }
-    words.join(" ")
+    parts.join(" ")
 }
 
 /// Series and value of a line; none for a comment.

@@ -61,9 +61,11 @@ impl Host for Faults {
         let recorder = &self.cluster.recorder;
         match trigger {
             Trigger::VoterRemoved => {
-                recorder.read(|marks| marks.situations.voter_is_being_replaced())
+                recorder.read(|recorded| recorded.situations.voter_is_being_replaced())
             }
-            Trigger::LearnerAdded => recorder.read(|marks| marks.situations.learner_catches_up()),
+            Trigger::LearnerAdded => {
+                recorder.read(|recorded| recorded.situations.learner_catches_up())
+            }
             Trigger::ManagerAdmitted => self.cluster.is_manager_joining(),
         }
     }
@@ -250,12 +252,12 @@ impl Faults {
     }
 
     /// Marks `name` as faulty for `span`, and adds the fault to the timeline.
-    fn mark_fault(&self, name: &str, kind: FaultKind, span: Duration, words: &str) {
+    fn mark_fault(&self, name: &str, kind: FaultKind, span: Duration, text: &str) {
         let now = self.cluster.recorder.now();
         self.cluster.mark_faulty(name, now + span);
         self.cluster
             .recorder
-            .add_fault(name, kind, (now, now + span), words);
+            .add_fault(name, kind, (now, now + span), text);
     }
 
     /// Resolves the targets of a step against the current cluster.
@@ -340,7 +342,7 @@ impl Faults {
             format!("CUT {} ({})", text.join(" | "), flow_words(flow)),
         );
         self.cluster.recorder.sometimes("the network was cut");
-        let words = match flow {
+        let description = match flow {
             CutDirection::Symmetric => format!("cut: {}", text.join(" | ")),
             CutDirection::Outbound => {
                 format!("{} cannot send to {}", text[0], text[1..].join(", "))
@@ -349,7 +351,7 @@ impl Faults {
                 format!("{} cannot receive from {}", text[0], text[1..].join(", "))
             }
         };
-        self.mark_fault("net", FaultKind::Cut, span, &words);
+        self.mark_fault("net", FaultKind::Cut, span, &description);
         let network = &self.cluster.world.network;
         let mut blocked = Vec::new();
         for (place, side) in sides.iter().enumerate() {
@@ -429,9 +431,9 @@ impl Faults {
     async fn fill_tables(&self, names: Vec<String>, span: Duration) {
         let network = &self.cluster.world.network;
         for name in &names {
-            let words = "accepts no new connections: its connection table is full";
-            self.log(name, words.to_owned());
-            self.mark_fault(name, FaultKind::Cut, span, words);
+            let text = "accepts no new connections: its connection table is full";
+            self.log(name, text.to_owned());
+            self.mark_fault(name, FaultKind::Cut, span, text);
             self.cluster
                 .recorder
                 .sometimes("a connection table was full");

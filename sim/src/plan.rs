@@ -89,10 +89,10 @@ pub struct Plan {
 
 /// The root of all random streams of a run.
 pub fn root_seed(seed: u64) -> [u8; 32] {
-    let mut master = [0; 32];
-    master[..8].copy_from_slice(&seed.to_le_bytes());
-    master[8..16].copy_from_slice(b"seaworth");
-    master
+    let mut root = [0; 32];
+    root[..8].copy_from_slice(&seed.to_le_bytes());
+    root[8..16].copy_from_slice(b"seaworth");
+    root
 }
 
 impl Plan {
@@ -257,13 +257,13 @@ fn draw_knobs(scenario: &Scenario, rng: &mut ChaCha8Rng) -> Knobs {
 /// The knobs that differ from their defaults, as in scenario files: durations in milliseconds.
 pub(crate) fn fixed_knobs(knobs: &Knobs) -> BTreeMap<String, u64> {
     let all = |knobs: &Knobs| serde_json::to_value(knobs).unwrap_or_default();
-    let (drawn, shipped) = (all(knobs), all(&Knobs::default()));
+    let (drawn, defaults) = (all(knobs), all(&Knobs::default()));
     let number = |value: &serde_json::Value| match value.as_u64() {
         Some(number) => Some(number),
         None => Some(value["secs"].as_u64()? * 1_000 + value["nanos"].as_u64()? / 1_000_000),
     };
     let changed = drawn.as_object().into_iter().flatten();
-    let changed = changed.filter(|(name, value)| shipped[name.as_str()] != **value);
+    let changed = changed.filter(|(name, value)| defaults[name.as_str()] != **value);
     let changed = changed.filter_map(|(name, value)| Some((name.clone(), number(value)?)));
     changed.collect()
 }

@@ -107,13 +107,13 @@ fn virtual_now() -> Duration {
 /// The run, inside the simulation.
 async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> Report {
     madsim::task::spawn(simdisk::pump());
-    let notes = recorder.clone();
+    let net_recorder = recorder.clone();
     let trace: crate::net::NetTrace = Arc::new(move |_, note| {
-        notes.log("net", Level::Detail, format!("{note:?}"));
+        net_recorder.log("net", Level::Detail, format!("{note:?}"));
     });
     let (scenario, seed) = (&plan.scenario, plan.seed);
     let world = SimWorld::new(root_seed(seed), plan.net.clone(), trace, simdisk::take_debt);
-    let capture = recorder.read(|marks| marks.capture.cloned());
+    let capture = recorder.read(|recorded| recorded.capture.cloned());
     world.network.set_capture(capture);
     world.network.add_host(crate::operator::HOST);
     let profile = format!("{:?}", plan.profile).to_lowercase();
@@ -162,13 +162,13 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
 
 /// Proposes the plan's limits that all replicas share, unless they are the defaults.
 pub(crate) async fn set_limits(cluster: &Cluster) {
-    let (knobs, shipped) = (&cluster.plan.knobs, Knobs::default());
+    let (knobs, defaults) = (&cluster.plan.knobs, Knobs::default());
     let limits = Limits {
         sessions_max: knobs.sessions_max,
         history_revisions: knobs.history_revisions,
     };
     if (limits.sessions_max, limits.history_revisions)
-        == (shipped.sessions_max, shipped.history_revisions)
+        == (defaults.sessions_max, defaults.history_revisions)
     {
         return;
     }
@@ -220,7 +220,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     let founders = founders(&cluster.manager_names());
     let watch = leader_watch::check_repeatedly(cluster.clone(), founders, leader_watch.clone());
     let watch = madsim::task::spawn(watch);
-    let history_recorder = recorder.read(|marks| marks.clients.clone());
+    let history_recorder = recorder.read(|recorded| recorded.clients.clone());
     let done = Arc::new(AtomicBool::new(false));
     let clients = start_clients(plan, start, cluster, &history_recorder, &done);
     let watchers = start_watchers(plan, cluster, &history_recorder, &done);
@@ -352,13 +352,13 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     for watcher in watchers {
         watcher.abort();
     }
-    let notes = history_recorder.history();
+    let history = history_recorder.history();
     if converged.is_some() {
         // A store that failed on a full disk may report it only now: the supervisor restarts the
         // node.
-        if check_final_state(cluster, &notes, report).await.is_err() {
+        if check_final_state(cluster, &history, report).await.is_err() {
             checks::converge(cluster).await;
-            if let Err(why) = check_final_state(cluster, &notes, report).await {
+            if let Err(why) = check_final_state(cluster, &history, report).await {
                 recorder.fail(why);
             }
         }
@@ -374,36 +374,36 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     checks::check_expectations(
         &plan.scenario,
         &happened,
-        (&notes, &workers),
+        (&history, &workers),
         report,
         &recorder,
     );
-    report.operations = notes.operations.len() as u64;
-    report.acknowledged = notes.acknowledged.len() as u64;
-    report.errors = notes.errors.clone();
+    report.operations = history.operations.len() as u64;
+    report.acknowledged = history.acknowledged.len() as u64;
+    report.errors = history.errors.clone();
     report.labels = happened
         .labels
         .into_iter()
         .map(|(label, (begin, end))| (label, (micros(begin), micros(end))))
         .collect();
     report.timeline = recorder
-        .read(|marks| marks.timeline.cloned())
+        .read(|recorded| recorded.timeline.cloned())
         .map(|timeline| Timeline {
             start_us: micros(start),
             calm_us: micros(calm),
             end_us: micros(recorder.now()),
-            ..with_clients(timeline, &notes)
+            ..with_clients(timeline, &history)
         });
 }
 
 /// Adds to a timeline when clients got answers, and when not.
-fn with_clients(mut timeline: Timeline, notes: &workloads::clients::ClientHistory) -> Timeline {
-    timeline.acknowledged_us = notes
+fn with_clients(mut timeline: Timeline, history: &workloads::clients::ClientHistory) -> Timeline {
+    timeline.acknowledged_us = history
         .acknowledged
         .iter()
         .map(|(_, at)| at / 1_000)
         .collect();
-    for operation in &notes.operations {
+    for operation in &history.operations {
         match (&operation.output, operation.return_ns) {
             (Output::Unknown, _) => timeline.unknown_us.push(operation.call_ns / 1_000),
             (Output::Refused, Some(at)) => timeline.refused_us.push(at / 1_000),
@@ -416,7 +416,7 @@ fn with_clients(mut timeline: Timeline, notes: &workloads::clients::ClientHistor
 /// Checks everything that clients saw against the final state of the cluster.
 async fn check_final_state(
     cluster: &Cluster,
-    notes: &workloads::clients::ClientHistory,
+    client_history: &workloads::clients::ClientHistory,
     report: &mut Report,
 ) -> Result<(), String> {
     let recorder = &cluster.recorder;
@@ -429,7 +429,7 @@ async fn check_final_state(
     let compacted = statuses.map(|(_, one)| one.compacted_revision.0).max();
     let compacted = compacted.unwrap_or_default();
     let evidence = CheckInput {
-        notes,
+        client_history,
         log: &log,
         final_state: &finals,
         compacted,
@@ -499,7 +499,7 @@ fn start_clients(
                 let all = endpoints(&names);
                 let etcd =
                     (number > http_clients).then(|| etcd_clients::client(&env, &tasks, &names));
-                let lives: workloads::clients::StartCounts =
+                let start_counts: workloads::clients::StartCounts =
                     Arc::new(move |place| of.start_count(&names[place]));
                 let driver = Driver::new(
                     number,
@@ -508,7 +508,7 @@ fn start_clients(
                     all,
                     client_config,
                     clock,
-                    lives,
+                    start_counts,
                     recorder,
                 );
                 let until = || done.load(Ordering::Relaxed);
@@ -572,20 +572,20 @@ pub(crate) fn finish_report(report: &mut Report, recorder: &Recorder) {
 
 /// Copies what has been recorded so far.
 fn copy_recording(report: &mut Report, recorder: &Recorder) {
-    recorder.read(|marks| {
+    recorder.read(|recorded| {
         report
             .failures
-            .extend(marks.oracle.violations().iter().cloned());
-        report.failures.extend(marks.failures.iter().cloned());
-        report.probes = marks
+            .extend(recorded.oracle.violations().iter().cloned());
+        report.failures.extend(recorded.failures.iter().cloned());
+        report.probes = recorded
             .probes
             .iter()
             .map(|(name, count)| ((*name).to_owned(), *count))
             .collect();
-        report.hash = format!("{:016x}", marks.hash);
-        report.events = marks.count;
-        report.details = Details::of(marks);
-        report.lines = marks
+        report.hash = format!("{:016x}", recorded.hash);
+        report.events = recorded.count;
+        report.details = Details::of(recorded);
+        report.lines = recorded
             .lines
             .iter()
             .map(|line| EventLine {

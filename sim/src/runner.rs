@@ -222,11 +222,11 @@ fn child_main(job: &Job, place: usize, work: fn(&Job) -> Report, pipe: i32) -> !
     let bytes = serde_json::to_vec(&report).unwrap_or_default();
     // SAFETY: the writing end is ours alone.
     let mut pipe = unsafe { File::from_raw_fd(pipe) };
-    let told = pipe.write_all(&bytes).is_ok();
+    let is_written = pipe.write_all(&bytes).is_ok();
     drop(pipe);
     // SAFETY: exits immediately: threads of the simulated disk and leaked tasks must not run
     // destructors.
-    unsafe { libc::_exit(i32::from(!told)) }
+    unsafe { libc::_exit(i32::from(!is_written)) }
 }
 
 /// Lets the kernel end this process with SIGXCPU once it has used `limit` of processor time.
@@ -260,10 +260,10 @@ fn run_catching_panics(job: &Job, work: fn(&Job) -> Report) -> Report {
     }));
     let result = std::panic::catch_unwind(|| work(job));
     result.unwrap_or_else(|_| {
-        let words = PANIC.lock().ok().and_then(|mut place| place.take());
-        let words = words.unwrap_or_else(|| "panic without a message".to_owned());
+        let text = PANIC.lock().ok().and_then(|mut place| place.take());
+        let text = text.unwrap_or_else(|| "panic without a message".to_owned());
         let mut report =
-            Report::without_result(&job.scenario.name, job.seed, format!("panic: {words}"));
+            Report::without_result(&job.scenario.name, job.seed, format!("panic: {text}"));
         conclude_after_panic(&mut report);
         report
     })
@@ -333,8 +333,8 @@ fn finish(child: &Child) -> Report {
             ..report
         };
     }
-    let why = if let Some(words) = seccomp::violation(&child.bytes) {
-        words
+    let why = if let Some(text) = seccomp::violation(&child.bytes) {
+        text
     } else if libc::WIFSIGNALED(status) && libc::WTERMSIG(status) == libc::SIGXCPU {
         format!(
             "hung: still running after {:?} of processor time",

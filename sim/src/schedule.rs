@@ -13,18 +13,18 @@ fn turns_per_run(scenario: &Scenario, all: &[Scenario]) -> u64 {
 /// The first `runs` runs over `all`: the index of the scenario, and how often it came up before.
 pub fn schedule(all: &[Scenario], runs: u64) -> Vec<(usize, u64)> {
     let every: Vec<u64> = all.iter().map(|one| turns_per_run(one, all)).collect();
-    let mut dealt = Vec::new();
+    let mut scheduled = Vec::new();
     let mut turn = 0;
     let wanted = usize::try_from(runs).unwrap_or(usize::MAX);
-    while dealt.len() < wanted && !all.is_empty() {
+    while scheduled.len() < wanted && !all.is_empty() {
         // Long scenarios come last in their turns: a small sweep contains none.
         let mine = |place: &usize| (turn + 1) % every[*place] == 0;
         let come_up = (0..all.len()).filter(mine);
-        dealt.extend(come_up.map(|place| (place, turn / every[place])));
+        scheduled.extend(come_up.map(|place| (place, turn / every[place])));
         turn += 1;
     }
-    dealt.truncate(wanted);
-    dealt
+    scheduled.truncate(wanted);
+    scheduled
 }
 
 /// Number of seeds of `scenario` if one of ordinary length gets `seeds`: at least one, unless

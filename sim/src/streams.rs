@@ -30,7 +30,7 @@ use workloads::streams::client::Client;
 use workloads::streams::committed::CommittedReader;
 use workloads::streams::fetch::Fetcher;
 use workloads::streams::finish;
-use workloads::streams::history::{Place, RecordId, StreamRecorder};
+use workloads::streams::history::{RecordId, StreamRecorder, TopicPartition};
 use workloads::streams::member::Member;
 use workloads::streams::producer::Producer;
 use workloads::streams::transactional::{PARTITIONS, TOPIC, TransactionalProducer};
@@ -159,7 +159,7 @@ impl StreamClients {
         }
         let mut partitions = Vec::new();
         for number in 0..PARTITIONS {
-            let place = Place::new(TOPIC, number);
+            let place = TopicPartition::new(TOPIC, number);
             let (group, partition) = self
                 .group_of(&place)
                 .ok_or("the managers do not know the topic")?;
@@ -196,8 +196,8 @@ impl StreamClients {
     fn client(&self, host: &str) -> (Client, ChaCha8Rng) {
         self.cluster.world.network.add_host(host);
         let env = self.cluster.world.env(host, NoJournal);
-        let patience = Duration::from_secs(3);
-        let client = Client::new(&env, host.to_owned(), self.seeds.clone(), patience);
+        let timeout = Duration::from_secs(3);
+        let client = Client::new(&env, host.to_owned(), self.seeds.clone(), timeout);
         (client, env.rngs.stream("actions"))
     }
 
@@ -221,7 +221,7 @@ impl StreamClients {
         let (mut partitions, mut slowest) = (Vec::new(), Duration::ZERO);
         for topic in self.recorder.topics() {
             for partition in 0..topic.partitions {
-                let place = Place::new(&topic.name, partition);
+                let place = TopicPartition::new(&topic.name, partition);
                 let Some((group, partition)) = self.group_of(&place) else {
                     self.fail(format!(
                         "records_lost: {place}: the managers do not know it"
@@ -349,7 +349,7 @@ impl StreamClients {
     }
 
     /// The Raft group of a partition, and its replicas.
-    fn group_of(&self, place: &Place) -> Option<(GroupId, Partition)> {
+    fn group_of(&self, place: &TopicPartition) -> Option<(GroupId, Partition)> {
         let leader = self.cluster.leader()?;
         let fleet = self.cluster.handle(&leader)?.fleet();
         let topic = fleet.streams.topics.get(&place.topic)?;

@@ -147,7 +147,7 @@ impl Recorder {
         place: &str,
         kind: FaultKind,
         (from, to): (Duration, Duration),
-        words: impl Into<String>,
+        text: impl Into<String>,
     ) {
         let mut inner = self.lock();
         if inner.text_level.is_some() {
@@ -157,7 +157,7 @@ impl Recorder {
                 kind,
                 from_us,
                 to_us,
-                text: words.into(),
+                text: text.into(),
             };
             inner.timeline.fault_intervals.push(band);
         }
@@ -285,12 +285,12 @@ impl RecorderState {
     /// Adds a state change to the timeline.
     fn add_state_change(&mut self, at: Duration, place: &str, state: State) {
         if self.text_level.is_some() {
-            let moment = StateChange {
+            let change = StateChange {
                 at_us: micros(at),
                 place: place.to_owned(),
                 state,
             };
-            self.timeline.state_changes.push(moment);
+            self.timeline.state_changes.push(change);
         }
     }
 
@@ -384,8 +384,8 @@ impl NodeJournal {
             let text = format!("FAILED: {what}");
             self.recorder.log("checker", Level::Story, text);
         }
-        let wrongs = refused.into_iter().chain(forgot);
-        wrongs.for_each(|what| self.recorder.fail(what));
+        let violations = refused.into_iter().chain(forgot);
+        violations.for_each(|what| self.recorder.fail(what));
     }
 }
 

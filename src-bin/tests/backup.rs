@@ -18,7 +18,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 /// Timeout for a restarted cluster to respond, and for members to copy the state.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `seaworthy ARGS` against `servers`.
 fn run(servers: &[Server], args: &[&str]) -> Output {
@@ -55,7 +55,7 @@ fn text(path: &Path) -> &str {
 
 /// The value of a key, as soon as the cluster responds.
 fn value_of(servers: &[Server], key: &str) -> String {
-    until(PATIENCE, "the cluster responds", || {
+    until(WAIT_TIMEOUT, "the cluster responds", || {
         let output = run(servers, &["kv", "get", key, "--raw"]);
         let value = String::from_utf8(output.stdout).unwrap();
         output.status.success().then_some(value)
@@ -64,7 +64,7 @@ fn value_of(servers: &[Server], key: &str) -> String {
 
 /// Waits until the cluster has this number of voters.
 fn wait_for_voters(servers: &[Server], count: usize) {
-    until(PATIENCE, "all members are voters", || {
+    until(WAIT_TIMEOUT, "all members are voters", || {
         let cluster = servers[0].cluster()?;
         let learner = base::types::Role::Learner;
         let voters = cluster.members.iter().filter(|one| one.role != learner);
@@ -119,12 +119,15 @@ fn cluster_is_restored_after_the_loss_of_all_machines() {
         &servers,
         &["secret", "create", "db", "--from-literal", "swordfish"],
     );
-    let (_, told) = refused(&servers, &create);
-    assert!(told.contains("there is no recovery key"), "{told}");
+    let (_, message) = refused(&servers, &create);
+    assert!(message.contains("there is no recovery key"), "{message}");
     let key = json(&servers, &["backup", "key"]);
     fs::write(&key_file, key["recovery_key"].as_str().unwrap()).unwrap();
-    let (code, told) = refused(&servers, &["backup", "key"]);
-    assert!(code == 4 && told.contains("--replace"), "{code} {told}");
+    let (code, message) = refused(&servers, &["backup", "key"]);
+    assert!(
+        code == 4 && message.contains("--replace"),
+        "{code} {message}"
+    );
 
     json(&servers, &["key", "create", "ci", "--grant", "read"]);
     let made = json(&servers, &create);
@@ -152,20 +155,20 @@ fn cluster_is_restored_after_the_loss_of_all_machines() {
     let config = servers[0].home.join("node.toml");
     let restore = ["backup", "restore", "--config", text(&config)];
     let restore = [&restore[..], &from].concat();
-    let (code, told) = refused(&[], &restore);
+    let (code, message) = refused(&[], &restore);
     assert!(
-        code == 2 && told.contains("only the recovery key opens"),
-        "{told}"
+        code == 2 && message.contains("only the recovery key opens"),
+        "{message}"
     );
     let wrong = home.path().join("wrong");
     let other =
         secrets::recovery::RecoveryKey::generate(&mut rt::Rngs::from_seed([1; 32]).stream("x"));
     fs::write(&wrong, &**other.to_text()).unwrap();
-    let (_, told) = refused(
+    let (_, message) = refused(
         &[],
         &[&restore[..], &["--recovery-key-file", text(&wrong)]].concat(),
     );
-    assert!(told.contains("does not open the backup"), "{told}");
+    assert!(message.contains("does not open the backup"), "{message}");
     let restored = json(&[], &[&restore[..], &with_key].concat());
     assert_eq!(
         (&restored["keys"], &restored["secrets_readable"]),
@@ -174,15 +177,15 @@ fn cluster_is_restored_after_the_loss_of_all_machines() {
     assert_eq!(restored["auth"], "off", "{restored}");
     let keys = restored["api_keys"].as_array().unwrap();
     assert_eq!(keys.len(), 1, "keys that may have been revoked later");
-    let (_, told) = refused(&[], &[&restore[..], &with_key].concat());
-    assert!(told.contains("move it away first"), "{told}");
+    let (_, message) = refused(&[], &[&restore[..], &with_key].concat());
+    assert!(message.contains("move it away first"), "{message}");
     // An older backup is not used silently when the newest one is damaged.
     let name = made["name"].as_str().unwrap().replace("-0000", "-0009");
     fs::write(storage.join(&name), "half").unwrap();
-    let (code, told) = refused(&[], &[&["backup", "verify"], &from[..]].concat());
-    assert!(code == 7 && told.contains(&name), "{code} {told}");
-    let (_, told) = refused(&[], &[&restore[..], &with_key].concat());
-    assert!(told.contains("is damaged"), "{told}");
+    let (code, message) = refused(&[], &[&["backup", "verify"], &from[..]].concat());
+    assert!(code == 7 && message.contains(&name), "{code} {message}");
+    let (_, message) = refused(&[], &[&restore[..], &with_key].concat());
+    assert!(message.contains("is damaged"), "{message}");
 
     servers[0].start();
     assert_eq!(value_of(&servers[..1], "a"), "before");
@@ -287,8 +290,11 @@ fn lost_majority_is_recovered_from_the_best_log() {
     let one = [&recover[..], &[text(&dirs[lagging])]].concat();
     let compared = json(&[], &one);
     assert_eq!(compared["majority"], false, "{compared}");
-    let (code, told) = refused(&[], &[&one[..], &["--yes"]].concat());
-    assert!(code == 7 && told.contains("--accept-loss"), "{code} {told}");
+    let (code, message) = refused(&[], &[&one[..], &["--yes"]].concat());
+    assert!(
+        code == 7 && message.contains("--accept-loss"),
+        "{code} {message}"
+    );
     assert!(!moved.join("wal").exists());
     let two = [
         &recover[..],
@@ -339,8 +345,11 @@ fn archived_log_restores_any_moment_after_a_backup() {
     let restore = [&restore[..], &from].concat();
     let entry = second["last_entry"].to_string();
     let beyond = (last["last_entry"].as_u64().unwrap() + 1).to_string();
-    let (_, told) = refused(&[], &[&restore[..], &["--to-entry", &beyond]].concat());
-    assert!(told.contains("the archived log ends with entry"), "{told}");
+    let (_, message) = refused(&[], &[&restore[..], &["--to-entry", &beyond]].concat());
+    assert!(
+        message.contains("the archived log ends with entry"),
+        "{message}"
+    );
     let restored = json(&[], &[&restore[..], &["--to-entry", &entry]].concat());
     assert_eq!(restored["restored_from"]["index"], second["last_entry"]);
     servers[0].start();

@@ -20,7 +20,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// Timeout of every wait.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The command line of an operator.
 struct Operator {
@@ -60,7 +60,7 @@ impl Operator {
     /// Repeats a command until it succeeds.
     fn eventually(&self, line: &str) -> Value {
         let mut last = String::new();
-        until(PATIENCE, line, || match self.run(line) {
+        until(WAIT_TIMEOUT, line, || match self.run(line) {
             Ok(answer) => Some(answer),
             Err(error) => {
                 if error != last {
@@ -139,7 +139,7 @@ fn start(home: &Path, line: &str) -> Child {
 
 /// The running tasks of a service, once there are `count`: their ids and when they were created.
 fn tasks(operator: &Operator, count: usize) -> Vec<Value> {
-    until(PATIENCE, "running tasks", || {
+    until(WAIT_TIMEOUT, "running tasks", || {
         let answer = match operator.run("service ps web") {
             // A removed service is gone as soon as its tasks have ended.
             Err(error) if count == 0 && error.contains("not found") => return Some(Vec::new()),
@@ -239,7 +239,7 @@ fn cluster_moves_to_required_without_a_restart_of_a_task() {
     let after = operator.eventually("cluster auth")["authority"].clone();
     assert_ne!(before, after);
     operator.set("SEAWORTHY_AUTHORITY", &after);
-    until(PATIENCE, "the end of the rotation", || {
+    until(WAIT_TIMEOUT, "the end of the rotation", || {
         let events = operator.run("events --limit 100").ok()?.to_string();
         events.contains("authority.retired").then_some(())
     });
@@ -291,7 +291,7 @@ fn check_certificates(operator: &Operator, servers: &[Server], worker: &Worker) 
     let answer = openssl(worker.http, &holder, "GET", "/v1/tasks", "");
     assert!(answer.contains("only managers may read"), "{answer}");
     operator.eventually("node rm --force w1");
-    until(PATIENCE, "a refusal of the removed worker", || {
+    until(WAIT_TIMEOUT, "a refusal of the removed worker", || {
         let answer = openssl(manager, &holder, "POST", path, &heartbeat(id));
         answer
             .contains("was removed from this cluster")
@@ -312,7 +312,7 @@ fn new_cluster_is_closed_from_the_beginning_and_opened_on_a_managers_host() {
     servers.iter_mut().for_each(Server::start);
     let mut operator = Operator::new(&servers);
     let until_up = |operator: &Operator| {
-        until(PATIENCE, "a refusal", || {
+        until(WAIT_TIMEOUT, "a refusal", || {
             let error = operator.run("kv put a 1").unwrap_err();
             error.contains("the right `operate").then_some(())
         });
@@ -329,7 +329,7 @@ fn new_cluster_is_closed_from_the_beginning_and_opened_on_a_managers_host() {
 
     let token = operator.eventually("cluster token");
     let worker = Worker::start(dir.path(), &servers, "w1", &token);
-    until(PATIENCE, "a ready worker", || {
+    until(WAIT_TIMEOUT, "a ready worker", || {
         let nodes = operator.run("node ls").ok()?.to_string();
         nodes.contains("w1").then_some(())
     });
@@ -359,7 +359,7 @@ fn new_cluster_is_closed_from_the_beginning_and_opened_on_a_managers_host() {
     };
     server.start();
     servers.push(server);
-    until(PATIENCE, "a fourth voter", || {
+    until(WAIT_TIMEOUT, "a fourth voter", || {
         let members = operator.run("cluster members").ok()?.to_string();
         (members.matches("\"n3\"").count() > 0 && !members.contains("learner")).then_some(())
     });

@@ -70,7 +70,7 @@ impl Drop for Program {
 }
 
 /// The command lines of the processes, for a message.
-fn told(names: &[Name]) -> Vec<String> {
+fn describe_all(names: &[Name]) -> Vec<String> {
     let line = |(pid, _): &Name| fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let lines = names.iter().map(line);
     lines
@@ -81,7 +81,7 @@ fn told(names: &[Name]) -> Vec<String> {
 /// Kills a program and checks that all its descendants end soon.
 fn all_end_with(program: Program, least: usize) {
     let began: Vec<Name> = descendants(program.0.id()).into_iter().collect();
-    assert!(began.len() >= least, "{:?}", told(&began));
+    assert!(began.len() >= least, "{:?}", describe_all(&began));
     drop(program);
     let begun = Instant::now();
     loop {
@@ -93,14 +93,18 @@ fn all_end_with(program: Program, least: usize) {
         if left.is_empty() {
             return;
         }
-        assert!(begun.elapsed() < SOON, "left behind: {:?}", told(&left));
+        assert!(
+            begun.elapsed() < SOON,
+            "left behind: {:?}",
+            describe_all(&left)
+        );
         thread::sleep(Duration::from_millis(50));
     }
 }
 
-fn seaworthy(words: &[&str], endpoint: &str) -> bool {
+fn seaworthy(args: &[&str], endpoint: &str) -> bool {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seaworthy"));
-    command.args(["--endpoints", endpoint]).args(words);
+    command.args(["--endpoints", endpoint]).args(args);
     let ran = command.env_clear().stdin(Stdio::null()).output().unwrap();
     ran.status.success()
 }

@@ -22,7 +22,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// Timeout for everything that is normally quick.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The program under test.
 const PRODUCT: &str = env!("CARGO_BIN_EXE_seaworthy");
@@ -162,7 +162,7 @@ fn stopping_a_run_stops_its_processes() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let home = until(PATIENCE, "a home with logs", || {
+    let home = until(WAIT_TIMEOUT, "a home with logs", || {
         let homes = fs::read_dir(dir.path())
             .unwrap()
             .map(|entry| entry.unwrap().path());
@@ -182,7 +182,7 @@ fn stopping_a_run_stops_its_processes() {
     };
     let all = ["n1", "n2", "n3"].map(address);
     for address in all {
-        until(PATIENCE, "a node that listens", || {
+        until(WAIT_TIMEOUT, "a node that listens", || {
             TcpStream::connect(address).ok()
         });
     }

@@ -23,7 +23,7 @@ use std::thread;
 use std::time::Duration;
 
 /// Timeout of every wait.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A node: its configuration, its log, and its process while it runs.
 struct Node {
@@ -72,7 +72,9 @@ impl Node {
     /// Waits for the process to end and returns its exit code.
     fn exit(&mut self) -> i32 {
         let mut child = self.child.take().unwrap();
-        let code = until(PATIENCE, "the process ends", || child.try_wait().unwrap());
+        let code = until(WAIT_TIMEOUT, "the process ends", || {
+            child.try_wait().unwrap()
+        });
         code.code().expect("no signal ended it")
     }
 
@@ -80,8 +82,10 @@ impl Node {
         fs::read_to_string(self.home.join("log")).unwrap_or_default()
     }
 
-    fn says(&self, words: &str) {
-        until(PATIENCE, words, || self.log().contains(words).then_some(()));
+    fn wait_for_log(&self, text: &str) {
+        until(WAIT_TIMEOUT, text, || {
+            self.log().contains(text).then_some(())
+        });
     }
 }
 
@@ -114,7 +118,7 @@ fn ask(endpoints: &str, line: &[&str]) -> (i32, Value) {
 
 /// Repeats a command until it succeeds.
 fn done(endpoints: &str, line: &[&str]) -> Value {
-    until(PATIENCE, &line.join(" "), || {
+    until(WAIT_TIMEOUT, &line.join(" "), || {
         let (code, answer) = ask(endpoints, line);
         (code == 0).then_some(answer)
     })
@@ -135,7 +139,7 @@ fn signals_take_a_snapshot_and_stop_gracefully() {
     let dir = tempfile::tempdir().unwrap();
     let (mut node, endpoint) = alone(dir.path());
     node.signal("USR1");
-    node.says("SIGUSR1: snapshot is durable index=");
+    node.wait_for_log("SIGUSR1: snapshot is durable index=");
     node.signal("TERM");
     assert_eq!(node.exit(), 0);
     node.start();
@@ -241,7 +245,7 @@ fn node_with_a_lost_disk_rejoins_despite_an_old_snapshot() {
     nodes[lost].kill();
     fs::remove_dir_all(nodes[lost].home.join("data")).unwrap();
     nodes[lost].start();
-    until(PATIENCE, "three voters, one of them new", || {
+    until(WAIT_TIMEOUT, "three voters, one of them new", || {
         let (_, info) = ask(&all, &["cluster", "info"]);
         let members = info["members"].as_array()?.clone();
         let is_voter = |one: &Value| one["role"] == "leader" || one["role"] == "follower";
@@ -279,19 +283,21 @@ fn manager_joins_with_a_token_and_a_dead_one_is_removed() {
         (&workers, "is for workers"),
     ] {
         let token = made["token"].as_str().unwrap();
-        let mut stranger = newcomer(
+        let mut outsider = newcomer(
             dir.path(),
             [&addresses[6], &addresses[7]],
             &addresses,
             token,
         );
-        stranger.start();
-        until(PATIENCE, why, || stranger.log().contains(why).then_some(()));
+        outsider.start();
+        until(WAIT_TIMEOUT, why, || {
+            outsider.log().contains(why).then_some(())
+        });
         let (_, health) = ask(&format!("http://{}", addresses[6]), &["cluster", "health"]);
         assert!(health.to_string().contains(why), "{health}");
-        assert!(!(stranger.log() + &health.to_string()).contains(token));
-        stranger.kill();
-        fs::remove_dir_all(&stranger.home).unwrap();
+        assert!(!(outsider.log() + &health.to_string()).contains(token));
+        outsider.kill();
+        fs::remove_dir_all(&outsider.home).unwrap();
     }
     let made = done(&all, &create);
     let token = made["token"].as_str().unwrap();
@@ -303,7 +309,7 @@ fn manager_joins_with_a_token_and_a_dead_one_is_removed() {
     );
     fourth.start();
     let voters = |many: usize| {
-        until(PATIENCE, &format!("{many} voters"), || {
+        until(WAIT_TIMEOUT, &format!("{many} voters"), || {
             let (_, info) = ask(&all, &["cluster", "info"]);
             let members = info["members"].as_array()?.clone();
             let is_voter = |one: &Value| one["role"] == "leader" || one["role"] == "follower";
@@ -340,7 +346,7 @@ fn managers_without_logs_create_no_new_cluster_and_recover_with_a_majority() {
     assert_eq!(created["by"], serde_json::json!(["n0", "n1", "n2"]));
     // The third node may be slower than a write that needs two.
     for node in &nodes {
-        node.says("created a new, empty cluster");
+        node.wait_for_log("created a new, empty cluster");
     }
     nodes.iter_mut().for_each(Node::kill);
     for node in &nodes {
@@ -350,16 +356,16 @@ fn managers_without_logs_create_no_new_cluster_and_recover_with_a_majority() {
         nodes.iter_mut().for_each(Node::start);
         for endpoint in &endpoints {
             until(
-                PATIENCE,
+                WAIT_TIMEOUT,
                 "each node reports the loss and what to do",
                 || {
-                    let told = ask(endpoint, &["cluster", "health"]).1.to_string();
+                    let answer = ask(endpoint, &["cluster", "health"]).1.to_string();
                     let words = [
                         "the log of this member is missing",
                         "a new cluster is not created",
                         "put back the data directories of a majority",
                     ];
-                    words.iter().all(|one| told.contains(one)).then_some(())
+                    words.iter().all(|one| answer.contains(one)).then_some(())
                 },
             );
         }
@@ -371,15 +377,15 @@ fn managers_without_logs_create_no_new_cluster_and_recover_with_a_majority() {
     }
     nodes.iter_mut().for_each(Node::start);
     assert_eq!(done(&all, &["kv", "get", "a"])["value"], "1");
-    until(PATIENCE, "n0 is a voter under a new id", || {
+    until(WAIT_TIMEOUT, "n0 is a voter under a new id", || {
         let (_, info) = ask(&all, &["cluster", "info"]);
         let members = info["members"].as_array()?.clone();
         let new = members.iter().find(|one| one["id"] == 4)?;
         (members.len() == 3 && new["name"] == "n0" && new["role"] != "learner").then_some(())
     });
     // It learned from the others how the cluster was created.
-    let told = &done(&endpoints[0], &["cluster", "info"])["created"];
-    assert_eq!(told["by"], created["by"]);
+    let answer = &done(&endpoints[0], &["cluster", "info"])["created"];
+    assert_eq!(answer["by"], created["by"]);
 }
 
 #[test]
@@ -388,7 +394,7 @@ fn recreated_cluster_reports_that_it_is_new() {
     let (mut node, endpoint) = alone(dir.path());
     let info = |endpoint: &str| {
         until(
-            PATIENCE,
+            WAIT_TIMEOUT,
             "the node knows when its cluster was created",
             || {
                 let (_, info) = ask(endpoint, &["cluster", "info"]);
@@ -404,8 +410,8 @@ fn recreated_cluster_reports_that_it_is_new() {
     assert_ne!(before["cluster_id"], after["cluster_id"]);
     let at = |info: &Value| info["created"]["at_ms"].as_u64().unwrap();
     assert!(at(&after) > at(&before));
-    let told = node.log().matches("created a new, empty cluster").count();
-    assert_eq!(told, 2, "{}", node.log());
+    let count = node.log().matches("created a new, empty cluster").count();
+    assert_eq!(count, 2, "{}", node.log());
     let health = ask(&endpoint, &["cluster", "health"]).1.to_string();
     assert!(health.contains("at_ms"), "{health}");
 }
@@ -428,7 +434,7 @@ fn second_node_with_a_members_name_does_not_replace_it() {
     let twins = dir.path().join("twins");
     let mut twin = Node::new(&twins, &name, &addresses[6], &addresses[7], &joins);
     twin.start();
-    twin.says("does not respond and has the address");
+    twin.wait_for_log("does not respond and has the address");
     twin.kill();
     fs::remove_dir_all(&twin.home).unwrap();
     // This one has a copy of the member's whole configuration.
@@ -442,7 +448,7 @@ fn second_node_with_a_members_name_does_not_replace_it() {
     twin.start();
     thread::sleep(Duration::from_secs(5));
     nodes[away].start();
-    until(PATIENCE, "the member is back", || {
+    until(WAIT_TIMEOUT, "the member is back", || {
         let (_, info) = ask(&all, &["cluster", "info"]);
         let mut members = info["members"].as_array()?.iter();
         let own = members.find(|one| one["id"] == away + 1)?;
@@ -450,7 +456,7 @@ fn second_node_with_a_members_name_does_not_replace_it() {
     });
     done(&all, &["kv", "put", "a", "2"]);
     let own = format!("http://{}", addresses[away]);
-    until(PATIENCE, "the member has the new value", || {
+    until(WAIT_TIMEOUT, "the member has the new value", || {
         let (_, found) = ask(&own, &["kv", "get", "a", "--consistency", "local"]);
         (found["value"] == "2").then_some(())
     });
@@ -463,11 +469,11 @@ fn manager_files_are_private() {
         let mut found = Vec::new();
         for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
-            let told = fs::symlink_metadata(&path).unwrap();
-            if told.is_dir() {
+            let metadata = fs::symlink_metadata(&path).unwrap();
+            if metadata.is_dir() {
                 found.extend(open(&path));
             }
-            found.extend((told.permissions().mode() & 0o077 != 0).then_some(path));
+            found.extend((metadata.permissions().mode() & 0o077 != 0).then_some(path));
         }
         found
     }

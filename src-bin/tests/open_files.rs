@@ -73,8 +73,8 @@ fn many_connections_leave_descriptors_for_the_log() {
     whole(&servers);
     let all: Vec<SocketAddr> = servers.iter().map(|one| one.http).collect();
     let mut writer = BufReader::new(TcpStream::connect(all[0]).unwrap());
-    let patience = Some(Duration::from_secs(20));
-    writer.get_ref().set_read_timeout(patience).unwrap();
+    let timeout = Some(Duration::from_secs(20));
+    writer.get_ref().set_read_timeout(timeout).unwrap();
     let (bytes, count) = VALUE;
     let value = vec![b'x'; bytes];
     // The server closes these idle connections after ten seconds, which is longer than the writes

@@ -21,7 +21,7 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 /// Timeout of every wait.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The user id of `nobody`.
 const NOBODY: u32 = 65_534;
 /// Soft limit of open files of the workers.
@@ -138,7 +138,7 @@ impl Worker {
     /// Sends a signal and waits until the worker has ended.
     fn end(&mut self, signal: &str) {
         kill(&self.child.id().to_string(), signal);
-        let ended = until(PATIENCE, "the worker's end", || {
+        let ended = until(WAIT_TIMEOUT, "the worker's end", || {
             self.child.try_wait().unwrap()
         });
         assert!(signal == "KILL" || ended.success(), "{ended:?}");
@@ -213,7 +213,7 @@ fn kill(pid: &str, signal: &str) {
     ); // It may have ended.
 }
 
-fn lives(pid: &str) -> bool {
+fn is_alive(pid: &str) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
     stat.is_ok_and(|stat| !stat.contains(") Z "))
 }
@@ -239,8 +239,8 @@ fn check_task_with_changed_title(rights: Rights) {
         &servers,
         &json!({ "name": "web", "command": ["sh", "-c", TITLED], "stop_grace_ms": 500 }),
     );
-    let first = until(PATIENCE, "the task", || worker.task());
-    let child = until(PATIENCE, "its child", || worker.file("child"));
+    let first = until(WAIT_TIMEOUT, "the task", || worker.task());
+    let child = until(WAIT_TIMEOUT, "its child", || worker.file("child"));
     assert_eq!(
         worker.file("limit"),
         Some(OPEN_FILES.to_string()),
@@ -248,15 +248,15 @@ fn check_task_with_changed_title(rights: Rights) {
     );
     worker.end("KILL");
     worker.start_again();
-    let again = until(PATIENCE, "the same task", || worker.task());
+    let again = until(WAIT_TIMEOUT, "the same task", || worker.task());
     assert_eq!(first, again, "a healthy task is not restarted");
-    assert!(lives(&child));
+    assert!(is_alive(&child));
     let _: Value = ask(servers[0].http, "DELETE", "/v1/services/web", "").unwrap();
-    until(PATIENCE, "no task", || {
+    until(WAIT_TIMEOUT, "no task", || {
         let answer: Value = ask(worker.http, "GET", "/v1/tasks", "").ok()?;
         answer["tasks"].as_array()?.is_empty().then_some(())
     });
-    assert!(!lives(first.0.split('.').next().unwrap()) && !lives(&child));
+    assert!(!is_alive(first.0.split('.').next().unwrap()) && !is_alive(&child));
 }
 
 #[test]
@@ -289,11 +289,11 @@ fn quit_stops_a_worker_with_its_tasks() {
         "trap 'echo flushed >>ends; exit 0' TERM; echo up >>ends; while :; do sleep 0.1; done";
     let spec = json!({ "name": "web", "command": ["sh", "-c", script] });
     create(&servers, &spec);
-    let (process, _) = until(PATIENCE, "the task", || worker.task());
-    until(PATIENCE, "its first output", || worker.file("ends"));
+    let (process, _) = until(WAIT_TIMEOUT, "the task", || worker.task());
+    until(WAIT_TIMEOUT, "its first output", || worker.file("ends"));
     worker.end("QUIT");
     assert_eq!(worker.file("ends").unwrap(), "up\nflushed");
-    assert!(!lives(process.split('.').next().unwrap()));
+    assert!(!is_alive(process.split('.').next().unwrap()));
 }
 
 #[test]
@@ -311,15 +311,15 @@ fn stopping_a_worker_gives_databases_their_grace_period() {
             "volumes": [{ "volume": "data", "target": "/data" }],
         }),
     );
-    let first = until(PATIENCE, "the database", || worker.task());
-    until(PATIENCE, "its first output", || worker.file("ends"));
+    let first = until(WAIT_TIMEOUT, "the database", || worker.task());
+    until(WAIT_TIMEOUT, "its first output", || worker.file("ends"));
     worker.end("TERM");
     assert_eq!(worker.file("ends").unwrap(), "up\nflushed");
-    assert!(!lives(first.0.split('.').next().unwrap()));
+    assert!(!is_alive(first.0.split('.').next().unwrap()));
     worker.start_again();
-    let (_, attempts) = until(PATIENCE, "the database again", || worker.task());
+    let (_, attempts) = until(WAIT_TIMEOUT, "the database again", || worker.task());
     assert_eq!(attempts, 2, "the same task, where its volume is");
-    until(PATIENCE, "its output", || {
+    until(WAIT_TIMEOUT, "its output", || {
         worker.file("ends").filter(|text| text == "up\nflushed\nup")
     });
     // The worker's files are private.
@@ -343,7 +343,7 @@ fn worker_without_free_descriptors_keeps_its_tasks() {
         &servers,
         &json!({ "name": "web", "replicas": TASKS, "command": ["sleep", "1000"] }),
     );
-    let first = until(PATIENCE, "all tasks", || worker.tasks(TASKS));
+    let first = until(WAIT_TIMEOUT, "all tasks", || worker.tasks(TASKS));
     let held = std::fs::read_dir(format!("/proc/{}/fd", worker.child.id()))
         .unwrap()
         .count();
@@ -357,7 +357,7 @@ fn worker_without_free_descriptors_keeps_its_tasks() {
     );
     let ended: Vec<_> = first
         .iter()
-        .filter(|one| !lives(one.split('.').next().unwrap()))
+        .filter(|one| !is_alive(one.split('.').next().unwrap()))
         .collect();
     assert!(
         ended.is_empty(),
@@ -366,7 +366,7 @@ fn worker_without_free_descriptors_keeps_its_tasks() {
     );
     worker.end("KILL");
     worker.start_again();
-    let again = until(PATIENCE, "the same tasks", || worker.tasks(TASKS));
+    let again = until(WAIT_TIMEOUT, "the same tasks", || worker.tasks(TASKS));
     for one in &again {
         kill(one.split('.').next().unwrap(), "KILL");
     }

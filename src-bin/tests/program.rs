@@ -20,10 +20,10 @@ fn program(line: &str) -> Command {
 }
 
 fn run(line: &str) -> (i32, String, String) {
-    told(program(line).output().expect("the program was built"))
+    code_and_output(program(line).output().expect("the program was built"))
 }
 
-fn told(output: Output) -> (i32, String, String) {
+fn code_and_output(output: Output) -> (i32, String, String) {
     let text = |bytes| String::from_utf8(bytes).expect("the program writes text");
     (
         output.status.code().expect("no signal ended it"),
@@ -60,7 +60,7 @@ fn configuration_comes_from_a_file_a_pipe_or_the_environment() {
     let (code, out, _) = run(&line);
     assert_eq!(code, 7);
     assert!(out.contains("data_dir: missing"), "{out}");
-    let (code, out, err) = told(
+    let (code, out, err) = code_and_output(
         program(&line)
             .env("SEAWORTHY_DATA_DIR", "/d")
             .output()
@@ -103,7 +103,7 @@ fn closed_pipe_is_not_an_error() {
         .spawn()
         .unwrap();
     drop(child.stdout.take());
-    let (code, _, err) = told(child.wait_with_output().unwrap());
+    let (code, _, err) = code_and_output(child.wait_with_output().unwrap());
     assert_eq!((code, err.as_str()), (0, ""));
 }
 

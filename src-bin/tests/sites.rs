@@ -22,7 +22,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 /// Timeout of every wait.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The command line, with its contexts in this directory.
 struct Operator(PathBuf);
@@ -54,7 +54,9 @@ impl Operator {
                 eprint!("{line}: {last}");
             }
         };
-        until(PATIENCE, line, || self.run(line).map_err(&mut note).ok())
+        until(WAIT_TIMEOUT, line, || {
+            self.run(line).map_err(&mut note).ok()
+        })
     }
 
     /// Revisions by key.
@@ -85,7 +87,7 @@ impl Operator {
             let count = || written.lock().unwrap().len();
             work(&|| {
                 let wanted = count() + 4;
-                until(PATIENCE, "more writes", || {
+                until(WAIT_TIMEOUT, "more writes", || {
                     (count() >= wanted).then_some(())
                 });
             });
@@ -153,7 +155,7 @@ impl Site {
     }
 
     fn wait_for_no_tasks(&self, operator: &Operator) {
-        until(PATIENCE, "a service without tasks", || {
+        until(WAIT_TIMEOUT, "a service without tasks", || {
             let answer = operator
                 .run(&format!("service ps web --context {}", self.name))
                 .ok()?;
@@ -183,7 +185,7 @@ fn set_context(operator: &Operator, name: &str, servers: &[Server]) {
 
 /// Waits until the tasks so far have read these values of their secret.
 fn wait_for_starts(dir: &Path, values: &str) {
-    until(PATIENCE, values, || {
+    until(WAIT_TIMEOUT, values, || {
         (fs::read_to_string(dir.join("starts")).ok()? == values).then_some(())
     });
 }
@@ -210,7 +212,7 @@ fn standby_takes_over_from_a_killed_site_and_hands_back() {
     operator.eventually("site pair --primary east --standby west");
     operator.eventually("site status --context west");
     west.wait_for_no_tasks(operator);
-    until(PATIENCE, "a refusal with the primary's address", || {
+    until(WAIT_TIMEOUT, "a refusal with the primary's address", || {
         let refused = operator
             .run("kv put a 1 --context west --timeout 1s")
             .unwrap_err();
@@ -222,7 +224,7 @@ fn standby_takes_over_from_a_killed_site_and_hands_back() {
 
     let written = operator.under_load("east", |more_writes| {
         more_writes();
-        until(PATIENCE, "followed keys", || {
+        until(WAIT_TIMEOUT, "followed keys", || {
             (!operator.keys("west").is_empty()).then_some(())
         });
         // So that something is certainly lost.
@@ -231,14 +233,16 @@ fn standby_takes_over_from_a_killed_site_and_hands_back() {
         east.servers.iter_mut().for_each(Server::kill);
         west.signal("CONT");
     });
-    until(PATIENCE, "a cancelled failover", || {
+    until(WAIT_TIMEOUT, "a cancelled failover", || {
         let refused = operator
             .run("site failover --to west --wait 200ms")
             .unwrap_err();
         refused.contains("--accept-loss").then_some(())
     });
     let forced = operator.eventually("site failover --to west --wait 200ms --accept-loss");
-    until(PATIENCE, "a primary", || west.is_primary().then_some(()));
+    until(WAIT_TIMEOUT, "a primary", || {
+        west.is_primary().then_some(())
+    });
     wait_for_starts(dir, "one.one.");
     operator.eventually("secret update db --from-literal two. --context west");
 
@@ -283,7 +287,7 @@ fn standby_takes_over_from_a_killed_site_and_hands_back() {
             .all(|(key, revision)| kept.get(key) == Some(revision))
     );
     operator.eventually("kv put back 1 --context east");
-    until(PATIENCE, "equal keys", || {
+    until(WAIT_TIMEOUT, "equal keys", || {
         (operator.keys("east") == operator.keys("west")).then_some(())
     });
 }

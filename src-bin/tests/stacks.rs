@@ -66,7 +66,7 @@ impl Shell {
     }
 
     #[track_caller]
-    fn says(&self, line: &str, code: i32, part: &str) {
+    fn assert_output(&self, line: &str, code: i32, part: &str) {
         let text = self.run(line, code);
         assert!(text.contains(part), "{line}: {text}");
     }
@@ -120,17 +120,17 @@ fn creates(shell: &Shell) {
     shell.write(".env", "GREETING=hello\n");
     shell.write("password", "one");
     shell.run("service create shop-web -n 0 -- true", 0);
-    shell.says("apply -f c.yaml", 4, "belongs to no stack");
+    shell.assert_output("apply -f c.yaml", 4, "belongs to no stack");
     shell.run("service rm shop-web", 0);
-    shell.says("apply -f c.yaml --dry-run", 0, "shop-web would be created");
+    shell.assert_output("apply -f c.yaml --dry-run", 0, "shop-web would be created");
     shell.run("stack rm shop", 3);
-    shell.says("apply -f c.yaml", 1, "shop-set-up has failed");
-    shell.says("apply -f c.yaml", 1, "shop-set-up restarted");
+    shell.assert_output("apply -f c.yaml", 1, "shop-set-up has failed");
+    shell.assert_output("apply -f c.yaml", 1, "shop-set-up restarted");
     shell.run("service inspect shop-web", 3);
     shell.write("allowed", "");
-    shell.says("apply -f c.yaml --wait", 0, "shop-web created");
-    shell.says("stack ls", 0, "2/2");
-    shell.says("service ls", 0, "scheduled");
+    shell.assert_output("apply -f c.yaml --wait", 0, "shop-web created");
+    shell.assert_output("stack ls", 0, "2/2");
+    shell.assert_output("service ls", 0, "scheduled");
     let tasks = shell.run("stack ps shop", 0);
     assert!(
         tasks.contains("shop-web") && !tasks.contains("shop-extra"),
@@ -200,8 +200,8 @@ fn changes_and_removes(shell: &Shell) {
     shell.write("c.yaml", COMPOSE);
     shell.write("password", "two");
     shell.write("other.yaml", COMPOSE);
-    shell.says("apply -f other.yaml", 2, "may be another project");
-    shell.says("apply -f c.yaml --wait", 0, "shop-extra removed");
+    shell.assert_output("apply -f other.yaml", 2, "may be another project");
+    shell.assert_output("apply -f c.yaml --wait", 0, "shop-extra removed");
     let password = || shell.run("exec shop-web -- cat $SEAWORTHY_SECRETS/password", 0);
     assert_eq!(password(), "two");
     shell.run("service rollback shop-web --wait", 0);
@@ -210,5 +210,5 @@ fn changes_and_removes(shell: &Shell) {
     shell.run("service inspect shop-web", 3);
     shell.run("service inspect shop-other", 0);
     assert!(!shell.run("secret ls", 0).contains("shop"));
-    shell.says("volume ls", 0, "shop-data-2");
+    shell.assert_output("volume ls", 0, "shop-data-2");
 }

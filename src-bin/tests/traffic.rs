@@ -22,7 +22,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 /// Timeout of every wait.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time that the service needs for each request.
 const WORK: Duration = Duration::from_millis(20);
 
@@ -147,7 +147,7 @@ impl Load {
 /// One request on a new connection, with more patience than [`ask`]: the machine may be busy.
 fn get(to: SocketAddr) -> io::Result<Value> {
     let mut stream = TcpStream::connect(to)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     stream.write_all(b"GET / HTTP/1.1\r\nhost: web\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
@@ -159,7 +159,7 @@ fn get(to: SocketAddr) -> io::Result<Value> {
 
 /// Waits until the service has converged with `count` tasks on `node`.
 fn wait_for(http: SocketAddr, count: usize, node: &str) {
-    until(PATIENCE, &format!("{count} tasks on {node}"), || {
+    until(WAIT_TIMEOUT, &format!("{count} tasks on {node}"), || {
         let web: Value = ask(http, "GET", "/v1/services/web", "").ok()?;
         let tasks: Value = ask(http, "GET", "/v1/services/web/tasks", "").ok()?;
         let tasks = tasks["tasks"].as_array()?;
@@ -181,7 +181,7 @@ fn a_published_port_answers_everywhere_whatever_happens_to_its_tasks() {
     let port = free_ports(1)[0].port();
     let w1 = Worker::start(dir.path(), 1, &servers, token, port);
     let w2 = Worker::start(dir.path(), 2, &servers, token, port);
-    until(PATIENCE, "two workers", || {
+    until(WAIT_TIMEOUT, "two workers", || {
         let nodes: Value = ask(http, "GET", "/v1/nodes", "").ok()?;
         let ready = nodes.to_string().matches("\"ready\"").count();
         (ready >= 2).then_some(())
@@ -205,19 +205,19 @@ fn a_published_port_answers_everywhere_whatever_happens_to_its_tasks() {
     let refused = ask::<Value>(http, "POST", "/v1/services", &other.to_string());
     let refused = refused.unwrap_err().to_string();
     assert!(refused.contains("is used by service web"), "{refused}");
-    until(PATIENCE, "three running tasks", || {
+    until(WAIT_TIMEOUT, "three running tasks", || {
         let web: Value = ask(http, "GET", "/v1/services/web", "").ok()?;
         (web["converged"] == true && web["running_tasks"] == 3).then_some(())
     });
     for worker in [&w1, &w2] {
-        until(PATIENCE, "a response", || get(worker.published).ok());
+        until(WAIT_TIMEOUT, "a response", || get(worker.published).ok());
     }
 
     // Nobody notices a rolling update.
     let load = Load::start(&[&w1, &w2]);
     spec["env"] = json!({ "LOOK": "new" });
     let _: Value = ask(http, "PUT", "/v1/services/web", &spec.to_string()).unwrap();
-    until(PATIENCE, "only new tasks", || {
+    until(WAIT_TIMEOUT, "only new tasks", || {
         let web: Value = ask(http, "GET", "/v1/services/web", "").ok()?;
         (web["converged"] == true).then_some(())
     });

@@ -66,8 +66,8 @@ fn systemd_accepts_the_units() {
             return; // systemd is not installed.
         };
         // The exit code is not reliable.
-        let said = String::from_utf8(checked.stderr).unwrap();
-        let ours = said.lines().filter(|line| line.contains("seaworthy"));
+        let stderr = String::from_utf8(checked.stderr).unwrap();
+        let ours = stderr.lines().filter(|line| line.contains("seaworthy"));
         let ours = ours.filter(|line| !NEWER.iter().any(|key| line.contains(key)));
         let complaints: Vec<&str> = ours.collect();
         assert!(complaints.is_empty(), "{name}: {complaints:#?}");

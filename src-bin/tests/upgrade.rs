@@ -26,7 +26,7 @@ use std::thread;
 use std::time::Duration;
 
 /// Timeout of every wait.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long writers run between two steps.
 const CALM: Duration = Duration::from_millis(500);
 /// Longest time without an acknowledged write.
@@ -77,7 +77,7 @@ impl Worker {
 
     /// The processes of the tasks, as process id and start time, once all of them run.
     fn processes(&self) -> Vec<String> {
-        until(PATIENCE, "all tasks run", || {
+        until(WAIT_TIMEOUT, "all tasks run", || {
             let answer: Value = ask(self.http, "GET", "/v1/tasks", "").ok()?;
             let runs = |task: &Value| {
                 let process = task["process"].as_str()?;
@@ -125,7 +125,7 @@ fn operate(program: &Path, servers: &[Server], line: &str) -> Output {
 fn replace(servers: &mut [Server], which: &[usize], program: &Path, operator: &Path) {
     for &at in which {
         let check = format!("cluster restart --check {}", servers[at].name);
-        until(PATIENCE, "the other managers are healthy", || {
+        until(WAIT_TIMEOUT, "the other managers are healthy", || {
             let checked = operate(operator, servers, &check);
             checked.status.success().then_some(())
         });
@@ -147,7 +147,7 @@ fn leader_last(servers: &[Server]) -> Vec<usize> {
 
 /// The highest feature level that the manager's program reads.
 fn level_max(server: &Server) -> u32 {
-    until(PATIENCE, "the manager knows its own program", || {
+    until(WAIT_TIMEOUT, "the manager knows its own program", || {
         let cluster = server.cluster()?;
         let own = cluster.members.iter().find(|one| one.id == cluster.id)?;
         Some(own.release.as_ref()?.level_max)
@@ -196,11 +196,11 @@ fn upgrade(servers: &mut [Server], worker: &mut Worker, old: &Path, new: &Path) 
     replace(servers, &order, new, new);
     worker.replace(new);
 
-    until(PATIENCE, "the level is raised", || {
+    until(WAIT_TIMEOUT, "the level is raised", || {
         let raised = operate(new, servers, "cluster upgrade");
         raised.status.success().then_some(())
     });
-    until(PATIENCE, "all managers have the new level", || {
+    until(WAIT_TIMEOUT, "all managers have the new level", || {
         let levels = servers.iter().map(|one| Some(one.cluster()?.feature_level));
         let mut levels = levels.collect::<Option<Vec<u32>>>()?.into_iter();
         levels.all(|one| one == level).then_some(())

@@ -19,7 +19,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Timeout of every wait.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a worker may run tasks with single-writer volumes without contact to managers.
 const LEASE: Duration = Duration::from_secs(30);
@@ -105,7 +105,7 @@ fn signal(process: &str, name: &str) {
     drop(kill.args([&format!("-{name}"), pid]).status()); // It may have ended.
 }
 
-fn lives(process: &str) -> bool {
+fn is_alive(process: &str) -> bool {
     let pid = process.split('.').next().unwrap();
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
     stat.is_ok_and(|stat| !stat.contains(") Z "))
@@ -138,22 +138,25 @@ fn single_writer_task_is_killed_when_its_worker_hangs() {
         "restart": { "delay_ms": 100 },
     });
     let _: Value = ask(http, "POST", "/v1/services", &spec.to_string()).unwrap();
-    let first = until(PATIENCE, "the task", || worker.running(1));
+    let first = until(WAIT_TIMEOUT, "the task", || worker.running(1));
 
     signal_program(&worker.child, "STOP");
     let stopped = Instant::now();
     // Its lease lasts 30 s and was granted earlier.
-    while lives(&first[0]) {
-        let stands = stopped.elapsed();
-        assert!(stands < LEASE, "it runs longer than its lease: {stands:?}");
+    while is_alive(&first[0]) {
+        let elapsed = stopped.elapsed();
+        assert!(
+            elapsed < LEASE,
+            "it runs longer than its lease: {elapsed:?}"
+        );
         thread::sleep(Duration::from_millis(20));
     }
     let least = Duration::from_secs(25);
     assert!(stopped.elapsed() > least, "it was killed too early");
 
     signal_program(&worker.child, "CONT");
-    let next = until(PATIENCE, "the task again", || worker.running(1));
-    assert!(next != first && lives(&next[0]));
+    let next = until(WAIT_TIMEOUT, "the task again", || worker.running(1));
+    assert!(next != first && is_alive(&next[0]));
     signal(&next[0], "KILL");
 }
 
@@ -169,31 +172,31 @@ fn tasks_survive_their_worker_and_restart_after_a_kill() {
         "restart": { "delay_ms": 100 },
     });
     let _: Value = ask(http, "POST", "/v1/services", &spec.to_string()).unwrap();
-    let first = until(PATIENCE, "two tasks", || worker.running(2));
+    let first = until(WAIT_TIMEOUT, "two tasks", || worker.running(2));
 
     worker.kill_and_start();
-    let again = until(PATIENCE, "the same two tasks", || worker.running(2));
+    let again = until(WAIT_TIMEOUT, "the same two tasks", || worker.running(2));
     assert_eq!(first, again, "a healthy task is not restarted");
-    assert!(again.iter().all(|process| lives(process)));
+    assert!(again.iter().all(|process| is_alive(process)));
 
     signal(&first[0], "KILL");
-    let next = until(PATIENCE, "another process", || {
+    let next = until(WAIT_TIMEOUT, "another process", || {
         worker.running(2).filter(|now| now[0] != first[0])
     });
     assert_eq!(next[1], first[1]);
 
     let _: Value = ask(http, "DELETE", "/v1/services/web", "").unwrap();
-    until(PATIENCE, "no task", || {
+    until(WAIT_TIMEOUT, "no task", || {
         worker.tasks()?.is_empty().then_some(())
     });
-    assert!(!next.iter().any(|process| lives(process)));
+    assert!(!next.iter().any(|process| is_alive(process)));
 }
 
-/// Whether a file below `dir` contains `words`. Uses grep, because logs are long and tests are not
+/// Whether a file below `dir` contains `needle`. Uses grep, because logs are long and tests are not
 /// optimized.
-fn holds(dir: &Path, words: &[u8]) -> bool {
+fn holds(dir: &Path, needle: &[u8]) -> bool {
     let mut grep = Command::new("grep");
-    grep.args(["-rasqF", "-e", std::str::from_utf8(words).unwrap()]);
+    grep.args(["-rasqF", "-e", std::str::from_utf8(needle).unwrap()]);
     grep.arg(dir).status().unwrap().success()
 }
 
@@ -218,15 +221,15 @@ fn task_reads_its_secret_and_no_disk_contains_it() {
     });
     let _: Value = ask(http, "POST", "/v1/services", &spec.to_string()).unwrap();
     let waits = || -> Option<String> {
-        let told: Value = ask(http, "GET", "/v1/services/web/explain", "").ok()?;
-        Some(told.to_string()).filter(|text| text.contains("there is no secret db"))
+        let answer: Value = ask(http, "GET", "/v1/services/web/explain", "").ok()?;
+        Some(answer.to_string()).filter(|text| text.contains("there is no secret db"))
     };
-    until(PATIENCE, "a reason why it waits", waits);
+    until(WAIT_TIMEOUT, "a reason why it waits", waits);
     let body = |value: &[u8]| json!({ "name": "db", "value": base64(value) }).to_string();
     let made: Value = ask(http, "POST", "/v1/secrets", &body(VALUE)).unwrap();
     assert_eq!(made["version"], 1, "{made}");
-    let first = until(PATIENCE, "two tasks", || worker.running(2));
-    let said = |task: u64| {
+    let first = until(WAIT_TIMEOUT, "two tasks", || worker.running(2));
+    let output_of = |task: u64| {
         let log = dir.path().join(format!("worker/tasks/{task}/stdout.log"));
         std::fs::read_to_string(log).ok()
     };
@@ -234,18 +237,18 @@ fn task_reads_its_secret_and_no_disk_contains_it() {
         let word = std::str::from_utf8(&value[..3]).unwrap();
         format!("{}\n{word}\n400\n", value.len()).repeat(times)
     };
-    until(PATIENCE, "its output", || {
-        said(1).filter(|text| *text == expected(VALUE, 1))
+    until(WAIT_TIMEOUT, "its output", || {
+        output_of(1).filter(|text| *text == expected(VALUE, 1))
     });
 
     // All managers are killed, and the worker is restarted: its own data is enough.
     servers.iter_mut().for_each(Server::kill);
     worker.kill_and_start();
-    let again = until(PATIENCE, "the same two tasks", || worker.running(2));
+    let again = until(WAIT_TIMEOUT, "the same two tasks", || worker.running(2));
     assert_eq!(first, again);
     signal(&first[0], "KILL");
-    until(PATIENCE, "another attempt", || {
-        said(1).filter(|text| *text == expected(VALUE, 2))
+    until(WAIT_TIMEOUT, "another attempt", || {
+        output_of(1).filter(|text| *text == expected(VALUE, 2))
     });
     assert!(
         holds(dir.path(), b"wc -c < $SEAWORTHY_SECRETS"),
@@ -263,11 +266,11 @@ fn task_reads_its_secret_and_no_disk_contains_it() {
     assert_eq!(put["version"], 2, "{put}");
     spec["env"] = json!({ "ROTATED": "2" });
     let _: Value = ask(http, "PUT", "/v1/services/web", &spec.to_string()).unwrap();
-    until(PATIENCE, "the new value", || {
-        said(3).filter(|text| *text == expected(NEXT, 1))
+    until(WAIT_TIMEOUT, "the new value", || {
+        output_of(3).filter(|text| *text == expected(NEXT, 1))
     });
     let _: Value = ask(http, "DELETE", "/v1/services/web", "").unwrap();
-    until(PATIENCE, "no task", || {
+    until(WAIT_TIMEOUT, "no task", || {
         worker.tasks()?.is_empty().then_some(())
     });
     let shm = std::fs::read_dir("/dev/shm").unwrap().flatten();

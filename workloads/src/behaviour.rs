@@ -53,19 +53,19 @@ pub enum End {
 
 impl Behaviour {
     /// Parses a command.
-    pub fn parse(words: &[String]) -> Result<Behaviour, String> {
-        let mut words = words.iter().map(String::as_str);
-        if words.next() != Some("sim") {
+    pub fn parse(argv: &[String]) -> Result<Behaviour, String> {
+        let mut argv = argv.iter().map(String::as_str);
+        if argv.next() != Some("sim") {
             return Err("a simulated worker only runs commands that start with `sim`".to_owned());
         }
         let mut it = Behaviour::default();
-        while let Some(word) = words.next() {
+        while let Some(word) = argv.next() {
             match word {
                 "ok" => {}
                 "ignore-term" => it.ignores_term = true,
                 "refuse" => it.refused = Some(String::new()),
                 _ => {
-                    let value = words.next();
+                    let value = argv.next();
                     let value =
                         value.ok_or_else(|| format!("`{word}` is unknown or has no value"))?;
                     it.set(word, value)?;

@@ -225,7 +225,7 @@ impl Driver {
         endpoints: Vec<String>,
         config: ClientConfig,
         shared: SharedClock,
-        lives: StartCounts,
+        start_counts: StartCounts,
         recorder: HistoryRecorder,
     ) -> Self {
         let options = |sessions: bool, tries_max, stream: &str| Options {
@@ -256,7 +256,7 @@ impl Driver {
                 .collect(),
             clock: env.clock.clone(),
             shared,
-            start_counts: lives,
+            start_counts,
             rng: env.rngs.stream(&format!("client {number}")),
             config,
             recorder,
@@ -272,8 +272,9 @@ impl Driver {
             self.step().await;
             self.pause().await;
         }
-        let departures = self.plain.failovers() + self.sessions.failovers();
-        self.recorder.write(|notes| notes.failovers += departures);
+        let failovers = self.plain.failovers() + self.sessions.failovers();
+        self.recorder
+            .write(|history| history.failovers += failovers);
     }
 
     async fn pause(&mut self) {
@@ -352,11 +353,11 @@ impl Driver {
             input,
             output,
         };
-        self.recorder.write(|notes| {
+        self.recorder.write(|history| {
             if wrote && self.is_measured {
-                notes.acknowledged.push((call_ns, now));
+                history.acknowledged.push((call_ns, now));
             }
-            notes.operations.push(operation);
+            history.operations.push(operation);
         });
     }
 
@@ -389,10 +390,10 @@ impl Driver {
             ""
         };
         let code = format!("{:?}{unknown}", error.code);
-        self.recorder.write(|notes| {
-            let first = notes.first_errors.entry(code.clone());
+        self.recorder.write(|history| {
+            let first = history.first_errors.entry(code.clone());
             first.or_insert_with(|| error.to_string());
-            *notes.errors.entry(code).or_default() += 1;
+            *history.errors.entry(code).or_default() += 1;
         });
     }
 
@@ -460,13 +461,13 @@ impl Driver {
             consistency: level,
             revision: None,
         };
-        let life = (self.start_counts)(node);
+        let start_count = (self.start_counts)(node);
         match self.by_node[node].get(key.as_bytes(), reading).await {
             // If the node restarted during the read, the answer may be from before or after the
             // restart.
-            Ok(Some(_)) if (self.start_counts)(node) != life => {}
+            Ok(Some(_)) if (self.start_counts)(node) != start_count => {}
             Ok(Some(answer)) => {
-                let mark = Some(to_read_mark(node as u64, life, &answer.fresh));
+                let mark = Some(to_read_mark(node as u64, start_count, &answer.fresh));
                 let entry = to_entry(&answer.record);
                 let input = Input::Get {
                     key: Key(key),
@@ -599,7 +600,7 @@ impl Driver {
             self.clock.sleep(ttl / 4).await;
             self.check_lease(&mut note).await;
         }
-        self.recorder.write(|notes| notes.leases.push(note));
+        self.recorder.write(|history| history.leases.push(note));
     }
 
     /// Reads a key with a lease and records the result.
@@ -635,10 +636,10 @@ fn value_id(text: &str) -> ValueId {
 }
 
 /// Converts the freshness fields of an answer.
-fn to_read_mark(node: u64, life: u64, fresh: &ReadHeader) -> ReadMark {
+fn to_read_mark(node: u64, start_count: u64, fresh: &ReadHeader) -> ReadMark {
     ReadMark {
         node,
-        connection: life,
+        connection: start_count,
         applied_revision: fresh.revision.0,
         age_ns: fresh.age_ms.map(|ms| ms * 1_000_000),
     }

@@ -36,26 +36,26 @@ pub fn compute(
     span: Option<(Duration, Duration)>,
     seen: &RunObservations<'_>,
 ) -> Option<f64> {
-    let marks = seen.journal;
+    let events = seen.journal;
     match measure {
-        "leaders_per_term" => Some(leaders_per_term(marks)),
+        "leaders_per_term" => Some(leaders_per_term(events)),
         "new_leader_ms" => {
             let (begin, _) = span?;
-            let before = term_before(marks, begin);
-            leaders(marks)
+            let before = term_before(events, begin);
+            leaders(events)
                 .find(|(at, term)| *at >= begin && *term > before)
                 .map(|(at, _)| millis(at - begin))
         }
         "write_gap_ms" => next_write(seen.acknowledged, span?.0),
         "write_pause_ms" => Some(longest_pause(seen.acknowledged, span?)),
         "write_resumed_ms" => next_write(seen.acknowledged, span?.1),
-        "read_only_left_ms" => read_only_left(marks, span?.1, seen.now),
-        "voters_restored_ms" => voters_restored(marks, span?.0),
-        "new_voter_ms" => new_voter(marks, span?.0),
+        "read_only_left_ms" => read_only_left(events, span?.1, seen.now),
+        "voters_restored_ms" => voters_restored(events, span?.0),
+        "new_voter_ms" => new_voter(events, span?.0),
         "elections_between" => {
             let (begin, end) = span?;
             let within = |at: Duration| at >= begin && at < end;
-            Some(leaders(marks).filter(|(at, _)| within(*at)).count() as f64)
+            Some(leaders(events).filter(|(at, _)| within(*at)).count() as f64)
         }
         _ => None,
     }
@@ -87,23 +87,23 @@ fn longest_pause(acknowledged: &[(u64, u64)], (begin, end): (Duration, Duration)
 
 /// Milliseconds from `end` until no node was read-only. If one stays read-only, the time until the
 /// end of the run.
-fn read_only_left(marks: &[JournalEvent], end: Duration, now: Duration) -> Option<f64> {
+fn read_only_left(events: &[JournalEvent], end: Duration, now: Duration) -> Option<f64> {
     let mut full: BTreeSet<&str> = BTreeSet::new();
     let mut left = Duration::ZERO;
-    for mark in marks {
-        if mark.at >= end && full.is_empty() {
+    for entry in events {
+        if entry.at >= end && full.is_empty() {
             break;
         }
-        match &mark.event {
+        match &entry.event {
             NodeEvent::ReadOnly { on: true, .. } => {
-                full.insert(&mark.place);
+                full.insert(&entry.place);
             }
             NodeEvent::ReadOnly { on: false, .. } | NodeEvent::Started { .. } => {
-                full.remove(mark.place.as_str());
+                full.remove(entry.place.as_str());
             }
             _ => continue,
         }
-        left = mark.at.saturating_sub(end);
+        left = entry.at.saturating_sub(end);
     }
     // At least one node stayed read-only.
     let stays = !full.is_empty();
@@ -111,11 +111,11 @@ fn read_only_left(marks: &[JournalEvent], end: Duration, now: Duration) -> Optio
 }
 
 /// Milliseconds from `begin` until there are as many voters as before and no learner.
-fn voters_restored(marks: &[JournalEvent], begin: Duration) -> Option<f64> {
-    let changes = marks.iter().filter_map(|mark| match &mark.event {
+fn voters_restored(events: &[JournalEvent], begin: Duration) -> Option<f64> {
+    let changes = events.iter().filter_map(|entry| match &entry.event {
         NodeEvent::MembershipChanged {
             voters, learners, ..
-        } => Some((mark.at, voters.len(), learners.len())),
+        } => Some((entry.at, voters.len(), learners.len())),
         _ => None,
     });
     let mut removed = None;
@@ -130,21 +130,21 @@ fn voters_restored(marks: &[JournalEvent], begin: Duration) -> Option<f64> {
 }
 
 /// Milliseconds from `begin` until a new learner becomes a voter.
-fn new_voter(marks: &[JournalEvent], begin: Duration) -> Option<f64> {
+fn new_voter(events: &[JournalEvent], begin: Duration) -> Option<f64> {
     let (mut known, mut new) = (BTreeSet::<NodeId>::new(), BTreeSet::<NodeId>::new());
-    for mark in marks {
+    for entry in events {
         let NodeEvent::MembershipChanged {
             voters, learners, ..
-        } = &mark.event
+        } = &entry.event
         else {
             continue;
         };
-        if mark.at < begin {
+        if entry.at < begin {
             known.extend(voters.iter().chain(learners));
             continue;
         }
         if voters.iter().any(|id| new.contains(id)) {
-            return Some(millis(mark.at - begin));
+            return Some(millis(entry.at - begin));
         }
         new.extend(learners.iter().filter(|id| !known.contains(id)));
     }
@@ -152,36 +152,36 @@ fn new_voter(marks: &[JournalEvent], begin: Duration) -> Option<f64> {
 }
 
 /// Times at which a node became leader, with the term.
-fn leaders(marks: &[JournalEvent]) -> impl Iterator<Item = (Duration, u64)> {
-    marks.iter().filter_map(|mark| match &mark.event {
+fn leaders(events: &[JournalEvent]) -> impl Iterator<Item = (Duration, u64)> {
+    events.iter().filter_map(|entry| match &entry.event {
         NodeEvent::RoleChanged {
             role: Role::Leader,
             term,
             ..
-        } => Some((mark.at, term.0)),
+        } => Some((entry.at, term.0)),
         _ => None,
     })
 }
 
 /// Largest number of leaders in one term.
-fn leaders_per_term(marks: &[JournalEvent]) -> f64 {
+fn leaders_per_term(events: &[JournalEvent]) -> f64 {
     let mut terms: BTreeMap<u64, BTreeSet<&str>> = BTreeMap::new();
-    for mark in marks {
+    for entry in events {
         if let NodeEvent::RoleChanged {
             role: Role::Leader,
             term,
             ..
-        } = &mark.event
+        } = &entry.event
         {
-            terms.entry(term.0).or_default().insert(&mark.place);
+            terms.entry(term.0).or_default().insert(&entry.place);
         }
     }
     terms.values().map(BTreeSet::len).max().unwrap_or(0) as f64
 }
 
 /// Highest term with a leader before `moment`.
-fn term_before(marks: &[JournalEvent], moment: Duration) -> u64 {
-    leaders(marks)
+fn term_before(events: &[JournalEvent], moment: Duration) -> u64 {
+    leaders(events)
         .filter(|(at, _)| *at < moment)
         .map(|(_, term)| term)
         .max()

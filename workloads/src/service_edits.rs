@@ -188,13 +188,15 @@ pub async fn mirror(
             }
         };
         let mut silent = 0;
-        while let Some(news) = next(&mut stream, clock).await {
-            let is_quiet = news.as_ref().is_none_or(|event| event.kind == "progress");
-            silent = if news.is_none() { silent + 1 } else { 0 };
+        while let Some(received) = next(&mut stream, clock).await {
+            let is_quiet = received
+                .as_ref()
+                .is_none_or(|event| event.kind == "progress");
+            silent = if received.is_none() { silent + 1 } else { 0 };
             if silent == SILENT_MAX {
                 break; // The node has lost power or is cut off.
             }
-            if let Some(event) = news {
+            if let Some(event) = received {
                 seen.events += 1;
                 mirror.apply(&event)?;
             }

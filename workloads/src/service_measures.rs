@@ -137,13 +137,13 @@ impl Evidence {
             "task_restart_ms" => self.restart_time(begin, end),
             "task_restart_delay_ms" => self.restart_delay(begin, end),
             "stop_ms" => {
-                let told = self
+                let reported = self
                     .runs
                     .iter()
                     .filter(|run| run.stop_requested.is_some_and(within));
                 // A process that has not ended yet takes at least until the end of the run.
                 let to = |run: &TaskProcess| run.ended.unwrap_or(self.end);
-                let spans = told
+                let spans = reported
                     .filter_map(|run| Some(millis(to(run).saturating_sub(run.stop_requested?))));
                 spans.reduce(f64::max)
             }
@@ -389,8 +389,8 @@ fn slot_overlap_max(specs: &BTreeMap<String, Arc<Spec>>, newer: &TaskProcess) ->
     // A service that was removed meanwhile had the default times.
     let default = Arc::new(Spec::new("", &[]));
     let spec = specs.get(&newer.service).unwrap_or(&default);
-    let told = Duration::from_millis(spec.update.monitor_ms + spec.stop_grace_ms);
-    newer.ready_after + told + MESSAGES_MAX
+    let allowed = Duration::from_millis(spec.update.monitor_ms + spec.stop_grace_ms);
+    newer.ready_after + allowed + MESSAGES_MAX
 }
 
 /// Checks the processes that ran. Two processes in one slot are allowed within `excused`, the time
@@ -413,10 +413,10 @@ pub fn check_processes(evidence: &Evidence, excused: &[(Duration, Duration)]) ->
     let doubles = tasks::slot_conflicts(&evidence.runs, bound, excused, evidence.end);
     let findings = writers.into_iter().chain(attempts).chain(doubles);
     judged.failures.extend(findings.map(|one| one.to_string()));
-    let notes = evidence.events.iter();
+    let events = evidence.events.iter();
     judged
         .failures
-        .extend(notes.filter_map(|note| wrong_completion(note, &evidence.runs)));
+        .extend(events.filter_map(|note| wrong_completion(note, &evidence.runs)));
     if evidence.runs.iter().any(|run| run.attempt > 1) {
         judged.probes.push("a task was started again on its worker");
     }

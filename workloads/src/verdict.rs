@@ -24,7 +24,7 @@ pub struct CheckResults {
 /// Input of the checkers.
 pub struct CheckInput<'a> {
     /// History of the clients.
-    pub notes: &'a ClientHistory,
+    pub client_history: &'a ClientHistory,
     /// All changes, in order.
     pub log: &'a [Event],
     /// All keys at the end.
@@ -42,7 +42,7 @@ fn is_leased(key: &Key) -> bool {
 pub fn check_history(evidence: &CheckInput<'_>) -> CheckResults {
     let mut judged = CheckResults::default();
     let history = History {
-        operations: evidence.notes.operations.clone(),
+        operations: evidence.client_history.operations.clone(),
     };
     let log: Vec<Event> = evidence
         .log
@@ -79,17 +79,21 @@ pub fn check_history(evidence: &CheckInput<'_>) -> CheckResults {
         check::stale(&history, &log, rules),
     );
     let mut gaps = Vec::new();
-    for record in &evidence.notes.watches {
+    for record in &evidence.client_history.watches {
         // Watchers also receive the keys with leases.
         gaps.extend(check::watch(record, evidence.log, evidence.compacted));
     }
     judged.count("watch_gaps", gaps);
-    judged.leases(&evidence.notes.leases);
+    judged.leases(&evidence.client_history.leases);
     let mut read = history.operations.iter();
     if read.any(|one| matches!(one.input, Input::Range { .. })) {
         judged.probes.push("a range was read page by page");
     }
-    let events = evidence.notes.watches.iter().flat_map(|one| &one.steps);
+    let events = evidence
+        .client_history
+        .watches
+        .iter()
+        .flat_map(|one| &one.steps);
     let seen = events
         .filter(|step| matches!(step, WatchStep::Event(_)))
         .count();
@@ -99,7 +103,7 @@ pub fn check_history(evidence: &CheckInput<'_>) -> CheckResults {
     if evidence.compacted > 1 {
         judged.probes.push("history was compacted");
     }
-    if evidence.notes.failovers > 0 {
+    if evidence.client_history.failovers > 0 {
         judged.probes.push("a client switched to the new leader");
     }
     judged

@@ -1,7 +1,7 @@
 //! Requests of operations, for any transport.
 
 use crate::operation::{Operation, Request, Route};
-use crate::params::{Param, ParamValue, Place};
+use crate::params::{Param, ParamLocation, ParamValue};
 use bytes::Bytes;
 use std::fmt::Write as _;
 use std::marker::PhantomData;
@@ -64,10 +64,10 @@ impl<O: Operation> Call<O> {
             return self;
         };
         match info.place {
-            Place::Path => parts.fill(info.name, &value),
-            Place::Query => parts.add_query(info.name, &value),
-            Place::Header => parts.headers.push((info.name, value)),
-            Place::ResponseHeader => {}
+            ParamLocation::Path => parts.fill(info.name, &value),
+            ParamLocation::Query => parts.add_query(info.name, &value),
+            ParamLocation::Header => parts.headers.push((info.name, value)),
+            ParamLocation::ResponseHeader => {}
         }
         self
     }

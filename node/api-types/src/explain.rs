@@ -40,8 +40,8 @@ pub struct TaskExplained {
 
 impl TaskExplained {
     /// True if no newer task has the same slot.
-    pub fn is_latest(&self, told: &ExplainAnswer) -> bool {
-        let mut all = told.tasks.iter();
+    pub fn is_latest(&self, answer: &ExplainAnswer) -> bool {
+        let mut all = answer.tasks.iter();
         !all.any(|other| other.task.slot == self.task.slot && other.task.id > self.task.id)
     }
 }

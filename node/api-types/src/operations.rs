@@ -607,7 +607,7 @@ operations! {
 mod tests {
     use super::*;
     use crate::operation::RequestKind;
-    use crate::params::Place;
+    use crate::params::ParamLocation;
     use schemars::SchemaGenerator;
 
     #[test]
@@ -628,7 +628,9 @@ mod tests {
                     route.name
                 );
             }
-            let in_path = names.iter().filter(|(place, _)| *place == Place::Path);
+            let in_path = names
+                .iter()
+                .filter(|(place, _)| *place == ParamLocation::Path);
             let parts = route.path.split('/').filter(|part| part.starts_with('{'));
             let parts: Vec<&str> = parts
                 .map(|part| part.trim_matches(['{', '*', '}']))

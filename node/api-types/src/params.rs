@@ -30,7 +30,7 @@ pub struct Param<T> {
 #[derive(Clone, Copy, Debug)]
 pub struct ParamInfo {
     pub name: &'static str,
-    pub place: Place,
+    pub place: ParamLocation,
     /// Whether a request without it is refused.
     pub required: bool,
     pub about: &'static str,
@@ -44,7 +44,7 @@ pub struct ParamInfo {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum ParamLocation {
     Path,
     Query,
     Header,
@@ -53,12 +53,12 @@ pub enum Place {
 }
 
 impl<T: ParamValue> Param<T> {
-    const fn new(place: Place, name: &'static str, about: &'static str) -> Self {
+    const fn new(place: ParamLocation, name: &'static str, about: &'static str) -> Self {
         Param {
             info: ParamInfo {
                 name,
                 place,
-                required: matches!(place, Place::Path),
+                required: matches!(place, ParamLocation::Path),
                 about,
                 schema: T::schema,
                 is_valid: is_valid::<T>,
@@ -310,7 +310,7 @@ macro_rules! params {
     )*) => {$(
         #[doc = $about] $(#[doc = $more])*
         pub const $constant: Param<$type> =
-            Param::new(Place::$place, $name, concat!($about $(, $more)*))$(.$method $arguments)*;
+            Param::new(ParamLocation::$place, $name, concat!($about $(, $more)*))$(.$method $arguments)*;
     )*};
 }
 

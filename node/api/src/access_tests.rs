@@ -234,8 +234,8 @@ async fn refusals_name_the_missing_right() {
         let headers = format!("content-type: application/json\r\nauthorization: Bearer {key}\r\n");
         let answer = world.request_with_headers(method, target, &headers, body.as_bytes());
         let (status, text) = answer.await;
-        let said = format!("the right `{missing}`");
-        let is_refused = status == 403 && text.contains(&said);
+        let expected = format!("the right `{missing}`");
+        let is_refused = status == 403 && text.contains(&expected);
         assert_eq!(
             is_refused,
             !missing.is_empty(),
@@ -285,9 +285,9 @@ async fn no_role_includes_rights_over_machines_and_people() {
     ] {
         let answer = world.request_with_headers(method, target, &headers, body.as_bytes());
         let (status, text) = answer.await;
-        let said = format!("the right `{missing}`");
+        let expected = format!("the right `{missing}`");
         assert!(
-            status == 403 && text.contains(&said),
+            status == 403 && text.contains(&expected),
             "{method} {target}: {text}"
         );
     }

@@ -45,8 +45,8 @@ async fn clients_cannot_keep_workers_out() {
     assert_eq!(served.count(), 10, "clients get half of the connections");
     let (status, error) = world.json("GET", "/health", "").await;
     assert_eq!((status, &error["code"]), (429, &json!("overloaded")));
-    let (path, beat) = sample(Id::SendHeartbeat);
-    let (status, answer) = world.json("POST", &path, &beat).await;
+    let (path, body) = sample(Id::SendHeartbeat);
+    let (status, answer) = world.json("POST", &path, &body).await;
     assert_eq!(status, 200, "{answer}");
     world.stop().await;
 }
@@ -164,14 +164,14 @@ async fn explanation_of_5000_pending_tasks_is_short() {
     let (status, text) = world.request("GET", "/v1/services/web/explain", b"").await;
     assert_eq!(status, 200);
     assert!(text.len() < 300 << 10, "{} bytes", text.len());
-    let told: serde_json::Value = serde_json::from_str(&text).unwrap();
-    super::contract_tests::assert_matches_schema("ExplainAnswer", &told);
-    let tasks = told["tasks"].as_array().unwrap();
+    let answer: serde_json::Value = serde_json::from_str(&text).unwrap();
+    super::contract_tests::assert_matches_schema("ExplainAnswer", &answer);
+    let tasks = answer["tasks"].as_array().unwrap();
     assert_eq!(tasks.len(), 200);
-    assert!(told["left_out"].as_u64().unwrap() >= 4_800);
+    assert!(answer["left_out"].as_u64().unwrap() >= 4_800);
     let with_nodes = tasks.iter().filter(|task| task.get("nodes").is_some());
     assert_eq!(with_nodes.count(), 1, "the nodes are listed once");
-    let summary = told["summary"].to_string();
+    let summary = answer["summary"].to_string();
     assert!(
         summary.contains("5000 pending: waiting for a node"),
         "{summary}"
@@ -244,24 +244,24 @@ async fn event_stream_reports_gaps() {
     world.fleet(|fleet| drop(fleet.events.insert((10, 0), event(10, None))));
     let ask = b"GET /v1/events/follow?after=9 HTTP/1.1\r\nhost: x\r\n\r\n";
     let mut stream = send(&world, ask).await;
-    let mut told = String::new();
+    let mut text = String::new();
     let mut part = [0; 4096];
-    while !told.contains("progress") {
+    while !text.contains("progress") {
         let count = stream.read(&mut part).await.unwrap();
-        told += &String::from_utf8_lossy(&part[..count]);
+        text += &String::from_utf8_lossy(&part[..count]);
     }
-    assert!(!told.contains("event: gap"), "{told}");
+    assert!(!text.contains("event: gap"), "{text}");
     // A burst that drops events which this client has not seen.
     world.fleet(|fleet| {
         fleet.events = (0..EVENTS_MAX as u64)
             .map(|at| ((20 + at, 0), event(at, None)))
             .collect();
     });
-    while !told.contains("event: gap") {
+    while !text.contains("event: gap") {
         let count = stream.read(&mut part).await.unwrap();
-        assert!(count > 0, "{told}");
-        told += &String::from_utf8_lossy(&part[..count]);
-        assert!(!told.contains("at 4000"), "no gap was reported");
+        assert!(count > 0, "{text}");
+        text += &String::from_utf8_lossy(&part[..count]);
+        assert!(!text.contains("at 4000"), "no gap was reported");
     }
     let (_, list) = world.json("GET", "/v1/events?after=10&limit=5", "").await;
     assert_eq!(list["gap"], true);

@@ -8,7 +8,7 @@
 use super::test_server::TestServer;
 use api_types::operation::{Content, RequestKind};
 use api_types::operations::{Id, ROUTES};
-use api_types::params::Place;
+use api_types::params::ParamLocation;
 use api_types::{Role, Route};
 use serde_json::{Map, Value, json};
 
@@ -134,7 +134,7 @@ pub(super) fn sample(id: Id) -> (String, String) {
         };
         assert!(!value.is_empty(), "{} has no example", param.name);
         match param.place {
-            Place::Path => target = target.replace(&format!("{{{}}}", param.name), value),
+            ParamLocation::Path => target = target.replace(&format!("{{{}}}", param.name), value),
             _ => {
                 let joint = if target.contains('?') { '&' } else { '?' };
                 target += &format!("{joint}{}={value}", param.name);

@@ -140,7 +140,7 @@ impl Source for NewEvents {
     const PAUSE: Duration = Duration::ZERO;
 
     /// New events as text. If events were dropped before they were sent, a `gap` event comes first.
-    fn news(&mut self, fleet: &Arc<Fleet>) -> Result<String, Error> {
+    fn new_events(&mut self, fleet: &Arc<Fleet>) -> Result<String, Error> {
         let mut text = String::new();
         if let Some(oldest) = oldest_complete_entry(fleet, self.after) {
             let data = json!({ "after": self.after, "oldest": oldest });

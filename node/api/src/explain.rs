@@ -46,21 +46,21 @@ struct TaskReason<'a> {
 pub(super) async fn explain(call: ApiRequest) -> Result<Reply<ExplainAnswer>, Error> {
     let (fleet, fresh) = read(&call).await?;
     let service = find(&fleet, &call.required(&SERVICE))?;
-    let moment = leader_clock(call.api.clock.wall_ms().max(fleet.newest_ms()));
+    let leader_context = leader_clock(call.api.clock.wall_ms().max(fleet.newest_ms()));
     let leaderless = call.api.handle.status().leader == NodeId(0);
-    let mut explainer = Explainer::new(&fleet.view, &moment);
+    let mut explainer = Explainer::new(&fleet.view, &leader_context);
     let tasks = tasks_of(&fleet, Some(service.id));
     let stories: Vec<TaskReason> = tasks
         .into_iter()
         .map(|task| TaskReason::of(&fleet, &mut explainer, service, task))
         .collect();
     let summary = summary(&fleet, service, &stories, leaderless);
-    let (told, left_out) = select_tasks(service, stories);
+    let (selected, left_out) = select_tasks(service, stories);
     let mut events = events_of(&fleet, service);
     let about = events.remove(&None).unwrap_or_default();
     reply(ExplainAnswer {
         summary,
-        tasks: explain_tasks(&fleet, told, events),
+        tasks: explain_tasks(&fleet, selected, events),
         left_out,
         events: about,
         fresh,
@@ -98,16 +98,16 @@ fn explain_tasks(
     stories: Vec<TaskReason>,
     mut events: BTreeMap<Option<TaskId>, Vec<EventInfo>>,
 ) -> Vec<TaskExplained> {
-    let mut told: Vec<Arc<Explanation>> = Vec::new();
+    let mut seen: Vec<Arc<Explanation>> = Vec::new();
     let mut tell = |explanation: Arc<Explanation>| {
-        let known = told.iter().any(|told| Arc::ptr_eq(told, &explanation));
+        let known = seen.iter().any(|seen| Arc::ptr_eq(seen, &explanation));
         let unfit = explanation.workers.iter().filter(|_| !known);
         let nodes = unfit.map(|(worker, reason)| RejectedNode {
             node: worker_name(fleet, *worker),
             reason: reason.to_string(),
         });
         let nodes: Vec<RejectedNode> = nodes.collect();
-        told.push(explanation);
+        seen.push(explanation);
         nodes
     };
     let stories = stories.into_iter().map(|story| TaskExplained {

@@ -21,7 +21,7 @@ pub(super) trait Source: Send + 'static {
     const PAUSE: Duration;
 
     /// Events about everything that is new in `fleet`. Empty: nothing. An error ends the stream.
-    fn news(&mut self, fleet: &Arc<Fleet>) -> Result<String, Error>;
+    fn new_events(&mut self, fleet: &Arc<Fleet>) -> Result<String, Error>;
 
     /// An event that shows that the stream is alive.
     fn progress(&self) -> String;
@@ -54,8 +54,8 @@ pub(super) fn respond<S: Source>(api: Arc<Api>, source: S, is_local: bool) -> Re
         ended: false,
         api,
     };
-    let first = match stream.news() {
-        Ok(news) => news + &stream.source.progress(),
+    let first = match stream.new_events() {
+        Ok(events) => events + &stream.source.progress(),
         Err(error) => stream.end(&error),
     };
     stream.first = Some(first);
@@ -66,9 +66,9 @@ pub(super) fn respond<S: Source>(api: Arc<Api>, source: S, is_local: bool) -> Re
 }
 
 impl<S: Source> FleetStream<S> {
-    fn news(&mut self) -> Result<String, Error> {
+    fn new_events(&mut self) -> Result<String, Error> {
         let fleet = Arc::clone(&self.fleet.borrow_and_update());
-        self.source.news(&fleet)
+        self.source.new_events(&fleet)
     }
 
     /// The next chunk; `None` at the end of the stream.
@@ -81,9 +81,9 @@ impl<S: Source> FleetStream<S> {
         }
         let mut tick = self.api.clock.sleep(self.api.options.watch_progress);
         loop {
-            match self.news() {
-                Ok(news) if news.is_empty() => {}
-                Ok(news) => return Some(news),
+            match self.new_events() {
+                Ok(events) if events.is_empty() => {}
+                Ok(events) => return Some(events),
                 Err(error) => return Some(self.end(&error)),
             }
             if is_stopping(&self.status.borrow_and_update()) {

@@ -95,7 +95,7 @@ async fn secret_values_are_never_returned() {
     );
     assert_eq!(shown["tasks"], json!([{"task": 7, "version": 1}]));
     assert_eq!(shown["readable"], true);
-    for (method, path, body, status, says) in [
+    for (method, path, body, status, expected) in [
         (
             "POST",
             "/v1/secrets",
@@ -142,7 +142,10 @@ async fn secret_values_are_never_returned() {
     ] {
         let (code, text) = world.request(method, path, body.as_bytes()).await;
         assert_eq!(code, status, "{text}");
-        assert!(text.contains(says) && !text.contains("hunter2"), "{text}");
+        assert!(
+            text.contains(expected) && !text.contains("hunter2"),
+            "{text}"
+        );
     }
     let long = vec![b'a'; 4 * (secrets::VALUE_BYTES_MAX / 3 + 1)];
     let long = String::from_utf8(long).unwrap();
@@ -454,11 +457,11 @@ async fn explain_shows_why_tasks_wait_and_how_they_ended() {
         };
         fleet.view.tasks.insert(task.id, task);
     });
-    let (_, told) = world.json("GET", "/v1/services/web/explain", "").await;
-    assert_matches_schema("ExplainAnswer", &told);
-    assert_eq!(told["summary"][0], "1 of 2 tasks running");
+    let (_, answer) = world.json("GET", "/v1/services/web/explain", "").await;
+    assert_matches_schema("ExplainAnswer", &answer);
+    assert_eq!(answer["summary"][0], "1 of 2 tasks running");
     let why = |id: u64| {
-        let tasks = told["tasks"].as_array().unwrap();
+        let tasks = answer["tasks"].as_array().unwrap();
         let task = tasks.iter().find(|task| task["id"] == id).unwrap();
         task["reason"].as_str().unwrap().to_owned()
     };
@@ -467,7 +470,7 @@ async fn explain_shows_why_tasks_wait_and_how_they_ended() {
         "waiting for a node: 1 of 2 workers: does not match node.labels.zone == north; 1 of 2: down"
     );
     assert_eq!(why(6), "failed on w1: exited on signal 9: story of 6");
-    assert_eq!(told["tasks"][2]["nodes"][1]["node"], "w2");
+    assert_eq!(answer["tasks"][2]["nodes"][1]["node"], "w2");
     let tells = async |attempts, message: &str| {
         world.fleet(|fleet| {
             let task = fleet.view.tasks.get_mut(&TaskId(7)).unwrap();
@@ -481,8 +484,8 @@ async fn explain_shows_why_tasks_wait_and_how_they_ended() {
                 ..Exit::UNKNOWN
             });
         });
-        let (_, told) = world.json("GET", "/v1/services/web/explain", "").await;
-        let tasks = told["tasks"].as_array().unwrap();
+        let (_, answer) = world.json("GET", "/v1/services/web/explain", "").await;
+        let tasks = answer["tasks"].as_array().unwrap();
         let task = tasks.iter().find(|task| task["id"] == 7).unwrap();
         task["reason"].as_str().unwrap().to_owned()
     };
@@ -570,21 +573,21 @@ async fn events_are_listed_in_pages_and_streamed() {
     let mut stream = world.env.net.connect(&world.address).await.unwrap();
     let ask = format!("GET /v1/events/follow?after={last} HTTP/1.1\r\nhost: x\r\n\r\n");
     stream.write_all(ask.as_bytes()).await.unwrap();
-    let mut told = String::new();
+    let mut text = String::new();
     let mut part = [0; 4096];
-    while !told.contains("progress") {
+    while !text.contains("progress") {
         let count = stream.read(&mut part).await.unwrap();
-        told += &String::from_utf8_lossy(&part[..count]);
+        text += &String::from_utf8_lossy(&part[..count]);
     }
     assert!(
-        told.contains("id: 3\nevent: service.created\ndata: {\"index\":3"),
-        "{told}"
+        text.contains("id: 3\nevent: service.created\ndata: {\"index\":3"),
+        "{text}"
     );
     world.json("DELETE", "/v1/services/a", "").await;
-    while !told.contains("service.removing") {
+    while !text.contains("service.removing") {
         let count = stream.read(&mut part).await.unwrap();
-        assert!(count > 0, "{told}");
-        told += &String::from_utf8_lossy(&part[..count]);
+        assert!(count > 0, "{text}");
+        text += &String::from_utf8_lossy(&part[..count]);
     }
     world.stop().await;
 }
@@ -618,9 +621,9 @@ async fn assignments_are_batched_for_a_worker_that_polls_without_pause() {
             "/v1/workers/1/assignments?cluster=abc&epoch=1&assignments_version={revision}&wait_ms={wait_ms}"
         );
         let asked = clock.now();
-        let (status, told) = world.json("GET", &path, "").await;
-        assert_eq!(status, 200, "{told}");
-        let given = told["assignments"]["assignments_version"].as_u64();
+        let (status, answer) = world.json("GET", &path, "").await;
+        assert_eq!(status, 200, "{answer}");
+        let given = answer["assignments"]["assignments_version"].as_u64();
         (given, clock.now().since(asked))
     };
     let longest = Duration::from_millis(100);

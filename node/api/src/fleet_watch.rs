@@ -223,7 +223,7 @@ struct Changes<F> {
 impl<F: Filter> Source for Changes<F> {
     const PAUSE: Duration = Duration::from_millis(50);
 
-    fn news(&mut self, fleet: &Arc<Fleet>) -> Result<String, Error> {
+    fn new_events(&mut self, fleet: &Arc<Fleet>) -> Result<String, Error> {
         let changes = match &self.known {
             Some(known) => self.filter.changes(known, fleet),
             None if fleet.index <= self.index.0 => return Ok(String::new()),

@@ -104,14 +104,14 @@ async fn stopping(api: Arc<Api>) {
 /// Serves one connection. [`Api::closing`] signals that the node is stopping: if each connection
 /// watched the node's status itself, each commit would wake all of them.
 async fn connection(api: Arc<Api>, front: HttpService, stream: Stream, permit: Permit) {
-    let patience = Duration::from_millis(api.options.limits.slow_client_ms);
+    let timeout = Duration::from_millis(api.options.limits.slow_client_ms);
     let accepted = tokio::select! {
         biased; // A stopping node starts no handshake.
         () = api.closing.cancelled() => None,
-        accepted = accept_tls(&api, stream, patience) => accepted,
+        accepted = accept_tls(&api, stream, timeout) => accepted,
     };
     if let Some((stream, connected)) = accepted {
-        serve_stream(&api, front.for_caller(connected), stream, patience).await;
+        serve_stream(&api, front.for_caller(connected), stream, timeout).await;
     }
     let open = permit.0.clone();
     drop(permit);
@@ -119,7 +119,7 @@ async fn connection(api: Arc<Api>, front: HttpService, stream: Stream, permit: P
 }
 
 /// Opens TLS if the client begins with it. Other connections are used as they are.
-async fn accept_tls(api: &Api, stream: Stream, patience: Duration) -> Option<(Stream, Connected)> {
+async fn accept_tls(api: &Api, stream: Stream, timeout: Duration) -> Option<(Stream, Connected)> {
     let Some(tls) = api.handle.tls() else {
         return Some((stream, Connected::default()));
     };
@@ -127,11 +127,7 @@ async fn accept_tls(api: &Api, stream: Stream, patience: Duration) -> Option<(St
         callers: Callers::Anyone,
         allow_plaintext: true,
     };
-    match api
-        .clock
-        .timeout(patience, tls.accept(stream, policy))
-        .await
-    {
+    match api.clock.timeout(timeout, tls.accept(stream, policy)).await {
         Ok(Ok(accepted)) => {
             let connected = Connected {
                 encrypted: accepted.encrypted,
@@ -148,12 +144,12 @@ async fn accept_tls(api: &Api, stream: Stream, patience: Duration) -> Option<(St
 }
 
 /// Serves the requests of a connection until it ends.
-async fn serve_stream(api: &Api, front: HttpService, stream: Stream, patience: Duration) {
-    let io = TokioIo::new(TimeoutStream::new(stream, api.clock.clone(), patience));
+async fn serve_stream(api: &Api, front: HttpService, stream: Stream, timeout: Duration) {
+    let io = TokioIo::new(TimeoutStream::new(stream, api.clock.clone(), timeout));
     let mut server = http1::Builder::new();
     server
         .timer(Timer(api.clock.clone()))
-        .header_read_timeout(patience)
+        .header_read_timeout(timeout)
         .max_header_size(HEAD_BYTES_MAX)
         .max_buf_size(BUFFER_BYTES_MAX)
         .half_close(true) // A client may close its sending side and still read.

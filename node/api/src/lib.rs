@@ -126,7 +126,7 @@ const UNAUTHORIZED_PAUSE: Duration = Duration::from_secs(1);
 /// Memory for all bodies that are being read or served, KiB. Small bodies do not count.
 const BODIES_KIB_MAX: usize = 256 << 10;
 /// Memory for the bodies of workers that have no certificate, KiB: two of the longest.
-const STRANGERS_KIB_MAX: usize = 32 << 10;
+const ANONYMOUS_KIB_MAX: usize = 32 << 10;
 
 /// Settings of the API server.
 #[derive(Clone, Debug)]
@@ -171,7 +171,7 @@ struct Api {
     /// Memory for bodies, KiB.
     body_memory: Arc<Semaphore>,
     /// The same for registrations of workers without a certificate: anybody can send these.
-    stranger_memory: Arc<Semaphore>,
+    anonymous_memory: Arc<Semaphore>,
     /// Healthy tasks behind published ports, for the long polls of workers.
     endpoints: Mutex<Endpoints>,
 }
@@ -231,7 +231,7 @@ pub fn serve(
         },
         plan_permits: Semaphore::new(PLANS_MAX),
         body_memory: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
-        stranger_memory: Arc::new(Semaphore::new(STRANGERS_KIB_MAX)),
+        anonymous_memory: Arc::new(Semaphore::new(ANONYMOUS_KIB_MAX)),
         endpoints: Mutex::default(),
     });
     tasks.spawn(http_server::upkeep_metrics(Arc::clone(&api)));

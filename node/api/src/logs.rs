@@ -191,14 +191,14 @@ fn check(node: &str, response: NodeResponse) -> Result<NodeResponse, Error> {
     if response.status.is_success() {
         return Ok(response);
     }
-    let told = serde_json::from_slice::<Error>(&response.body);
-    let told = told.map(|error| Error {
+    let worker_error = serde_json::from_slice::<Error>(&response.body);
+    let worker_error = worker_error.map(|error| Error {
         leader: None,
         retryable: false,
         outcome_unknown: false,
         ..error
     });
-    Err(told.unwrap_or_else(|_| {
+    Err(worker_error.unwrap_or_else(|_| {
         let message = format!("{node} responded with status {}", response.status);
         Error::new(Code::Internal, message)
     }))
@@ -237,11 +237,11 @@ mod tests {
             name: "n2".to_owned(),
             http: "thief:1".to_owned(),
         };
-        let told = Error::new(Code::NoLeader, "ask there").leader(Some(leader));
+        let worker_error = Error::new(Code::NoLeader, "ask there").leader(Some(leader));
         let response = NodeResponse {
             status: http::StatusCode::SERVICE_UNAVAILABLE,
             headers: http::HeaderMap::new(),
-            body: serde_json::to_vec(&told).unwrap().into(),
+            body: serde_json::to_vec(&worker_error).unwrap().into(),
         };
         let error = check("w1", response).err().unwrap();
         assert_eq!(error.message, "ask there");

@@ -6,7 +6,7 @@
 use api_types::Route;
 use api_types::operation::{Class, Content, RequestKind, ResponseKind, SchemaOf};
 use api_types::operations::{Id, ROUTES};
-use api_types::params::{ParamInfo, Place};
+use api_types::params::{ParamInfo, ParamLocation};
 use base::error::Code;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
@@ -146,7 +146,7 @@ fn rename_references(schema: &mut Value, renamed: &BTreeSet<String>) {
 fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Value {
     let sent = route
         .params()
-        .filter(|one| one.place != Place::ResponseHeader);
+        .filter(|one| one.place != ParamLocation::ResponseHeader);
     json!({
         "operationId": operation_id(route.name),
         "summary": route.summary.trim(),
@@ -164,9 +164,9 @@ fn operation_id(name: &str) -> String {
 
 fn parameter(param: &ParamInfo) -> Value {
     let place = match param.place {
-        Place::Path => "path",
-        Place::Query => "query",
-        Place::Header | Place::ResponseHeader => "header",
+        ParamLocation::Path => "path",
+        ParamLocation::Query => "query",
+        ParamLocation::Header | ParamLocation::ResponseHeader => "header",
     };
     let mut parameter = json!({
         "name": param.name,
@@ -219,7 +219,7 @@ fn responses(route: &Route, schemas: &mut SchemaGenerator) -> Value {
         Content::Metrics => json!({ "text/plain": { "schema": { "type": "string" } } }),
     };
     let headers = route.params();
-    let headers = headers.filter(|one| one.place == Place::ResponseHeader);
+    let headers = headers.filter(|one| one.place == ParamLocation::ResponseHeader);
     let headers: Map<String, Value> = headers
         .map(|one| {
             let about = json!({ "description": one.about.trim(), "schema": (one.schema)() });
@@ -239,9 +239,9 @@ fn responses(route: &Route, schemas: &mut SchemaGenerator) -> Value {
         responses.insert(status.to_string(), response);
     }
     for (status, codes) in errors(route) {
-        let words: Vec<&str> = codes.iter().map(String::as_str).collect();
+        let names: Vec<&str> = codes.iter().map(String::as_str).collect();
         let content = json_of(error_schema, schemas);
-        let response = json!({ "description": words.join(", "), "content": content });
+        let response = json!({ "description": names.join(", "), "content": content });
         responses.insert(status.to_string(), response);
     }
     if route.id == Id::ShowHealth {

@@ -64,7 +64,7 @@ struct DryRun {
     answer: PlanAnswer,
     nodes: BTreeMap<WorkerId, NodePlan>,
     /// Simulated time.
-    moment: LeaderContext,
+    leader_context: LeaderContext,
     /// Simulated time at the start, milliseconds.
     began_ms: u64,
     passes: u64,
@@ -141,7 +141,7 @@ impl DryRun {
                 fresh: ReadHeader::default(),
             },
             nodes,
-            moment: leader_clock(now_ms),
+            leader_context: leader_clock(now_ms),
             began_ms: now_ms,
             passes: 0,
             visited_tasks: 0,
@@ -157,19 +157,19 @@ impl DryRun {
         if self.passes > PASSES_MAX || self.visited_tasks > VISITED_TASKS_MAX {
             return false;
         }
-        let plan = scheduler::reconcile(&self.fleet.view, &self.moment);
+        let plan = scheduler::reconcile(&self.fleet.view, &self.leader_context);
         for change in &plan.changes {
             self.count(change);
-            self.fleet.view.apply(change, self.moment.now_ms);
+            self.fleet.view.apply(change, self.leader_context.now_ms);
         }
-        let moved = simulate_workers(&mut self.fleet.view, self.moment.now_ms);
+        let moved = simulate_workers(&mut self.fleet.view, self.leader_context.now_ms);
         if moved || !plan.changes.is_empty() {
             return true;
         }
         let horizon_ms = self.began_ms.saturating_add(HORIZON_MS);
         match plan.wake_ms {
-            Some(wake_ms) if wake_ms > self.moment.now_ms && wake_ms <= horizon_ms => {
-                self.moment.now_ms = wake_ms;
+            Some(wake_ms) if wake_ms > self.leader_context.now_ms && wake_ms <= horizon_ms => {
+                self.leader_context.now_ms = wake_ms;
                 true
             }
             _ => {
@@ -215,7 +215,7 @@ impl DryRun {
             self.nodes.entry(worker).or_default().after += 1;
         }
         let snapshot = &self.fleet.view;
-        let mut explainer = scheduler::Explainer::new(snapshot, &self.moment);
+        let mut explainer = scheduler::Explainer::new(snapshot, &self.leader_context);
         let tasks = snapshot.tasks.of_service(self.service);
         for task in
             tasks.filter(|task| task.state == State::Pending && task.desired == Desired::Run)
@@ -233,7 +233,7 @@ impl DryRun {
             ..node
         });
         self.answer.nodes = nodes.collect();
-        self.answer.duration_ms_min = self.moment.now_ms.saturating_sub(self.began_ms);
+        self.answer.duration_ms_min = self.leader_context.now_ms.saturating_sub(self.began_ms);
         self.answer.fresh = fresh;
         self.answer
     }

@@ -130,8 +130,8 @@ pub(super) async fn read(call: ApiRequest) -> Result<Reply<RecordsAnswer>, Error
     let (offset, since_ms) = first_offset(&call, &*broker, &place).await?;
     wait(&call, &*broker, &place, offset).await?;
     // Opened records need more memory than the bytes that were read.
-    let patience = Duration::from_millis(call.api.options.limits.slow_client_ms);
-    let _memory = reserve_body_memory(&call.api, OPENED_BYTES_MAX, patience).await?;
+    let timeout = Duration::from_millis(call.api.options.limits.slow_client_ms);
+    let _memory = reserve_body_memory(&call.api, OPENED_BYTES_MAX, timeout).await?;
     let reading = broker.read(&place, offset, READ_BYTES_MAX, ReadCommitted);
     let Fetched {
         mut batches,

@@ -10,7 +10,7 @@ use api_types::Route;
 use api_types::header::ConsistencyName;
 use api_types::operation::{RequestKind, Role};
 use api_types::params::{
-    CONSISTENCY, MAX_AGE_MS, Param, ParamInfo, ParamValue, Place, SEQ, SESSION, TIMEOUT_MS,
+    CONSISTENCY, MAX_AGE_MS, Param, ParamInfo, ParamLocation, ParamValue, SEQ, SESSION, TIMEOUT_MS,
 };
 use base::error::{Code, Error};
 use bytes::Bytes;
@@ -149,13 +149,13 @@ impl ApiRequest {
     /// The decoded value of a parameter, if the request has it.
     fn value(&self, info: &ParamInfo) -> Option<Bytes> {
         match info.place {
-            Place::Path => self.path.get(info.name).cloned(),
-            Place::Query => self.query.get(info.name).cloned(),
-            Place::Header => {
+            ParamLocation::Path => self.path.get(info.name).cloned(),
+            ParamLocation::Query => self.query.get(info.name).cloned(),
+            ParamLocation::Header => {
                 let value = self.headers.get(info.name)?;
                 Some(Bytes::copy_from_slice(value.as_bytes()))
             }
-            Place::ResponseHeader => None,
+            ParamLocation::ResponseHeader => None,
         }
     }
 
@@ -248,11 +248,11 @@ fn check_json(headers: &HeaderMap) -> Result<(), Error> {
     if kind.eq_ignore_ascii_case("application/json") {
         return Ok(());
     }
-    let said = match kind {
+    let message = match kind {
         "" => "no `Content-Type`".to_owned(),
         kind => format!("`Content-Type: {kind}`"),
     };
-    Err(invalid(format!("this route needs a JSON body, but the request has {said}"))
+    Err(invalid(format!("this route needs a JSON body, but the request has {message}"))
         .hint("send the header `Content-Type: application/json` (curl: -H 'Content-Type: application/json')"))
 }
 
@@ -260,7 +260,9 @@ fn check_json(headers: &HeaderMap) -> Result<(), Error> {
 fn check_conditions(route: &'static Route, headers: &HeaderMap) -> Result<(), Error> {
     let is_read = route.method == Method::GET;
     for name in [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE] {
-        let mut known = route.params().filter(|param| param.place == Place::Header);
+        let mut known = route
+            .params()
+            .filter(|param| param.place == ParamLocation::Header);
         let is_known = known.any(|param| name.as_str().eq_ignore_ascii_case(param.name));
         if !is_read && !is_known && headers.contains_key(&name) {
             let (method, path) = (&route.method, route.path);
@@ -274,7 +276,7 @@ fn check_conditions(route: &'static Route, headers: &HeaderMap) -> Result<(), Er
 
 /// Refuses query parameters that the route does not have.
 fn check_query(route: &'static Route, query: &BTreeMap<String, Bytes>) -> Result<(), Error> {
-    let Some(stranger) = query
+    let Some(unknown) = query
         .keys()
         .find(|name| !in_query(route).any(|param| param.name == *name))
     else {
@@ -285,11 +287,13 @@ fn check_query(route: &'static Route, query: &BTreeMap<String, Bytes>) -> Result
         true => "this route has no query parameters".to_owned(),
         false => format!("parameters of this route: {}", names.join(", ")),
     };
-    Err(invalid(format!("unknown query parameter `{stranger}`")).hint(hint))
+    Err(invalid(format!("unknown query parameter `{unknown}`")).hint(hint))
 }
 
 fn in_query(route: &'static Route) -> impl Iterator<Item = &'static ParamInfo> {
-    route.params().filter(|param| param.place == Place::Query)
+    route
+        .params()
+        .filter(|param| param.place == ParamLocation::Query)
 }
 
 /// Reads a body within the limits of size and time.
@@ -302,7 +306,7 @@ async fn read_body(
         Role::Worker => api.options.limits.body_bytes_max.max(WORKER_BODY_BYTES_MAX),
         _ => api.options.limits.body_bytes_max,
     };
-    let patience = Duration::from_millis(api.options.limits.slow_client_ms);
+    let timeout = Duration::from_millis(api.options.limits.slow_client_ms);
     let declared = headers
         .get(CONTENT_LENGTH)
         .and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
@@ -313,13 +317,13 @@ async fn read_body(
         return Err(body_too_large(most));
     }
     let bytes = declared.and_then(|bytes| usize::try_from(bytes).ok());
-    let memory = match worker_access::is_stranger(call) {
-        true => &api.stranger_memory,
+    let memory = match worker_access::is_anonymous(call) {
+        true => &api.anonymous_memory,
         false => &api.body_memory,
     };
-    let room = reserve_memory(api, memory, bytes.unwrap_or(most), patience).await?;
+    let room = reserve_memory(api, memory, bytes.unwrap_or(most), timeout).await?;
     let reading = Limited::new(&mut body, most).collect();
-    match api.clock.timeout(patience, reading).await {
+    match api.clock.timeout(timeout, reading).await {
         Ok(Ok(whole)) => Ok((whole.to_bytes(), room)),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
             drain_body(api, &mut body).await;
@@ -339,23 +343,23 @@ async fn read_body(
 pub(super) async fn reserve_body_memory(
     api: &Api,
     bytes: usize,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Option<OwnedSemaphorePermit>, Error> {
-    reserve_memory(api, &api.body_memory, bytes, patience).await
+    reserve_memory(api, &api.body_memory, bytes, timeout).await
 }
 
 async fn reserve_memory(
     api: &Api,
     memory: &Arc<Semaphore>,
     bytes: usize,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Option<OwnedSemaphorePermit>, Error> {
     if bytes <= SMALL_BODY_BYTES {
         return Ok(None);
     }
     let kib = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
     let taking = Arc::clone(memory).acquire_many_owned(kib);
-    match api.clock.timeout(patience, taking).await {
+    match api.clock.timeout(timeout, taking).await {
         Ok(Ok(room)) => Ok(Some(room)),
         // The semaphore is never closed, so this is a timeout.
         _ => Err(Error::new(
@@ -369,7 +373,7 @@ async fn reserve_memory(
 /// Reads and discards the rest of a body, up to a limit. Closing a connection with unread bytes
 /// resets it, and the client would lose the response.
 async fn drain_body(api: &Api, body: &mut axum::body::Body) {
-    let patience = Duration::from_millis(api.options.limits.slow_client_ms);
+    let timeout = Duration::from_millis(api.options.limits.slow_client_ms);
     let reading = async {
         let mut seen = 0;
         while let Some(Ok(frame)) = body.frame().await {
@@ -380,7 +384,7 @@ async fn drain_body(api: &Api, body: &mut axum::body::Body) {
         }
     };
     // The response is the same whether the body ended, failed or took too long.
-    api.clock.timeout(patience, reading).await.ok();
+    api.clock.timeout(timeout, reading).await.ok();
 }
 
 /// Reads and discards the body of a request that is refused because of its head.

@@ -80,9 +80,9 @@ impl HttpService {
     }
 
     /// A copy for one connection.
-    pub(super) fn for_connection(&self, seat: Arc<ClientQuota>) -> Self {
+    pub(super) fn for_connection(&self, quota: Arc<ClientQuota>) -> Self {
         HttpService {
-            quota: Some(seat),
+            quota: Some(quota),
             ..self.clone()
         }
     }
@@ -103,8 +103,8 @@ impl HttpService {
             true => guard.check_host(request.uri(), request.headers()).map(drop),
             false => guard.check(request.uri(), request.headers()),
         }?;
-        let seat = self.quota.as_ref();
-        seat.map_or(Ok(()), |seat| seat.admit(request.uri().path()))
+        let quota = self.quota.as_ref();
+        quota.map_or(Ok(()), |quota| quota.admit(request.uri().path()))
     }
 
     /// The route of `request` if it is for a single key.

@@ -241,7 +241,7 @@ pub(super) fn find<'a>(fleet: &'a Fleet, name: &str) -> Result<&'a Service, Erro
         let names = services.map(|service| service.current.spec.name.as_str());
         let error = not_found("service", name, names);
         match fleet.suggest_service(name) {
-            Some(says) => error.hint(says),
+            Some(suggestion) => error.hint(suggestion),
             None => error,
         }
     })

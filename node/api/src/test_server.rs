@@ -217,8 +217,8 @@ impl TestServer {
     pub fn fleet(&self, change: impl FnOnce(&mut Fleet)) {
         let mut fake = self.replica.lock().unwrap();
         change(&mut fake.fleet);
-        let told = self.fleet.publish(Arc::new(fake.fleet.clone()));
-        self.fleet.notify(told);
+        let published = self.fleet.publish(Arc::new(fake.fleet.clone()));
+        self.fleet.notify(published);
     }
 
     /// Sends bytes on a new connection. Returns everything received until the node closes it or
@@ -302,8 +302,8 @@ async fn run(
             Request::Propose { command, reply, .. } => {
                 let answer = fake.propose(command);
                 if fake.fleet != *fleet.fleet() {
-                    let told = fleet.publish(Arc::new(fake.fleet.clone()));
-                    fleet.notify(told);
+                    let published = fleet.publish(Arc::new(fake.fleet.clone()));
+                    fleet.notify(published);
                 }
                 reply.send(answer).ok();
                 let revision = Revision(fake.revision);
@@ -312,8 +312,8 @@ async fn run(
             Request::Read { query, reply, .. } => {
                 if let Some(newest) = fake.learned_by_read.take() {
                     fake.fleet = newest;
-                    let told = fleet.publish(Arc::new(fake.fleet.clone()));
-                    fleet.notify(told);
+                    let published = fleet.publish(Arc::new(fake.fleet.clone()));
+                    fleet.notify(published);
                 }
                 let stamp = ReadFreshness {
                     revision: Revision(fake.revision),
@@ -414,8 +414,8 @@ fn worker_reply(call: &worker_protocol::Call) -> worker_protocol::Reply {
 
 impl FakeReplica {
     fn propose(&mut self, command: Command) -> Result<Outcome, Error> {
-        let mood = self.write_faults.pop_front();
-        match mood {
+        let fault = self.write_faults.pop_front();
+        match fault {
             Some(WriteFault::NoLeader) => return Err(Error::new(Code::NoLeader, "no leader")),
             Some(WriteFault::LoseRequest) => {
                 return Err(Error::new(Code::Timeout, "lost").with_unknown_outcome());
@@ -423,10 +423,10 @@ impl FakeReplica {
             Some(WriteFault::LoseResponse | WriteFault::LoseSession) | None => {}
         }
         let outcome = self.apply_once(command);
-        if mood == Some(WriteFault::LoseSession) {
+        if fault == Some(WriteFault::LoseSession) {
             self.sessions.clear();
         }
-        match mood {
+        match fault {
             Some(_) => Err(Error::new(Code::Timeout, "answer lost").with_unknown_outcome()),
             None => Ok(outcome),
         }

@@ -178,9 +178,9 @@ async fn repeated_write_in_a_session_is_applied_once() {
         (&first["replayed"], &second["replayed"]),
         (&json!(false), &json!(true))
     );
-    let stranger = "seaworthy-session: 999\r\nseaworthy-seq: 1\r\n";
+    let unknown_session = "seaworthy-session: 999\r\nseaworthy-seq: 1\r\n";
     let (status, error) = world
-        .request_with_headers("PUT", "/v1/kv/a", stranger, b"1")
+        .request_with_headers("PUT", "/v1/kv/a", unknown_session, b"1")
         .await;
     assert!(
         status == 409 && error.contains("session_unknown"),
@@ -258,13 +258,13 @@ async fn watch_ends_when_the_node_stops() {
     let world = TestServer::new().await;
     let sender = std::sync::Arc::clone(&world.status);
     let head = "GET /v1/watch HTTP/1.1\r\nhost: x\r\n\r\n";
-    let told = read_watch(&world, head, |text| {
+    let body = read_watch(&world, head, |text| {
         if text.contains("progress") {
             sender.send_modify(|status| status.condition = Condition::Stopping);
         }
         text.contains("event: error") && text.contains("shutting_down")
     });
-    told.await;
+    body.await;
     world.stop().await;
 }
 

@@ -28,11 +28,14 @@ pub(super) async fn traffic(call: ApiRequest) -> Result<Reply<TrafficAnswer>, Er
     let service = find(&fleet, &call.required(&SERVICE))?.id;
     let (mut nodes, mut sums) = (Vec::new(), Sums::default());
     let mut reports = reports(&call, &fleet);
-    while let Some((node, told)) = reports.next().await {
-        let error = told.as_ref().err().map(|error| error.message.clone());
-        let told = told.unwrap_or_default();
-        sums.add(&told);
-        let traffic = told.services.into_iter().find(|one| one.service == service);
+    while let Some((node, response)) = reports.next().await {
+        let error = response.as_ref().err().map(|error| error.message.clone());
+        let response = response.unwrap_or_default();
+        sums.add(&response);
+        let traffic = response
+            .services
+            .into_iter()
+            .find(|one| one.service == service);
         nodes.push(NodeTraffic {
             node,
             traffic,
@@ -53,9 +56,9 @@ pub(super) async fn calls(call: ApiRequest) -> Result<Reply<CallsAnswer>, Error>
     let (fleet, _) = read(&call).await?;
     let (mut problems, mut sums) = (Vec::new(), Sums::default());
     let mut reports = reports(&call, &fleet);
-    while let Some((_, told)) = reports.next().await {
-        match told {
-            Ok(told) => sums.add(&told),
+    while let Some((_, response)) = reports.next().await {
+        match response {
+            Ok(response) => sums.add(&response),
             Err(error) => problems.push(error.message),
         }
     }
@@ -77,8 +80,8 @@ async fn report(call: &ApiRequest, fleet: &Fleet, worker: &Worker) -> Report {
     let details = fleet.worker_details.get(&worker.id);
     let address = details.map_or("", |details| details.address.as_str());
     let to = (worker.id, worker.name.as_str(), address);
-    let told = ask_json(call, to, TARGET.to_owned()).await;
-    (worker.name.clone(), told)
+    let response = ask_json(call, to, TARGET.to_owned()).await;
+    (worker.name.clone(), response)
 }
 
 fn name_of(fleet: &Fleet, id: ServiceId) -> Option<&str> {
@@ -90,8 +93,8 @@ fn name_of(fleet: &Fleet, id: ServiceId) -> Option<&str> {
 struct Sums(BTreeMap<(Option<ServiceId>, ServiceId), (u64, u64)>);
 
 impl Sums {
-    fn add(&mut self, told: &WorkerTraffic) {
-        for called in &told.services {
+    fn add(&mut self, response: &WorkerTraffic) {
+        for called in &response.services {
             for one in &called.callers {
                 let (calls, errors) = self.0.entry((one.caller, called.service)).or_default();
                 *calls = calls.saturating_add(one.calls);
@@ -136,7 +139,7 @@ mod tests {
     use serde_json::{Value, json};
 
     /// The report of a worker about one service, with these additional fields.
-    fn told(service: u64, mut fields: Value) -> WorkerTraffic {
+    fn test_report(service: u64, mut fields: Value) -> WorkerTraffic {
         let old = json!({ "service": service, "name": "", "waiting": 0, "refused": 0, "unserved": 0, "tasks": [] });
         fields
             .as_object_mut()
@@ -149,12 +152,18 @@ mod tests {
     fn calls_of_all_workers_are_added_and_removed_services_are_left_out() {
         let of = |id: Option<u64>| json!({ "caller": id, "calls": 5, "errors": 1 });
         let mut sums = Sums::default();
-        sums.add(&told(0, json!({ "callers": [of(None), of(Some(2))] })));
-        sums.add(&told(1, json!({ "callers": [of(Some(0)), of(Some(9))] })));
-        sums.add(&told(1, json!({ "callers": [of(Some(0))] })));
-        sums.add(&told(2, json!({ "callers": [of(Some(1))] })));
+        sums.add(&test_report(
+            0,
+            json!({ "callers": [of(None), of(Some(2))] }),
+        ));
+        sums.add(&test_report(
+            1,
+            json!({ "callers": [of(Some(0)), of(Some(9))] }),
+        ));
+        sums.add(&test_report(1, json!({ "callers": [of(Some(0))] })));
+        sums.add(&test_report(2, json!({ "callers": [of(Some(1))] })));
         // A worker of an earlier version.
-        sums.add(&told(1, json!({})));
+        sums.add(&test_report(1, json!({})));
         sums.keep_those_of(ServiceId(1));
         let calls = sums.named(|id| ["web", "api", "db"].get(id.0 as usize).copied());
         let wanted = json!([

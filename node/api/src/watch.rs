@@ -130,7 +130,7 @@ impl Watch {
             if self.ended {
                 return None;
             }
-            let is_news = self.wait_for_change().await;
+            let has_changed = self.wait_for_change().await;
             if let Some(error) = self.shutdown_error() {
                 return Some(self.end(&error));
             }
@@ -139,7 +139,7 @@ impl Watch {
                 Ok(batch) => {
                     // Without changes the client gets a progress event. After a status change
                     // without events it gets nothing.
-                    let text = self.format_events(batch, !is_news);
+                    let text = self.format_events(batch, !has_changed);
                     if !text.is_empty() {
                         return Some(text);
                     }

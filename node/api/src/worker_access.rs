@@ -45,7 +45,7 @@ pub(super) async fn check(call: &ApiRequest) -> Result<Scope, Error> {
 /// Refuses a caller without a certificate before the body of the request is read, except for
 /// registrations.
 pub(super) fn check_caller(call: &ApiRequest) -> Result<(), Error> {
-    match is_stranger(call) && call.route.id != Id::RegisterWorker {
+    match is_anonymous(call) && call.route.id != Id::RegisterWorker {
         true => Err(not_registered("the caller has no certificate of a worker")),
         false => Ok(()),
     }
@@ -53,7 +53,7 @@ pub(super) fn check_caller(call: &ApiRequest) -> Result<(), Error> {
 
 /// Whether a request for workers comes from somebody without a certificate, although auth is
 /// `required`.
-pub(super) fn is_stranger(call: &ApiRequest) -> bool {
+pub(super) fn is_anonymous(call: &ApiRequest) -> bool {
     let is_required = || call.api.handle.fleet().access.mode == AuthMode::Required;
     call.route.role == Role::Worker && call.connected.peer.is_none() && is_required()
 }

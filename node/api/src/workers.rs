@@ -97,10 +97,10 @@ fn check_cluster(call: &ApiRequest) -> Result<(), Error> {
 
 async fn forward_to_leader(
     call: ApiRequest,
-    said: worker_protocol::Call,
+    worker_call: worker_protocol::Call,
 ) -> Result<Reply<worker_protocol::Reply>, Error> {
     let handle = &call.api.handle;
-    reply(handle.dispatch(None, said, call.timeout()).await?)
+    reply(handle.dispatch(None, worker_call, call.timeout()).await?)
 }
 
 /// Responds when there are newer assignments than the worker
@@ -117,10 +117,10 @@ pub(super) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAns
     let mut waited = call.api.clock.sleep(Duration::from_millis(wait));
     let at_once = {
         let (fleet, applied) = (handle.fleet(), status.borrow().applied_index);
-        let news =
+        let has_changes =
             assignments::newer_record(&fleet, applied, (worker, epoch), assignments_version)?;
-        let news = news.filter(|_| assignments_version > 0);
-        news.map(|_| fleet.view.tasks.of_worker(worker).count())
+        let has_changes = has_changes.filter(|_| assignments_version > 0);
+        has_changes.map(|_| fleet.view.tasks.of_worker(worker).count())
     };
     if let Some(tasks) = at_once {
         wait_for_more(&call, tasks).await?;

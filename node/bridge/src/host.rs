@@ -380,8 +380,8 @@ route add default via {gateway}"
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        let said = String::from_utf8_lossy(&output.stderr);
-        let said: Vec<&str> = said.lines().take(2).map(str::trim).collect();
-        Err(format!("{program} failed: {}", said.join("; ")))
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let stderr: Vec<&str> = stderr.lines().take(2).map(str::trim).collect();
+        Err(format!("{program} failed: {}", stderr.join("; ")))
     }
 }

@@ -353,7 +353,7 @@ impl Run<'_> {
             condition,
             ..
         } = dependency;
-        let mut is_told = false;
+        let mut is_reported = false;
         loop {
             let now = show(needs, self.remote).await?;
             let is_starting =
@@ -379,7 +379,7 @@ impl Run<'_> {
                 _ if is_met => return check_job(&now, self.remote).await,
                 _ if self.remote.clock.now() >= self.deadline => "timeout",
                 _ => {
-                    if !std::mem::replace(&mut is_told, true) {
+                    if !std::mem::replace(&mut is_reported, true) {
                         self.context
                             .err(&format!("{service} waits until {needs} has {goal}\n"));
                     }

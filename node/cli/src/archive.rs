@@ -1,7 +1,7 @@
 //! `backup archive`: stores the log of a cluster next to its backups, so that a restore loses only
 //! seconds, and can end at any entry.
 
-use super::args_backup::Place;
+use super::args_backup::StorageArgs;
 use super::backup::{local, managers, new_backup, open};
 use super::context::{CommandOutput, Context};
 use super::exit::Error;
@@ -53,7 +53,7 @@ struct Archiver<'a> {
 /// Stores the log until the process ends, or once.
 pub(super) async fn run(
     remote: &Remote,
-    place: &Place,
+    place: &StorageArgs,
     options: Options,
     context: &Context,
 ) -> Result<CommandOutput, Error> {
@@ -115,7 +115,7 @@ pub(super) async fn run(
 /// Creates the backup on which the archived log builds.
 async fn back_up(
     remote: &Remote,
-    place: &Place,
+    place: &StorageArgs,
     options: &Options,
     context: &Context,
 ) -> Result<(), Error> {

@@ -59,7 +59,7 @@ pub enum Backup {
     #[command(after_help = CREATE_HELP)]
     Create {
         #[command(flatten)]
-        place: Place,
+        place: StorageArgs,
         /// Afterwards remove the oldest backups of this cluster, except this many
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
         keep: Option<u32>,
@@ -77,7 +77,7 @@ pub enum Backup {
     #[command(after_help = ARCHIVE_HELP)]
     Archive {
         #[command(flatten)]
-        place: Place,
+        place: StorageArgs,
         /// Upload interval; a restore loses at most this much
         #[arg(long, value_name = "TIME", default_value = "10s", value_parser = nonzero_duration)]
         interval: Duration,
@@ -92,14 +92,14 @@ pub enum Backup {
     #[command(visible_alias = "list")]
     Ls {
         #[command(flatten)]
-        place: Place,
+        place: StorageArgs,
     },
     /// Download a backup and verify every byte; exit code 7 if it is damaged
     Verify {
         /// Name of the backup [default: the newest one]
         name: Option<String>,
         #[command(flatten)]
-        place: Place,
+        place: StorageArgs,
     },
     /// Create a new cluster from a backup
     #[command(after_help = RESTORE_HELP)]
@@ -107,7 +107,7 @@ pub enum Backup {
         /// Name of the backup [default: the newest one]
         name: Option<String>,
         #[command(flatten)]
-        place: Place,
+        place: StorageArgs,
         /// Configuration file of the first manager [env: SEAWORTHY_CONFIG]
         #[arg(long, short, value_name = "FILE")]
         config: Option<String>,
@@ -129,7 +129,7 @@ pub enum Backup {
         /// Name of the backup [default: the newest one]
         name: Option<String>,
         #[command(flatten)]
-        place: Place,
+        place: StorageArgs,
         #[command(flatten)]
         key: KeySource,
     },
@@ -153,7 +153,7 @@ pub enum Backup {
 
 /// Where backups are.
 #[derive(Clone, Debug, Args)]
-pub struct Place {
+pub struct StorageArgs {
     /// Directory, or s3://BUCKET/PREFIX [env: SEAWORTHY_BACKUP_STORAGE]
     #[arg(long, value_name = "DIR|URL")]
     pub storage: Option<String>,

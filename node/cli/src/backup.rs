@@ -5,7 +5,7 @@
 //! system and is done by the [host](super::context::Host).
 
 use super::args::Output;
-use super::args_backup::{Backup, KeySource, Place};
+use super::args_backup::{Backup, KeySource, StorageArgs};
 use super::context::{CommandOutput, Context, HostCommand};
 use super::exit::{Error, Exit};
 use super::remote::Remote;
@@ -163,7 +163,7 @@ pub async fn run(
 /// Creates a backup with the default options.
 pub(super) async fn new_backup(
     remote: &Remote,
-    place: &Place,
+    place: &StorageArgs,
     without_secrets: bool,
     context: &Context,
 ) -> Result<CommandOutput, Error> {
@@ -184,7 +184,7 @@ struct Wanted {
 
 async fn create(
     remote: &Remote,
-    place: &Place,
+    place: &StorageArgs,
     keep: Option<u32>,
     wanted: Wanted,
     context: &Context,
@@ -349,7 +349,7 @@ fn manifest(taken: &BackupSnapshot, tag: Option<String>) -> Result<Manifest, Err
 }
 
 /// The storage of backups.
-pub(super) fn open(place: &Place, writes: bool, context: &Context) -> Result<Storage, Error> {
+pub(super) fn open(place: &StorageArgs, writes: bool, context: &Context) -> Result<Storage, Error> {
     let variable = context.variables.get(STORAGE_VARIABLE);
     let Some(location) = place.storage.as_ref().or(variable) else {
         let hint =
@@ -360,7 +360,7 @@ pub(super) fn open(place: &Place, writes: bool, context: &Context) -> Result<Sto
 }
 
 /// A new directory for a copy of the backup, which only this user can read.
-fn temp_dir(place: &Place, context: &Context) -> Result<TempDir, Error> {
+fn temp_dir(place: &StorageArgs, context: &Context) -> Result<TempDir, Error> {
     let around = context.variables.get("TMPDIR").map(String::as_str);
     let above = place.temp_dir.as_deref().or(around).unwrap_or("/tmp");
     let mut builder = tempfile::Builder::new();
@@ -413,7 +413,7 @@ async fn find(
 /// Downloads and verifies a backup, and opens its keys.
 async fn fetch(
     (name, until): (Option<String>, Until),
-    place: &Place,
+    place: &StorageArgs,
     key: &KeySource,
     context: &Context,
 ) -> Result<FetchedBackup, Error> {
@@ -515,7 +515,7 @@ fn data_key(
 
 async fn verify(
     name: Option<String>,
-    place: &Place,
+    place: &StorageArgs,
     output: Output,
     context: &Context,
 ) -> Result<Exit, Error> {

@@ -56,12 +56,12 @@ pub(super) fn of_file(file: Option<String>, context: &Context) -> Result<BaseCon
 /// The join token: from the setting, the file or the environment. None if the node is a founding
 /// member or was added by name.
 fn token(cluster: &Cluster, context: &Context) -> Result<Option<TokenText>, Error> {
-    let said = cluster.token.clone();
+    let configured = cluster.token.clone();
     if let Some(file) = &cluster.token_file {
         return Ok(Some(TokenText(super::worker::read_token(file, context)?)));
     }
     let around = context.variables.get(super::worker::TOKEN_VARIABLE);
-    Ok(said.or_else(|| around.filter(|_| cluster.join).cloned().map(TokenText)))
+    Ok(configured.or_else(|| around.filter(|_| cluster.join).cloned().map(TokenText)))
 }
 
 /// Collects the file, the environment variables and the flags of a configuration.

@@ -102,8 +102,8 @@ struct EventPrinter<'a> {
 impl EventPrinter<'_> {
     /// Prints events until the stream breaks.
     async fn print_stream(&mut self, mut stream: Stream, remote: &Remote) -> Result<(), Error> {
-        while let Ok(told) = remote.clock.timeout(STREAM_TIMEOUT, stream.event()).await {
-            let event = match told {
+        while let Ok(next) = remote.clock.timeout(STREAM_TIMEOUT, stream.event()).await {
+            let event = match next {
                 Ok(event) => event,
                 Err(error) if error.code == Code::TooLarge => {
                     let message = "the server sent an oversized event";
@@ -132,7 +132,7 @@ impl EventPrinter<'_> {
         };
         let key = (event.index, event.number);
         // After a reconnect, an incomplete log entry is sent again from its first event.
-        if self.last_printed.is_some_and(|told| key <= told) {
+        if self.last_printed.is_some_and(|last| key <= last) {
             return Ok(());
         }
         self.last_printed = Some(key);

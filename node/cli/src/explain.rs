@@ -18,11 +18,11 @@ use service::Spec;
 
 pub(super) async fn explain(options: &Explain, remote: &Remote) -> Result<CommandOutput, Error> {
     let call = Call::<ExplainService>::new().with(&SERVICE, options.name.clone());
-    let (told, json) = remote.call(call).await?;
-    let mut text = format!("{}\n", told.summary.join("\n"));
-    for one in &told.tasks {
+    let (answer, json) = remote.call(call).await?;
+    let mut text = format!("{}\n", answer.summary.join("\n"));
+    for one in &answer.tasks {
         let task = &one.task;
-        if task.state.is_end() && !options.all && !one.is_latest(&told) {
+        if task.state.is_end() && !options.all && !one.is_latest(&answer) {
             continue;
         }
         text += &format!(
@@ -34,12 +34,12 @@ pub(super) async fn explain(options: &Explain, remote: &Remote) -> Result<Comman
         }
         text += &event_lines(&one.events, options.all);
     }
-    if told.left_out > 0 {
-        text += &format!("\n{} more tasks not shown\n", told.left_out);
+    if answer.left_out > 0 {
+        text += &format!("\n{} more tasks not shown\n", answer.left_out);
     }
-    if !told.events.is_empty() {
+    if !answer.events.is_empty() {
         text += "\nevents of the service\n";
-        text += &event_lines(&told.events, options.all);
+        text += &event_lines(&answer.events, options.all);
     }
     Ok(CommandOutput { json, text })
 }
@@ -165,11 +165,11 @@ fn plan_text(plan: &PlanAnswer) -> String {
     for task in &plan.pending {
         text += &format!("{name}.{} would stay pending: {}\n", task.slot, task.reason);
     }
-    let told = u64::try_from(plan.pending.len()).unwrap_or(u64::MAX);
-    if plan.pending_count > told {
+    let listed = u64::try_from(plan.pending.len()).unwrap_or(u64::MAX);
+    if plan.pending_count > listed {
         text += &format!(
             "{} more tasks would stay pending\n",
-            plan.pending_count - told
+            plan.pending_count - listed
         );
     }
     text

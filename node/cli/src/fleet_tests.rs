@@ -97,7 +97,7 @@ async fn service_is_created_from_flags_or_a_file_and_flags_override() {
 #[tokio::test]
 async fn invalid_service_is_refused_before_any_request() {
     let fake = TestTerminal::new(|asked| panic!("unexpected request {}", asked.line)).await;
-    for (line, words) in [
+    for (line, expected) in [
         (
             "service create Web -- a",
             "service Web: the service's name is `Web`: it must be 1 to 63 of a-z",
@@ -138,7 +138,7 @@ async fn invalid_service_is_refused_before_any_request() {
     ] {
         let typed = fake.run(line).await;
         assert_eq!(typed.code, 2, "{line}");
-        assert!(typed.err.contains(words), "{line}: {}", typed.err);
+        assert!(typed.err.contains(expected), "{line}: {}", typed.err);
     }
 }
 
@@ -193,12 +193,12 @@ async fn apply_creates_or_updates_each_service_of_a_file() {
 
 #[tokio::test]
 async fn wait_prints_progress_and_fails_if_not_converged() {
-    let looks = AtomicUsize::new(0);
+    let polls = AtomicUsize::new(0);
     let fake = TestTerminal::new(move |asked| match asked.line.as_str() {
         "POST /v1/services/web/scale" => written(2),
         "GET /v1/services/web" => {
             // A task crashes soon after all have started.
-            let look = looks.fetch_add(1, Ordering::Relaxed);
+            let look = polls.fetch_add(1, Ordering::Relaxed);
             let running = [0, 1, 2, 1].get(look).copied();
             let mut answer = web(2, running.unwrap_or(2), "none");
             answer["spec"]["update"]["monitor_ms"] = json!(300);
@@ -581,17 +581,17 @@ async fn events_follow_continues_after_a_break() {
             json!({"index": index, "number": number, "time_ms": 951_782_399_000_u64, "kind": "task.failed",
                 "message": format!("event {index}.{number}")})
         };
-        let told = |id: &str, event: &Value| format!("{id}event: task.failed\ndata: {event}\n\n");
+        let output = |id: &str, event: &Value| format!("{id}event: task.failed\ndata: {event}\n\n");
         match asked.line.as_str() {
             "GET /v1/events?service=web&limit=100" => ok(json!({"events": [event(4, 0)], "more": false,
                 "revision": 1, "applied_index": 5})),
             "GET /v1/events/follow?service=web&after=5" => {
-                let first = told("id: 6\n", &event(6, 0));
-                (200, first + &told("", &event(7, 0)))
+                let first = output("id: 6\n", &event(6, 0));
+                (200, first + &output("", &event(7, 0)))
             }
             "GET /v1/events/follow?service=web&after=6" => {
                 let end = json!({"code": "internal", "message": "enough", "retryable": false, "outcome_unknown": false});
-                let rest = told("", &event(7, 0)) + &told("id: 7\n", &event(7, 1));
+                let rest = output("", &event(7, 0)) + &output("id: 7\n", &event(7, 1));
                 (200, rest + &format!("event: error\ndata: {end}\n\n"))
             }
             other => panic!("unexpected request {other}"),
@@ -602,12 +602,12 @@ async fn events_follow_continues_after_a_break() {
     let line = "2000-02-28T23:59:59Z  task.failed             event 4.0\n";
     assert_eq!((listed.code, listed.out.as_str()), (0, line));
     let followed = fake.run("events --service web --follow").await;
-    let told: Vec<&str> = followed
+    let output: Vec<&str> = followed
         .out
         .lines()
         .filter_map(|line| line.split("event ").nth(1))
         .collect();
-    assert_eq!(told, ["4.0", "6.0", "7.0", "7.1"]);
+    assert_eq!(output, ["4.0", "6.0", "7.0", "7.1"]);
     assert_eq!(
         (followed.code, followed.err.as_str()),
         (1, "error: enough\n")

@@ -127,13 +127,13 @@ async fn check_member(remote: &Remote, http: String, member: Value) -> MemberHea
 /// Messages of the unhealthy components in a health response.
 fn unhealthy_components(answer: &Value) -> String {
     let parts = answer.get("components").and_then(Value::as_object);
-    let told = parts.into_iter().flatten().filter_map(|(name, part)| {
+    let messages = parts.into_iter().flatten().filter_map(|(name, part)| {
         let status = part.as_str().or_else(|| part.get("status")?.as_str())?;
         let keys = ["message", "detail"].iter();
         let message = keys.filter_map(|key| part.get(key)?.as_str()).next();
         (status != "healthy").then(|| format!("{name}: {}", message.unwrap_or(status)))
     });
-    told.collect::<Vec<_>>().join("; ")
+    messages.collect::<Vec<_>>().join("; ")
 }
 
 /// An error has the reason why workers and services are not shown.

@@ -116,8 +116,8 @@ async fn cluster_is_shown_and_changed() {
         .run("cluster health --output json --timeout 2s")
         .await;
     assert_eq!(health.code, 7, "nothing listens at the members' addresses");
-    let told: Value = serde_json::from_str(&health.out).unwrap();
-    assert_eq!(told["members"][1]["status"], "unreachable");
+    let answer: Value = serde_json::from_str(&health.out).unwrap();
+    assert_eq!(answer["members"][1]["status"], "unreachable");
 }
 
 #[tokio::test]

@@ -44,14 +44,14 @@ pub(super) async fn run(
     loop {
         let tasks = reading.tasks().await?;
         let many = tasks.len() > 1;
-        let (mut news, mut any_read) = (false, false);
+        let (mut has_changes, mut any_read) = (false, false);
         let mut failed = Vec::new();
         for task in &tasks {
             let mut failure = None; // The streams of a task fail for the same reason.
             for stream in streams(options) {
                 match reading.read_stream(task, stream, many).await {
                     Ok(more) => {
-                        news |= more;
+                        has_changes |= more;
                         any_read = true;
                     }
                     Err(Error::Remote(error)) if !options.follow => failure = Some(error),
@@ -63,7 +63,7 @@ pub(super) async fn run(
         if !options.follow {
             return reading.report_failed(failed, any_read);
         }
-        if !news {
+        if !has_changes {
             remote.clock.sleep(POLL_INTERVAL).await;
         }
     }
@@ -83,11 +83,11 @@ fn no_slot(service: &str, slot: u64, tasks: &[TaskInfo]) -> Error {
     let mut slots: Vec<u64> = tasks.iter().map(|task| task.slot).collect();
     slots.sort_unstable();
     slots.dedup();
-    let told: Vec<String> = slots.iter().take(10).map(u64::to_string).collect();
+    let listed: Vec<String> = slots.iter().take(10).map(u64::to_string).collect();
     let hint = match slots.len() {
         0 => "it has no tasks; for the reason run: seaworthy service explain NAME".to_owned(),
-        1..=10 => format!("its slots are {}", told.join(", ")),
-        more => format!("it has {more} slots, the first are {}", told.join(", ")),
+        1..=10 => format!("its slots are {}", listed.join(", ")),
+        more => format!("it has {more} slots, the first are {}", listed.join(", ")),
     };
     let message = format!("service {service} has no slot {slot}");
     Error::Remote(error::Error::new(Code::NotFound, message).hint(hint))
@@ -147,9 +147,9 @@ impl LogReader<'_> {
         many: bool,
     ) -> Result<bool, Error> {
         let mut length = self.read_page(task, stream, many).await?;
-        let news = length > 0;
+        let has_changes = length > 0;
         if self.options.follow {
-            return Ok(news);
+            return Ok(has_changes);
         }
         // A page that is not full is the last one. So a task that writes without end cannot keep
         // this loop busy.
@@ -160,7 +160,7 @@ impl LogReader<'_> {
         if let Some((_, rest)) = self.next.remove(&(task.id, stream)) {
             self.print(task, stream, many, &rest)?;
         }
-        Ok(news)
+        Ok(has_changes)
     }
 
     /// Reads the next page of a stream and prints its complete lines. Returns its size in bytes.
@@ -187,8 +187,8 @@ impl LogReader<'_> {
         let (page, json) = match self.remote.call(call).await {
             Ok(answer) => answer,
             Err(Error::Remote(error)) => {
-                let told = self.errors.insert(task.id, error.message.clone());
-                if self.options.follow && told.as_ref() != Some(&error.message) {
+                let previous = self.errors.insert(task.id, error.message.clone());
+                if self.options.follow && previous.as_ref() != Some(&error.message) {
                     self.world.err(&format!("{error}\n"));
                 }
                 // A task without output or with an unreachable node must not stop the others.

@@ -211,15 +211,15 @@ async fn wait_until_empty(
     context: &Context,
 ) -> Result<(), Error> {
     let deadline = remote.clock.now().plus(most);
-    let mut told = None;
+    let mut last_printed = None;
     loop {
         let (answer, _) = remote
             .call(Call::<ShowNode>::new().with(&NODE, name))
             .await?;
         let left = answer.tasks.len();
-        if told != Some(left) {
+        if last_printed != Some(left) {
             context.err(&format!("{name}: {left} tasks left\n"));
-            told = Some(left);
+            last_printed = Some(left);
         }
         if left == 0 {
             return Ok(());
@@ -244,8 +244,8 @@ async fn activate(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {
 }
 
 /// Parses labels: a value to set a label, none to remove it.
-fn label_changes(words: &[String]) -> Result<BTreeMap<String, Option<String>>, Error> {
-    let each = words.iter().map(|word| match word.split_once('=') {
+fn label_changes(args: &[String]) -> Result<BTreeMap<String, Option<String>>, Error> {
+    let each = args.iter().map(|word| match word.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), Some(value.to_owned()))),
         None if word.len() > 1 && word.ends_with('-') => {
             Ok((word[..word.len() - 1].to_owned(), None))

@@ -277,7 +277,7 @@ async fn scale(
 }
 
 /// Parses names and replica counts of `NAME N` or `NAME=N ...`.
-fn parse_scales(words: &[String]) -> Result<Vec<(String, u32)>, Error> {
+fn parse_scales(args: &[String]) -> Result<Vec<(String, u32)>, Error> {
     let wrong = |word: &str| {
         Error::usage(
             format!("invalid replica count in \"{word}\""),
@@ -285,12 +285,12 @@ fn parse_scales(words: &[String]) -> Result<Vec<(String, u32)>, Error> {
         )
     };
     let copies = |word: &str| word.parse().map_err(|_| wrong(word));
-    if let [name, count] = words
+    if let [name, count] = args
         && !name.contains('=')
     {
         return Ok(vec![(name.clone(), copies(count)?)]);
     }
-    let each = words.iter().map(|word| {
+    let each = args.iter().map(|word| {
         let (name, count) = word.split_once('=').ok_or_else(|| wrong(word))?;
         Ok((name.to_owned(), copies(count)?))
     });
@@ -380,14 +380,14 @@ pub(super) async fn wait_until_converged(
     remote: &Remote,
     context: &Context,
 ) -> Result<(), Error> {
-    let mut told = String::new();
+    let mut last_printed = String::new();
     let mut converged_since = None;
     loop {
         let now = show(name, remote).await?;
         let line = progress(&now);
-        if line != told {
+        if line != last_printed {
             context.err(&format!("{line}\n"));
-            told = line;
+            last_printed = line;
         }
         let monitor_ms = match now.rollout.phase {
             Phase::None if now.completed_tasks < now.desired_tasks => now.spec.update.monitor_ms,
@@ -408,7 +408,7 @@ pub(super) async fn wait_until_converged(
             return Err(Error::local(message, hint));
         }
         if remote.clock.now() >= deadline {
-            let message = format!("timeout: {name} has not converged: {told}");
+            let message = format!("timeout: {name} has not converged: {last_printed}");
             let hint = format!(
                 "the cluster keeps trying; for the reason run: seaworthy service explain {name}"
             );

@@ -129,10 +129,10 @@ async fn lines_become_records_and_records_become_lines() {
     terminal
         .files
         .insert("-".to_owned(), "b:x\nbroken\n".to_owned());
-    let told = fails(&terminal, 1, "topic produce orders -K :").await;
+    let output = fails(&terminal, 1, "topic produce orders -K :").await;
     assert!(
-        told.contains("1 record written") && told.contains("broken"),
-        "{told}"
+        output.contains("1 record written") && output.contains("broken"),
+        "{output}"
     );
     for (code, line) in [
         (2, "topic consume orders -p 7"),
@@ -153,16 +153,16 @@ async fn groups_are_shown_and_reset() {
     ok(&terminal, "topic produce orders a").await;
     ok(&terminal, "topic produce orders b").await;
     let dry = "group reset-offsets readers --topic orders --to 1 --dry-run";
-    let told = ok(&terminal, dry).await;
+    let output = ok(&terminal, dry).await;
     let table = "TOPIC   PARTITION  BEFORE  AFTER\norders  0          -       1\n";
-    assert_eq!(told, format!("{table}dry run: nothing was changed\n"));
+    assert_eq!(output, format!("{table}dry run: nothing was changed\n"));
     fails(&terminal, 3, "group inspect readers").await;
-    let told = ok(
+    let output = ok(
         &terminal,
         "group reset-offsets readers --topic orders --to 1",
     )
     .await;
-    assert_eq!(told, table);
+    assert_eq!(output, table);
     let listed = "NAME     STATE  MEMBERS  TOPICS\nreaders  Empty  0        orders\n";
     assert_eq!(ok(&terminal, "group ls").await, listed);
     let shown = squeezed(&ok(&terminal, "group inspect readers").await);

@@ -519,7 +519,7 @@ async fn manager_token_comes_from_a_flag_or_a_file_and_is_hidden() {
     assert_eq!(shown.code, 0, "{}", shown.err);
     assert!(shown.out.contains("(hidden)"), "{}", shown.out);
     assert!(!shown.out.contains("very"), "{}", shown.out);
-    for (line, code, words) in [
+    for (line, code, expected) in [
         (
             format!("server {join} --token-file empty"),
             2,
@@ -544,7 +544,7 @@ async fn manager_token_comes_from_a_flag_or_a_file_and_is_hidden() {
     ] {
         let typed = fake.run(&line).await;
         assert_eq!(typed.code, code, "{line}: {typed:?}");
-        assert!(typed.err.contains(words), "{line}: {}", typed.err);
+        assert!(typed.err.contains(expected), "{line}: {}", typed.err);
     }
 }
 
@@ -616,8 +616,8 @@ fn zero_timeout_is_refused() {
         Cli::command().try_get_matches_from(["seaworthy", "--timeout", time, "kv", "get", "a"])
     };
     assert!(typed("1ms").is_ok());
-    let said = typed("0s").unwrap_err().to_string();
-    assert!(said.contains("it must be above 0"), "{said}");
+    let message = typed("0s").unwrap_err().to_string();
+    assert!(message.contains("it must be above 0"), "{message}");
 }
 
 #[tokio::test]

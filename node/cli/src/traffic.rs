@@ -21,7 +21,7 @@ struct Row {
 
 pub(super) async fn traffic(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {
     let call = Call::<ShowServiceTraffic>::new().with(&SERVICE, name);
-    let (told, json) = remote.call(call).await?;
+    let (answer, json) = remote.call(call).await?;
     let (tasks, _) = remote
         .call(Call::<ListServiceTasks>::new().with(&SERVICE, name))
         .await?;
@@ -29,18 +29,18 @@ pub(super) async fn traffic(name: &str, remote: &Remote) -> Result<CommandOutput
         let node = task.node.unwrap_or_else(|| "-".to_owned());
         (task.id, (format!("{}.{}", task.service, task.slot), node))
     });
-    let text = text(&told, &places.collect());
+    let text = text(&answer, &places.collect());
     Ok(CommandOutput { json, text })
 }
 
 /// The calls between all services.
 pub(super) async fn calls(remote: &Remote) -> Result<CommandOutput, Error> {
-    let (told, json) = remote.call(Call::<ShowTraffic>::new()).await?;
-    let mut text = match told.calls.is_empty() {
+    let (answer, json) = remote.call(Call::<ShowTraffic>::new()).await?;
+    let mut text = match answer.calls.is_empty() {
         true => "no calls yet to a published port, a route or the name of a service\n".to_owned(),
-        false => calls_table(&told.calls),
+        false => calls_table(&answer.calls),
     };
-    for problem in &told.problems {
+    for problem in &answer.problems {
         text += &format!("{problem}\n");
     }
     Ok(CommandOutput { json, text })
@@ -61,8 +61,8 @@ fn calls_table(calls: &[ServiceCalls]) -> String {
 
 /// A table of the tasks, a line for everything unusual, and a table of the calls. `places` are slot
 /// and node of each task.
-fn text(told: &TrafficAnswer, places: &BTreeMap<TaskId, (String, String)>) -> String {
-    let rows = rows(&told.nodes);
+fn text(answer: &TrafficAnswer, places: &BTreeMap<TaskId, (String, String)>) -> String {
+    let rows = rows(&answer.nodes);
     let rows = rows.into_iter().map(|(task, Row { sum, avoided_by })| {
         let unknown = ("-".to_owned(), "-".to_owned());
         let (slot, node) = places.get(&task).cloned().unwrap_or(unknown);
@@ -91,11 +91,11 @@ fn text(told: &TrafficAnswer, places: &BTreeMap<TaskId, (String, String)>) -> St
         "state",
     ];
     let mut text = table::table(&heading, rows);
-    for one in &told.nodes {
+    for one in &answer.nodes {
         text += &notes(one);
     }
-    if !told.calls.is_empty() {
-        text += &format!("\n{}", calls_table(&told.calls));
+    if !answer.calls.is_empty() {
+        text += &format!("\n{}", calls_table(&answer.calls));
     }
     text
 }
@@ -173,7 +173,7 @@ mod tests {
             }),
             error: None,
         };
-        let told = TrafficAnswer {
+        let answer = TrafficAnswer {
             nodes: vec![node("w1", Reachable::Yes, 0), node("w2", Reachable::No, 5)],
             calls: vec![ServiceCalls {
                 caller: None,
@@ -183,7 +183,7 @@ mod tests {
             }],
         };
         let places = BTreeMap::from([(TaskId(7), ("web.1".to_owned(), "w1".to_owned()))]);
-        let text = text(&told, &places);
+        let text = text(&answer, &places);
         let lines: Vec<&str> = text.lines().collect();
         let words: Vec<&str> = lines[1].split_whitespace().collect();
         assert_eq!(words[..5], ["web.1", "7", "w1", "0", "4"], "{text}");

@@ -89,8 +89,8 @@ impl WatchPrinter<'_> {
     /// Prints events. Returns true when enough were printed, false when the watch broke and may
     /// continue on another node.
     async fn print_stream(&mut self, mut stream: Stream, clock: &Clock) -> Result<bool, Error> {
-        while let Ok(told) = clock.timeout(STREAM_TIMEOUT, stream.event()).await {
-            let event = match told {
+        while let Ok(next) = clock.timeout(STREAM_TIMEOUT, stream.event()).await {
+            let event = match next {
                 Ok(event) => event,
                 Err(error) if error.code == Code::TooLarge => {
                     let message = "the server sent an oversized event";
@@ -133,8 +133,8 @@ impl WatchPrinter<'_> {
 
     fn print_change(&mut self, event: &Event) -> Result<(), Error> {
         let data: Value = serde_json::from_str(&event.data).unwrap_or_default();
-        let told = data.get("mod_revision").and_then(Value::as_u64);
-        if let Some(revision) = told.or(event.id) {
+        let mod_revision = data.get("mod_revision").and_then(Value::as_u64);
+        if let Some(revision) = mod_revision.or(event.id) {
             let again = self.printed_of_last > 0 && self.next == Some(revision + 1);
             if again && self.skip > 0 {
                 self.skip -= 1;
@@ -149,7 +149,7 @@ impl WatchPrinter<'_> {
         }
         self.printed += 1;
         self.context
-            .out(&self.format_event(event, told.or(event.id), data))
+            .out(&self.format_event(event, mod_revision.or(event.id), data))
     }
 
     fn complete_revision(&mut self, revision: u64) {

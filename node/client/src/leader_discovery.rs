@@ -73,23 +73,23 @@ impl LeaderDiscovery {
         (stalled, since): (&str, Instant),
         endpoints: &[String],
         now: Instant,
-        patience: Duration,
+        timeout: Duration,
         rng: &mut ChaCha8Rng,
     ) -> Step {
-        let fresh = self.known_leader.as_ref().filter(|news| news.at >= since);
-        if let Some(news) = fresh.filter(|news| news.leader.http != stalled) {
-            return Step::SwitchTo(news.leader.clone());
+        let fresh = self.known_leader.as_ref().filter(|known| known.at >= since);
+        if let Some(known) = fresh.filter(|known| known.leader.http != stalled) {
+            return Step::SwitchTo(known.leader.clone());
         }
         let count = endpoints.len();
         let mut others = (0..count).map(|step| self.turn.wrapping_add(step) % count);
         match others.find(|place| endpoints[*place] != stalled) {
             Some(place) if now >= self.not_before => {
                 self.turn = place + 1;
-                self.not_before = now.plus(patience / QUERY_INTERVAL_DIVISOR);
+                self.not_before = now.plus(timeout / QUERY_INTERVAL_DIVISOR);
                 Step::Query(endpoints[place].clone())
             }
             _ => {
-                let whole = u64::try_from((patience / 2).as_micros()).unwrap_or(u64::MAX);
+                let whole = u64::try_from((timeout / 2).as_micros()).unwrap_or(u64::MAX);
                 let micros = rng.random_range(whole / 2..=whole).max(1_000);
                 Step::Wait(Duration::from_micros(micros))
             }
@@ -98,7 +98,10 @@ impl LeaderDiscovery {
 
     /// Stores the leader from the response of a node.
     fn update(&mut self, answer: &ClusterAnswer, now: Instant) {
-        let known = self.known_leader.as_ref().map_or(Term(0), |news| news.term);
+        let known = self
+            .known_leader
+            .as_ref()
+            .map_or(Term(0), |known_leader| known_leader.term);
         let member = answer.members.iter().find(|one| one.id == answer.leader);
         let Some(leader) = member.filter(|one| !one.http.is_empty() && answer.term >= known) else {
             return;
@@ -120,9 +123,9 @@ impl Client {
     /// is no other node to query.
     pub(super) async fn wait_for_new_leader(&self, stalled: &str) -> Leader {
         let inner = &self.0;
-        let patience = inner.options.leader_query_after;
+        let timeout = inner.options.leader_query_after;
         let since = inner.clock.now();
-        inner.clock.sleep(patience).await;
+        inner.clock.sleep(timeout).await;
         loop {
             let step = {
                 let state = &mut *self.state();
@@ -130,7 +133,7 @@ impl Client {
                 let waiting = (stalled, since);
                 state
                     .leader_discovery
-                    .step(waiting, endpoints, now, patience, &mut state.rng)
+                    .step(waiting, endpoints, now, timeout, &mut state.rng)
             };
             match step {
                 Step::SwitchTo(leader) => return leader,
@@ -163,8 +166,8 @@ impl Client {
 
     /// The response of the node at `endpoint` to a query for the cluster, if it arrives in time.
     async fn query(&self, endpoint: &str) -> Option<Bytes> {
-        let patience = self.0.options.leader_query_after;
-        let limit = patience.saturating_mul(QUERY_TIMEOUT_FACTOR);
+        let timeout = self.0.options.leader_query_after;
+        let limit = timeout.saturating_mul(QUERY_TIMEOUT_FACTOR);
         let asked = ClientRequest::from(Call::<ShowCluster>::new());
         Some(self.send_to(endpoint, &asked, limit).await.ok()?.body)
     }
@@ -172,8 +175,8 @@ impl Client {
     /// The error of an attempt that was abandoned for another leader. `sent` means that the node
     /// may have received the request.
     pub(super) fn abandoned_error(&self, endpoint: &str, leader: Leader, sent: bool) -> Error {
-        let departures = &mut self.state().failovers;
-        *departures = departures.saturating_add(1);
+        let failovers = &mut self.state().failovers;
+        *failovers = failovers.saturating_add(1);
         let message = format!(
             "no response from {endpoint}; {} is the leader now",
             leader.name
@@ -191,7 +194,7 @@ mod tests {
     use base::types::{ClusterId, Incarnation, Index, NodeId, Revision, Role};
     use rand_chacha::rand_core::SeedableRng;
 
-    const PATIENCE: Duration = Duration::from_millis(200);
+    const WAIT_TIMEOUT: Duration = Duration::from_millis(200);
 
     fn at(ms: u64) -> Instant {
         Instant(Duration::from_millis(ms))
@@ -231,7 +234,7 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(ms);
         let endpoints = ["n1:1", "n2:1", "n3:1"].map(str::to_owned);
         let waiting = ("n1:1", at(since_ms));
-        discovery.step(waiting, &endpoints, at(ms), PATIENCE, &mut rng)
+        discovery.step(waiting, &endpoints, at(ms), WAIT_TIMEOUT, &mut rng)
     }
 
     #[test]
@@ -242,7 +245,10 @@ mod tests {
             let Step::Wait(pause) = step(&mut discovery, 0, ms) else {
                 panic!("too early for a query")
             };
-            assert!(pause >= PATIENCE / 4 && pause <= PATIENCE / 2, "{pause:?}");
+            assert!(
+                pause >= WAIT_TIMEOUT / 4 && pause <= WAIT_TIMEOUT / 2,
+                "{pause:?}"
+            );
         }
         assert_eq!(step(&mut discovery, 0, 250), Step::Query("n3:1".to_owned()));
         assert_eq!(step(&mut discovery, 0, 300), Step::Query("n2:1".to_owned()));
@@ -283,7 +289,7 @@ mod tests {
         let endpoints = ["n1:1".to_owned()];
         let waiting = ("n1:1", at(0));
         let step =
-            LeaderDiscovery::default().step(waiting, &endpoints, at(900), PATIENCE, &mut rng);
+            LeaderDiscovery::default().step(waiting, &endpoints, at(900), WAIT_TIMEOUT, &mut rng);
         assert!(matches!(step, Step::Wait(_)));
     }
 }

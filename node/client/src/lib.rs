@@ -352,8 +352,8 @@ impl Client {
 
     /// An idle session, or a new one.
     async fn take_session(&self) -> Result<Session, Error> {
-        let rested = self.state().sessions.pop();
-        if let Some(session) = rested {
+        let idle = self.state().sessions.pop();
+        if let Some(session) = idle {
             return Ok(session);
         }
         let id = self.open_session().await?;
@@ -517,19 +517,19 @@ impl Client {
         request: &ClientRequest,
         limit: Duration,
     ) -> Result<RawResponse, Error> {
-        let mut news = pin!(self.wait_for_leader_change(endpoint, request));
+        let mut leader_change = pin!(self.wait_for_leader_change(endpoint, request));
         let opened = tokio::select! {
             // An open connection is used, whoever leads.
             biased;
             opened = self.connection(endpoint, limit) => opened,
-            leader = &mut news => Err(self.abandoned_error(endpoint, leader, false)),
+            leader = &mut leader_change => Err(self.abandoned_error(endpoint, leader, false)),
         };
         let sending = self.exchange(endpoint, opened?, request, limit);
         tokio::select! {
             // A response takes precedence over a leader change.
             biased;
             answered = sending => answered,
-            leader = self.wait_until_abandoned(endpoint, request, news) => {
+            leader = self.wait_until_abandoned(endpoint, request, leader_change) => {
                 Err(self.abandoned_error(endpoint, leader, request.is_write()))
             }
         }
@@ -551,9 +551,9 @@ impl Client {
         &self,
         endpoint: &str,
         request: &ClientRequest,
-        news: impl Future<Output = Leader>,
+        leader_change: impl Future<Output = Leader>,
     ) -> Leader {
-        let leader = news.await;
+        let leader = leader_change.await;
         if !request.is_repeatable() {
             self.wait_until_silent(endpoint).await;
         }

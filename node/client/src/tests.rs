@@ -228,12 +228,12 @@ async fn write_in_a_session_is_retried_and_applied_once() {
         .put(b"a", "1", WriteOptions::default())
         .await
         .unwrap();
-    let moods = [
+    let faults = [
         WriteFault::LoseResponse,
         WriteFault::NoLeader,
         WriteFault::LoseRequest,
     ];
-    world.replica.lock().unwrap().write_faults.extend(moods);
+    world.replica.lock().unwrap().write_faults.extend(faults);
     let put = client
         .put(b"a", "2", WriteOptions::default())
         .await

@@ -131,7 +131,7 @@ impl Watch {
                 Err(Error::new(Code::Unreachable, message))
             });
             match event.and_then(|event| self.take(event)) {
-                Ok(Some(told)) => return Ok(told),
+                Ok(Some(item)) => return Ok(item),
                 Ok(None) => {}
                 Err(error) => self.pause_before_reconnect(&mut tries, error).await?,
             }
@@ -164,7 +164,7 @@ impl Watch {
 
     /// Converts an event to an update. Returns `None` if the caller has it already.
     fn take(&mut self, event: Event) -> Result<Option<WatchUpdate>, Error> {
-        let told = match event.kind.as_str() {
+        let item = match event.kind.as_str() {
             "put" => WatchUpdate::Put(parse(&event.data)?),
             "delete" => WatchUpdate::Delete(parse(&event.data)?),
             "progress" => {
@@ -181,7 +181,7 @@ impl Watch {
             self.from = Some(Revision(id.saturating_add(1)));
             (self.returned, self.position) = (0, 0);
         }
-        Ok((!known).then_some(told))
+        Ok((!known).then_some(item))
     }
 }
 

@@ -176,17 +176,17 @@ async fn connection(
     tasks: TaskGroup,
     stream: Stream,
 ) -> Result<(), String> {
-    let patience = Duration::from_millis(node.limits.slow_client_ms);
+    let timeout = Duration::from_millis(node.limits.slow_client_ms);
     let opening = async {
         let stream = open_tls(&node, stream).await?;
         FirstBytes::read(stream)
             .await
             .map_err(|error| error.to_string())
     };
-    let opened = node.clock.timeout(patience, opening).await;
+    let opened = node.clock.timeout(timeout, opening).await;
     let stream = opened.map_err(|_| "no request in time")??;
     match stream.is_http2() {
-        true => grpc_connection(node, client, tasks, Box::new(stream), patience).await,
+        true => grpc_connection(node, client, tasks, Box::new(stream), timeout).await,
         false => gateway::connection(node, client, tasks, Box::new(stream)).await,
     }
 }
@@ -196,7 +196,7 @@ async fn grpc_connection(
     client: Arc<Client>,
     tasks: TaskGroup,
     stream: Stream,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), String> {
     let mut builder = Builder::new();
     builder
@@ -208,7 +208,7 @@ async fn grpc_connection(
         let connection = builder.handshake::<_, Bytes>(stream).await;
         connection.map_err(|error| error.to_string())
     };
-    let opened = node.clock.timeout(patience, opening).await;
+    let opened = node.clock.timeout(timeout, opening).await;
     let mut connection = opened.map_err(|_| "no HTTP/2 handshake in time")??;
     let pings = connection.ping_pong().expect("taken once");
     tokio::select! {

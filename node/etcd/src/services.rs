@@ -146,8 +146,8 @@ async fn receive_login(
 ) -> Result<Received, Status> {
     node.handle.wait_until_loaded(timeout).await?;
     requests.limit(LOGIN_BYTES_MAX);
-    let patience = Duration::from_millis(node.limits.slow_client_ms);
-    let received = node.clock.timeout(patience, requests.single()).await;
+    let wait_timeout = Duration::from_millis(node.limits.slow_client_ms);
+    let received = node.clock.timeout(wait_timeout, requests.single()).await;
     received.map_err(|_| late())?
 }
 

@@ -108,7 +108,7 @@ impl Fleet {
             Command::ServicePause { name, paused } => self.pause_service(name, *paused, at),
             Command::ServiceRebalance { name } => self.rebalance_service(name, at),
             Command::ServiceRemove { name, condition } => self.remove_service(name, *condition, at),
-            Command::WorkerRegister(said) => self.register_worker(said, at),
+            Command::WorkerRegister(registration) => self.register_worker(registration, at),
             Command::WorkerReports { batch } => Ok(self.apply_reports(batch, at)),
             Command::WorkerStatus { term, changes } => Ok(self.set_status(*term, changes, at)),
             Command::WorkerSet {
@@ -247,7 +247,7 @@ impl Fleet {
         let entry = self.view.services.get(&service);
         let named = entry.into_iter().flat_map(|service| {
             let both = std::iter::once(&service.current).chain(&service.previous);
-            both.map(|revision| revision.template_version)
+            both.map(|version| version.template_version)
         });
         let tasks = self.view.tasks.of_service(service);
         let needed: BTreeSet<u64> = named.chain(tasks.map(|task| task.version)).collect();
@@ -271,8 +271,12 @@ impl Fleet {
         if task.state.is_end() {
             return;
         }
-        let told = task.desired != Desired::Run;
-        task.state = if told { State::Stopped } else { State::Failed };
+        let is_stop_requested = task.desired != Desired::Run;
+        task.state = if is_stop_requested {
+            State::Stopped
+        } else {
+            State::Failed
+        };
         task.changed_ms = at.time_ms;
         if let Some(details) = self.task_details.get_mut(&id) {
             why.clone_into(&mut details.message);

@@ -389,12 +389,12 @@ impl Command {
 
     /// Parses a command that a person wrote, such as a step of a scenario. Unknown keys are errors.
     pub fn from_person(given: &serde_json::Value) -> Result<Command, String> {
-        let words = |error: serde_json::Error| error.to_string();
-        let command = Command::deserialize(given).map_err(words)?;
+        let describe_error = |error: serde_json::Error| error.to_string();
+        let command = Command::deserialize(given).map_err(describe_error)?;
         if let Some(spec) = given.get("spec") {
-            Spec::deserialize(spec).map_err(words)?;
+            Spec::deserialize(spec).map_err(describe_error)?;
         }
-        let known = serde_json::to_value(&command).map_err(words)?;
+        let known = serde_json::to_value(&command).map_err(describe_error)?;
         let mut keys = given.as_object().into_iter().flatten();
         match keys.find(|(key, _)| known.get(key).is_none()) {
             Some((key, _)) => Err(format!("unknown field `{key}`")),

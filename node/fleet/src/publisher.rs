@@ -39,11 +39,11 @@ impl Publisher {
     /// A publisher with an empty fleet, and its first subscriber.
     pub fn new() -> (Publisher, Subscriber) {
         let (fleet, heard) = watch::channel(Arc::default());
-        let (workers, rung) = watch::channel(());
+        let (workers, receiver) = watch::channel(());
         let (loaded, is_loaded) = watch::channel(false);
         let followed = Subscriber {
             fleet: heard,
-            workers: rung,
+            workers: receiver,
             loaded: is_loaded,
         };
         let publisher = Publisher {
@@ -62,8 +62,8 @@ impl Publisher {
     /// Publishes a fleet: readers see it immediately. [`Publisher::notify`] notifies the
     /// subscribers that wait.
     pub fn publish(&self, mut fleet: Arc<Fleet>) -> Published {
-        self.fleet.send_if_modified(|told| {
-            std::mem::swap(told, &mut fleet);
+        self.fleet.send_if_modified(|current| {
+            std::mem::swap(current, &mut fleet);
             false
         });
         Published { before: fleet }
@@ -76,9 +76,9 @@ impl Publisher {
     }
 
     /// Notifies the subscribers that wait for what was published.
-    pub fn notify(&self, told: Published) {
+    pub fn notify(&self, published: Published) {
         self.fleet.send_modify(|_| ());
-        let (before, now) = (told.before, self.fleet());
+        let (before, now) = (published.before, self.fleet());
         let same = now.worker_details.is_shared(&before.worker_details)
             && (now.view.workers).is_shared(&before.view.workers);
         if !same {
@@ -100,15 +100,15 @@ mod tests {
         let mut tell = |change: &dyn Fn(&mut Fleet)| {
             change(&mut fleet);
             fleet.index += 1;
-            let told = feed.publish(Arc::new(fleet.clone()));
+            let published = feed.publish(Arc::new(fleet.clone()));
             assert_eq!(followed.fleet.borrow().index, fleet.index);
             assert!(!followed.fleet.has_changed().unwrap());
-            feed.notify(told);
+            feed.notify(published);
             let woken = followed.fleet.has_changed().unwrap();
             followed.fleet.mark_unchanged();
-            let rung = followed.workers.has_changed().unwrap();
+            let has_changed = followed.workers.has_changed().unwrap();
             followed.workers.mark_unchanged();
-            (woken, rung)
+            (woken, has_changed)
         };
         let noted =
             |fleet: &mut Fleet| _ = fleet.task_details.insert(TaskId(1), TaskDetails::default());

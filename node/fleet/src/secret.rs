@@ -101,9 +101,9 @@ impl Fleet {
         let services = self.view.services.values();
         let users = services.filter(|service| {
             let mut both = std::iter::once(&service.current).chain(&service.previous);
-            both.any(|revision| {
-                revision.spec.secret_names().any(|one| one == name)
-                    || revision.spec.certificates().any(|one| one == name)
+            both.any(|version| {
+                version.spec.secret_names().any(|one| one == name)
+                    || version.spec.certificates().any(|one| one == name)
             })
         });
         users.map(|service| &*service.current.spec.name).collect()

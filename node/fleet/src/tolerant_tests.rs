@@ -41,12 +41,12 @@ fn add_unknown_fields(value: &mut Value) {
 
 #[test]
 fn unknown_fields_in_stored_and_sent_types_are_ignored() {
-    fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(said: T) {
-        let mut value = serde_json::to_value(&said).unwrap();
+    fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(original: T) {
+        let mut value = serde_json::to_value(&original).unwrap();
         add_unknown_fields(&mut value);
         let text = value.to_string();
         assert!(text.matches("from_the_future").count() > 1, "{text}");
-        assert_eq!(serde_json::from_str::<T>(&text).unwrap(), said);
+        assert_eq!(serde_json::from_str::<T>(&text).unwrap(), original);
     }
     check(Assignment {
         task: TaskId(1),

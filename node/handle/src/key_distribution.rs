@@ -76,10 +76,10 @@ impl KeyDistributor {
         let pair = self.vault.pair().await?;
         let Some(key) = self.vault.data_key(&pair, fleet, me) else {
             let mine = keyring.managers.get(&me);
-            let is_told = |one: &fleet::secret::Holder| {
+            let is_current = |one: &fleet::secret::Holder| {
                 one.public_key == pair.public() && one.share.is_none()
             };
-            if !mine.is_some_and(is_told) {
+            if !mine.is_some_and(is_current) {
                 let public_key = pair.public();
                 self.propose(Command::KeyringJoin {
                     node: me,

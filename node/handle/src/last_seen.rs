@@ -72,7 +72,7 @@ mod tests {
         Instant(Duration::from_millis(ms))
     }
 
-    fn beat(worker: u64) -> Call {
+    fn test_heartbeat(worker: u64) -> Call {
         Call::Heartbeat(HeartbeatCall {
             worker: WorkerId(worker),
             number: 1,
@@ -96,10 +96,10 @@ mod tests {
             fleet.worker_details.insert(WorkerId(id), note);
         }
         let last_seen = LastSeen::default();
-        last_seen.record(&beat(1), &fleet, at(10));
-        last_seen.record(&beat(1), &fleet, at(20));
-        last_seen.record(&beat(9), &fleet, at(20));
-        let mut forged = beat(2);
+        last_seen.record(&test_heartbeat(1), &fleet, at(10));
+        last_seen.record(&test_heartbeat(1), &fleet, at(20));
+        last_seen.record(&test_heartbeat(9), &fleet, at(20));
+        let mut forged = test_heartbeat(2);
         if let Call::Heartbeat(HeartbeatCall { incarnation, .. }) = &mut forged {
             *incarnation = Incarnation(7);
         }
@@ -107,9 +107,9 @@ mod tests {
         let asked = [WorkerId(1), WorkerId(2), WorkerId(9)];
         let ago = last_seen.ago(&asked, at(50));
         assert_eq!(ago, [(WorkerId(1), Duration::from_millis(30))]);
-        last_seen.record(&beat(2), &fleet, at(60));
+        last_seen.record(&test_heartbeat(2), &fleet, at(60));
         fleet.view.workers.remove(&WorkerId(1));
-        last_seen.record(&beat(2), &fleet, at(70));
+        last_seen.record(&test_heartbeat(2), &fleet, at(70));
         assert_eq!(
             last_seen.ago(&asked, at(70)),
             [(WorkerId(2), Duration::ZERO)]

@@ -137,17 +137,17 @@ impl Metrics {
             .iter()
             .filter_map(|one| Some((one.member.name.clone(), one.replication_lag?)))
             .collect();
-        let mut told = self
+        let mut known = self
             .0
             .reported_peers
             .lock()
             .expect("no code panics while it holds this lock");
-        told.extend(lags.keys().cloned());
-        for peer in told.iter() {
+        known.extend(lags.keys().cloned());
+        for peer in known.iter() {
             let lag = lags.get(peer).copied().unwrap_or_default();
             self.set_replication_lag(peer, lag);
         }
-        told.retain(|peer| lags.contains_key(peer));
+        known.retain(|peer| lags.contains_key(peer));
         for status in ["active", "silent", "learner"] {
             let count = members
                 .iter()

@@ -94,8 +94,8 @@ impl Credentials {
             let spread = u64::try_from(ROTATION_SPREAD.as_millis()).unwrap_or(u64::MAX);
             return now_ms.saturating_add(random % spread).min(until);
         }
-        let life = until - from;
-        from + life / 2 + random % (life / 10 * 3).max(1)
+        let lifetime = until - from;
+        from + lifetime / 2 + random % (lifetime / 10 * 3).max(1)
     }
 
     /// The file: private key, certificate, then the authorities.

@@ -5,7 +5,7 @@
 use crate::access::{Credential, NO_LOGIN, Principal};
 use crate::apis::{API_VERSIONS, SASL_AUTHENTICATE, SASL_HANDSHAKE};
 use crate::messages::cluster::*;
-use crate::request::{Envelope, Reply, Session, read_envelope, versions};
+use crate::request::{ConnectionState, Envelope, Reply, read_envelope, versions};
 use crate::sasl::{self, PLAIN, SCRAM, Scram};
 use crate::server::Context;
 use crate::wire::{Reader, Wire};
@@ -58,7 +58,7 @@ pub(crate) struct Opened {
     pub(crate) stream: Stream,
     /// The beginning of its next request.
     pub(crate) received: BytesMut,
-    pub(crate) session: Session,
+    pub(crate) session: ConnectionState,
 }
 
 /// Why a connection was not opened.
@@ -77,7 +77,7 @@ impl<E: std::error::Error> From<E> for Failure {
 }
 
 pub(crate) async fn open(context: &Context, stream: Stream, peer: &str) -> Result<Opened, Failure> {
-    let mut session = Session::new(context, peer);
+    let mut session = ConnectionState::new(context, peer);
     let (stream, is_encrypted) = open_tls(context, stream).await?;
     let mut login = Login {
         context,

@@ -29,7 +29,7 @@ pub enum Reply {
 }
 
 /// What the requests of a connection share.
-pub(crate) struct Session {
+pub(crate) struct ConnectionState {
     /// Address of the client.
     pub(crate) peer: String,
     pub(crate) credential: Option<Credential>,
@@ -43,9 +43,9 @@ pub(crate) struct Session {
     pub(crate) refused: Mutex<Option<ProducerEpoch>>,
 }
 
-impl Session {
-    pub(crate) fn new(context: &Context, peer: &str) -> Session {
-        Session {
+impl ConnectionState {
+    pub(crate) fn new(context: &Context, peer: &str) -> ConnectionState {
+        ConnectionState {
             peer: peer.to_owned(),
             credential: None,
             user: String::new(),
@@ -58,7 +58,7 @@ impl Session {
 /// What a handler knows of a request besides its message.
 pub(crate) struct Header {
     pub(crate) envelope: Envelope,
-    pub(crate) session: Arc<Session>,
+    pub(crate) session: Arc<ConnectionState>,
     pub(crate) caller: Caller,
     /// How long the client should send nothing, because it exceeds a quota.
     throttle: Duration,
@@ -111,7 +111,7 @@ impl Envelope {
 /// when the result is polled.
 pub(crate) fn handle(
     context: &Arc<Context>,
-    session: &Arc<Session>,
+    session: &Arc<ConnectionState>,
     caller: Caller,
     throttle: Duration,
     request: Bytes,

@@ -6,7 +6,7 @@ use crate::apis::{FETCH, HEARTBEAT, PRODUCE, READS};
 use crate::broker::TransactionCoordinator;
 use crate::login::{self, Failure, Logins, Opened};
 use crate::quotas::{Buckets, Client, Resource};
-use crate::request::{Reply, Session, handle, peek};
+use crate::request::{ConnectionState, Reply, handle, peek};
 use crate::{Broker, lock};
 use bytes::{Buf, Bytes, BytesMut};
 use fleet::access::AuthMode;
@@ -136,12 +136,15 @@ impl Context {
     }
 
     /// The rights of a connection now. An error says why it must be closed.
-    pub(crate) fn caller(&self, session: &Session) -> Result<Caller, String> {
+    pub(crate) fn caller(&self, session: &ConnectionState) -> Result<Caller, String> {
         Caller::new(&*self.accounts, session.credential.as_ref(), &self.refusals)
     }
 
     /// The rights for a change. This node may have missed a revocation.
-    pub(crate) async fn confirmed_caller(&self, session: &Session) -> Result<Caller, String> {
+    pub(crate) async fn confirmed_caller(
+        &self,
+        session: &ConnectionState,
+    ) -> Result<Caller, String> {
         if self.accounts.mode() == AuthMode::Required {
             self.accounts.confirm().await?;
         }
@@ -194,13 +197,13 @@ impl Server {
             } = accepted;
             let context = Arc::clone(&self.context);
             let limits = &context.limits;
-            let (patience, most) = match context.accounts.mode() {
+            let (timeout, most) = match context.accounts.mode() {
                 AuthMode::Required => (limits.login_max, limits.logins_max),
                 AuthMode::Off | AuthMode::Warn => (limits.idle_max, limits.connections_max),
             };
             let replaced = logins.add(&peer, most);
             self.tasks.spawn(async move {
-                let ended = serve(context, stream, &peer, patience, replaced).await;
+                let ended = serve(context, stream, &peer, timeout, replaced).await;
                 if let Err(reason) = ended {
                     tracing::info!("closed the connection of the Kafka client {peer}: {reason}");
                 }
@@ -210,13 +213,13 @@ impl Server {
     }
 }
 
-/// Serves a connection. Its login ends after `patience`, or when the sender of `replaced` is
+/// Serves a connection. Its login ends after `timeout`, or when the sender of `replaced` is
 /// dropped.
 async fn serve(
     context: Arc<Context>,
     stream: Stream,
     peer: &str,
-    patience: Duration,
+    timeout: Duration,
     replaced: oneshot::Receiver<()>,
 ) -> Result<(), String> {
     let opening = Box::pin(login::open(&context, stream, peer));
@@ -224,7 +227,7 @@ async fn serve(
         biased; // A login that has just succeeded counts.
         opened = opening => opened,
         _ = replaced => Err(Failure::Closed("too many clients have not logged in yet".to_owned())),
-        () = context.clock.sleep(patience) => Err(Failure::Closed("no login in time".to_owned())),
+        () = context.clock.sleep(timeout) => Err(Failure::Closed("no login in time".to_owned())),
     };
     match opened {
         Ok(opened) => Connection::new(opened, context).run().await,
@@ -261,7 +264,7 @@ struct Pending {
 
 struct Connection {
     stream: Stream,
-    session: Arc<Session>,
+    session: Arc<ConnectionState>,
     admission: Admission,
     context: Arc<Context>,
     /// Received bytes that are not a whole request yet.

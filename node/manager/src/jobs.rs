@@ -88,12 +88,12 @@ pub(super) fn reconcile(
     term: Term,
     mut reconciler: Reconciler,
     fleet: Arc<Fleet>,
-    moment: LeaderContext,
+    leader_context: LeaderContext,
 ) -> Job {
     let clock = context.clock.clone();
     let job = context.io_thread.run(move || {
         let began = clock.now();
-        let plan = reconciler.pass(&fleet.view, &moment);
+        let plan = reconciler.pass(&fleet.view, &leader_context);
         Box::new(PassResult {
             reconciler,
             seen: fleet.index,
@@ -116,9 +116,9 @@ pub(super) fn catch_up(context: Context, term: Term) -> Job {
 }
 
 /// Confirms with a majority that this node still leads.
-pub(super) fn confirm(context: Context, term: Term, beats: Vec<Heartbeat>) -> Job {
+pub(super) fn confirm(context: Context, term: Term, heartbeats: Vec<Heartbeat>) -> Job {
     Box::pin(async move {
-        let what = JobResult::Confirmed(beats, context.confirm_leadership().await);
+        let what = JobResult::Confirmed(heartbeats, context.confirm_leadership().await);
         Completion { term, result: what }
     })
 }
@@ -149,9 +149,9 @@ pub(super) fn register(
 }
 
 /// Proposes the reports of several workers and answers each worker.
-pub(super) fn report(context: Context, term: Term, told: Vec<PendingReport>) -> Job {
+pub(super) fn report(context: Context, term: Term, reported: Vec<PendingReport>) -> Job {
     Box::pin(async move {
-        let (batch, answers): (Vec<_>, Vec<_>) = told
+        let (batch, answers): (Vec<_>, Vec<_>) = reported
             .into_iter()
             .map(|one| (one.reports, one.answer))
             .unzip();

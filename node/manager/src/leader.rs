@@ -171,15 +171,15 @@ impl LeaderState {
     pub(super) fn end(self) {
         let context = self.context;
         let early = self.early_calls.into_iter().map(|one| one.answer);
-        let beats = self.unconfirmed.into_iter().chain(self.confirmed);
-        let told = self
+        let heartbeats = self.unconfirmed.into_iter().chain(self.confirmed);
+        let report_answers = self
             .pending_reports
             .into_iter()
-            .map(|(told, _)| told.answer);
+            .map(|(report_answers, _)| report_answers.answer);
         let hellos = self.queued_registrations.into_iter();
         let hellos = hellos.map(|(_, _, answer)| answer);
-        let beats = beats.map(|beat| beat.answer);
-        for answer in early.chain(beats).chain(told).chain(hellos) {
+        let heartbeats = heartbeats.map(|heartbeat| heartbeat.answer);
+        for answer in early.chain(heartbeats).chain(report_answers).chain(hellos) {
             answer(Err(not_leader(&context)));
         }
         context.metrics.reset_fleet();
@@ -191,7 +191,7 @@ impl LeaderState {
         let knobs = &self.context.knobs;
         let longest =
             knobs.worker_down / CHECKS_PER_TIMEOUT + 2 * knobs.worker_heartbeat_interval();
-        let is_news = !(fleet.view.workers).is_shared(&self.fleet.view.workers);
+        let has_changed = !(fleet.view.workers).is_shared(&self.fleet.view.workers);
         let expected_ms = self.time_ms(now);
         self.fleet = fleet;
         self.time = (now, self.time_ms(now));
@@ -212,7 +212,7 @@ impl LeaderState {
             self.liveness.reset_timeouts(now);
         }
         self.updated_at = now;
-        if is_news {
+        if has_changed {
             self.liveness.update_workers(&self.fleet.view, now);
         }
     }
@@ -301,31 +301,38 @@ impl LeaderState {
         }
     }
 
-    fn on_heartbeat(&mut self, beat: Heartbeat) {
+    fn on_heartbeat(&mut self, heartbeat: Heartbeat) {
         let now = self.now();
         self.context.metrics.count_heartbeat();
         let (assignments_version, is_known) =
-            match registration::registered_worker(&self.fleet, beat.worker, beat.epoch) {
-                Ok(note) if note.incarnation != beat.incarnation => {
-                    return (beat.answer)(Ok(registration::wrong_incarnation()));
+            match registration::registered_worker(&self.fleet, heartbeat.worker, heartbeat.epoch) {
+                Ok(note) if note.incarnation != heartbeat.incarnation => {
+                    return (heartbeat.answer)(Ok(registration::wrong_incarnation()));
                 }
-                Ok(note) => (note.assignments_version, beat.reports <= note.acknowledged),
-                Err(over) => return (beat.answer)(Ok(*over)),
+                Ok(note) => (
+                    note.assignments_version,
+                    heartbeat.reports <= note.acknowledged,
+                ),
+                Err(over) => return (heartbeat.answer)(Ok(*over)),
             };
-        self.liveness.on_heartbeat(beat.worker, beat.authority, now);
+        self.liveness
+            .on_heartbeat(heartbeat.worker, heartbeat.authority, now);
         if is_known {
             let now_ms = self.time_ms(now);
-            self.liveness.on_fully_reported(beat.worker, now_ms);
+            self.liveness.on_fully_reported(heartbeat.worker, now_ms);
         }
-        if !registration::needs_lease(&self.fleet, beat.worker) {
-            let reply =
-                self.context
-                    .heartbeat_reply(beat.number, beat.epoch, assignments_version, 0);
-            return (beat.answer)(Ok(reply));
+        if !registration::needs_lease(&self.fleet, heartbeat.worker) {
+            let reply = self.context.heartbeat_reply(
+                heartbeat.number,
+                heartbeat.epoch,
+                assignments_version,
+                0,
+            );
+            return (heartbeat.answer)(Ok(reply));
         }
         match self.unconfirmed.len() + self.confirmed.len() < self.context.knobs.worker_calls_max {
-            true => self.unconfirmed.push(beat),
-            false => (beat.answer)(Err(overloaded())),
+            true => self.unconfirmed.push(heartbeat),
+            false => (heartbeat.answer)(Err(overloaded())),
         }
     }
 
@@ -364,13 +371,13 @@ impl LeaderState {
                     early.into_iter().for_each(|asked| self.on_call(asked));
                 }
             }
-            JobResult::Confirmed(beats, result) => {
+            JobResult::Confirmed(heartbeats, result) => {
                 self.in_flight.confirming = false;
                 match result {
-                    Ok(()) => self.confirmed.extend(beats),
-                    Err(error) => beats
+                    Ok(()) => self.confirmed.extend(heartbeats),
+                    Err(error) => heartbeats
                         .into_iter()
-                        .for_each(|beat| (beat.answer)(Err(error.clone()))),
+                        .for_each(|heartbeat| (heartbeat.answer)(Err(error.clone()))),
                 }
             }
             JobResult::Registered => {
@@ -441,37 +448,41 @@ impl LeaderState {
     /// however long the plan takes.
     fn grant_leases(&mut self) {
         let (leases, planned) = (&self.leases, self.planned_at);
-        let waits = |beat: &Heartbeat| leases.remaining(beat.worker, planned).is_zero();
+        let waits = |heartbeat: &Heartbeat| leases.remaining(heartbeat.worker, planned).is_zero();
         let (waiting, granted): (Vec<Heartbeat>, Vec<Heartbeat>) =
             std::mem::take(&mut self.confirmed)
                 .into_iter()
-                .partition(|beat| self.in_flight.planning && waits(beat));
+                .partition(|heartbeat| self.in_flight.planning && waits(heartbeat));
         self.confirmed = waiting;
         if granted.is_empty() {
             return;
         }
         let fleet = self.context.handle.fleet();
         let leads = leading_term(&self.context.status.borrow()) == Some(self.term);
-        for beat in granted {
+        for heartbeat in granted {
             if !leads {
-                (beat.answer)(Err(not_leader(&self.context)));
+                (heartbeat.answer)(Err(not_leader(&self.context)));
                 continue;
             }
             let assignments_version =
-                match registration::registered_worker(&fleet, beat.worker, beat.epoch) {
+                match registration::registered_worker(&fleet, heartbeat.worker, heartbeat.epoch) {
                     Ok(note) => note.assignments_version,
                     Err(over) => {
-                        (beat.answer)(Ok(*over));
+                        (heartbeat.answer)(Ok(*over));
                         continue;
                     }
                 };
             let lease_ms = self.context.knobs.worker_lease.as_millis();
             let lease_ms = u64::try_from(lease_ms).unwrap_or(u64::MAX);
             let context = &self.context;
-            let reply =
-                context.heartbeat_reply(beat.number, beat.epoch, assignments_version, lease_ms);
-            (beat.answer)(Ok(reply));
-            self.leases.granted(beat.worker, self.now());
+            let reply = context.heartbeat_reply(
+                heartbeat.number,
+                heartbeat.epoch,
+                assignments_version,
+                lease_ms,
+            );
+            (heartbeat.answer)(Ok(reply));
+            self.leases.granted(heartbeat.worker, self.now());
         }
     }
 
@@ -488,13 +499,13 @@ impl LeaderState {
         }
         if !self.in_flight.confirming && !self.unconfirmed.is_empty() {
             self.in_flight.confirming = true;
-            let beats = std::mem::take(&mut self.unconfirmed);
-            jobs.push(jobs::confirm(self.context.clone(), self.term, beats));
+            let heartbeats = std::mem::take(&mut self.unconfirmed);
+            jobs.push(jobs::confirm(self.context.clone(), self.term, heartbeats));
         }
         if !self.in_flight.reporting && self.reports_due(now) {
             self.in_flight.reporting = true;
-            let told = self.take_reports();
-            jobs.push(jobs::report(self.context.clone(), self.term, told));
+            let reports = self.take_reports();
+            jobs.push(jobs::report(self.context.clone(), self.term, reports));
         }
         if !self.in_flight.checking_liveness && all_heard && now >= self.next_liveness_check {
             jobs.extend(self.check_liveness(now));
@@ -534,7 +545,7 @@ impl LeaderState {
             .max(1);
         let taken: Vec<_> = self.pending_reports.drain(..count).collect();
         self.report_bytes -= taken.iter().map(|(_, bytes)| bytes).sum::<usize>();
-        taken.into_iter().map(|(told, _)| told).collect()
+        taken.into_iter().map(|(report, _)| report).collect()
     }
 
     /// The time for stamps: at least the newest stamp, and from there on by the monotonic clock. A
@@ -608,9 +619,9 @@ fn unheard_extra(knobs: &Knobs) -> Duration {
 
 /// A job of an earlier term completed: its heartbeats get no lease.
 pub(super) fn on_late_job(context: &Context, what: JobResult) {
-    if let JobResult::Confirmed(beats, _) = what {
-        for beat in beats {
-            (beat.answer)(Err(not_leader(context)));
+    if let JobResult::Confirmed(heartbeats, _) = what {
+        for heartbeat in heartbeats {
+            (heartbeat.answer)(Err(not_leader(context)));
         }
     }
 }

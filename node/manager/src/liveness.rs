@@ -282,20 +282,20 @@ mod tests {
             liveness.on_heartbeat(WorkerId(1), 0, at(second));
         }
         liveness.on_heartbeat(WorkerId(2), 0, at(20));
-        let told = |ms: u64| {
+        let state_at = |ms: u64| {
             let now = Instant(Duration::from_millis(ms));
             let all = liveness.last_contacts(now, Duration::from_secs(1));
             all.iter()
                 .map(|one| (one.ago_ms, one.suspected))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(told(21_100), [(1_100, false), (1_100, false)]);
+        assert_eq!(state_at(21_100), [(1_100, false), (1_100, false)]);
         assert_eq!(
-            told(21_700),
+            state_at(21_700),
             [(1_700, true), (1_700, false)],
             "worker 1 has regular heartbeats"
         );
-        assert_eq!(told(22_001), [(2_001, true), (2_001, true)]);
+        assert_eq!(state_at(22_001), [(2_001, true), (2_001, true)]);
     }
     use base::map::PersistentMap;
     use scheduler::model::Worker;

@@ -128,9 +128,13 @@ impl Opened {
     }
 
     async fn put(self, name: String, mut content: Content) -> Result<(), Error> {
-        let words = |error: object_store::Error| failed(&name, &error);
+        let describe_error = |error: object_store::Error| failed(&name, &error);
         let path = self.path(&name)?;
-        let upload = self.store.put_multipart(&path).await.map_err(words)?;
+        let upload = self
+            .store
+            .put_multipart(&path)
+            .await
+            .map_err(describe_error)?;
         if let Some(dir) = &self.dir {
             unfinished::protect(dir, &name).map_err(|error| {
                 let dir = dir.display();
@@ -142,14 +146,17 @@ impl Opened {
             let part = match part {
                 Ok(part) => part,
                 Err(error) => {
-                    writer.abort().await.map_err(words)?;
+                    writer.abort().await.map_err(describe_error)?;
                     return Err(Error::Failed(format!("cannot read {name}: {error}")));
                 }
             };
-            writer.wait_for_capacity(PARTS_MAX).await.map_err(words)?;
+            writer
+                .wait_for_capacity(PARTS_MAX)
+                .await
+                .map_err(describe_error)?;
             writer.put(part);
         }
-        writer.finish().await.map(drop).map_err(words)
+        writer.finish().await.map(drop).map_err(describe_error)
     }
 
     async fn list(self) -> Result<Vec<Object>, Error> {

@@ -99,9 +99,9 @@ impl Inner {
             Entry::Open => Turn::Inside,
             Entry::Refused => Turn::Refused,
             Entry::Wait(ticket) => {
-                let (tell, told) = oneshot::channel();
-                self.waiting.insert(ticket, tell);
-                Turn::Wait(ticket, told)
+                let (sender, receiver) = oneshot::channel();
+                self.waiting.insert(ticket, sender);
+                Turn::Wait(ticket, receiver)
             }
         }
     }
@@ -149,17 +149,17 @@ impl Admission {
             clock.sleep(delay).await;
         }
         let turn = self.lock().enter();
-        let (ticket, mut told) = match turn {
+        let (ticket, mut receiver) = match turn {
             Turn::Inside => return Some(Admitted(Arc::clone(self))),
             Turn::Refused => return None,
-            Turn::Wait(ticket, told) => (ticket, told),
+            Turn::Wait(ticket, receiver) => (ticket, receiver),
         };
-        if let Ok(Ok(())) = clock.timeout(longest, &mut told).await {
+        if let Ok(Ok(())) = clock.timeout(longest, &mut receiver).await {
             return Some(Admitted(Arc::clone(self)));
         }
         let mut inner = self.lock();
         // It may have come in after the timeout. Under the lock, that is certain.
-        if told.try_recv().is_ok() {
+        if receiver.try_recv().is_ok() {
             return Some(Admitted(Arc::clone(self)));
         }
         inner.waiting.remove(&ticket);

@@ -22,7 +22,7 @@ const HALF_CLOSED_MAX: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
 /// A connection to a task, counted there until this value is dropped.
-pub(crate) struct Place {
+pub(crate) struct ConnectionGuard {
     shared: Arc<Shared>,
     clock: Clock,
     pub(crate) choice: Choice,
@@ -34,7 +34,7 @@ pub(crate) struct Place {
     pub(crate) sent: AtomicU64,
 }
 
-impl Place {
+impl ConnectionGuard {
     /// Records the outcome, once.
     pub(crate) fn judge(&self, outcome: Outcome) {
         if self.is_judged.load(Ordering::Relaxed) || self.is_judged.swap(true, Ordering::Relaxed) {
@@ -48,7 +48,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.judge(Outcome::Unknown);
         let bytes = [&self.received, &self.sent].map(|bytes| bytes.load(Ordering::Relaxed));
@@ -91,7 +91,7 @@ pub(crate) async fn connect(
     shared: &Arc<Shared>,
     target: Target,
     mut failed: BTreeSet<TaskId>,
-) -> Option<(Place, Stream)> {
+) -> Option<(ConnectionGuard, Stream)> {
     let until = proxy.clock.now().plus(proxy.limits.wait_max);
     let mut backoff = Backoff::new(RETRY_PAUSE.0, RETRY_PAUSE.1);
     let mut changes = shared.changed.subscribe();
@@ -136,7 +136,7 @@ async fn try_all(
     shared: &Arc<Shared>,
     target: Target,
     mut tried: BTreeSet<TaskId>,
-) -> Result<(Place, Stream), Nobody> {
+) -> Result<(ConnectionGuard, Stream), Nobody> {
     loop {
         let began = proxy.clock.now();
         let choice = {
@@ -151,7 +151,7 @@ async fn try_all(
             choice
         };
         tried.insert(choice.task);
-        let place = Place {
+        let place = ConnectionGuard {
             shared: Arc::clone(shared),
             clock: proxy.clock.clone(),
             choice,
@@ -179,7 +179,7 @@ async fn try_all(
 /// task that ends the connection without a byte, although the client waits for a response, has
 /// failed: then `failed` is called.
 async fn exchange(
-    place: &Place,
+    place: &ConnectionGuard,
     idle_max: Duration,
     client: Stream,
     server: Stream,
@@ -240,7 +240,7 @@ async fn copy(
 }
 
 /// Completes when the task has ended its side and the client is silent: it may have gone.
-async fn half_closed(place: &Place, server_ended: &AtomicBool) {
+async fn half_closed(place: &ConnectionGuard, server_ended: &AtomicBool) {
     loop {
         idle(place, HALF_CLOSED_MAX).await;
         if server_ended.load(Ordering::Relaxed) {
@@ -250,7 +250,7 @@ async fn half_closed(place: &Place, server_ended: &AtomicBool) {
 }
 
 /// Completes when the task was out before and after an idle time.
-async fn lost(place: &Place, longest: Duration) {
+async fn lost(place: &ConnectionGuard, longest: Duration) {
     let is_out = || place.shared.pool().is_out(place.choice.task);
     loop {
         let was_out = is_out();
@@ -262,7 +262,7 @@ async fn lost(place: &Place, longest: Duration) {
 }
 
 /// Completes when nothing was forwarded for `longest`, or for up to twice as long.
-pub(crate) async fn idle(place: &Place, longest: Duration) {
+pub(crate) async fn idle(place: &ConnectionGuard, longest: Duration) {
     let moved = || place.received.load(Ordering::Relaxed) + place.sent.load(Ordering::Relaxed);
     let mut seen = moved();
     loop {

@@ -7,7 +7,7 @@
 use crate::admission::Admitted;
 use crate::breaker::Outcome;
 use crate::callers::Caller;
-use crate::connection::{self, Place};
+use crate::connection::{self, ConnectionGuard};
 use crate::listener::{Proxy, Shared};
 use crate::metered::Metered;
 use crate::pool::Target;
@@ -89,7 +89,7 @@ struct State {
 struct Upstream {
     destination: Destination,
     sender: SendRequest<Body>,
-    place: Arc<Place>,
+    place: Arc<ConnectionGuard>,
     _close: DropGuard,
 }
 

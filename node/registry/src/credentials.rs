@@ -103,14 +103,17 @@ mod tests {
 
     #[test]
     fn errors_never_contain_the_credentials() {
-        for (text, says) in [
+        for (text, expected) in [
             ("secret", "line 1"),
             (r#"{"auths": {"a.b": {}}}"#, "a.b: it has neither"),
             (r#"{"auths": {"a.b": {"auth": "secret"}}}"#, "base64"),
             (r#"{"auths": "secret"}"#, "line 1"),
         ] {
             let error = Credentials::parse(text).err().unwrap();
-            assert!(error.contains(says) && !error.contains("secret"), "{error}");
+            assert!(
+                error.contains(expected) && !error.contains("secret"),
+                "{error}"
+            );
         }
     }
 }

@@ -133,8 +133,8 @@ impl Registries {
         if let Some(clients) = kept.as_ref().filter(|clients| clients.text == text) {
             return Ok(Arc::clone(clients));
         }
-        let told = |why: String| Error::Unreachable(with_file_name(self.file.as_deref(), &why));
-        let clients = Arc::new(Clients::new(text).map_err(told)?);
+        let to_error = |why: String| Error::Unreachable(with_file_name(self.file.as_deref(), &why));
+        let clients = Arc::new(Clients::new(text).map_err(to_error)?);
         *kept = Some(Arc::clone(&clients));
         Ok(clients)
     }

@@ -35,14 +35,17 @@ fn digest(bytes: &[u8]) -> String {
     format!("sha256:{hex}")
 }
 
-fn put(shelf: &Contents, kind: &str, bytes: &[u8]) -> Value {
+fn put(contents: &Contents, kind: &str, bytes: &[u8]) -> Value {
     let digest = digest(bytes);
-    shelf.lock().unwrap().insert(digest.clone(), bytes.to_vec());
+    contents
+        .lock()
+        .unwrap()
+        .insert(digest.clone(), bytes.to_vec());
     json!({ "mediaType": kind, "digest": digest, "size": bytes.len() })
 }
 
 /// An image for two platforms, with blobs only for that of this machine, and a gzip layer.
-fn image(shelf: &Contents) -> Value {
+fn image(contents: &Contents) -> Value {
     let mut builder = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
     header.set_size(4);
@@ -56,13 +59,13 @@ fn image(shelf: &Contents) -> Value {
     let mut writer = flate2::write::GzEncoder::new(Vec::new(), fast);
     std::io::Write::write_all(&mut writer, &builder.into_inner().unwrap()).unwrap();
     let layer = put(
-        shelf,
+        contents,
         "application/vnd.oci.image.layer.v1.tar+gzip",
         &writer.finish().unwrap(),
     );
     let config = json!({ "config": { "Cmd": ["/serve"], "Env": ["A=b"] } }).to_string();
     let config = put(
-        shelf,
+        contents,
         "application/vnd.oci.image.config.v1+json",
         config.as_bytes(),
     );
@@ -73,7 +76,7 @@ fn image(shelf: &Contents) -> Value {
     let platform = real::host().platform;
     let (os, architecture) = platform.split_once('/').unwrap();
     let mut ours = put(
-        shelf,
+        contents,
         "application/vnd.oci.image.manifest.v1+json",
         manifest.to_string().as_bytes(),
     );
@@ -84,7 +87,7 @@ fn image(shelf: &Contents) -> Value {
     let index = json!({
         "schemaVersion": 2, "mediaType": "application/vnd.oci.image.index.v1+json", "manifests": [other, ours],
     });
-    shelf
+    contents
         .lock()
         .unwrap()
         .insert("1.0".to_owned(), index.to_string().into_bytes());
@@ -107,7 +110,7 @@ async fn token(headers: HeaderMap) -> (StatusCode, String) {
 }
 
 async fn serve(
-    State(shelf): State<Contents>,
+    State(contents): State<Contents>,
     Path(path): Path<String>,
     headers: HeaderMap,
 ) -> (StatusCode, Vec<u8>) {
@@ -118,7 +121,7 @@ async fn serve(
     if path.starts_with("private/") && !is_shown {
         return (StatusCode::UNAUTHORIZED, Vec::new());
     }
-    match shelf.lock().unwrap().get(name) {
+    match contents.lock().unwrap().get(name) {
         Some(bytes) => (StatusCode::OK, bytes.clone()),
         None => (
             StatusCode::NOT_FOUND,
@@ -129,15 +132,15 @@ async fn serve(
 }
 
 /// Starts a registry and returns its address.
-async fn registry(shelf: &Contents) -> String {
-    registry_that(shelf, |_| "Basic realm=\"fleet\"".to_owned()).await
+async fn registry(contents: &Contents) -> String {
+    registry_that(contents, |_| "Basic realm=\"fleet\"".to_owned()).await
 }
 
 /// The same, with a function that returns the authentication challenge for the registry's address.
-async fn registry_that(shelf: &Contents, says: impl Fn(&str) -> String) -> String {
+async fn registry_that(contents: &Contents, respond: impl Fn(&str) -> String) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let challenge = ("www-authenticate", says(&address));
+    let challenge = ("www-authenticate", respond(&address));
     let router = Router::new()
         .route("/v2/{*path}", axum::routing::get(serve))
         .route(
@@ -145,7 +148,7 @@ async fn registry_that(shelf: &Contents, says: impl Fn(&str) -> String) -> Strin
             axum::routing::get(move || async { (StatusCode::UNAUTHORIZED, [challenge], "{}") }),
         )
         .route("/token", axum::routing::get(token))
-        .with_state(Arc::clone(shelf));
+        .with_state(Arc::clone(contents));
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
@@ -201,9 +204,9 @@ async fn prepare_with(
 
 #[tokio::test]
 async fn an_image_is_pulled_for_this_platform_and_verified() {
-    let (shelf, dir) = (Contents::default(), tempfile::tempdir().unwrap());
-    let layer = image(&shelf);
-    let host = registry(&shelf).await;
+    let (contents, dir) = (Contents::default(), tempfile::tempdir().unwrap());
+    let layer = image(&contents);
+    let host = registry(&contents).await;
     let image = format!("{host}/fleet/web:1.0");
     prepare(dir.path(), 1, &image).await.unwrap();
     let bundle = dir.path().join("tasks/1/bundle");
@@ -221,7 +224,7 @@ async fn an_image_is_pulled_for_this_platform_and_verified() {
     // Another worker, and a layer that does not match its digest.
     let other = tempfile::tempdir().unwrap();
     let name = layer["digest"].as_str().unwrap().to_owned();
-    shelf.lock().unwrap().get_mut(&name).unwrap()[20] ^= 1;
+    contents.lock().unwrap().get_mut(&name).unwrap()[20] ^= 1;
     let refusal = prepare(other.path(), 1, &image).await.unwrap_err();
     assert!(refusal.message.contains(&name), "{refusal:?}");
     assert!(!other.path().join("tasks/1/bundle").exists());
@@ -245,13 +248,13 @@ async fn an_unreachable_registry_is_a_temporary_error() {
 
 #[tokio::test]
 async fn credentials_for_a_private_image_can_change() {
-    let (shelf, dir) = (Contents::default(), tempfile::tempdir().unwrap());
-    image(&shelf);
-    let host = registry(&shelf).await;
+    let (contents, dir) = (Contents::default(), tempfile::tempdir().unwrap());
+    image(&contents);
+    let host = registry(&contents).await;
     let image = format!("{host}/private/web:1.0");
     let refusal = prepare(dir.path(), 1, &image).await.unwrap_err();
-    let says = refusal.message.contains("--registry-credentials");
-    assert!(refusal.is_permanent && says, "{refusal:?}");
+    let has_text = refusal.message.contains("--registry-credentials");
+    assert!(refusal.is_permanent && has_text, "{refusal:?}");
     let file = dir.path().join("config.json");
     let write = |auth: &str| {
         let text = json!({ "auths": { &host: { "auth": auth } } });
@@ -265,7 +268,7 @@ async fn credentials_for_a_private_image_can_change() {
     prepare_with(dir.path(), 3, &image, &images).await.unwrap();
     // Another registry with the same credentials, which requires a token.
     let tokens = |address: &str| format!("Bearer realm=\"http://{address}/token\",service=\"s\"");
-    let other = registry_that(&shelf, tokens).await;
+    let other = registry_that(&contents, tokens).await;
     let text = json!({ "auths": { &other: { "auth": CREDENTIALS } } });
     std::fs::write(&file, text.to_string()).unwrap();
     let elsewhere = tempfile::tempdir().unwrap();
@@ -277,7 +280,7 @@ async fn credentials_for_a_private_image_can_change() {
     let other = tempfile::tempdir().unwrap();
     let refusal = prepare_with(other.path(), 1, &image, &images).await;
     let refusal = refusal.unwrap_err();
-    let says = refusal.message.contains("config.json: line 1");
-    assert!(!refusal.is_permanent && says, "{refusal:?}");
+    let has_text = refusal.message.contains("config.json: line 1");
+    assert!(!refusal.is_permanent && has_text, "{refusal:?}");
     assert!(registry::images(Some(&file)).is_err());
 }

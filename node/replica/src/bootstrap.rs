@@ -491,10 +491,10 @@ mod tests {
         let ours = [founder("n1", "a"), founder("n2", "b")];
         let theirs = [ours[0].clone(), ours[1].clone(), founder("n3", "c")];
         let objects = |answer| bootstrap_obstacle(&ours, &[(&ours[1], answer)]).unwrap_or_default();
-        let told = objects(new_node_answer("n2", &theirs));
+        let message = objects(new_node_answer("n2", &theirs));
         assert!(
-            told.contains("n2 has 'n1, n2, n3', this node has 'n1, n2'"),
-            "{told}"
+            message.contains("n2 has 'n1, n2, n3', this node has 'n1, n2'"),
+            "{message}"
         );
         assert!(
             objects(new_node_answer("n2", &[])).contains("n2 has ''"),
@@ -512,8 +512,11 @@ mod tests {
             lost: "the log is missing".to_owned(),
             ..new_node_answer("n2", &ours)
         };
-        let told = bootstrap_obstacle(&ours, &[(&ours[1], lost)]).unwrap();
-        assert!(told.contains("n2 reports: the log is missing"), "{told}");
-        assert!(!told.contains("  "), "{told}");
+        let message = bootstrap_obstacle(&ours, &[(&ours[1], lost)]).unwrap();
+        assert!(
+            message.contains("n2 reports: the log is missing"),
+            "{message}"
+        );
+        assert!(!message.contains("  "), "{message}");
     }
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use transport::wire::{FrameReader, FrameWriter, Kind, Reason, Reject};
 
 /// Longer than any step here takes.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn founder(name: &str, peer: &str) -> MemberConfig {
     MemberConfig {
@@ -73,7 +73,7 @@ pub(super) async fn start_with(
 pub(super) async fn wait_for_status(node: &Running, wanted: impl FnMut(&Status) -> bool) -> Status {
     let mut status = node.handle.subscribe_status();
     let clock = real::env("until").unwrap().clock;
-    let met = clock.timeout(PATIENCE, status.wait_for(wanted)).await;
+    let met = clock.timeout(WAIT_TIMEOUT, status.wait_for(wanted)).await;
     met.expect("the status is reached in time").unwrap().clone()
 }
 
@@ -150,8 +150,11 @@ async fn a_new_cluster_next_to_an_older_one_refuses_writes_with_the_reason() {
 
     let n2 = start(home.path(), ("n2", &second), &[founder("n1", &first)], true).await;
     let contested = |status: &Status| matches!(status.condition, Condition::Contested { .. });
-    let told = format!("{:?}", wait_for_status(&n1, contested).await.condition);
-    assert!(told.contains("n2 at") && !told.contains("  "), "{told}");
+    let message = format!("{:?}", wait_for_status(&n1, contested).await.condition);
+    assert!(
+        message.contains("n2 at") && !message.contains("  "),
+        "{message}"
+    );
     let error = n1.handle.propose(put(), None).await.unwrap_err();
     assert_eq!(error.code, Code::ReadOnly);
     stop(n1).await;
@@ -230,7 +233,7 @@ async fn a_watch_ends_on_a_node_without_a_leader() {
     assert!(look().await.is_ok());
     stop(n1).await;
     let clock = real::env("clock").unwrap().clock;
-    let ended = clock.timeout(PATIENCE, async {
+    let ended = clock.timeout(WAIT_TIMEOUT, async {
         loop {
             if let Err(error) = look().await {
                 return error;
@@ -283,7 +286,7 @@ async fn remove(node: &Running, id: NodeId) {
             }
         }
     };
-    let removed = clock.timeout(PATIENCE, removal).await;
+    let removed = clock.timeout(WAIT_TIMEOUT, removal).await;
     assert_eq!(removed.expect("it is removed in time"), Ok(id));
 }
 

@@ -114,9 +114,9 @@ pub(super) fn lock_dir(root: &Path) -> Result<DirLock, String> {
     reason = "runs on the log's I/O thread, inside the data directory"
 )]
 fn quarantine(dirs: &Dirs, incarnation: Incarnation) -> Result<(), String> {
-    let words = |error: std::io::Error| format!("moving damaged data aside: {error}");
+    let describe_error = |error: std::io::Error| format!("moving damaged data aside: {error}");
     let aside = dirs.root.join(format!("{QUARANTINE_PREFIX}{incarnation}"));
-    std::fs::create_dir_all(&aside).map_err(words)?;
+    std::fs::create_dir_all(&aside).map_err(describe_error)?;
     for part in [
         &dirs.groups,
         &dirs.groups_log_owner,
@@ -126,13 +126,13 @@ fn quarantine(dirs: &Dirs, incarnation: Incarnation) -> Result<(), String> {
     ] {
         let to = aside.join(part.file_name().expect("the parts have names"));
         if part.exists() && !to.exists() {
-            std::fs::rename(part, to).map_err(words)?;
+            std::fs::rename(part, to).map_err(describe_error)?;
         }
     }
     Store::destroy(&dirs.store).map_err(|error| error.to_string())?;
-    std::fs::create_dir_all(&dirs.snapshots).map_err(words)?;
-    sync_dir(&aside).map_err(words)?;
-    sync_dir(&dirs.root).map_err(words)
+    std::fs::create_dir_all(&dirs.snapshots).map_err(describe_error)?;
+    sync_dir(&aside).map_err(describe_error)?;
+    sync_dir(&dirs.root).map_err(describe_error)
 }
 
 /// Removes the files of `group`, whose removal is durable in the log. Can be repeated.
@@ -142,12 +142,12 @@ fn quarantine(dirs: &Dirs, incarnation: Incarnation) -> Result<(), String> {
 )]
 pub(crate) fn remove_group_files(dirs: &Dirs, group: GroupId) -> Result<(), String> {
     let dir = dirs.of_group(group);
-    let words = |error: std::io::Error| format!("removing {}: {error}", dir.display());
+    let describe_error = |error: std::io::Error| format!("removing {}: {error}", dir.display());
     if !dir.exists() {
         return Ok(());
     }
-    std::fs::remove_dir_all(&dir).map_err(words)?;
-    sync_dir(&dirs.groups).map_err(words)
+    std::fs::remove_dir_all(&dir).map_err(describe_error)?;
+    sync_dir(&dirs.groups).map_err(describe_error)
 }
 
 /// Prefix of the directories that hold damaged data.
@@ -444,15 +444,15 @@ pub(super) fn read_identity_file(dirs: &Dirs) -> Result<Option<IdentityFile>, St
     reason = "runs on the log's I/O thread, inside the data directory"
 )]
 fn entry_names(dir: &Path) -> Result<Vec<String>, String> {
-    let words = |error: std::io::Error| format!("reading {}: {error}", dir.display());
+    let describe_error = |error: std::io::Error| format!("reading {}: {error}", dir.display());
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(words(error)),
+        Err(error) => return Err(describe_error(error)),
     };
     let mut names = Vec::new();
     for entry in entries {
-        let name = entry.map_err(words)?.file_name();
+        let name = entry.map_err(describe_error)?.file_name();
         names.push(name.to_string_lossy().into_owned());
     }
     names.retain(|name| !is_file_system_entry(name));
@@ -462,10 +462,11 @@ fn entry_names(dir: &Path) -> Result<Vec<String>, String> {
 
 /// Writes `identity.json` atomically. Runs on the log's I/O thread.
 pub(super) fn write_identity_file(dirs: &Dirs, identity_file: &IdentityFile) -> Result<(), String> {
-    let words = |error: std::io::Error| format!("writing {}: {error}", dirs.identity.display());
+    let describe_error =
+        |error: std::io::Error| format!("writing {}: {error}", dirs.identity.display());
     let bytes = serde_json::to_vec_pretty(identity_file).expect("the identity file is plain data");
     let temporary = dirs.identity.with_extension("json.new");
-    base::files::replace(&dirs.identity, &temporary, &bytes).map_err(words)
+    base::files::replace(&dirs.identity, &temporary, &bytes).map_err(describe_error)
 }
 
 /// Creates a directory and its missing parents, and makes each name durable: if a power loss

@@ -25,7 +25,7 @@ use std::time::Duration;
 /// Names the directory of the small disk for a test that runs on it.
 const DISK: &str = "SEAWORTHY_SMALL_DISK";
 /// Longest time until a node accepts writes again.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `test` in a process that has a disk of its own with `mib` MiB. In that process, returns the
 /// directory of the disk. Needs root or namespaces of users; `sim/disk` does not.
@@ -74,7 +74,7 @@ async fn start_with(home: &Path, knobs: Knobs) -> Running {
     let node = node.await.unwrap();
     let mut status = node.handle.subscribe_status();
     let leads = status.wait_for(|status| status.role == Role::Leader);
-    clock.timeout(PATIENCE, leads).await.unwrap().unwrap();
+    clock.timeout(WAIT_TIMEOUT, leads).await.unwrap().unwrap();
     node
 }
 
@@ -140,7 +140,7 @@ async fn a_full_disk_of_groups_leaves_the_control_group_alone() {
             clock.sleep(Duration::from_millis(20)).await;
         }
     };
-    clock.timeout(PATIENCE, leads).await.unwrap();
+    clock.timeout(WAIT_TIMEOUT, leads).await.unwrap();
     let mut number = 1;
     while let Ok(done) = clock.timeout(Duration::from_secs(2), propose(number)).await {
         done.unwrap();
@@ -153,7 +153,7 @@ async fn a_full_disk_of_groups_leaves_the_control_group_alone() {
     assert!(!node.handle.status().read_only);
     mount(&["-o", "remount,size=40m"], &log);
     let continues = async { while propose(number).await.is_err() {} };
-    clock.timeout(PATIENCE, continues).await.unwrap();
+    clock.timeout(WAIT_TIMEOUT, continues).await.unwrap();
     stop(node).await;
 }
 
@@ -186,7 +186,7 @@ async fn free(node: &Handle, from: u32, to: u32) {
 /// the revision.
 async fn ask_until_done(node: &Handle, op: Op) -> u64 {
     let clock = real::env("n1").unwrap().clock;
-    let done = clock.timeout(PATIENCE, async {
+    let done = clock.timeout(WAIT_TIMEOUT, async {
         loop {
             match ask(node, op.clone()).await {
                 Ok(outcome) => return outcome.revision,
@@ -202,7 +202,7 @@ async fn ask_until_done(node: &Handle, op: Op) -> u64 {
 /// Waits until the node accepts the key `number`.
 async fn resumed(node: &Handle, number: u32) {
     let clock = real::env("n1").unwrap().clock;
-    let accepted = clock.timeout(PATIENCE, async {
+    let accepted = clock.timeout(WAIT_TIMEOUT, async {
         while put(node, number).await.is_err() {
             clock.sleep(Duration::from_millis(50)).await;
         }

@@ -2,7 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
 use crate::BOOTSTRAP_POSITION;
-use crate::cluster_tests::{PATIENCE, founder, free, start_with, stop, wait_for_status};
+use crate::cluster_tests::{WAIT_TIMEOUT, founder, free, start_with, stop, wait_for_status};
 use crate::testing::Running;
 use crate::text_map::TextMap;
 use base::config::MemberConfig;
@@ -61,7 +61,7 @@ async fn try_open(node: &Running, group: GroupId) -> Result<Arc<Mutex<TextMap>>,
 /// Executes a command on the node that leads `group`. Returns the previous value.
 async fn propose(nodes: &[Running], group: GroupId, command: &str) -> Bytes {
     let clock = real::env("clock").unwrap().clock;
-    let executed = clock.timeout(PATIENCE, async {
+    let executed = clock.timeout(WAIT_TIMEOUT, async {
         loop {
             for node in nodes {
                 if let Ok(before) = node.groups.propose(group, command.into()).await {
@@ -161,7 +161,7 @@ async fn a_group_with_damaged_snapshots_gets_its_state_from_the_leader() {
     for node in &nodes {
         machines.push(open(node, GROUP).await);
     }
-    wait_for_state(&nodes[0], GROUP, PATIENCE).await;
+    wait_for_state(&nodes[0], GROUP, WAIT_TIMEOUT).await;
     assert_eq!(read(&nodes[0], GROUP, &machines[0], "a7").await, "x7");
     // The group works without one of the others.
     let [first, second, third] = <[Running; 3]>::try_from(nodes).ok().unwrap();
@@ -175,10 +175,10 @@ async fn a_group_with_damaged_snapshots_gets_its_state_from_the_leader() {
 }
 
 /// Waits until `node` has the state of `group`, and everything that was acknowledged.
-async fn wait_for_state(node: &Running, group: GroupId, patience: Duration) {
+async fn wait_for_state(node: &Running, group: GroupId, timeout: Duration) {
     let clock = real::env("clock").unwrap().clock;
     let recent = || node.groups.wait_for_read(group, Consistency::Linearizable);
-    let restored = clock.timeout(patience, async {
+    let restored = clock.timeout(timeout, async {
         while recent().await.is_err() {
             clock.sleep(Duration::from_millis(20)).await;
         }
@@ -205,7 +205,7 @@ async fn a_member_without_state_ends_its_pause_when_the_shared_memory_is_full() 
     }
     // The second loss is followed by a pause of ten seconds.
     for group in [LARGE, SMALL, LARGE, SMALL] {
-        wait_for_state(follower, group, PATIENCE).await;
+        wait_for_state(follower, group, WAIT_TIMEOUT).await;
         let reported = follower.groups.report_damage(group, "a test".to_owned());
         reported.await.unwrap();
     }
@@ -461,7 +461,7 @@ async fn a_damaged_log_of_groups_leaves_the_control_group_alone() {
                 clock.sleep(Duration::from_millis(20)).await;
             }
         };
-        assert!(clock.timeout(PATIENCE, written).await.is_ok());
+        assert!(clock.timeout(WAIT_TIMEOUT, written).await.is_ok());
         for node in nodes {
             stop(node).await;
         }
@@ -492,7 +492,7 @@ async fn wait_for_leaders(nodes: &[Running], groups: u64) -> Duration {
     let start = clock.now();
     for group in (1..=groups).map(GroupId) {
         while !is_led(nodes, group).await {
-            if clock.now().since(start) >= PATIENCE {
+            if clock.now().since(start) >= WAIT_TIMEOUT {
                 let mut statuses = Vec::new();
                 for node in nodes {
                     statuses.push(node.groups.status(group).await.unwrap());

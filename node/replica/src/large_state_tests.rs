@@ -1,7 +1,7 @@
 //! A manager whose state is larger than the bound of its log. Real files.
 #![expect(clippy::disallowed_methods, reason = "reads and removes files")]
 
-use crate::cluster_tests::{PATIENCE, free, start_with, stop, wait_for_status};
+use crate::cluster_tests::{WAIT_TIMEOUT, free, start_with, stop, wait_for_status};
 use crate::testing::Running;
 use base::knobs::Knobs;
 use base::types::Role;
@@ -84,7 +84,7 @@ fn sizes(home: &Path, dir: &str, extension: &str) -> BTreeMap<PathBuf, u64> {
 
 async fn wait_until(what: &str, is_done: impl Fn() -> bool) {
     let clock = real::env("clock").unwrap().clock;
-    let done = clock.timeout(PATIENCE, async {
+    let done = clock.timeout(WAIT_TIMEOUT, async {
         while !is_done() {
             clock.sleep(Duration::from_millis(10)).await;
         }

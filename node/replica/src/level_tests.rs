@@ -2,7 +2,7 @@
 //! it, and a version that does not read it refuses the data.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
-use crate::cluster_tests::{PATIENCE, founder, free, start_with, stop, wait_for_status};
+use crate::cluster_tests::{WAIT_TIMEOUT, founder, free, start_with, stop, wait_for_status};
 use crate::testing::Running;
 use base::config::MemberConfig;
 use base::error::{Code, Error};
@@ -48,7 +48,7 @@ async fn raise(node: &Running, dry_run: bool) -> Result<Outcome, Error> {
 /// members.
 async fn until_checked(node: &Running, wanted: impl Fn(&Result<Outcome, Error>) -> bool) {
     let clock = real::env("check").unwrap().clock;
-    let checked = clock.timeout(PATIENCE, async {
+    let checked = clock.timeout(WAIT_TIMEOUT, async {
         while !wanted(&raise(node, true).await) {
             clock.sleep(Duration::from_millis(20)).await;
         }

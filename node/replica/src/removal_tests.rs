@@ -1,7 +1,7 @@
 //! Tests of a removal that is committed, but not confirmed.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
-use crate::cluster_tests::{PATIENCE, founder, free, stop, wait_for_status};
+use crate::cluster_tests::{WAIT_TIMEOUT, founder, free, stop, wait_for_status};
 use crate::testing::{self, Running};
 use base::config::{Config, MemberConfig};
 use base::error::{Code, Error};
@@ -73,7 +73,7 @@ async fn remove(node: &Running, id: NodeId, is_final: fn(&Error) -> bool) -> Res
             }
         }
     };
-    let ended = clock.timeout(PATIENCE, removal).await;
+    let ended = clock.timeout(WAIT_TIMEOUT, removal).await;
     ended.expect("the removal ends in time")
 }
 

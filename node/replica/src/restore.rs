@@ -180,16 +180,16 @@ fn create<R: RngCore>(
     store: Store,
     mut new: NewCluster<'_, R>,
 ) -> Result<Created, String> {
-    let words = |error: base::view::Error| error.to_string();
+    let describe_error = |error: base::view::Error| error.to_string();
     let cluster = ClusterId(new.rng.next_u64() | 1);
     let incarnation = Incarnation(new.rng.next_u64() | 1);
     let gaps = Gaps::new(|| new.rng.next_u64());
-    let first = state::first_member_after(&store, gaps).map_err(words)?;
+    let first = state::first_member_after(&store, gaps).map_err(describe_error)?;
     let data_key = match &new.data_key {
         Some(key) => Some(share_for(dirs, first, key, &mut new.rng)?),
         None => None,
     };
-    let before = fleet::Fleet::load(&store).map_err(words)?;
+    let before = fleet::Fleet::load(&store).map_err(describe_error)?;
     let lost_topics = before.streams.topics.keys().cloned().collect();
     let restart = Restart {
         cluster_id: cluster,
@@ -204,7 +204,7 @@ fn create<R: RngCore>(
         position,
         members,
         from,
-    } = state::restart(&store, restart).map_err(words)?;
+    } = state::restart(&store, restart).map_err(describe_error)?;
     store.write(writes).map_err(|error| error.to_string())?;
     snapshot::prepare(&dirs.snapshots)
         .and_then(|()| {
@@ -212,8 +212,8 @@ fn create<R: RngCore>(
             snapshot::write(&dirs.snapshots, CONTROL_GROUP, new.now_ms, &view, 0)
         })
         .map_err(|error| error.to_string())?;
-    let fleet = fleet::Fleet::load(&store).map_err(words)?;
-    let meta = state::meta(&store).map_err(words)?;
+    let fleet = fleet::Fleet::load(&store).map_err(describe_error)?;
+    let meta = state::meta(&store).map_err(describe_error)?;
     let (keys, level) = meta.map_or((0, 1), |meta| (meta.keys, meta.level()));
     let valid = fleet.api_keys.values();
     let valid = valid.filter(|key| !key.has_ended(new.now_ms));

@@ -166,9 +166,12 @@ async fn a_snapshot_that_does_not_fit_is_not_started() {
         Vec::<PathBuf>::new()
     );
     let mut status = node.handle.subscribe_status();
-    let told = status.wait_for(|status| status.no_snapshot.is_some());
-    let told = told.await.unwrap().no_snapshot.clone().unwrap();
-    assert!(told.contains("no snapshot can be written"), "{told}");
+    let no_snapshot = status.wait_for(|status| status.no_snapshot.is_some());
+    let no_snapshot = no_snapshot.await.unwrap().no_snapshot.clone().unwrap();
+    assert!(
+        no_snapshot.contains("no snapshot can be written"),
+        "{no_snapshot}"
+    );
     node.handle.stop("test").await;
     node.ended().await;
 }
@@ -216,11 +219,11 @@ async fn a_leader_replaces_a_damaged_snapshot_for_a_joining_member() {
             .await
             .unwrap()
     };
-    let patience = Duration::from_secs(30);
+    let timeout = Duration::from_secs(30);
     let n1 = start("n1", &addresses[0], None).await;
     let mut status = n1.handle.subscribe_status();
     let leads = status.wait_for(|status| status.role == Role::Leader);
-    env.clock.timeout(patience, leads).await.unwrap().unwrap();
+    env.clock.timeout(timeout, leads).await.unwrap().unwrap();
     fill(&n1.handle, 20).await;
     let add = MemberChange::Add {
         name: "n2".to_owned(),
@@ -239,13 +242,13 @@ async fn a_leader_replaces_a_damaged_snapshot_for_a_joining_member() {
     let n2 = start("n2", &addresses[1], Some(founder)).await;
     let mut status = n2.handle.subscribe_status();
     let joined = status.wait_for(|status| status.condition == Condition::Running);
-    env.clock.timeout(patience, joined).await.unwrap().unwrap();
+    env.clock.timeout(timeout, joined).await.unwrap().unwrap();
     let files_of_n2 = home.path().join("n2/snapshots");
     let old = files_of_n2.join(store::snapshot::file_name(1, 1));
     fs::write(&old, "of an earlier catch-up").unwrap();
     let has_state = status.wait_for(|status| status.key_count == 20);
     // Do not hold the borrowed status: the node could not change it.
-    let has_state = env.clock.timeout(patience, has_state).await.is_ok();
+    let has_state = env.clock.timeout(timeout, has_state).await.is_ok();
     assert!(has_state, "the damaged snapshot is sent again and again");
     for _ in 0..100 {
         if !old.exists() {

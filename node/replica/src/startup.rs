@@ -313,9 +313,9 @@ fn open(
             }),
             None => find_member_traces(dirs, file.as_ref())?,
         },
-        Err(wal::Error::Damaged(wreck)) => Some(DataLoss {
-            reason: format!("the log is damaged: {}", wreck.damage),
-            member: wreck.genesis().map(Into::into),
+        Err(wal::Error::Damaged(damaged)) => Some(DataLoss {
+            reason: format!("the log is damaged: {}", damaged.damage),
+            member: damaged.genesis().map(Into::into),
             has_log: true,
         }),
         Err(other) => return Err(other.to_string()),
@@ -381,11 +381,11 @@ pub(crate) fn persist_identity(
     identity: &ClusterIdentity,
     first: (Index, Term),
 ) -> Result<MemberData, String> {
-    let words = |error: wal::Error| error.to_string();
+    let to_text = |error: wal::Error| error.to_string();
     // A store without a log is that of a former member. Next to the new log it would look like one
     // with entries that this log has lost.
     Store::destroy(&dirs.store).map_err(|error| error.to_string())?;
-    let (mut wal, _) = Wal::open(&dirs.wal, options).map_err(words)?;
+    let (mut wal, _) = Wal::open(&dirs.wal, options).map_err(to_text)?;
     sync_dir(&dirs.root).map_err(|error| format!("syncing {}: {error}", dirs.root.display()))?;
     let founding = BootstrapRecord {
         members: identity.members.clone(),
@@ -421,14 +421,14 @@ pub(crate) fn persist_identity(
             state,
         });
     }
-    wal.append_and_sync(&records).map_err(words)?;
+    wal.append_and_sync(&records).map_err(to_text)?;
     drop(wal);
     let before = read_identity_file(dirs)?;
     write_identity_file(
         dirs,
         &IdentityFile::of_member(name, &genesis, before.as_ref()),
     )?;
-    let (wal, recovered) = Wal::open(&dirs.wal, options).map_err(words)?;
+    let (wal, recovered) = Wal::open(&dirs.wal, options).map_err(to_text)?;
     Ok(MemberData {
         wal,
         recovered,
@@ -484,11 +484,11 @@ pub(crate) fn recover(
         skipped: recovered.skipped,
     };
     let store = open_store(dirs, knobs, &genesis, &founding, &mut log, journal)?;
-    let words = |error: base::view::Error| error.to_string();
-    let position = state::applied(&store).map_err(words)?.unwrap_or_default();
-    let meta = state::meta(&store).map_err(words)?;
+    let to_text = |error: base::view::Error| error.to_string();
+    let position = state::applied(&store).map_err(to_text)?.unwrap_or_default();
+    let meta = state::meta(&store).map_err(to_text)?;
     let members = match &meta {
-        Some(_) => state::members(&store).map_err(words)?,
+        Some(_) => state::members(&store).map_err(to_text)?,
         None => founding.members.clone(),
     };
     let conf = meta
@@ -679,9 +679,9 @@ fn check_store(
     group: &GroupLog,
     last: Index,
 ) -> Result<(), String> {
-    let words = |error: base::view::Error| error.to_string();
+    let to_text = |error: base::view::Error| error.to_string();
     let mark = group.snapshot.unwrap_or_default().index;
-    let Some(meta) = state::meta(store).map_err(words)? else {
+    let Some(meta) = state::meta(store).map_err(to_text)? else {
         return if mark == Index(0) {
             Ok(())
         } else {
@@ -691,7 +691,7 @@ fn check_store(
     if meta.cluster_id != genesis.cluster_id.0 {
         return Err("the store belongs to another cluster".to_owned());
     }
-    let applied = state::applied(store).map_err(words)?.unwrap_or_default();
+    let applied = state::applied(store).map_err(to_text)?.unwrap_or_default();
     if term_at(group, Index(applied.index)) != Some(Term(applied.term)) {
         return Err(format!(
             "the store is at entry {} of term {}, which is not in the log with entries {mark} to {last}",

@@ -59,7 +59,7 @@ impl FromStr for ProcessId {
 /// A process to start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Command {
-    pub words: Vec<String>,
+    pub argv: Vec<String>,
     /// The complete environment, except for the marker.
     pub env: BTreeMap<String, String>,
     /// Working directory; the worker's own by default.

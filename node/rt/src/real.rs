@@ -256,17 +256,17 @@ impl IoThreadsDriver for Threads {
             });
         // Without its threads a node cannot work, and there is no one to report an error to yet.
         thread.expect("cannot create a thread: raise the process limit (ulimit -u)");
-        Arc::new(LaneThread { jobs })
+        Arc::new(RealIoThread { jobs })
     }
 }
 
 /// Sending end of a thread's queue. The thread ends when it is dropped.
-struct LaneThread {
+struct RealIoThread {
     /// Jobs, each with a channel that signals its completion.
     jobs: mpsc::SyncSender<(Job, oneshot::Sender<()>)>,
 }
 
-impl IoThreadDriver for LaneThread {
+impl IoThreadDriver for RealIoThread {
     fn submit(&self, job: Job) -> BoxFuture<'static, bool> {
         let (done, ran) = oneshot::channel();
         let sent = self.jobs.send((job, done)).is_ok();
@@ -282,8 +282,8 @@ struct Log {
 
 /// Comma-separated ids.
 fn ids(nodes: &[NodeId]) -> String {
-    let words: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-    words.join(",")
+    let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+    ids.join(",")
 }
 
 impl JournalSink for Log {

@@ -61,12 +61,12 @@ type Failed = (PathBuf, io::Error);
 pub(super) struct Groups {
     /// Parent of the groups that track processes.
     track: PathBuf,
-    limits: Place,
+    limits: LimitScope,
 }
 
 /// Where limits are set.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Place {
+enum LimitScope {
     /// In the same group (version 2).
     Same,
     /// In separate groups below these directories (version 1).
@@ -105,15 +105,15 @@ impl Groups {
         mark: &str,
     ) -> Result<(Cgroup, Option<String>), String> {
         let name = Groups::name(mark);
-        let track = make_dir(self.track.join(&name)).map_err(words)?;
+        let track = make_dir(self.track.join(&name)).map_err(describe_error)?;
         let mut cgroup = Cgroup(vec![track.clone()]);
         let limited = match &self.limits {
             _ if *limits == Limits::default() => Ok(()),
-            Place::Nowhere(why) => return Ok((cgroup, Some(why.clone()))),
-            Place::Same => limit_v2(&track, limits),
-            Place::Apart { memory, cpu } => limit_v1(memory, cpu, &name, limits, &mut cgroup),
+            LimitScope::Nowhere(why) => return Ok((cgroup, Some(why.clone()))),
+            LimitScope::Same => limit_v2(&track, limits),
+            LimitScope::Apart { memory, cpu } => limit_v1(memory, cpu, &name, limits, &mut cgroup),
         };
-        Ok((cgroup, limited.err().map(words)))
+        Ok((cgroup, limited.err().map(describe_error)))
     }
 
     /// The groups of all markers that begin with `prefix`. The prefix must contain the marker's
@@ -140,8 +140,8 @@ impl Groups {
     /// Parent directories of the groups.
     fn places(&self) -> impl Iterator<Item = &PathBuf> {
         let apart = match &self.limits {
-            Place::Apart { memory, cpu } => vec![memory, cpu],
-            Place::Same | Place::Nowhere(_) => Vec::new(),
+            LimitScope::Apart { memory, cpu } => vec![memory, cpu],
+            LimitScope::Same | LimitScope::Nowhere(_) => Vec::new(),
         };
         std::iter::once(&self.track).chain(apart)
     }
@@ -194,12 +194,13 @@ impl Cgroup {
     /// Whether the kernel has killed a process for lack of memory.
     pub(super) fn was_oom(&self) -> bool {
         let files = ["memory.events", "memory.oom_control"];
-        let said = self
+        let message = self
             .0
             .iter()
             .flat_map(|dir| files.map(|file| fs::read_to_string(dir.join(file))));
         let count = |line: &str| line.strip_prefix("oom_kill ")?.trim().parse::<u64>().ok();
-        said.flatten()
+        message
+            .flatten()
             .flat_map(|text| text.lines().filter_map(count).collect::<Vec<_>>())
             .any(|count| count > 0)
     }
@@ -284,7 +285,7 @@ fn hash(owner: &str) -> u64 {
 }
 
 /// Formats an error as a sentence.
-fn words((path, error): Failed) -> String {
+fn describe_error((path, error): Failed) -> String {
     format!("{}: {error}", path.display())
 }
 
@@ -296,19 +297,19 @@ fn find_v2(mount: &Path, own: &str) -> Result<Groups, String> {
     let own = above.unwrap_or(own);
     let (track, parent) = match make_base(mount) {
         Ok(track) => (track, mount),
-        Err(_) => (make_base(&own).map_err(words)?, own.as_path()),
+        Err(_) => (make_base(&own).map_err(describe_error)?, own.as_path()),
     };
     let allow = |parent: &Path| match enable(parent) {
         // The group has processes. If it is the worker's own group, the worker can move out of it.
         Err(_) if parent == own && !is_leaf => {
-            move_to_leaf(&own, own == mount).and_then(|()| enable(parent).map_err(words))
+            move_to_leaf(&own, own == mount).and_then(|()| enable(parent).map_err(describe_error))
         }
-        enabled => enabled.map_err(words),
+        enabled => enabled.map_err(describe_error),
     };
-    let limits = match allow(parent).and_then(|()| enable(&track).map_err(words)) {
+    let limits = match allow(parent).and_then(|()| enable(&track).map_err(describe_error)) {
         // If one controller is missing, the other limit is still enforced.
-        Err(why) if enabled(&track).is_empty() => Place::Nowhere(why),
-        _ => Place::Same,
+        Err(why) if enabled(&track).is_empty() => LimitScope::Nowhere(why),
+        _ => LimitScope::Same,
     };
     Ok(Groups { track, limits })
 }
@@ -346,9 +347,9 @@ fn move_to_leaf(own: &Path, is_root: bool) -> Result<(), String> {
             own.display()
         ));
     }
-    let leaf = make_dir(own.join(LEAF)).map_err(words)?;
+    let leaf = make_dir(own.join(LEAF)).map_err(describe_error)?;
     for pid in listed.lines() {
-        write(&leaf.join("cgroup.procs"), pid).map_err(words)?;
+        write(&leaf.join("cgroup.procs"), pid).map_err(describe_error)?;
     }
     Ok(())
 }
@@ -360,7 +361,9 @@ fn find_v1(mount: &Path, own: &str) -> Result<Groups, String> {
         let root = mount.join(hierarchy);
         if track.is_err() && root.join("cgroup.procs").exists() {
             let own = below(&root, path_of(own, controller(hierarchy)).unwrap_or("/"));
-            track = make_base(&root).or_else(|_| make_base(&own)).map_err(words);
+            track = make_base(&root)
+                .or_else(|_| make_base(&own))
+                .map_err(describe_error);
         }
     }
     let own = |controller: &str| {
@@ -369,7 +372,7 @@ fn find_v1(mount: &Path, own: &str) -> Result<Groups, String> {
             path_of(own, controller).unwrap_or("/"),
         )
     };
-    let limits = Place::Apart {
+    let limits = LimitScope::Apart {
         memory: own("memory"),
         cpu: own("cpu"),
     };
@@ -455,14 +458,14 @@ fn cgroup_in(mount: &Path, lines: &str) -> Option<Cgroup> {
     for line in lines.lines() {
         let (_, rest) = line.split_once(':')?;
         let (controllers, path) = rest.split_once(':')?;
-        let words: Vec<&str> = path.split_inclusive('/').collect();
+        let parts: Vec<&str> = path.split_inclusive('/').collect();
         // Take the last match: the process may have moved into a subgroup, and the worker may be a
         // task of another worker.
         let is_ours = |word: &&str| is_attempt(word.trim_end_matches('/'));
-        let Some(at) = words.iter().rposition(is_ours) else {
+        let Some(at) = parts.iter().rposition(is_ours) else {
             continue;
         };
-        let path = words[..=at].concat();
+        let path = parts[..=at].concat();
         let hierarchy = match controllers.split(',').next() {
             Some("") if mount.join("cgroup.controllers").exists() => mount.to_owned(),
             Some("") => mount.join("unified"),
@@ -572,7 +575,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let read = |path: &str| fs::read_to_string(root.path().join(path)).unwrap();
         let groups = find_v2(root.path(), "0::/\n").unwrap();
-        assert_eq!(groups.limits, Place::Same);
+        assert_eq!(groups.limits, LimitScope::Same);
         let (cgroup, complaint) = groups.make(&LIMITS, "/w#7.1").unwrap();
         assert_eq!(complaint, None);
         let name = Groups::name("/w#7.1");
@@ -600,13 +603,13 @@ mod tests {
         for mark in ["/w#1.1", "/w#11.1", "/w#1.2", "/w%1.1", "/other#1.1"] {
             groups.make(&Limits::default(), mark).unwrap();
         }
-        let marks = |prefix: &str| -> Vec<String> {
+        let markers = |prefix: &str| -> Vec<String> {
             let found = groups.marked(prefix).unwrap();
             found.into_iter().map(|(mark, _)| mark).collect()
         };
-        assert_eq!(marks("/w#"), ["/w#1.1", "/w#1.2", "/w#11.1"]);
-        assert_eq!(marks("/w%"), ["/w%1.1"]);
-        assert_eq!(marks("/w#11.1"), ["/w#11.1"]);
+        assert_eq!(markers("/w#"), ["/w#1.1", "/w#1.2", "/w#11.1"]);
+        assert_eq!(markers("/w%"), ["/w%1.1"]);
+        assert_eq!(markers("/w#11.1"), ["/w#11.1"]);
     }
 
     #[test]
@@ -672,8 +675,8 @@ mod tests {
         assert!(!cgroup.was_oom());
         fs::write(root.path().join("memory.events"), "oom 1\noom_kill 0\n").unwrap();
         assert!(!cgroup.was_oom());
-        let told = "under_oom 0\noom_kill 2\n";
-        fs::write(root.path().join("memory.oom_control"), told).unwrap();
+        let text = "under_oom 0\noom_kill 2\n";
+        fs::write(root.path().join("memory.oom_control"), text).unwrap();
         assert!(cgroup.was_oom());
     }
 }

@@ -29,12 +29,12 @@ const NOT_STARTED: u8 = 126;
 /// Exit code for a signal: this plus its number, as in shells.
 const SIGNALLED: i32 = 128;
 
-/// The command line of a keeper for the command `words`. The task joins the process group `group`,
+/// The command line of a keeper for the command `argv`. The task joins the process group `group`,
 /// or gets a new one if that is zero. The last `own` words are the task's program and arguments.
-pub(super) fn keeper_command(group: i32, own: usize, words: Vec<String>) -> Vec<String> {
+pub(super) fn keeper_command(group: i32, own: usize, argv: Vec<String>) -> Vec<String> {
     let (group, own) = (group.to_string(), own.to_string());
     let keeper = ["/proc/self/exe", KEEP, &group, &own].map(str::to_owned);
-    keeper.into_iter().chain(words).collect()
+    keeper.into_iter().chain(argv).collect()
 }
 
 /// Runs a task as its keeper until it ends. `arguments` are those after [`KEEP`]. Returns the exit
@@ -48,24 +48,24 @@ pub fn keep(arguments: &[String]) -> u8 {
 }
 
 fn try_keep(arguments: &[String]) -> io::Result<WaitStatus> {
-    let [group, own, words @ ..] = arguments else {
+    let [group, own, argv @ ..] = arguments else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
     let group = group.parse().map_err(io::Error::other)?;
     let own: usize = own.parse().map_err(io::Error::other)?;
-    let (before, own) = words.split_at(words.len().saturating_sub(own));
+    let (before, own) = argv.split_at(argv.len().saturating_sub(own));
     // Added here and not by the worker, because other users can read this program's own command
     // line as long as the task runs.
     let variables = std::env::vars_os().filter_map(|(name, value)| {
         let (name, value) = (name.into_string().ok()?, value.into_string().ok()?);
         Some((name, value))
     });
-    let words = [
+    let argv = [
         before,
         &with_odd_variables(&variables.collect(), own.to_vec()),
     ]
     .concat();
-    let [program, rest @ ..] = &words[..] else {
+    let [program, rest @ ..] = &argv[..] else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
     rustix::process::set_child_subreaper(Some(getpid()))?;
@@ -127,11 +127,11 @@ fn children(parent: u32) -> io::Result<Vec<(u32, Stat)>> {
 
 /// If `pid` is a keeper, returns the process groups of its children.
 pub(super) fn groups_below(pid: u32) -> io::Result<Option<Vec<u32>>> {
-    let words = match fs::read(format!("/proc/{pid}/cmdline")) {
+    let argv = match fs::read(format!("/proc/{pid}/cmdline")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        words => words?,
+        argv => argv?,
     };
-    if words.split(|byte| *byte == 0).nth(1) != Some(KEEP.as_bytes()) {
+    if argv.split(|byte| *byte == 0).nth(1) != Some(KEEP.as_bytes()) {
         return Ok(None);
     }
     let mut groups: Vec<u32> = children(pid)?

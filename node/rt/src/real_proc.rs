@@ -288,17 +288,17 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_callers_share_a_scan_that_began_after_their_calls() {
-        let looks = ProcessScanner::default();
+        let scanner = ProcessScanner::default();
         // A scan is running that began after the first request only.
-        let mut under_way = looks.last.lock().await;
-        looks.asked.store(1, Ordering::SeqCst);
+        let mut under_way = scanner.last.lock().await;
+        scanner.asked.store(1, Ordering::SeqCst);
         under_way.0 = 1;
         let first = Arc::clone(&under_way.1);
         let ends = async move { drop(under_way) };
-        let (second, third, ()) = tokio::join!(looks.scan(), looks.scan(), ends);
+        let (second, third, ()) = tokio::join!(scanner.scan(), scanner.scan(), ends);
         let (second, third) = (second.unwrap(), third.unwrap());
         assert!(Arc::ptr_eq(&second, &third) && !Arc::ptr_eq(&first, &second));
-        let later = looks.scan().await.unwrap();
+        let later = scanner.scan().await.unwrap();
         assert!(!Arc::ptr_eq(&later, &third));
     }
 }

@@ -208,7 +208,7 @@ impl Inner {
     }
 
     fn start(&self, command: &Command) -> io::Result<ProcessId> {
-        let Some(program) = command.words.first() else {
+        let Some(program) = command.argv.first() else {
             let why = "the command is empty";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         };
@@ -273,23 +273,23 @@ impl Inner {
         page: Option<&LeasePage>,
         cgroup: Option<&Cgroup>,
     ) -> io::Result<ProcessId> {
-        let mut words = command.words.clone();
+        let mut argv = command.argv.clone();
         let has_keeper = self.has_keeper && cgroup.is_none() && !command.mark.is_empty();
         if !has_keeper && (!command.mark.is_empty() || page.is_some()) {
-            words = with_odd_variables(&command.env, words);
+            argv = with_odd_variables(&command.env, argv);
         }
         if page.is_some() {
-            words = real_watchdog::with_gate(&words);
+            argv = real_watchdog::with_gate(&argv);
         }
         if !command.mark.is_empty() {
-            words = self.entered(cgroup, words);
+            argv = self.entered(cgroup, argv);
         }
         if has_keeper {
-            words = real_keeper::keeper_command(group, command.words.len(), words);
+            argv = real_keeper::keeper_command(group, command.argv.len(), argv);
         }
-        let mut child = std::process::Command::new(&words[0]);
+        let mut child = std::process::Command::new(&argv[0]);
         child
-            .args(&words[1..])
+            .args(&argv[1..])
             .env_clear()
             .envs(&command.env)
             .process_group(if has_keeper { 0 } else { group });
@@ -324,8 +324,8 @@ impl Inner {
     }
 
     /// The command line that sets the limit of open files and enters the cgroups, before it
-    /// becomes `words`.
-    fn entered(&self, cgroup: Option<&Cgroup>, words: Vec<String>) -> Vec<String> {
+    /// becomes `argv`.
+    fn entered(&self, cgroup: Option<&Cgroup>, argv: Vec<String>) -> Vec<String> {
         let files = self
             .open_files
             .map_or("-".to_owned(), |most| most.to_string());
@@ -336,7 +336,7 @@ impl Inner {
             .into_iter()
             .chain(dirs)
             .chain(end)
-            .chain(words)
+            .chain(argv)
             .collect()
     }
 
@@ -519,20 +519,20 @@ fn kill(cgroup: &Cgroup) {
 async fn kill_all(cgroup: &Cgroup) {
     let (mut pause, longest) = GONE_LOOK;
     // A process that cannot be read counts as alive.
-    let lives =
+    let is_alive =
         |pid: &u32| !matches!(Stat::of(*pid), Ok(stat) if stat.as_ref().is_none_or(Stat::is_dead));
-    while cgroup.pids().iter().any(lives) {
+    while cgroup.pids().iter().any(is_alive) {
         kill(cgroup);
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(longest);
     }
 }
 
-/// Adds `env` in front of `words` for variables whose names shells do not support and would drop
+/// Adds `env` in front of `argv` for variables whose names shells do not support and would drop
 /// (`spring.datasource.url`).
 pub(super) fn with_odd_variables(
     variables: &BTreeMap<String, String>,
-    words: Vec<String>,
+    argv: Vec<String>,
 ) -> Vec<String> {
     let is_plain = |name: &str| {
         let mut bytes = name.bytes();
@@ -542,10 +542,10 @@ pub(super) fn with_odd_variables(
     let odd = variables.iter().filter(|(name, _)| !is_plain(name));
     let mut odd: Vec<String> = odd.map(|(name, value)| format!("{name}={value}")).collect();
     if odd.is_empty() {
-        return words;
+        return argv;
     }
     odd.insert(0, "/usr/bin/env".to_owned());
-    odd.extend(words);
+    odd.extend(argv);
     odd
 }
 
@@ -603,9 +603,9 @@ pub(super) fn signal_group(group: u32, signal: rustix::process::Signal) -> io::R
 mod tests {
     use super::*;
 
-    fn marked(words: &[&str], mark: &str) -> Command {
+    fn marked(argv: &[&str], mark: &str) -> Command {
         Command {
-            words: words.iter().map(|&word| word.to_owned()).collect(),
+            argv: argv.iter().map(|&word| word.to_owned()).collect(),
             env: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),
             mark: mark.to_owned(),
             ..Command::default()
@@ -695,7 +695,7 @@ mod tests {
         command.stdout = Some(dir.path().join("out"));
         let process = processes.start(command).await.unwrap();
         assert_eq!(processes.wait(process).await.code, Some(0));
-        let said = std::fs::read_to_string(dir.path().join("out")).unwrap();
-        assert!(said.contains("spring.datasource.url=a b=c\n"), "{said}");
+        let text = std::fs::read_to_string(dir.path().join("out")).unwrap();
+        assert!(text.contains("spring.datasource.url=a b=c\n"), "{text}");
     }
 }

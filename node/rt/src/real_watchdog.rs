@@ -172,10 +172,10 @@ pub(super) fn start(
     }
 }
 
-/// Puts the gate in front of the command `words`, for a process whose stdin is a page.
-pub(super) fn with_gate(words: &[String]) -> Vec<String> {
+/// Puts the gate in front of the command `argv`, for a process whose stdin is a page.
+pub(super) fn with_gate(argv: &[String]) -> Vec<String> {
     let shell = ["/bin/sh", "-c", &format!("{LEFT}{GATE}"), "gate"].map(str::to_owned);
-    shell.into_iter().chain(words.iter().cloned()).collect()
+    shell.into_iter().chain(argv.iter().cloned()).collect()
 }
 
 /// Kills a watchdog and what is left of its process group.

@@ -19,11 +19,11 @@ pub struct TimeoutStream {
 }
 
 impl TimeoutStream {
-    pub fn new(inner: Stream, clock: Clock, patience: Duration) -> Self {
+    pub fn new(inner: Stream, clock: Clock, timeout: Duration) -> Self {
         TimeoutStream {
             inner,
             clock,
-            write_timeout: patience,
+            write_timeout: timeout,
             timer: None,
         }
     }
@@ -38,8 +38,8 @@ impl TimeoutStream {
             self.timer = None;
             return result;
         }
-        let (clock, patience) = (&self.clock, self.write_timeout);
-        let waiting = self.timer.get_or_insert_with(|| clock.sleep(patience));
+        let (clock, timeout) = (&self.clock, self.write_timeout);
+        let waiting = self.timer.get_or_insert_with(|| clock.sleep(timeout));
         match waiting.as_mut().poll(context) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(()) => Poll::Ready(Err(io::Error::new(

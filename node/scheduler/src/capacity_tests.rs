@@ -32,8 +32,8 @@ fn world(spec: Spec, workers: u64) -> SimulatedCluster {
 fn settle_with(world: &mut SimulatedCluster, least: usize, bound_ms: u64) {
     let until = world.now_ms + bound_ms;
     world.step(250);
-    while let Some(trouble) = world.not_converged() {
-        assert!(world.now_ms < until, "not converged: {trouble}");
+    while let Some(problem) = world.not_converged() {
+        assert!(world.now_ms < until, "not converged: {problem}");
         world.step(250);
         let serving = SimulatedCluster::serving(&world.view, WEB);
         assert!(serving >= least, "{serving} running");

@@ -35,7 +35,7 @@ pub enum Reason {
         /// Name of the worker that holds the volume.
         worker: String,
         /// Why that worker accepts no tasks. May be empty.
-        trouble: &'static str,
+        unavailable_reason: &'static str,
     },
     /// A volume is used by a task that does not share it.
     VolumeInUse {
@@ -218,7 +218,7 @@ fn volume_fits(
         };
     };
     let there = view.workers.get(&place);
-    let trouble = match there.map(|there| (there.status, there.availability)) {
+    let unavailable_reason = match there.map(|there| (there.status, there.availability)) {
         None if view.removed.contains_key(&place) => {
             "which was removed (use `volume rm` to abandon the volume)"
         }
@@ -231,7 +231,7 @@ fn volume_fits(
     Err(Reason::VolumeElsewhere {
         volume: volume.clone(),
         worker: view.worker_name(place),
-        trouble,
+        unavailable_reason,
     })
 }
 
@@ -354,9 +354,9 @@ fn summarize(total: usize, workers: &[(WorkerId, Reason)]) -> String {
             "fits, the task will be assigned in the next pass".to_owned(),
         ));
     }
-    let parts = parts.iter().enumerate().map(|(index, (count, words))| {
+    let parts = parts.iter().enumerate().map(|(index, (count, text))| {
         let noun = if index == 0 { " workers" } else { "" };
-        format!("{count} of {total}{noun}: {words}")
+        format!("{count} of {total}{noun}: {text}")
     });
     parts.collect::<Vec<_>>().join("; ")
 }
@@ -393,10 +393,17 @@ impl fmt::Display for Reason {
             Reason::VolumeElsewhere {
                 volume,
                 worker,
-                trouble,
+                unavailable_reason,
             } => {
-                let comma = if trouble.is_empty() { "" } else { ", " };
-                write!(out, "volume {volume} is on {worker}{comma}{trouble}")
+                let comma = if unavailable_reason.is_empty() {
+                    ""
+                } else {
+                    ", "
+                };
+                write!(
+                    out,
+                    "volume {volume} is on {worker}{comma}{unavailable_reason}"
+                )
             }
             Reason::VolumeInUse { volume, by } => {
                 write!(out, "volume {volume} is in use by task {by}")

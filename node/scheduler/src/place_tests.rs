@@ -414,8 +414,8 @@ fn task_waits_for_a_volume_on_a_down_worker_and_says_so() {
     }];
     add(&mut view, 1, db, 2);
     assert_eq!(place(&view, &context()), vec![]);
-    let says = "1 of 2 workers: down; 1 of 2: volume data is on w2, which is down";
-    assert_eq!(explain(&view, TaskId(1)).summary, says);
+    let expected = "1 of 2 workers: down; 1 of 2: volume data is on w2, which is down";
+    assert_eq!(explain(&view, TaskId(1)).summary, expected);
     let assign = Change::Assign {
         task: TaskId(2),
         worker: WorkerId(2),
@@ -423,12 +423,12 @@ fn task_waits_for_a_volume_on_a_down_worker_and_says_so() {
     };
     view.apply(&assign, 1_000);
     let why = explain(&view, TaskId(1));
-    assert_eq!(why.summary, says, "also while another task may use it");
+    assert_eq!(why.summary, expected, "also while another task may use it");
     view.workers.remove(&WorkerId(2));
     let why = explain(&view, TaskId(1)).summary.clone();
-    let says = "volume data is on removed worker 2, use `volume rm`";
+    let expected = "volume data is on removed worker 2, use `volume rm`";
     assert!(
-        why.contains(says),
+        why.contains(expected),
         "the name of the worker is unknown: {why}"
     );
     let name = "w2".to_owned();

@@ -110,8 +110,12 @@ impl<'a> Round<'a> {
         let Some(worker) = task.worker else { return };
         match self.view.workers.get(&worker).map(|worker| worker.status) {
             None => {
-                let told = task.desired != Desired::Run;
-                let state = if told { State::Stopped } else { State::Failed };
+                let is_stop_requested = task.desired != Desired::Run;
+                let state = if is_stop_requested {
+                    State::Stopped
+                } else {
+                    State::Failed
+                };
                 self.changes.push(Change::MarkLost { task: id });
                 self.changes.push(Change::End { task: id, state });
             }

@@ -106,7 +106,7 @@ fn new_task_is_not_proven_while_its_worker_is_silent_or_after_a_restart() {
         world.step(250);
     }
     let since = running(&world).unwrap();
-    let told = |view: &ClusterView, now_ms, known_ms| {
+    let result_at = |view: &ClusterView, now_ms, known_ms| {
         let mut context = world.context();
         context.now_ms = now_ms;
         context.reported_ms = Some([(WorkerId(1), known_ms)].into());
@@ -118,17 +118,17 @@ fn new_task_is_not_proven_while_its_worker_is_silent_or_after_a_restart() {
     let proven = since + world.service(1).current.spec.update.monitor_ms;
     let view = &world.view;
     assert!(
-        !told(view, proven + 60_000, proven - 1),
+        !result_at(view, proven + 60_000, proven - 1),
         "the worker was silent"
     );
-    assert!(told(view, proven + 60_000, proven));
+    assert!(result_at(view, proven + 60_000, proven));
     let mut again = view.clone();
     again.tasks.get_mut(&new).unwrap().restarted_ms = Some(since + 1_000);
     assert!(
-        !told(&again, proven, proven),
+        !result_at(&again, proven, proven),
         "the task was restarted in the meantime"
     );
-    assert!(told(&again, proven + 1_000, proven + 1_000));
+    assert!(result_at(&again, proven + 1_000, proven + 1_000));
 }
 
 #[test]

@@ -195,8 +195,8 @@ impl<'a> Round<'a> {
         if preferred.state != State::Pending || service.rebalancing || budget.yielding <= 0 {
             return false;
         }
-        let patience_ms = self.context.limits.pending_timeout_ms.max(1);
-        if !self.is_due(preferred.created_ms.saturating_add(patience_ms)) {
+        let timeout_ms = self.context.limits.pending_timeout_ms.max(1);
+        if !self.is_due(preferred.created_ms.saturating_add(timeout_ms)) {
             return false;
         }
         let gives_way = is_drained(self.view, other) || self.blocks(service, preferred, other);
@@ -264,12 +264,12 @@ impl<'a> Round<'a> {
         if !service.rebalancing {
             return;
         }
-        let patience_ms = self.context.limits.pending_timeout_ms.max(1);
+        let timeout_ms = self.context.limits.pending_timeout_ms.max(1);
         let mut waits = wanted.iter().filter(|slot| slot.available().is_some());
         let waits = waits.find_map(|slot| slot.live().find(|task| task.state == State::Pending));
         // The capacity for the move is no longer there. After the end of rebalancing, the running
         // copy is the one that stays.
-        if waits.is_some_and(|task| self.is_due(task.created_ms.saturating_add(patience_ms))) {
+        if waits.is_some_and(|task| self.is_due(task.created_ms.saturating_add(timeout_ms))) {
             let service = service.id;
             return self.change(Change::EndRebalance { service });
         }

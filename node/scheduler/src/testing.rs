@@ -64,7 +64,7 @@ struct Proc {
     /// The restarts that managers know.
     reported_restarts: u32,
     next_ms: u64,
-    told: Desired,
+    seen_desired: Desired,
     alone: Vec<String>,
     cpu_milli: u64,
     ports: Vec<u16>,
@@ -233,7 +233,7 @@ impl SimulatedCluster {
     fn deliver(&self, id: WorkerId, machine: &mut Machine) {
         for (task, proc) in &mut machine.procs {
             let known = self.view.tasks.get(task);
-            proc.told = known.map_or(Desired::Remove, |task| task.desired);
+            proc.seen_desired = known.map_or(Desired::Remove, |task| task.desired);
         }
         let here = |task: &&Task| task.worker == Some(id) && !task.state.is_end();
         for task in self.view.tasks.values().filter(here) {
@@ -246,7 +246,7 @@ impl SimulatedCluster {
                 restarts: 0,
                 reported_restarts: 0,
                 next_ms: self.now_ms,
-                told: task.desired,
+                seen_desired: task.desired,
                 alone: alone.map(|mount| mount.volume.clone()).collect(),
                 cpu_milli: task.reservations.cpu_milli,
                 ports: task.ports.clone(),
@@ -265,7 +265,7 @@ impl SimulatedCluster {
                 proc.state = State::Failed;
                 continue;
             }
-            if proc.told != Desired::Run && proc.state != State::Stopping {
+            if proc.seen_desired != Desired::Run && proc.state != State::Stopping {
                 proc.state = match proc.state {
                     State::Assigned => State::Stopped,
                     _ => State::Stopping,
@@ -612,10 +612,10 @@ impl SimulatedCluster {
     pub(super) fn converge(&mut self, bound_ms: u64) {
         let until = self.now_ms + bound_ms;
         self.step(250);
-        while let Some(trouble) = self.not_converged() {
+        while let Some(problem) = self.not_converged() {
             assert!(
                 self.now_ms < until,
-                "not converged: {trouble}\n{:#?}",
+                "not converged: {problem}\n{:#?}",
                 self.view.tasks
             );
             self.step(250);

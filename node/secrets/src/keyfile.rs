@@ -27,7 +27,7 @@ const FIRST_LINE: &str = "seaworthy private key 1";
 /// bytes.
 pub fn open_or_create(dir: &Path, fresh: &[u8; KEY_BYTES]) -> Result<KeyPair, String> {
     let path = dir.join(NAME);
-    let words = |what: &str| {
+    let describe_error = |what: &str| {
         let shown = path.display().to_string();
         let what = what.to_owned();
         move |error: io::Error| format!("cannot {what} the key file {shown}: {error}")
@@ -36,7 +36,7 @@ pub fn open_or_create(dir: &Path, fresh: &[u8; KEY_BYTES]) -> Result<KeyPair, St
         Ok(bytes) => {
             let bytes = Zeroizing::new(bytes);
             if base::permissions::restrict_mode(&path, 0o600)
-                .map_err(words("restrict the permissions of"))?
+                .map_err(describe_error("restrict the permissions of"))?
             {
                 tracing::warn!(path = %path.display(), "the key file was readable by other users; its permissions are now corrected");
             }
@@ -45,12 +45,12 @@ pub fn open_or_create(dir: &Path, fresh: &[u8; KEY_BYTES]) -> Result<KeyPair, St
             }
             let shown = path.display();
             tracing::error!(path = %shown, "the key file is damaged; it was renamed and a new key is created");
-            fs::rename(&path, dir.join(DAMAGED)).map_err(words("rename"))?;
+            fs::rename(&path, dir.join(DAMAGED)).map_err(describe_error("rename"))?;
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(words("read")(error)),
+        Err(error) => return Err(describe_error("read")(error)),
     }
-    write(dir, &path, fresh).map_err(words("write"))?;
+    write(dir, &path, fresh).map_err(describe_error("write"))?;
     Ok(KeyPair::from_private(fresh))
 }
 

@@ -130,9 +130,9 @@ async fn worker_joins_over_http_and_gets_a_task_within_a_second() {
         "call": "heartbeat", "worker": worker, "number": 1, "epoch": epoch, "incarnation": "77",
         "assignments_version": given["assignments"]["assignments_version"],
     });
-    let beats = format!("/v1/workers/heartbeat?cluster={cluster}");
+    let heartbeat_path = format!("/v1/workers/heartbeat?cluster={cluster}");
     let reports = format!("/v1/workers/report?cluster={cluster}");
-    let (_, answer) = ask(&env, &address, "POST", &beats, &heartbeat).await;
+    let (_, answer) = ask(&env, &address, "POST", &heartbeat_path, &heartbeat).await;
     assert_eq!(answer["reply"], json!("heartbeat"), "{answer}");
     assert_eq!(
         answer["assignments_version"],
@@ -157,9 +157,9 @@ async fn worker_joins_over_http_and_gets_a_task_within_a_second() {
         format!("/v1/workers/{worker}/assignments?cluster={cluster}&epoch=0&assignments_version=0");
     let (code, over) = ask(&env, &address, "GET", &stale, &Value::Null).await;
     assert_eq!((code, &over["code"]), (409, &json!("conflict")), "{over}");
-    let stranger =
+    let outsider =
         format!("/v1/workers/1/assignments?cluster={cluster}&epoch=1&assignments_version=0");
-    let (code, over) = ask(&env, &address, "GET", &stranger, &Value::Null).await;
+    let (code, over) = ask(&env, &address, "GET", &outsider, &Value::Null).await;
     assert_eq!((code, &over["code"]), (409, &json!("conflict")), "{over}");
     let (code, wrong) = ask(&env, &address, "POST", &reports, &heartbeat).await;
     assert_eq!(
@@ -170,14 +170,14 @@ async fn worker_joins_over_http_and_gets_a_task_within_a_second() {
 
     // A cluster restored from this one's backup knows the worker, but does not take it over.
     for (method, path, body) in [
-        ("POST", &beats, &heartbeat),
+        ("POST", &heartbeat_path, &heartbeat),
         ("POST", &reports, &report),
         ("GET", &poll(&json!(0)), &Value::Null),
     ] {
         let elsewhere = path.replace(cluster, "9");
         let (code, other) = ask(&env, &address, method, &elsewhere, body).await;
-        let told = (code, &other["code"], &other["retryable"]);
-        assert_eq!(told, (409, &json!("conflict"), &json!(true)), "{other}");
+        let actual = (code, &other["code"], &other["retryable"]);
+        assert_eq!(actual, (409, &json!("conflict"), &json!(true)), "{other}");
     }
 
     // A node that stops answers waiting requests.

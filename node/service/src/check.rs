@@ -153,9 +153,9 @@ impl Spec {
 
     fn check_update(&self, faults: &mut Vec<String>) {
         let update = &self.update;
-        let stands = update.surge_max == 0 && update.unavailable_max == 0;
+        let cannot_progress = update.surge_max == 0 && update.unavailable_max == 0;
         // A single writer is always updated stop-first, with at least one task unavailable.
-        if stands && !self.is_single_writer() {
+        if cannot_progress && !self.is_single_writer() {
             faults.push(
                 "`update.surge_max` and `update.unavailable_max` are both 0, so no rollout could start: set one of them to 1 or more"
                     .to_owned(),
@@ -417,8 +417,8 @@ mod tests {
     #[test]
     fn invalid_names_are_refused() {
         for name in ["", "Web", "a.b", "-a", "a-", "ä", "a b", &"a".repeat(64)] {
-            let says = faults(|spec| spec.name = name.to_owned());
-            assert!(says.contains("1 to 63"), "{name}: {says}");
+            let errors = faults(|spec| spec.name = name.to_owned());
+            assert!(errors.contains("1 to 63"), "{name}: {errors}");
         }
     }
 
@@ -483,27 +483,30 @@ mod tests {
                 "`env` sets PORT",
             ),
         ];
-        for (change, says) in cases {
+        for (change, expected) in cases {
             let found = faults(change);
-            assert!(found.contains(says), "{says}: {found}");
+            assert!(found.contains(expected), "{expected}: {found}");
         }
     }
 
     #[test]
     fn single_writer_needs_no_surge() {
-        let says = faults(|spec| {
+        let errors = faults(|spec| {
             spec.update.surge_max = 0;
             spec.volumes = vec![mount("data", "/data")];
         });
-        assert_eq!(says, "");
+        assert_eq!(errors, "");
     }
 
     #[test]
     fn all_errors_are_reported_at_once() {
-        let says = faults(|spec| {
+        let errors = faults(|spec| {
             spec.name.clear();
             spec.command.clear();
         });
-        assert!(says.contains("name") && says.contains("neither"), "{says}");
+        assert!(
+            errors.contains("name") && errors.contains("neither"),
+            "{errors}"
+        );
     }
 }

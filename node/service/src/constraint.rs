@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn invalid_constraints_are_explained() {
-        for (rule, says) in [
+        for (rule, expected) in [
             ("node.labels.zone = north", "no == or !="),
             ("node.labels. == north", "no label name"),
             ("node.zone == north", "use node.name"),
@@ -129,7 +129,7 @@ mod tests {
             ("", "no == or !="),
         ] {
             let error = Constraint::parse(rule).unwrap_err();
-            assert!(error.contains(says), "{rule}: {error}");
+            assert!(error.contains(expected), "{rule}: {error}");
         }
     }
 }

@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn invalid_settings_are_refused() {
-        for (text, says) in [
+        for (text, expected) in [
             ("container.user = ':'", "USER:GROUP"),
             ("container.hostname = 'a b'", "without spaces"),
             ("container.cap_add = ['ALL']", "not a capability"),
@@ -310,7 +310,7 @@ mod tests {
             ),
         ] {
             let faults = spec(text).check().unwrap_err().join("; ");
-            assert!(faults.contains(says), "{text}: {faults}");
+            assert!(faults.contains(expected), "{text}: {faults}");
         }
     }
 

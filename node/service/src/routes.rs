@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn invalid_and_ambiguous_routes_are_refused() {
         assert_eq!(spec("a.b=1 a.b/x=1 *.b=1 *=1 a.b=1,pem").check(), Ok(()));
-        for (routes, says) in [
+        for (routes, expected) in [
             ("A.b=1", "lower case"),
             ("a/x/*=1", "without wildcards"),
             ("a/../x=1", "the path"),
@@ -193,7 +193,7 @@ mod tests {
             ("a/x=1,one a/y=1,two", "different certificates"),
         ] {
             let faults = spec(routes).check().unwrap_err().join("\n");
-            assert!(faults.contains(says), "{routes}: {faults}");
+            assert!(faults.contains(expected), "{routes}: {faults}");
         }
     }
 

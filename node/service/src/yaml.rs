@@ -456,7 +456,7 @@ mod tests {
 
     #[test]
     fn errors_have_the_line() {
-        for (text, line, words) in [
+        for (text, line, expected) in [
             ("name: web\nreplica: 3\n", 2, "unknown field `replica`"),
             ("name: web\nreplicas: many\n", 2, "invalid type"),
             (
@@ -473,7 +473,7 @@ mod tests {
             let node = parse(text);
             let fault = node.and_then(|node| read::<Spec>(&node)).unwrap_err();
             assert_eq!(fault.line, line, "{text}: {fault}");
-            assert!(fault.message.contains(words), "{text}: {fault}");
+            assert!(fault.message.contains(expected), "{text}: {fault}");
         }
     }
 

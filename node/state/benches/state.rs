@@ -226,11 +226,11 @@ fn plans(criterion: &mut Criterion) {
     spec.replicas = 1_000;
     commands.push(fleet::Command::ServiceCreate { spec });
     let fleet = Arc::new(command(&mut state, &commands));
-    let moment = LeaderContext {
+    let leader_context = LeaderContext {
         now_ms: 2_000_000,
         ..LeaderContext::default()
     };
-    let plan = reconcile(&fleet.view, &moment);
+    let plan = reconcile(&fleet.view, &leader_context);
     let plan = fleet::Command::Plan {
         term: Term(1),
         changes: plan.changes,
@@ -248,7 +248,7 @@ fn plans(criterion: &mut Criterion) {
         });
     });
     group.bench_function("reconcile_1000_new_tasks_on_100_workers", |bench| {
-        bench.iter(|| reconcile(&fleet.view, &moment));
+        bench.iter(|| reconcile(&fleet.view, &leader_context));
     });
     let after = command(&mut state, &[plan]);
     group.bench_function("load_1000_tasks", |bench| {

@@ -27,9 +27,9 @@ impl View for Flushed<'_> {
 /// The state at one point in time. Fjall keeps old data on disk and the store keeps former versions
 /// in memory while the view exists, so drop it soon.
 #[derive(Clone)]
-pub struct StoreView(Arc<Moment>);
+pub struct StoreView(Arc<ViewState>);
 
-struct Moment {
+struct ViewState {
     layers: Arc<Layers>,
     memory: MemoryTables,
     /// The records that were not in memory.
@@ -45,7 +45,7 @@ impl StoreView {
         let memory = tables.clone();
         layers.add_view(memory.batch, flushed.seqno());
         drop(tables);
-        StoreView(Arc::new(Moment {
+        StoreView(Arc::new(ViewState {
             layers: Arc::clone(layers),
             memory,
             flushed,
@@ -57,7 +57,7 @@ impl StoreView {
     }
 }
 
-impl Drop for Moment {
+impl Drop for ViewState {
     fn drop(&mut self) {
         self.layers.remove_view(self.memory.batch);
     }
@@ -65,7 +65,7 @@ impl Drop for Moment {
 
 impl View for StoreView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, base::view::Error> {
-        let Moment {
+        let ViewState {
             layers,
             memory,
             flushed,
@@ -81,7 +81,7 @@ impl View for StoreView {
         if end <= start {
             return Box::new(std::iter::empty());
         }
-        let Moment {
+        let ViewState {
             layers,
             memory,
             flushed,

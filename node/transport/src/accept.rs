@@ -52,10 +52,10 @@ impl Error {
 }
 
 pub(super) async fn run(shared: Arc<Shared>, mut listener: Box<dyn Listener>) {
-    let slots = Arc::new(Semaphore::new(shared.knobs.peer_connections_max));
+    let permits = Arc::new(Semaphore::new(shared.knobs.peer_connections_max));
     loop {
         match listener.accept().await {
-            Ok((stream, address)) => start(&shared, &slots, stream, address),
+            Ok((stream, address)) => start(&shared, &permits, stream, address),
             Err(error) => {
                 // Most likely there are no free file descriptors. The pause lets connections end
                 // before the next accept.
@@ -66,8 +66,8 @@ pub(super) async fn run(shared: Arc<Shared>, mut listener: Box<dyn Listener>) {
     }
 }
 
-fn start(shared: &Arc<Shared>, slots: &Arc<Semaphore>, stream: Stream, address: String) {
-    let Ok(slot) = Arc::clone(slots).try_acquire_owned() else {
+fn start(shared: &Arc<Shared>, permits: &Arc<Semaphore>, stream: Stream, address: String) {
+    let Ok(permit) = Arc::clone(permits).try_acquire_owned() else {
         let max = shared.knobs.peer_connections_max;
         return shared.log_refusal(
             &describe_caller(&address),
@@ -75,7 +75,9 @@ fn start(shared: &Arc<Shared>, slots: &Arc<Semaphore>, stream: Stream, address: 
         );
     };
     let world = Arc::clone(shared);
-    shared.tasks.spawn(connection(world, stream, address, slot));
+    shared
+        .tasks
+        .spawn(connection(world, stream, address, permit));
 }
 
 /// Describes an incoming connection for the log.
@@ -285,13 +287,13 @@ async fn deliver_batch(
     while messages.len() < shared.knobs.batch_len_max
         && let Some(frame) = connection.reader.ready()?
     {
-        let (next, says, message) = open(frame, from, me)?;
+        let (next, is_read_only, message) = open(frame, from, me)?;
         if next != group {
             let batch = std::mem::take(&mut messages);
             deliver(shared, from, group, batch, read_only).await?;
             group = next;
         }
-        read_only = says;
+        read_only = is_read_only;
         messages.push(message);
     }
     deliver(shared, from, group, messages, read_only).await

@@ -33,12 +33,12 @@ pub(super) struct Reports {
 impl Reports {
     /// Reports that messages to `peer` were lost.
     pub(super) fn unreachable(&self, peer: NodeId) {
-        self.note(peer, |news| news.unreachable = true);
+        self.note(peer, |report| report.unreachable = true);
     }
 
     /// Reports that `peer` refuses connections of this node.
     pub(super) fn rejected(&self, peer: NodeId, reject: Reject) {
-        self.note(peer, |news| news.reject = Some(reject));
+        self.note(peer, |report| report.reject = Some(reject));
     }
 
     fn note(&self, peer: NodeId, set: impl FnOnce(&mut PeerReport)) {
@@ -63,8 +63,8 @@ impl Reports {
 /// Delivers reports until the replica has ended.
 pub(super) async fn run(shared: Arc<Shared>) {
     loop {
-        while let Some((peer, news)) = shared.reports.take() {
-            if deliver(&shared, peer, news).await.is_none() {
+        while let Some((peer, report)) = shared.reports.take() {
+            if deliver(&shared, peer, report).await.is_none() {
                 return;
             }
         }
@@ -73,12 +73,12 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 /// Delivers the report about one peer; `None` if the replica has ended.
-async fn deliver(shared: &Shared, peer: NodeId, news: PeerReport) -> Option<()> {
-    if news.unreachable {
+async fn deliver(shared: &Shared, peer: NodeId, peer_report: PeerReport) -> Option<()> {
+    if peer_report.unreachable {
         let report = Inbound::Unreachable { peer };
         shared.inbound.send(report).await.ok()?;
     }
-    if let Some(reject) = news.reject {
+    if let Some(reject) = peer_report.reject {
         let report = Inbound::Rejected { by: peer, reject };
         shared.inbound.send(report).await.ok()?;
     }
@@ -97,15 +97,15 @@ impl LogThrottle {
     /// Returns true and stores `text` if neither `text` nor too many others were logged within
     /// `span` before `now`.
     pub(super) fn allow(&self, text: &str, now: Instant, span: Duration) -> bool {
-        let mut told = self
+        let mut logged = self
             .0
             .lock()
             .expect("no code panics while it holds this lock");
-        told.retain(|_, at| now.since(*at) < span);
-        if told.contains_key(text) || told.len() >= LOGGED_REFUSALS_MAX {
+        logged.retain(|_, at| now.since(*at) < span);
+        if logged.contains_key(text) || logged.len() >= LOGGED_REFUSALS_MAX {
             return false;
         }
-        told.insert(text.to_owned(), now);
+        logged.insert(text.to_owned(), now);
         true
     }
 }

@@ -121,7 +121,7 @@ pub(super) async fn requests(
     let mut under_way = FuturesUnordered::new();
     let max = shared.knobs.forward_len_max;
     let every = shared.knobs.peer_idle_timeout / 4;
-    let mut said = shared.env.clock.now();
+    let mut last_sent = shared.env.clock.now();
     loop {
         tokio::select! {
             biased; // Responses first: they make room for new requests.
@@ -131,20 +131,20 @@ pub(super) async fn requests(
                     connection.writer.push(Kind::ForwardReply, &limit_size(shared, more))?;
                 }
                 connection.writer.flush(|| shared.idle()).await?;
-                said = shared.env.clock.now();
+                last_sent = shared.env.clock.now();
             }
             frame = connection.reader.next(), if under_way.len() < max => {
                 let Some(frame) = frame? else { return Ok(()) };
                 if under_way.is_empty() {
-                    said = shared.env.clock.now();
+                    last_sent = shared.env.clock.now();
                 }
                 let forward: Forward = frame.open(Kind::Forward, "a request")?;
                 under_way.push(request(shared, from, forward).await?);
             }
-            () = shared.env.clock.sleep_until(said.plus(every)), if !under_way.is_empty() => {
+            () = shared.env.clock.sleep_until(last_sent.plus(every)), if !under_way.is_empty() => {
                 // Shows the caller that this node is alive, however long the response takes.
                 connection.send(shared, Kind::Ack, &()).await?;
-                said = shared.env.clock.now();
+                last_sent = shared.env.clock.now();
             }
         }
     }

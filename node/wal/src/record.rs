@@ -383,10 +383,10 @@ mod tests {
         prop_oneof![
             entries(),
             (any::<u64>(), any::<u64>(), any::<u64>(), bytes(50)).prop_map(
-                |(cluster, node, life, extra)| Record::Genesis(Genesis {
+                |(cluster, node, incarnation, extra)| Record::Genesis(Genesis {
                     cluster_id: ClusterId(cluster),
                     node_id: NodeId(node),
-                    incarnation: Incarnation(life),
+                    incarnation: Incarnation(incarnation),
                     extra,
                 })
             ),

@@ -266,7 +266,7 @@ impl Agent {
                 }
                 Event::Tick => self.step(Input::Tick),
                 Event::Result(input) => self.result(input),
-                Event::Manager(news) => self.on_manager_event(news),
+                Event::Manager(manager_event) => self.on_manager_event(manager_event),
                 Event::Request(request) => self.handle_request(request),
             }
             // Inputs that are already queued go into the same save.
@@ -295,7 +295,7 @@ impl Agent {
             () = passed(wake) => Event::Tick,
             () = retry.passed() => Event::Tick,
             Some(input) = inputs.results.recv() => Event::Result(input),
-            Some(news) = inputs.events.recv() => Event::Manager(news),
+            Some(manager_event) = inputs.events.recv() => Event::Manager(manager_event),
             Some(request) = inputs.requests.recv() => Event::Request(request),
         }
     }
@@ -312,8 +312,8 @@ impl Agent {
         self.step(input);
     }
 
-    fn on_manager_event(&mut self, news: ManagerEvent) {
-        match news {
+    fn on_manager_event(&mut self, manager_event: ManagerEvent) {
+        match manager_event {
             ManagerEvent::Connected { manager } => {
                 self.connection.manager = Some(manager);
                 self.step(Input::Connected);
@@ -369,9 +369,9 @@ impl Agent {
     fn update_proxy(&self) {
         let serving = Local::of(self.worker.tasks());
         self.context.serving.send_if_modified(|known| {
-            let is_news = *known != serving;
+            let has_changed = *known != serving;
             *known = serving;
-            is_news
+            has_changed
         });
     }
 

@@ -37,7 +37,7 @@ pub(super) struct Probe {
     /// Whether a check has ever succeeded.
     is_healthy: bool,
     /// Whether the first success was reported.
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl Probe {
@@ -58,7 +58,7 @@ impl Probe {
         if self.is_given_up(now_ms, health) {
             return HealthAction::Unhealthy;
         }
-        if self.is_healthy && !std::mem::replace(&mut self.is_told, self.is_healthy) {
+        if self.is_healthy && !std::mem::replace(&mut self.is_reported, self.is_healthy) {
             return HealthAction::Healthy;
         }
         if self.overdue_ms.is_some() || now_ms < self.next_ms {
@@ -67,8 +67,8 @@ impl Probe {
         self.number = self.number.wrapping_add(1);
         // The executor enforces the timeout itself; this bound covers an executor that does not
         // answer.
-        let patience_ms = health.timeout_ms.saturating_add(probe_ms);
-        self.overdue_ms = Some(now_ms.saturating_add(patience_ms));
+        let timeout_ms = health.timeout_ms.saturating_add(probe_ms);
+        self.overdue_ms = Some(now_ms.saturating_add(timeout_ms));
         HealthAction::Check(self.number)
     }
 
@@ -100,11 +100,11 @@ impl Probe {
     /// Whether enough checks have failed.
     fn is_given_up(&self, now_ms: u64, health: &Health) -> bool {
         let retries = health.retries.max(1);
-        let patience_ms = health.interval_ms.saturating_mul(u64::from(retries));
-        let patience_ms = patience_ms.saturating_add(health.start_period_ms);
+        let timeout_ms = health.interval_ms.saturating_mul(u64::from(retries));
+        let timeout_ms = timeout_ms.saturating_add(health.start_period_ms);
         match self.is_healthy {
             true => self.failures >= retries,
-            false => self.failures > 0 && now_ms.saturating_sub(self.since_ms) >= patience_ms,
+            false => self.failures > 0 && now_ms.saturating_sub(self.since_ms) >= timeout_ms,
         }
     }
 

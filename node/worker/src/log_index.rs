@@ -48,39 +48,47 @@ fn entries(file: &Path) -> Vec<Entry> {
 /// Records that `file` ended at offset `end` at `wall_ms`, unless the offset is unchanged. Entries
 /// before `oldest` refer to deleted bytes.
 pub(super) fn note(file: &Path, wall_ms: u64, oldest: u64, end: u64) -> io::Result<()> {
-    let mut marks = entries(file);
-    if marks.last().map_or(0, |last| last.offset) == end {
+    let mut index_entries = entries(file);
+    if index_entries.last().map_or(0, |last| last.offset) == end {
         return Ok(());
     }
-    marks.push(Entry {
+    index_entries.push(Entry {
         wall_ms,
         offset: end,
     });
-    let line = |mark: &Entry| format!("{} {}\n", mark.wall_ms, mark.offset);
-    if marks.len() <= ENTRIES_MAX {
-        let text: String = marks[marks.len() - 1..].iter().map(line).collect();
+    let line = |entry: &Entry| format!("{} {}\n", entry.wall_ms, entry.offset);
+    if index_entries.len() <= ENTRIES_MAX {
+        let text: String = index_entries[index_entries.len() - 1..]
+            .iter()
+            .map(line)
+            .collect();
         let mut options = OpenOptions::new();
         let mut times = options.create(true).append(true).open(path(file))?;
         return times.write_all(text.as_bytes());
     }
     // Keep one entry before the oldest byte: it bounds the age of that byte.
-    let gone = marks.iter().filter(|mark| mark.offset < oldest).count();
-    marks.drain(..gone.saturating_sub(1));
-    let (half, mut at) = (marks.len() / 2, 0);
-    marks.retain(|_| {
+    let gone = index_entries
+        .iter()
+        .filter(|entry| entry.offset < oldest)
+        .count();
+    index_entries.drain(..gone.saturating_sub(1));
+    let (half, mut at) = (index_entries.len() / 2, 0);
+    index_entries.retain(|_| {
         at += 1;
         at > half || at % 2 == 1
     });
     let new = file.with_extension("log.times.tmp");
-    fs::write(&new, marks.iter().map(line).collect::<String>())?;
+    fs::write(&new, index_entries.iter().map(line).collect::<String>())?;
     fs::rename(new, path(file))
 }
 
 /// The offset that the log had at `wall_ms`, rounded down to an entry.
 pub(super) fn offset_at(file: &Path, wall_ms: u64) -> u64 {
-    let marks = entries(file);
-    let before = marks.iter().take_while(|mark| mark.wall_ms <= wall_ms);
-    before.last().map_or(0, |mark| mark.offset)
+    let index_entries = entries(file);
+    let before = index_entries
+        .iter()
+        .take_while(|entry| entry.wall_ms <= wall_ms);
+    before.last().map_or(0, |entry| entry.offset)
 }
 
 #[cfg(test)]

@@ -326,8 +326,8 @@ mod tests {
         fs::write(dir.join("stderr.log"), "y".repeat(long)).unwrap();
         fs::write(dir.join("config.json"), "z".repeat(3 * long)).unwrap();
         let length = |name: &str| fs::metadata(dir.join(name)).map(|found| found.len()).ok();
-        let said = free_space(root.path()).unwrap().unwrap();
-        assert!(said.contains("5 bytes of older"), "{said}");
+        let message = free_space(root.path()).unwrap().unwrap();
+        assert!(message.contains("5 bytes of older"), "{message}");
         assert_eq!(
             (length("stdout.log.1"), length("stdout.log")),
             (None, Some(2 * WORTH_BYTES_MIN))

@@ -102,9 +102,9 @@ impl Registered {
     /// A heartbeat response names version `assignments_version` of the assignments.
     fn announce_version(&self, assignments_version: u64) {
         self.announced.send_if_modified(|announced| {
-            let is_news = assignments_version > *announced;
+            let has_changed = assignments_version > *announced;
             *announced = (*announced).max(assignments_version);
-            is_news
+            has_changed
         });
     }
 }
@@ -373,7 +373,9 @@ impl ManagerClient {
         loop {
             let failure = match self.outbox.next_message(self.report_len_max).await {
                 Message::RegistrationRejected(why) => return Failure::Over(why),
-                Message::Heartbeat(beat) => self.send_heartbeat(calls, registered, beat).await,
+                Message::Heartbeat(heartbeat) => {
+                    self.send_heartbeat(calls, registered, heartbeat).await
+                }
                 Message::Reports(reports) => self.send_reports(calls, registered, reports).await,
             };
             match failure {
@@ -402,16 +404,16 @@ impl ManagerClient {
         &self,
         calls: &mut Channel,
         registered: &Registered,
-        beat: Heartbeat,
+        heartbeat: Heartbeat,
     ) -> Result<(), Failure> {
         let call = Call::<SendHeartbeat>::new().with(&CLUSTER, registered.cluster);
         let call = call.body(&HeartbeatCall {
             worker: registered.worker,
-            number: beat.number,
-            epoch: beat.epoch,
+            number: heartbeat.number,
+            epoch: heartbeat.epoch,
             incarnation: registered.incarnation,
-            assignments_version: beat.assignments_version,
-            reports: beat.reports,
+            assignments_version: heartbeat.assignments_version,
+            reports: heartbeat.reports,
             authority: 0,
         });
         match self.call(calls, call, self.request_timeout()).await? {
@@ -503,17 +505,17 @@ impl ManagerClient {
             if let Some(reason) = self.security.renewal_reason() {
                 return Failure::Over(reason.to_owned());
             }
-            let news = answer.assignments.filter(|given| {
+            let changed = answer.assignments.filter(|given| {
                 given.epoch == registered.epoch && given.assignments_version > assignments_version
             });
-            if let Some(given) = news {
+            if let Some(given) = changed {
                 assignments_version = given.assignments_version;
                 let assigned = ManagerEvent::Input(Input::Assigned(given));
                 if let Err(failure) = self.send_event(assigned).await {
                     return failure;
                 }
                 polls.attempts.reset();
-            } else if self.is_hasty(asked) {
+            } else if self.is_too_soon(asked) {
                 // An empty response without a wait: pause, to avoid a tight loop with such a
                 // manager.
                 self.pause(polls).await;
@@ -541,7 +543,7 @@ impl ManagerClient {
     }
 
     /// Whether a response to a request sent at `asked` arrived too early to have waited for news.
-    fn is_hasty(&self, asked: Instant) -> bool {
+    fn is_too_soon(&self, asked: Instant) -> bool {
         self.clock.now().since(asked) < self.poll_time_min
     }
 
@@ -661,8 +663,8 @@ impl ManagerClient {
     }
 
     /// Sends an event to the worker's main loop.
-    async fn send_event(&self, news: ManagerEvent) -> Result<(), Failure> {
-        self.events.send(news).await.map_err(|_| Failure::Gone)
+    async fn send_event(&self, event: ManagerEvent) -> Result<(), Failure> {
+        self.events.send(event).await.map_err(|_| Failure::Gone)
     }
 }
 

@@ -11,20 +11,20 @@ pub(super) struct Managers {
 
 impl Managers {
     /// The second list is the cluster's, as saved by an earlier run.
-    pub(super) fn new(named: Vec<String>, told: Vec<String>) -> Self {
+    pub(super) fn new(named: Vec<String>, cluster_list: Vec<String>) -> Self {
         Managers {
             named,
-            cluster_list: told,
+            cluster_list,
         }
     }
 
     /// Replaces the cluster's list. Returns true if it changed. An empty list is ignored.
     pub(super) fn update(&mut self, managers: &[String]) -> bool {
-        let is_news = !managers.is_empty() && managers != self.cluster_list;
-        if is_news {
+        let has_changed = !managers.is_empty() && managers != self.cluster_list;
+        if has_changed {
             self.cluster_list = managers.to_vec();
         }
-        is_news
+        has_changed
     }
 
     /// The cluster's latest list.

@@ -64,8 +64,8 @@ impl Outbox {
         self.put(|waiting| waiting.registration = Some(registration));
     }
 
-    pub(super) fn heartbeat(&self, beat: Heartbeat) {
-        self.put(|waiting| waiting.heartbeat = Some(beat));
+    pub(super) fn heartbeat(&self, heartbeat: Heartbeat) {
+        self.put(|waiting| waiting.heartbeat = Some(heartbeat));
     }
 
     pub(super) fn report(&self, report: Report) {
@@ -96,8 +96,8 @@ impl Outbox {
             if let Some(why) = waiting.rejected.take() {
                 return Some(Message::RegistrationRejected(why));
             }
-            if let Some(beat) = waiting.heartbeat.take() {
-                return Some(Message::Heartbeat(beat));
+            if let Some(heartbeat) = waiting.heartbeat.take() {
+                return Some(Message::Heartbeat(heartbeat));
             }
             let oldest = waiting.reports.values().take(len_max).cloned();
             let reports: Vec<Report> = oldest.collect();
@@ -153,7 +153,7 @@ mod tests {
         }
     }
 
-    fn beat(number: u64) -> Heartbeat {
+    fn test_heartbeat(number: u64) -> Heartbeat {
         Heartbeat {
             number,
             epoch: Epoch(1),
@@ -168,9 +168,12 @@ mod tests {
         for (number, task) in [(1, 1), (2, 2), (3, 1)] {
             outbox.report(report(number, task));
         }
-        outbox.heartbeat(beat(1));
-        outbox.heartbeat(beat(2));
-        assert_eq!(outbox.next_message(9).await, Message::Heartbeat(beat(2)));
+        outbox.heartbeat(test_heartbeat(1));
+        outbox.heartbeat(test_heartbeat(2));
+        assert_eq!(
+            outbox.next_message(9).await,
+            Message::Heartbeat(test_heartbeat(2))
+        );
         let both = Message::Reports(vec![report(2, 2), report(3, 1)]);
         assert_eq!(outbox.next_message(9).await, both);
         assert_eq!(
@@ -182,7 +185,10 @@ mod tests {
         let rest = Message::Reports(vec![report(3, 1)]);
         assert_eq!(outbox.next_message(1).await, rest);
         outbox.begin();
-        outbox.heartbeat(beat(3));
-        assert_eq!(outbox.next_message(9).await, Message::Heartbeat(beat(3)));
+        outbox.heartbeat(test_heartbeat(3));
+        assert_eq!(
+            outbox.next_message(9).await,
+            Message::Heartbeat(test_heartbeat(3))
+        );
     }
 }

@@ -95,9 +95,9 @@ impl ProcessExecutor {
 
     /// Sets the directory for secrets, which must be in memory.
     pub fn with_secrets_dir(self, base: &Path) -> Self {
-        let shelf = SecretDir::new(base, &self.dir);
+        let secret_dir = SecretDir::new(base, &self.dir);
         ProcessExecutor {
-            secret_files: shelf,
+            secret_files: secret_dir,
             ..self
         }
     }
@@ -143,10 +143,10 @@ impl ProcessExecutor {
         if files.is_empty() {
             return Ok(());
         }
-        let shelf = self.secret_files.clone();
+        let secret_dir = self.secret_files.clone();
         let put = self
             .io_thread
-            .run(move || shelf.write(task, &files, owner))
+            .run(move || secret_dir.write(task, &files, owner))
             .await;
         put.unwrap_or_else(|closed| Err(temporary_error(closed.to_string())))
     }
@@ -154,18 +154,18 @@ impl ProcessExecutor {
     /// Removes a task's secrets. If the I/O thread has closed, the worker is stopping, and its next
     /// start removes them.
     pub(super) async fn clear_secrets(&self, task: TaskId) {
-        let shelf = self.secret_files.clone();
+        let secret_dir = self.secret_files.clone();
         self.io_thread
-            .run(move || shelf.clear(task))
+            .run(move || secret_dir.clear(task))
             .await
             .unwrap_or(())
     }
 
     /// Removes the secrets of all tasks except `running`.
     pub(super) async fn clear_other_secrets(&self, running: BTreeSet<TaskId>) {
-        let shelf = self.secret_files.clone();
+        let secret_dir = self.secret_files.clone();
         self.io_thread
-            .run(move || shelf.clear_others(&running))
+            .run(move || secret_dir.clear_others(&running))
             .await
             .unwrap_or(())
     }
@@ -264,7 +264,7 @@ impl ProcessExecutor {
         }
         env.extend(spec.env.clone());
         Ok(Command {
-            words: spec.command.clone(),
+            argv: spec.command.clone(),
             env,
             working_dir: Some(spec.working_dir.as_ref().map_or(dir.clone(), PathBuf::from)),
             stdout: Some(dir.join("stdout.log")),
@@ -339,7 +339,7 @@ impl ProcessExecutor {
         let mut run = self
             .command(assignment, 0)
             .map_err(|no| io::Error::other(no.message))?;
-        run.words = command.to_vec();
+        run.argv = command.to_vec();
         (run.stdout, run.stderr) = (None, None);
         // A separate marker, not that of an attempt: checks share their limits neither with each
         // other nor with their task.
@@ -475,7 +475,7 @@ impl Executor for ProcessExecutor {
         let this = self.clone();
         Box::pin(async move {
             let command = this.command(&assignment, attempt)?;
-            let program = command.words.first().cloned().unwrap_or_default();
+            let program = command.argv.first().cloned().unwrap_or_default();
             // The volumes may have been created long ago. A program that does not find its volume
             // might create a new database.
             this.make_volumes(&assignment).await?;
@@ -640,14 +640,14 @@ impl Executor for ProcessExecutor {
         &self,
         assignment: Arc<Assignment>,
         attempt: u32,
-        words: Vec<String>,
+        argv: Vec<String>,
     ) -> BoxFuture<'static, Result<u64, Error>> {
         let (this, task, id) = (self.clone(), assignment.task, self.next_exec());
         Box::pin(async move {
             let command = this.command(&assignment, attempt);
             let mut command = command.map_err(|error| Error::new(Code::Conflict, error.message))?;
             let mark = format!("{}exec.{task}.{id}", this.mark_prefix());
-            (command.words, command.mark) = (words, mark.clone());
+            (command.argv, command.mark) = (argv, mark.clone());
             command.kill_with = this.check_kill_with(&assignment);
             this.launch_exec(
                 (task, id),

@@ -192,7 +192,7 @@ fn begin(
     let tasks = env.tasks();
     let (stop, gone) = (CancellationToken::new(), CancellationToken::new());
     let (results, result_queue) = mpsc::channel(knobs.worker_queue_len_max);
-    let (news, news_queue) = mpsc::channel(knobs.worker_queue_len_max);
+    let (events, event_queue) = mpsc::channel(knobs.worker_queue_len_max);
     let (asks, ask_queue) = mpsc::channel(ASKS_LEN_MAX);
     let outbox = Arc::new(Outbox::default());
     let view = WorkerHandle(asks);
@@ -231,13 +231,13 @@ fn begin(
     };
     let inputs = Inputs {
         results: result_queue,
-        events: news_queue,
+        events: event_queue,
         requests: ask_queue,
     };
     let plan = ManagerClientConfig {
         disk: opening.disk,
         outbox,
-        events: news,
+        events,
         machine,
         token: config.token,
         managers: opening.managers,

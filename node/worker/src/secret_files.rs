@@ -155,13 +155,13 @@ impl SecretDir {
     ) -> Result<(), ExecutorError> {
         self.check_base()?;
         let dir = self.dir(task);
-        let trouble = |error: io::Error| {
+        let to_error = |error: io::Error| {
             temporary_error(format!(
                 "cannot write secrets to {}: {error}",
                 dir.display()
             ))
         };
-        self.check_own().map_err(trouble)?;
+        self.check_own().map_err(to_error)?;
         self.clear(task);
         let write = || {
             make_dir(&dir)?;
@@ -186,7 +186,7 @@ impl SecretDir {
         };
         write().map_err(|error| {
             self.clear(task);
-            trouble(error)
+            to_error(error)
         })
     }
 
@@ -291,48 +291,52 @@ mod tests {
     #[test]
     fn secrets_exist_only_while_their_task_runs() {
         let work = tempfile::tempdir_in(BASE).unwrap();
-        let shelf = SecretDir::new(work.path(), Path::new("/w"));
+        let secret_dir = SecretDir::new(work.path(), Path::new("/w"));
         let (first, second) = (TaskId(1), TaskId(2));
-        shelf
+        secret_dir
             .write(first, &[file("a", "one"), file("b", "two")], None)
             .unwrap();
-        shelf.write(first, &[file("a", "three")], None).unwrap();
-        shelf.write(second, &[file("a", "four")], None).unwrap();
-        let path = shelf.dir(first).join("a");
+        secret_dir
+            .write(first, &[file("a", "three")], None)
+            .unwrap();
+        secret_dir
+            .write(second, &[file("a", "four")], None)
+            .unwrap();
+        let path = secret_dir.dir(first).join("a");
         assert_eq!(fs::read_to_string(&path).unwrap(), "three");
         assert!(
-            !shelf.dir(first).join("b").exists(),
+            !secret_dir.dir(first).join("b").exists(),
             "the earlier files are removed"
         );
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        assert_eq!((mode(&path), mode(&shelf.dir(first))), (0o440, 0o700));
-        assert_eq!(mode(&shelf.own), 0o700);
-        shelf.clear_others(&BTreeSet::from([second]));
-        assert!(!shelf.dir(first).exists() && shelf.dir(second).exists());
-        shelf.clear(second);
-        assert!(!shelf.dir(second).exists());
+        assert_eq!((mode(&path), mode(&secret_dir.dir(first))), (0o440, 0o700));
+        assert_eq!(mode(&secret_dir.own), 0o700);
+        secret_dir.clear_others(&BTreeSet::from([second]));
+        assert!(!secret_dir.dir(first).exists() && secret_dir.dir(second).exists());
+        secret_dir.clear(second);
+        assert!(!secret_dir.dir(second).exists());
     }
 
     #[test]
     fn secrets_are_never_written_to_a_disk() {
         let work = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
         for base in [work.path().to_owned(), work.path().join("missing")] {
-            let shelf = SecretDir::new(&base, Path::new("/w"));
-            let refused = shelf
+            let secret_dir = SecretDir::new(&base, Path::new("/w"));
+            let refused = secret_dir
                 .write(TaskId(1), &[file("a", "one")], None)
                 .unwrap_err();
             assert!(refused.is_permanent && refused.message.contains("--secrets-dir"));
-            assert!(!shelf.own.exists());
+            assert!(!secret_dir.own.exists());
         }
     }
 
     #[test]
     fn a_directory_that_others_can_access_is_not_used() {
         let work = tempfile::tempdir_in(BASE).unwrap();
-        let shelf = SecretDir::new(work.path(), Path::new("/w"));
-        fs::create_dir(&shelf.own).unwrap();
-        fs::set_permissions(&shelf.own, fs::Permissions::from_mode(0o755)).unwrap();
-        let refused = shelf
+        let secret_dir = SecretDir::new(work.path(), Path::new("/w"));
+        fs::create_dir(&secret_dir.own).unwrap();
+        fs::set_permissions(&secret_dir.own, fs::Permissions::from_mode(0o755)).unwrap();
+        let refused = secret_dir
             .write(TaskId(1), &[file("a", "one")], None)
             .unwrap_err();
         assert!(refused.message.contains("alone"), "{}", refused.message);

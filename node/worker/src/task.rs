@@ -249,13 +249,13 @@ impl Task {
         self.take(input, now_ms, timing, &mut effects);
         self.act(now_ms, timing, &mut effects);
         let after = self.observation();
-        let is_news = before != after;
-        if is_news {
+        let has_changed = before != after;
+        if has_changed {
             effects.push(Effect::Report(after));
         }
         // The probe is ignored on purpose: health is checked again after a restart of the worker.
         let moved = phase.durable_part() != self.phase.durable_part();
-        if is_news || moved || desired != self.assignment.desired {
+        if has_changed || moved || desired != self.assignment.desired {
             effects.push(Effect::Persist);
         }
         effects.sort_by_key(Effect::order);

@@ -209,11 +209,11 @@ pub(super) async fn make_tables(
             table
         };
         tables.send_if_modified(|known| {
-            let is_news = **known != table;
-            if is_news {
+            let has_changed = **known != table;
+            if has_changed {
                 *known = Arc::new(table);
             }
-            is_news
+            has_changed
         });
         let changed = tokio::select! {
             biased; // Both are read again, whichever changed.

@@ -82,22 +82,23 @@ pub(super) fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorEr
             let metadata = fs::metadata(path).map_err(|error| io_error("access", path, &error))?;
             Ok(metadata.dev())
         };
-        let says = match device(&path)? == device(dir)? {
+        let marker = match device(&path)? == device(dir)? {
             true => "",
             false => MOUNTED,
         };
-        if known.as_deref() == Some(MOUNTED) && says.is_empty() {
+        if known.as_deref() == Some(MOUNTED) && marker.is_empty() {
             return Err(temporary_error(format!(
                 "volume {name} was on a file system that is not mounted now: mount it; to use the files in {} instead, remove {}",
                 path.display(),
                 note.display()
             )));
         }
-        if known.as_deref() != Some(says) {
-            let notes = dir.join(RECORDS);
-            fs::create_dir_all(&notes).map_err(|error| io_error("create", &notes, &error))?;
+        if known.as_deref() != Some(marker) {
+            let records_dir = dir.join(RECORDS);
+            fs::create_dir_all(&records_dir)
+                .map_err(|error| io_error("create", &records_dir, &error))?;
             let temporary = format!("{file_name}.tmp");
-            disk::replace(&notes, &file_name, &temporary, says.as_bytes())
+            disk::replace(&records_dir, &file_name, &temporary, marker.as_bytes())
                 .map_err(|error| temporary_error(error.to_string()))?;
         }
     }
@@ -147,8 +148,8 @@ mod tests {
         let note = root.path().join(RECORDS).join("data");
         let refused = |task: &Assignment, word: &str| {
             let refusal = make(root.path(), task).unwrap_err();
-            let says = refusal.message.contains(word);
-            assert!(says && !refusal.is_permanent, "{refusal:?}");
+            let has_text = refusal.message.contains(word);
+            assert!(has_text && !refusal.is_permanent, "{refusal:?}");
         };
         make(root.path(), &task).unwrap();
         make(root.path(), &task).unwrap();

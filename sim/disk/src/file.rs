@@ -174,14 +174,14 @@ impl FileData {
         let mut kept_end = None;
         for (k, (page, durable)) in dirty.into_iter().enumerate() {
             let beyond = page >= self.len.div_ceil(PAGE);
-            let fate = match crash_outcome(mode, k as u64, cut, rng) {
+            let outcome = match crash_outcome(mode, k as u64, cut, rng) {
                 _ if shrink_lost && beyond => CrashOutcome::Lost,
-                fate => fate,
+                outcome => outcome,
             };
-            if !matches!(fate, CrashOutcome::Lost) {
+            if !matches!(outcome, CrashOutcome::Lost) {
                 kept_end = Some((page + 1) * PAGE);
             }
-            self.apply(page, durable, fate);
+            self.apply(page, durable, outcome);
         }
         self.len = match kept_end {
             _ if mode == CrashMode::KeepAll => self.len,
@@ -204,8 +204,8 @@ impl FileData {
     }
 
     /// Applies the fate of one page.
-    fn apply(&mut self, page: u64, durable: Option<Page>, fate: CrashOutcome) {
-        match fate {
+    fn apply(&mut self, page: u64, durable: Option<Page>, outcome: CrashOutcome) {
+        match outcome {
             CrashOutcome::Kept => {}
             CrashOutcome::Lost => self.put(page, durable),
             CrashOutcome::Torn(mask) => {

@@ -316,8 +316,8 @@ impl Inner {
 
 /// On thread 0: lets worker `i` run until it waits, ends or has used up its slice.
 fn run(i: usize, now_ns: u64) {
-    let batons = with(|w| w.sched.start_slice(i, now_ns));
-    if let Some((his, mine)) = batons {
+    let tokens = with(|w| w.sched.start_slice(i, now_ns));
+    if let Some((his, mine)) = tokens {
         his.give();
         mine.take();
     }

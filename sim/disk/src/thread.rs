@@ -117,9 +117,9 @@ unsafe fn create(
 ) -> c_int {
     let world = world_ptr();
     let seed = madsim::runtime::Handle::try_current().map_or(0, |h| h.seed());
-    let Some((number, baton, pump)) = with(|w| {
-        let (time, lives) = (w.caller_time(), w.epochs);
-        let number = w.sched.add(time, lives);
+    let Some((number, token, pump)) = with(|w| {
+        let (time, epochs) = (w.caller_time(), w.epochs);
+        let number = w.sched.add(time, epochs);
         w.hash.add(number as u64);
         (
             number,
@@ -134,7 +134,7 @@ unsafe fn create(
         arg,
         world,
         number,
-        token: baton,
+        token,
         seed,
     }));
     let real = crate::real::real!(
@@ -209,9 +209,9 @@ fn exit_key() -> libc::pthread_key_t {
 
 /// Returns the run token when a worker ends.
 unsafe extern "C" fn end_worker(_world: *mut c_void) {
-    let batons = with(|w| w.sched.stop_running(State::Dead));
+    let tokens = with(|w| w.sched.stop_running(State::Dead));
     set_world(std::ptr::null());
-    if let Some((main, _)) = batons {
+    if let Some((main, _)) = tokens {
         main.give();
     }
 }

@@ -115,9 +115,9 @@ pub fn build_product(dir: &Path, release: bool) -> Result<(), String> {
 pub fn commit() -> Option<String> {
     let git = |args: &[&str]| {
         let mut command = Command::new("git");
-        let told = command.args(args).current_dir(root()).output().ok()?;
-        let text = String::from_utf8(told.stdout).ok()?;
-        told.status.success().then(|| text.trim().to_owned())
+        let output = command.args(args).current_dir(root()).output().ok()?;
+        let text = String::from_utf8(output.stdout).ok()?;
+        output.status.success().then(|| text.trim().to_owned())
     };
     let hash = git(&["rev-parse", "--short=12", "HEAD"])?;
     let changed = git(&["status", "--porcelain", "--untracked-files=no"])?;
@@ -271,9 +271,9 @@ mod tests {
             let mut compiler = Command::new(count_edges(&root()));
             let called = compiler.args(["echo", "--crate-name", "a", file, "-C", "opt-level=3"]);
             let output = called.output().expect("the script starts");
-            let words = String::from_utf8(output.stdout).expect("echo prints its arguments");
-            assert!(words.contains(file));
-            words.contains("sancov-module")
+            let text = String::from_utf8(output.stdout).expect("echo prints its arguments");
+            assert!(text.contains(file));
+            text.contains("sancov-module")
         };
         assert!(is_counted("node/base/src/lib.rs"));
         assert!(is_counted("node/replica/src/lib.rs"));

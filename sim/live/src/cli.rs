@@ -48,10 +48,10 @@ struct Live {
 /// Runs the command line in `args`. The first word is `live`.
 pub fn main(args: Vec<OsString>) -> ExitCode {
     if args.get(1).is_some_and(|word| word == task::VERB) {
-        let words = args[2..]
+        let argv = args[2..]
             .iter()
             .map(|word| word.to_string_lossy().into_owned());
-        return task::run(&words.collect::<Vec<_>>());
+        return task::run(&argv.collect::<Vec<_>>());
     }
     match begin(&Live::parse_from(args)) {
         Ok(true) => ExitCode::SUCCESS,

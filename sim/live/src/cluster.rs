@@ -11,7 +11,7 @@ use crate::clock::RunClock;
 use crate::host::free_addresses;
 use crate::journal;
 use crate::plan::Plan;
-use crate::report::Story;
+use crate::report::RunLog;
 use anyhow::{Context, Result};
 use api_types::cluster::ClusterAnswer;
 use base::types::Role;
@@ -75,12 +75,12 @@ struct NodeProcess {
 
 impl NodeProcess {
     /// A manager that is off.
-    fn new(http: String, gate: Option<String>, home: PathBuf, words: Vec<OsString>) -> Self {
+    fn new(http: String, gate: Option<String>, home: PathBuf, argv: Vec<OsString>) -> Self {
         NodeProcess {
             http,
             proxy: gate,
             is_worker: false,
-            args: words,
+            args: argv,
             dir: home,
             process: None,
             run_state: RunState::Off,
@@ -133,7 +133,7 @@ impl Process {
 pub(crate) struct Cluster {
     pub(crate) clock: RunClock,
     /// Log of events of the run.
-    pub(crate) story: Story,
+    pub(crate) run_log: RunLog,
     /// The `seaworthy` program, for nodes and for operators' commands.
     pub(crate) program: PathBuf,
     /// For requests to single nodes, without retries.
@@ -152,30 +152,32 @@ impl Cluster {
         dir: &Path,
         program: PathBuf,
         (env, tasks): (&Env, &TaskGroup),
-        (clock, story): (RunClock, Story),
+        (clock, run_log): (RunClock, RunLog),
     ) -> Result<Self> {
         let names: Vec<String> = (1..=plan.nodes).map(|one| format!("n{one}")).collect();
         let workers: Vec<String> = (1..=plan.workers).map(|one| format!("w{one}")).collect();
         let mut addresses = free_addresses(3 * names.len() + workers.len())?.into_iter();
         let mut of_each = || -> Vec<String> { addresses.by_ref().take(names.len()).collect() };
-        let (http, peer, mut told) = (of_each(), of_each(), of_each());
+        let (http, peer, mut advertised) = (of_each(), of_each(), of_each());
         let is_gated = plan.needs_proxies();
         if !is_gated {
-            told.clone_from(&http);
+            advertised.clone_from(&http);
         }
         let mut members = String::new();
-        for ((name, http), peer) in names.iter().zip(&told).zip(&peer) {
+        for ((name, http), peer) in names.iter().zip(&advertised).zip(&peer) {
             write!(
                 members,
                 "[[cluster.members]]\nname = \"{name}\"\nhttp = \"{http}\"\npeer = \"{peer}\"\n"
             )?;
         }
         let mut slots = BTreeMap::new();
-        for (((name, http), peer), told) in names.iter().zip(&http).zip(&peer).zip(&told) {
+        for (((name, http), peer), advertised) in
+            names.iter().zip(&http).zip(&peer).zip(&advertised)
+        {
             let home = new_home(dir, name)?;
             let text = format!(
                 "name = \"{name}\"\ndata_dir = {:?}\nprofile = \"{}\"\n[listen]\nhttp = \"{http}\"\npeer = \"{peer}\"\n\
-                 advertise_http = \"{told}\"\n[log]\nformat = \"json\"\nfilter = \"info\"\n{members}",
+                 advertise_http = \"{advertised}\"\n[log]\nformat = \"json\"\nfilter = \"info\"\n{members}",
                 home.join("data"),
                 plan.profile_name()
             );
@@ -183,22 +185,22 @@ impl Cluster {
             let workers = bound.map(|ms| format!("[workers]\ndown_after_ms = {ms}\n"));
             let config = home.join("node.toml");
             fs::write(&config, text + &workers.unwrap_or_default())?;
-            let words = ["server".into(), "--config".into(), config.into()];
-            let gate = is_gated.then(|| told.clone());
-            let slot = NodeProcess::new(http.clone(), gate, home, words.to_vec());
+            let argv = ["server".into(), "--config".into(), config.into()];
+            let gate = is_gated.then(|| advertised.clone());
+            let slot = NodeProcess::new(http.clone(), gate, home, argv.to_vec());
             slots.insert(name.clone(), slot);
         }
         for (name, address) in workers.iter().zip(addresses) {
             let home = new_home(dir, name)?;
-            let (join, data) = (told.join(","), home.join("data"));
-            let words = ["worker", "start", "--join", &join, "--name", name];
-            let mut words: Vec<OsString> = words.map(OsString::from).to_vec();
-            words.extend(["--listen".into(), OsString::from(&address)]);
-            words.extend(["--data-dir".into(), data.into()]);
-            words.extend(CAPACITY.map(OsString::from));
+            let (join, data) = (advertised.join(","), home.join("data"));
+            let argv = ["worker", "start", "--join", &join, "--name", name];
+            let mut argv: Vec<OsString> = argv.map(OsString::from).to_vec();
+            argv.extend(["--listen".into(), OsString::from(&address)]);
+            argv.extend(["--data-dir".into(), data.into()]);
+            argv.extend(CAPACITY.map(OsString::from));
             let slot = NodeProcess {
                 is_worker: true,
-                ..NodeProcess::new(address, None, home, words)
+                ..NodeProcess::new(address, None, home, argv)
             };
             slots.insert(name.clone(), slot);
         }
@@ -213,7 +215,7 @@ impl Cluster {
         };
         Ok(Cluster {
             clock,
-            story,
+            run_log,
             program,
             client: Client::with_options(env, tasks, http.to_vec(), options(REQUEST_TIMEOUT)),
             status_client: Client::with_options(env, tasks, http.to_vec(), options(STATUS_TIMEOUT)),
@@ -271,9 +273,9 @@ impl Cluster {
     }
 
     /// Starts a worker for the first time, with additional arguments.
-    pub(crate) fn add_worker(&self, name: &str, words: &[OsString]) {
+    pub(crate) fn add_worker(&self, name: &str, argv: &[OsString]) {
         if let Some(slot) = self.lock().get_mut(name) {
-            slot.args.extend_from_slice(words);
+            slot.args.extend_from_slice(argv);
         }
         self.start(name);
     }
@@ -311,8 +313,8 @@ impl Cluster {
 
     /// Returns the manager that reports itself as leader, the one with the highest term.
     pub(crate) async fn leader(&self) -> Option<String> {
-        let words = self.statuses().await;
-        let leading = words.into_iter().filter(|(_, one)| one.leader == one.id);
+        let statuses = self.statuses().await;
+        let leading = statuses.into_iter().filter(|(_, one)| one.leader == one.id);
         leading
             .max_by_key(|(_, one)| one.term)
             .map(|(name, _)| name)
@@ -331,12 +333,12 @@ impl Cluster {
         slot.restart_at = None;
         slot.start_count += 1;
         if slot.start_count > 1 {
-            self.story.line(self.clock.now(), name, "is started");
+            self.run_log.line(self.clock.now(), name, "is started");
         }
         match spawn(&self.program, slot) {
             Ok(process) => slot.process = Some(process),
             Err(error) => self
-                .story
+                .run_log
                 .fail(format!("{name} cannot be started: {error:#}")),
         }
     }
@@ -348,14 +350,14 @@ impl Cluster {
             return;
         };
         match self.stop_gracefully(&mut process).await {
-            Some(status) if status.success() => self.story.probe("a clean shutdown completed"),
+            Some(status) if status.success() => self.run_log.probe("a clean shutdown completed"),
             Some(status) => {
                 let what = format!("{name} did not stop cleanly: {status}");
-                self.story.fail(what);
+                self.run_log.fail(what);
             }
             None => {
                 let what = format!("{name} did not stop within {STOP_MAX:?}");
-                self.story.fail(what);
+                self.run_log.fail(what);
             }
         }
     }
@@ -365,12 +367,12 @@ impl Cluster {
         let mut slots = self.lock();
         let slot = slots.get_mut(name)?;
         slot.run_state = RunState::Off;
-        let words = match how {
+        let text = match how {
             Crash::PowerLoss if slot.is_worker => "LOSES POWER (killed with all its tasks)",
             Crash::Kill | Crash::PowerLoss => "is KILLED (kill -9)",
             Crash::Stop => "gets a stop signal (SIGTERM)",
         };
-        self.story.line(self.clock.now(), name, words);
+        self.run_log.line(self.clock.now(), name, text);
         slot.process.take()
     }
 
@@ -410,13 +412,13 @@ impl Cluster {
     }
 
     /// Sends a signal and changes the state, if the node is in state `from`.
-    fn signal(&self, name: &str, from: RunState, to: RunState, signal: Signal, words: &str) {
+    fn signal(&self, name: &str, from: RunState, to: RunState, signal: Signal, text: &str) {
         let mut slots = self.lock();
         let Some(slot) = slots.get_mut(name).filter(|slot| slot.run_state == from) else {
             return;
         };
         slot.run_state = to;
-        self.story.line(self.clock.now(), name, words);
+        self.run_log.line(self.clock.now(), name, text);
         if let Some(process) = &slot.process {
             process.send_signal(signal);
         }
@@ -442,7 +444,7 @@ impl Cluster {
             }
         }
         for (name, status) in ended {
-            self.story
+            self.run_log
                 .fail(format!("{name} ended unexpectedly: {status}"));
         }
         due.iter().for_each(|name| self.start(name));
@@ -474,25 +476,25 @@ impl Cluster {
 
     /// Reads the journal events from all managers' logs, in order of time.
     pub(crate) fn journal_events(&self) -> Vec<JournalEvent> {
-        let mut marks = Vec::new();
+        let mut events = Vec::new();
         for name in self.names() {
             let log = self.home(&name).map(|home| home.join("log"));
             let text = log.and_then(|log| fs::read(log).ok()).unwrap_or_default();
             // A kill can tear a line, even within a character.
-            marks.extend(journal::read(
+            events.extend(journal::read(
                 &name,
                 &String::from_utf8_lossy(&text),
                 &self.clock,
             ));
         }
-        marks.sort_by_key(|mark| mark.at);
-        marks
+        events.sort_by_key(|entry| entry.at);
+        events
     }
 
     /// Describes the state of each manager, for the message that they do not agree.
     pub(crate) async fn describe_disagreement(&self) -> String {
-        let words = self.statuses().await;
-        let say = |name: &String| match words.iter().find(|(place, _)| place == name) {
+        let statuses = self.statuses().await;
+        let say = |name: &String| match statuses.iter().find(|(place, _)| place == name) {
             None => format!("{name} does not answer"),
             Some((_, one)) => format!(
                 "{name}: term {}, leader {}, applied {} of {}, {} members",
@@ -509,13 +511,13 @@ impl Cluster {
     /// Whether all managers answer, have the same leader and the same applied entry, and are
     /// voters.
     pub(crate) async fn agrees(&self) -> bool {
-        let (words, nodes) = (self.statuses().await, self.names().len());
-        let Some((_, first)) = words.first() else {
+        let (statuses, nodes) = (self.statuses().await, self.names().len());
+        let Some((_, first)) = statuses.first() else {
             return false;
         };
-        words.len() == nodes
+        statuses.len() == nodes
             && first.leader.0 != 0
-            && words.iter().all(|(_, one)| {
+            && statuses.iter().all(|(_, one)| {
                 one.leader == first.leader
                     && one.term == first.term
                     && one.applied_index == first.applied_index

@@ -30,14 +30,14 @@ struct LogLine {
 
 /// Returns the events in the log of node `place` that measures and the story use, in order.
 pub(crate) fn read(place: &str, log: &str, clock: &RunClock) -> Vec<JournalEvent> {
-    let mark = |line: &str| {
+    let entry = |line: &str| {
         let line: LogLine = serde_json::from_str(line).ok()?;
         let at = clock.at_timestamp(&line.timestamp)?;
         let event = event(line)?;
         let place = place.to_owned();
         Some(JournalEvent { at, place, event })
     };
-    log.lines().filter_map(mark).collect()
+    log.lines().filter_map(entry).collect()
 }
 
 /// Converts a log line to an event.
@@ -78,8 +78,8 @@ fn number(word: &str) -> Option<u64> {
 }
 
 /// Parses comma-separated ids.
-fn ids(words: &str) -> Vec<NodeId> {
-    words.split(',').filter_map(number).map(NodeId).collect()
+fn ids(text: &str) -> Vec<NodeId> {
+    text.split(',').filter_map(number).map(NodeId).collect()
 }
 
 /// Describes an event for the story. Returns nothing for unimportant events.
@@ -118,15 +118,15 @@ mod tests {
             r#"{"timestamp":"2999-01-01T00:00:02Z","message":"membership changed","voters":"1,2","learners":"","index":"7"}"#,
             "\n{\"timestamp\":\"2999-01-01T0"
         );
-        let marks = read("n1", log, &RunClock::start());
-        let told: Vec<_> = marks
+        let journal = read("n1", log, &RunClock::start());
+        let events: Vec<_> = journal
             .iter()
-            .filter_map(|mark| describe(&mark.event))
+            .filter_map(|entry| describe(&entry.event))
             .collect();
         assert_eq!(
-            told,
+            events,
             ["LEADS term 3", "applies membership: 2 voters, 0 learners"]
         );
-        assert!(marks[0].at < marks[1].at);
+        assert!(journal[0].at < journal[1].at);
     }
 }

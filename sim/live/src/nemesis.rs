@@ -114,7 +114,7 @@ impl Faults {
     }
 
     fn log(&self, place: &str, what: &str) {
-        self.cluster.story.line(self.now(), place, what);
+        self.cluster.run_log.line(self.now(), place, what);
     }
 
     /// Carries out one action. Plans with impossible actions were refused before.
@@ -174,17 +174,17 @@ impl Faults {
         else {
             return self
                 .cluster
-                .story
+                .run_log
                 .fail("this run has no proxies that can cut workers off".to_owned());
         };
         for name in &names {
-            let words = match flow {
+            let text = match flow {
                 CutDirection::Symmetric => "is CUT OFF from all managers",
                 CutDirection::Outbound => "is CUT OFF: managers receive nothing from it",
                 CutDirection::Inbound => "is CUT OFF: it receives nothing from managers",
             };
-            self.log(name, words);
-            self.cluster.story.probe("a worker was cut off");
+            self.log(name, text);
+            self.cluster.run_log.probe("a worker was cut off");
             proxies.cut(name, flow);
         }
         tokio::time::sleep(span).await;
@@ -199,7 +199,7 @@ impl Faults {
         let Some(workers) = &self.workers else {
             return self
                 .cluster
-                .story
+                .run_log
                 .fail("this run has no workers".to_owned());
         };
         let read = serde_json::to_value(table).map_err(|error| error.to_string());
@@ -207,7 +207,7 @@ impl Faults {
             Ok(command) => workers.command(&command).await,
             Err(error) => {
                 let why = format!("invalid command: {error}");
-                self.cluster.story.fail(why);
+                self.cluster.run_log.fail(why);
             }
         }
     }
@@ -215,7 +215,7 @@ impl Faults {
     /// Ends one process. If a worker's machine loses power, its tasks end too.
     async fn crash_one(&self, name: &str, how: Crash) {
         let is_worker = self.cluster.workers().iter().any(|one| one == name);
-        self.cluster.story.probe(match (how, is_worker) {
+        self.cluster.run_log.probe(match (how, is_worker) {
             (Crash::PowerLoss, true) => "a worker lost power",
             (Crash::Kill, true) => "a worker was killed",
             (Crash::Stop, true) => "a worker got a stop signal",
@@ -250,7 +250,7 @@ impl Faults {
     /// Pauses processes for `span`.
     async fn pause(&self, names: Vec<String>, span: Duration) {
         for name in &names {
-            self.cluster.story.probe("a process was paused");
+            self.cluster.run_log.probe("a process was paused");
             self.cluster.pause(name);
         }
         tokio::time::sleep(span).await;
@@ -268,7 +268,7 @@ impl Faults {
                 Ok(what) => self.log(name, &what),
                 Err(error) => {
                     let why = format!("the store of {name} cannot be damaged: {error}");
-                    self.cluster.story.fail(why);
+                    self.cluster.run_log.fail(why);
                 }
             }
             tokio::time::sleep(DAMAGE_DOWN).await;
@@ -287,7 +287,7 @@ impl Faults {
             return Ok("its store has no files to damage".to_owned());
         }
         let (path, size) = self.choose(&files);
-        self.cluster.story.probe("a store was damaged");
+        self.cluster.run_log.probe("a store was damaged");
         let shown = path.strip_prefix(&home).unwrap_or(path).display();
         if *self.choose(&[true, false]) {
             fs::remove_file(path)?;
@@ -310,11 +310,11 @@ impl Faults {
         for name in names.iter().filter(|name| !self.cluster.is_off(name)) {
             self.cluster.end_process(name, Crash::Kill).await;
             self.log(name, "its data directory is REMOVED");
-            self.cluster.story.probe("a disk was replaced");
+            self.cluster.run_log.probe("a disk was replaced");
             let data = self.cluster.home(name).map(|home| home.join("data"));
             if let Some(Err(error)) = data.map(fs::remove_dir_all) {
                 let why = format!("the data of {name} cannot be removed: {error}");
-                self.cluster.story.fail(why);
+                self.cluster.run_log.fail(why);
             }
             tokio::time::sleep(down).await;
             self.cluster.start(name);
@@ -335,15 +335,15 @@ impl Faults {
         let ran = tokio::task::spawn_blocking(move || command.output()).await;
         let output = match ran {
             Ok(Ok(output)) => output,
-            Ok(Err(error)) => return self.cluster.story.fail(format!("`{line}`: {error}")),
-            Err(error) => return self.cluster.story.fail(format!("`{line}`: {error}")),
+            Ok(Err(error)) => return self.cluster.run_log.fail(format!("`{line}`: {error}")),
+            Err(error) => return self.cluster.run_log.fail(format!("`{line}`: {error}")),
         };
         let code = output.status.code();
         let shown = code.map_or_else(|| output.status.to_string(), |code| format!("exit {code}"));
         self.log("operator", &format!("$ seaworthy {line}  -> {shown}"));
-        self.cluster.story.probe("an operator's command ran");
+        self.cluster.run_log.probe("an operator's command ran");
         if let Some(right) = exit.filter(|right| code != Some(i32::from(*right))) {
-            self.cluster.story.fail(format!(
+            self.cluster.run_log.fail(format!(
                 "`seaworthy {line}` ended with {shown} instead of exit {right}:\n{}{}",
                 String::from_utf8_lossy(&output.stdout),
                 String::from_utf8_lossy(&output.stderr)

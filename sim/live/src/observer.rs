@@ -28,7 +28,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(150);
 #[derive(Default)]
 struct ObservedState {
     /// States of services, and events.
-    looks: Observations,
+    observations: Observations,
     /// Log index of the newest state.
     index: u64,
     versions: BTreeMap<TaskId, u64>,
@@ -55,12 +55,12 @@ impl Observer {
 
     /// Returns the newest state of the cluster.
     pub(crate) fn newest(&self) -> Arc<Fleet> {
-        Arc::clone(&self.lock().looks.newest)
+        Arc::clone(&self.lock().observations.newest)
     }
 
     /// Returns everything observed so far.
     pub(crate) fn seen(&self) -> Observations {
-        self.lock().looks.clone()
+        self.lock().observations.clone()
     }
 
     /// Returns the version of each task that was ever observed.
@@ -99,11 +99,11 @@ impl Observer {
         for (id, task) in &fleet.view.tasks {
             seen.versions.insert(*id, task.version);
         }
-        let told = seen.looks.events.len();
-        seen.looks.record(now, &Arc::new(fleet));
-        for note in seen.looks.events.iter().skip(told) {
+        let known_events = seen.observations.events.len();
+        seen.observations.record(now, &Arc::new(fleet));
+        for note in seen.observations.events.iter().skip(known_events) {
             if let Some(probe) = note.probe() {
-                self.cluster.story.probe(probe);
+                self.cluster.run_log.probe(probe);
             }
         }
     }
@@ -129,7 +129,7 @@ impl Observer {
     fn log_event(&self, event: &EventInfo) {
         let at = self.cluster.clock.at_unix_ms(event.time_ms);
         let text = format!("{}: {}", event.kind, event.message);
-        self.cluster.story.line(at, "fleet", &text);
+        self.cluster.run_log.line(at, "fleet", &text);
     }
 }
 

@@ -200,10 +200,9 @@ impl Plan {
             _ => None,
         });
         let command = |spec: &toml::Table| {
-            let words = spec.get("command")?.as_array()?.iter();
+            let argv = spec.get("command")?.as_array()?.iter();
             Some(
-                words
-                    .filter_map(|word| Some(word.as_str()?.to_owned()))
+                argv.filter_map(|word| Some(word.as_str()?.to_owned()))
                     .collect(),
             )
         };
@@ -230,14 +229,14 @@ impl Plan {
 
     /// Describes the differences between this run and the scenario.
     pub(crate) fn differences(&self) -> Vec<String> {
-        let mut said = Vec::new();
+        let mut differences = Vec::new();
         for planned in &self.steps {
             let text = &planned.step.text;
             if let Some(why) = skip_reason(planned) {
-                said.push(format!("\"{text}\": skipped, because {why}"));
+                differences.push(format!("\"{text}\": skipped, because {why}"));
             }
             if let Action::CutOff { .. } = &planned.step.action {
-                said.push(format!(
+                differences.push(format!(
                     "\"{text}\": a proxy between the worker and the managers holds back all data, but still accepts new connections"
                 ));
             }
@@ -245,7 +244,7 @@ impl Plan {
                 && let Action::Crash { how, .. } = &planned.step.action
                 && how.contains(&Crash::PowerLoss)
             {
-                said.push(format!(
+                differences.push(format!(
                     "\"{text}\": power_loss kills the worker and all its tasks; the kernel keeps what they wrote"
                 ));
                 continue;
@@ -253,7 +252,7 @@ impl Plan {
             if let Action::Crash { how, .. } = &planned.step.action
                 && how.contains(&Crash::PowerLoss)
             {
-                said.push(format!(
+                differences.push(format!(
                     "\"{}\": power_loss is not used, because the kernel keeps what a process wrote",
                     planned.step.text
                 ));
@@ -265,11 +264,11 @@ impl Plan {
             .flatten()
             .any(|word| word == "oom-after")
         {
-            said.push(
+            differences.push(
                 "tasks that run out of memory kill themselves, as the kernel would".to_owned(),
             );
         }
-        said
+        differences
     }
 }
 
@@ -421,44 +420,44 @@ mod tests {
 
     #[test]
     fn power_loss_that_becomes_a_kill_is_reported() {
-        let said = plan("leader-crash", 1).differences();
+        let differences = plan("leader-crash", 1).differences();
         assert!(
-            said[0].starts_with("\"The leader dies.\": power_loss"),
-            "{said:?}"
+            differences[0].starts_with("\"The leader dies.\": power_loss"),
+            "{differences:?}"
         );
     }
 
     #[test]
     fn differences_for_workers_are_reported() {
-        let said = plan("volume-lease", 1).differences().join("\n");
+        let differences = plan("volume-lease", 1).differences().join("\n");
         assert!(
-            said.contains("skipped, because all processes share this machine's clock"),
-            "{said}"
+            differences.contains("skipped, because all processes share this machine's clock"),
+            "{differences}"
         );
         assert!(
-            said.contains("a proxy between the worker and the managers"),
-            "{said}"
+            differences.contains("a proxy between the worker and the managers"),
+            "{differences}"
         );
-        let said = plan("worker-crash", 1).differences().join("\n");
+        let differences = plan("worker-crash", 1).differences().join("\n");
         assert!(
-            said.contains("power_loss kills the worker and all its tasks"),
-            "{said}"
+            differences.contains("power_loss kills the worker and all its tasks"),
+            "{differences}"
         );
     }
 
     #[test]
     fn impossible_step_is_refused_with_its_text() {
-        let said = |name| {
+        let error_of = |name| {
             let refused = plan(name, 1).check_possible();
             refused.expect_err("the plan cannot run live").to_string()
         };
-        let cut = said("partition-heal");
+        let cut = error_of("partition-heal");
         assert!(cut.contains("loopback cannot be cut"), "{cut}");
         assert!(cut.contains("partition-heal seed 1"), "{cut}");
         assert!(cut.contains("this applies to every seed"), "{cut}");
-        assert!(said("clock-skew").contains("this machine's clock"));
-        assert!(said("power-loss").contains("cannot lose power"));
-        assert!(said("many-faults").contains("how long a process takes to start"));
+        assert!(error_of("clock-skew").contains("this machine's clock"));
+        assert!(error_of("power-loss").contains("cannot lose power"));
+        assert!(error_of("many-faults").contains("how long a process takes to start"));
     }
 
     #[test]

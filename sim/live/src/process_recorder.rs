@@ -7,7 +7,7 @@
 //! like an overlap. If a new process does not get a lock, the run fails.
 
 use crate::clock::RunClock;
-use crate::report::Story;
+use crate::report::RunLog;
 use crate::task::{TaskIdentity, TaskMessage};
 use anyhow::Result;
 use base::types::TaskId;
@@ -37,7 +37,7 @@ struct Processes {
 pub(crate) struct ProcessRecorder {
     clock: RunClock,
     /// Where failures are reported.
-    story: Story,
+    run_log: RunLog,
     processes: Arc<Mutex<Processes>>,
     pub(crate) address: SocketAddr,
     /// The listener task.
@@ -46,30 +46,30 @@ pub(crate) struct ProcessRecorder {
 
 impl ProcessRecorder {
     /// Starts to listen.
-    pub(crate) async fn start(clock: RunClock, story: Story) -> Result<Self> {
+    pub(crate) async fn start(clock: RunClock, run_log: RunLog) -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
         let known = Arc::new(Mutex::new(Processes::default()));
         let accepting = {
-            let (known, story) = (Arc::clone(&known), story.clone());
+            let (known, run_log) = (Arc::clone(&known), run_log.clone());
             tokio::spawn(async move {
                 loop {
                     let Ok((stream, _)) = listener.accept().await else {
-                        story.fail(
+                        run_log.fail(
                             "the process recorder accepts no connections any more".to_owned(),
                         );
                         return;
                     };
-                    let (known, story) = (Arc::clone(&known), story.clone());
+                    let (known, run_log) = (Arc::clone(&known), run_log.clone());
                     tokio::spawn(
-                        async move { record_process(stream, clock, &known, &story).await },
+                        async move { record_process(stream, clock, &known, &run_log).await },
                     );
                 }
             })
         };
         Ok(ProcessRecorder {
             clock,
-            story,
+            run_log,
             processes: known,
             address,
             listener: Arc::new(accepting),
@@ -96,7 +96,7 @@ impl ProcessRecorder {
             known.end_process(place, now, "the machine lost power");
             let run = &known.runs[place];
             let text = format!("task {}.{} ends with its machine", run.task, run.attempt);
-            self.story.line(now, host, &text);
+            self.run_log.line(now, host, &text);
         }
     }
 
@@ -122,7 +122,7 @@ impl ProcessRecorder {
 
     #[cfg(test)]
     fn failures(&self) -> Vec<String> {
-        self.story.data().failures
+        self.run_log.data().failures
     }
 }
 
@@ -154,17 +154,17 @@ async fn record_process(
     stream: TcpStream,
     clock: RunClock,
     known: &Mutex<Processes>,
-    story: &Story,
+    run_log: &RunLog,
 ) {
     let mut lines = BufReader::new(stream).lines();
     let Some(TaskMessage::Started(begins)) = next_message(&mut lines).await else {
         return; // The process was killed before its first message.
     };
     let (host, name) = (begins.host.clone(), describe(&begins));
-    let Some(place) = lock(known).start_process(begins, clock.now(), story) else {
+    let Some(place) = lock(known).start_process(begins, clock.now(), run_log) else {
         return; // Dropping the connection ends the process.
     };
-    story.line(clock.now(), &host, &format!("{name} starts"));
+    run_log.line(clock.now(), &host, &format!("{name} starts"));
     let mut why = KILLED.to_owned();
     while let Some(line) = next_message(&mut lines).await {
         match line {
@@ -177,7 +177,7 @@ async fn record_process(
     let mut known = lock(known);
     if !known.is_over {
         known.end_process(place, clock.now(), &why);
-        story.line(clock.now(), &host, &format!("{name} ends: {why}"));
+        run_log.line(clock.now(), &host, &format!("{name} ends: {why}"));
     }
 }
 
@@ -214,7 +214,7 @@ impl Processes {
         &mut self,
         begins: TaskIdentity,
         now: Duration,
-        story: &Story,
+        run_log: &RunLog,
     ) -> Option<usize> {
         if self.is_over || self.hosts_without_power.contains(&begins.host) {
             kill(begins.pid);
@@ -223,7 +223,7 @@ impl Processes {
         for lock in &begins.shared {
             let one = describe(&begins);
             let host = &begins.host;
-            story.fail(format!(
+            run_log.fail(format!(
                 "held_twice: {one} on {host} started while another process still held {lock}"
             ));
         }
@@ -310,12 +310,12 @@ mod tests {
     }
 
     async fn recorder() -> ProcessRecorder {
-        let started = ProcessRecorder::start(RunClock::start(), Story::default()).await;
+        let started = ProcessRecorder::start(RunClock::start(), RunLog::default()).await;
         started.expect("loopback can be listened on")
     }
 
     /// Connects and sends messages.
-    async fn says(recorder: &ProcessRecorder, lines: &[TaskMessage]) -> TcpStream {
+    async fn send_messages(recorder: &ProcessRecorder, lines: &[TaskMessage]) -> TcpStream {
         let mut stream = TcpStream::connect(recorder.address)
             .await
             .expect("the recorder listens");
@@ -343,7 +343,7 @@ mod tests {
     #[tokio::test]
     async fn process_ends_with_its_connection_and_its_last_message_is_the_reason() {
         let recorder = recorder().await;
-        let one = says(
+        let one = send_messages(
             &recorder,
             &[
                 TaskMessage::Started(begins(1, "w1")),
@@ -359,7 +359,7 @@ mod tests {
         drop(one);
         until(&recorder, |runs| runs[0].reason == KILLED).await;
         let why = "done".to_owned();
-        says(
+        send_messages(
             &recorder,
             &[
                 TaskMessage::Started(begins(2, "w1")),
@@ -377,16 +377,16 @@ mod tests {
     #[tokio::test]
     async fn acquired_lock_ends_its_last_holder_and_missing_lock_fails_the_run() {
         let recorder = recorder().await;
-        let _one = says(&recorder, &[TaskMessage::Started(begins(1, "w1"))]).await;
+        let _one = send_messages(&recorder, &[TaskMessage::Started(begins(1, "w1"))]).await;
         until(&recorder, |runs| runs.len() == 1).await;
-        let _two = says(&recorder, &[TaskMessage::Started(begins(2, "w2"))]).await;
+        let _two = send_messages(&recorder, &[TaskMessage::Started(begins(2, "w2"))]).await;
         until(&recorder, |runs| runs.len() == 2).await;
         let runs = recorder.runs();
         assert_eq!(runs[0].ended, Some(runs[1].started));
         assert!(recorder.failures().is_empty());
         let mut three = begins(3, "w3");
         three.shared = vec!["volume data".to_owned()];
-        let _three = says(&recorder, &[TaskMessage::Started(three)]).await;
+        let _three = send_messages(&recorder, &[TaskMessage::Started(three)]).await;
         until(&recorder, |runs| runs.len() == 3).await;
         assert_eq!(recorder.runs()[1].ended, None, "both processes run");
         assert!(recorder.failures()[0].starts_with("held_twice: task 3.1"));
@@ -395,11 +395,11 @@ mod tests {
     #[tokio::test]
     async fn no_process_starts_without_power() {
         let recorder = recorder().await;
-        let _one = says(&recorder, &[TaskMessage::Started(begins(1, "w1"))]).await;
+        let _one = send_messages(&recorder, &[TaskMessage::Started(begins(1, "w1"))]).await;
         until(&recorder, |runs| runs.len() == 1).await;
         recorder.lose_power("w1");
         assert_eq!(recorder.runs()[0].reason, "the machine lost power");
-        let mut two = says(&recorder, &[TaskMessage::Started(begins(2, "w1"))]).await;
+        let mut two = send_messages(&recorder, &[TaskMessage::Started(begins(2, "w1"))]).await;
         // The recorder closes the connection.
         let mut rest = Vec::new();
         tokio::io::AsyncReadExt::read_to_end(&mut two, &mut rest)
@@ -407,7 +407,7 @@ mod tests {
             .ok();
         assert_eq!(recorder.runs().len(), 1);
         recorder.restore_power("w1");
-        let _three = says(&recorder, &[TaskMessage::Started(begins(3, "w1"))]).await;
+        let _three = send_messages(&recorder, &[TaskMessage::Started(begins(3, "w1"))]).await;
         until(&recorder, |runs| runs.len() == 2).await;
     }
 }

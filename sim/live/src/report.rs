@@ -21,7 +21,7 @@ const SLOW_DISK: Duration = Duration::from_millis(500);
 
 /// One line of the run's log.
 #[derive(Clone, Debug)]
-pub(crate) struct StoryLine {
+pub(crate) struct RunLogLine {
     /// Time on the run's clock.
     pub(crate) at: Duration,
     /// Name of the node or part.
@@ -31,8 +31,8 @@ pub(crate) struct StoryLine {
 
 /// Events, failures and probes, collected during a run.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct StoryData {
-    pub(crate) lines: Vec<StoryLine>,
+pub(crate) struct RunLogData {
+    pub(crate) lines: Vec<RunLogLine>,
     pub(crate) failures: Vec<String>,
     /// Rare events that happened, with their number.
     pub(crate) probes: BTreeMap<&'static str, u64>,
@@ -40,30 +40,30 @@ pub(crate) struct StoryData {
 
 /// Collects events, failures and probes. Clones share the same log.
 #[derive(Clone, Default)]
-pub(crate) struct Story(Arc<Mutex<StoryData>>);
+pub(crate) struct RunLog(Arc<Mutex<RunLogData>>);
 
-impl Story {
+impl RunLog {
     pub(crate) fn line(&self, at: Duration, place: &str, text: &str) {
         let (place, text) = (place.to_owned(), text.to_owned());
-        self.write(|told| told.lines.push(StoryLine { at, place, text }));
+        self.write(|data| data.lines.push(RunLogLine { at, place, text }));
     }
 
     /// Records a failure.
     pub(crate) fn fail(&self, what: String) {
-        self.write(|told| told.failures.push(what));
+        self.write(|data| data.failures.push(what));
     }
 
     /// Records a rare event.
     pub(crate) fn probe(&self, probe: &'static str) {
-        self.write(|told| *told.probes.entry(probe).or_default() += 1);
+        self.write(|data| *data.probes.entry(probe).or_default() += 1);
     }
 
     /// Returns everything recorded so far.
-    pub(crate) fn data(&self) -> StoryData {
-        self.write(|told| told.clone())
+    pub(crate) fn data(&self) -> RunLogData {
+        self.write(|data| data.clone())
     }
 
-    fn write<T>(&self, write: impl FnOnce(&mut StoryData) -> T) -> T {
+    fn write<T>(&self, write: impl FnOnce(&mut RunLogData) -> T) -> T {
         write(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -72,7 +72,7 @@ impl Story {
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     /// Log, failures and probes.
-    pub(crate) story: StoryData,
+    pub(crate) run_log: RunLogData,
     /// Measured values by `measure` or `measure@label`.
     pub(crate) measures: BTreeMap<String, f64>,
     /// Measured expectations, with their values.
@@ -127,15 +127,15 @@ fn workers(count: u32) -> String {
 impl Report {
     /// Whether no check failed.
     pub(crate) fn is_good(&self) -> bool {
-        self.story.failures.is_empty()
+        self.run_log.failures.is_empty()
     }
 
     /// Log, measures and verdict, in the format of `storm replay`.
     pub(crate) fn text(&self) -> String {
-        let width = self.story.lines.iter().map(|line| line.place.len()).max();
+        let width = self.run_log.lines.iter().map(|line| line.place.len()).max();
         let width = width.unwrap_or(4);
         let mut out = String::new();
-        for line in &self.story.lines {
+        for line in &self.run_log.lines {
             let seconds = line.at.as_secs_f64();
             writeln!(
                 out,
@@ -162,8 +162,8 @@ impl Report {
         if !self.errors.is_empty() {
             writeln!(out, "errors that clients saw: {:?}", self.errors).ok();
         }
-        for (code, words) in &self.first_errors {
-            writeln!(out, "  first {code}: {words}").ok();
+        for (code, text) in &self.first_errors {
+            writeln!(out, "  first {code}: {text}").ok();
         }
         let worst_sync = self.worst_sync;
         writeln!(
@@ -174,7 +174,7 @@ impl Report {
         if worst_sync > SLOW_DISK {
             out.push_str("note: other processes keep this machine's disk busy, so the measured times are not reliable\n");
         }
-        let probes = self.story.probes.iter();
+        let probes = self.run_log.probes.iter();
         let probes: Vec<String> = probes
             .map(|(probe, count)| format!("{probe} ({count})"))
             .collect();
@@ -182,7 +182,7 @@ impl Report {
         if self.is_good() {
             out.push_str("verdict: passed\n");
         }
-        for failure in &self.story.failures {
+        for failure in &self.run_log.failures {
             writeln!(out, "verdict: FAILED: {failure}").ok();
         }
         let failed = usize::from(!self.is_good());
@@ -289,10 +289,10 @@ mod tests {
 
     #[test]
     fn report_has_the_live_header_and_the_failures() {
-        let story = Story::default();
-        story.line(Duration::from_millis(1_500), "n1", "LEADS term 2");
+        let run_log = RunLog::default();
+        run_log.line(Duration::from_millis(1_500), "n1", "LEADS term 2");
         let mut report = Report {
-            story: story.data(),
+            run_log: run_log.data(),
             ..Report::default()
         };
         assert!(report.text().contains("     1.500 s  n1  LEADS term 2"));
@@ -301,8 +301,8 @@ mod tests {
                 .text()
                 .ends_with(&format!("1 passed, 0 failed ({HEAD})\n"))
         );
-        story.fail("a write was lost".to_owned());
-        report.story = story.data();
+        run_log.fail("a write was lost".to_owned());
+        report.run_log = run_log.data();
         assert!(report.text().contains("verdict: FAILED: a write was lost"));
         assert!(opening(&plan(1), "debug").starts_with(HEAD));
     }

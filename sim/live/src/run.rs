@@ -7,7 +7,7 @@ use crate::host::time_sync;
 use crate::journal;
 use crate::nemesis::Faults;
 use crate::plan::Plan;
-use crate::report::{Report, Story, StoryLine};
+use crate::report::{Report, RunLog, RunLogLine};
 use crate::workers::{STABLE_TIME, Workers};
 use anyhow::{Context, Result, bail};
 use api_types::kv::Record;
@@ -64,7 +64,7 @@ struct RunContext {
 /// Observations of the part with faults, for measures.
 struct FaultPhase {
     /// The clients' history.
-    notes: ClientHistory,
+    client_history: ClientHistory,
     /// Times of labelled steps.
     labels: BTreeMap<String, Period>,
     /// Observations of workers and tasks, if there are any.
@@ -83,8 +83,8 @@ impl Drop for RunContext {
 /// Runs `plan` with `program` as every node. `dir` belongs to this run.
 pub(crate) async fn run(plan: &Plan, program: PathBuf, dir: &Path) -> Result<Report> {
     let env = real::env("live")?;
-    let (tasks, clock, story) = (TaskGroup::default(), RunClock::start(), Story::default());
-    let parts = (clock, story.clone());
+    let (tasks, clock, run_log) = (TaskGroup::default(), RunClock::start(), RunLog::default());
+    let parts = (clock, run_log.clone());
     let cluster = Cluster::create(plan, dir, program, (&env, &tasks), parts)?;
     let workers = match plan.workers {
         0 => None,
@@ -110,10 +110,10 @@ pub(crate) async fn run(plan: &Plan, program: PathBuf, dir: &Path) -> Result<Rep
     let mut seen = None;
     if !formed {
         let why = context.cluster.describe_disagreement().await;
-        story.fail(format!("the cluster did not start correctly: {why}"));
+        run_log.fail(format!("the cluster did not start correctly: {why}"));
     } else if let Some(Err(error)) = start_workers(plan, &context).await {
-        story.fail(format!("the workers did not start correctly: {error:#}"));
-    } else if story.data().failures.is_empty() {
+        run_log.fail(format!("the workers did not start correctly: {error:#}"));
+    } else if run_log.data().failures.is_empty() {
         seen = Some(run_with_faults(plan, &context, &mut report).await);
     }
     if let Some(workers) = &context.workers {
@@ -122,15 +122,15 @@ pub(crate) async fn run(plan: &Plan, program: PathBuf, dir: &Path) -> Result<Rep
     context.cluster.stop_all().await;
     context.workers.iter().for_each(Workers::stop);
     context.tasks.stop().await;
-    let marks = context.cluster.journal_events();
+    let events = context.cluster.journal_events();
     disk_probe.abort();
     report.worst_sync = Duration::from_micros(worst_sync_us.load(Ordering::Relaxed));
     report.length = clock.now();
-    report.story = story.data();
+    report.run_log = run_log.data();
     if let Some(seen) = &seen {
-        check_expectations(plan, &marks, seen, &mut report);
+        check_expectations(plan, &events, seen, &mut report);
     }
-    log_journal(&marks, &mut report);
+    log_journal(&events, &mut report);
     Ok(report)
 }
 
@@ -155,7 +155,7 @@ async fn wait_for_agreement(cluster: &Cluster, longest: Duration) -> Option<Dura
 
 /// Runs clients and faults, then waits for recovery and checks the result.
 async fn run_with_faults(plan: &Plan, context: &RunContext, report: &mut Report) -> FaultPhase {
-    let (cluster, story) = (&context.cluster, &context.cluster.story);
+    let (cluster, run_log) = (&context.cluster, &context.cluster.run_log);
     let start = cluster.clock.now();
     let (recorder, done) = (HistoryRecorder::default(), Arc::new(AtomicBool::new(false)));
     let clients = start_clients(plan, start, context, &recorder, &done);
@@ -170,7 +170,7 @@ async fn run_with_faults(plan: &Plan, context: &RunContext, report: &mut Report)
     done.store(true, Ordering::Relaxed);
     for ended in join_all(clients).await {
         if let Err(error) = ended {
-            story.fail(format!("a client failed: {error}"));
+            run_log.fail(format!("a client failed: {error}"));
         }
     }
     supervisor.abort();
@@ -184,21 +184,21 @@ async fn run_with_faults(plan: &Plan, context: &RunContext, report: &mut Report)
             tokio::time::sleep(WATCH_GRACE).await;
             watchers.iter().for_each(JoinHandle::abort);
             if let Err(error) = check_history(context, &recorder.history(), report).await {
-                story.fail(format!("the result could not be checked: {error:#}"));
+                run_log.fail(format!("the result could not be checked: {error:#}"));
             }
         }
         None => {
             let why = cluster.describe_disagreement().await;
             let what = "the cluster did not recover within";
-            story.fail(format!("{what} {CONVERGE_MAX:?} after the faults: {why}"));
+            run_log.fail(format!("{what} {CONVERGE_MAX:?} after the faults: {why}"));
         }
     }
     watchers.iter().for_each(JoinHandle::abort);
-    let notes = recorder.history();
-    report.operations = notes.operations.len() as u64;
-    report.acknowledged = notes.acknowledged.len() as u64;
-    report.errors.clone_from(&notes.errors);
-    report.first_errors.clone_from(&notes.first_errors);
+    let client_history = recorder.history();
+    report.operations = client_history.operations.len() as u64;
+    report.acknowledged = client_history.acknowledged.len() as u64;
+    report.errors.clone_from(&client_history.errors);
+    report.first_errors.clone_from(&client_history.first_errors);
     let happened = nemesis.fault_log();
     let workers = context.workers.as_ref().map(|workers| {
         let evidence = workers.evidence((start, calm));
@@ -208,7 +208,7 @@ async fn run_with_faults(plan: &Plan, context: &RunContext, report: &mut Report)
         evidence
     });
     FaultPhase {
-        notes,
+        client_history,
         labels: happened.labels,
         workers,
     }
@@ -241,7 +241,7 @@ fn start_clients(
     let (clock, names) = (context.cluster.clock, context.cluster.names());
     let shared: SharedClock = Arc::new(move || clock.nanos());
     let of = context.cluster.clone();
-    let lives: StartCounts = Arc::new(move |place| of.start_count(&names[place]));
+    let start_counts: StartCounts = Arc::new(move |place| of.start_count(&names[place]));
     let mut client_config = plan.client_config.clone();
     for (from, to) in &mut client_config.busy {
         (*from, *to) = (*from + start, *to + start);
@@ -254,7 +254,7 @@ fn start_clients(
             context.cluster.endpoints(),
             client_config.clone(),
             Arc::clone(&shared),
-            Arc::clone(&lives),
+            Arc::clone(&start_counts),
             recorder.clone(),
         );
         let done = Arc::clone(done);
@@ -322,10 +322,10 @@ fn start_supervisor(cluster: Cluster) -> JoinHandle<()> {
 /// Checks the clients' history against the final data of the cluster.
 async fn check_history(
     context: &RunContext,
-    notes: &ClientHistory,
+    client_history: &ClientHistory,
     report: &mut Report,
 ) -> Result<()> {
-    let (cluster, story) = (&context.cluster, &context.cluster.story);
+    let (cluster, run_log) = (&context.cluster, &context.cluster.run_log);
     let asker = reader(context, "judge", cluster.endpoints());
     let reading = async {
         let finals = read_all_keys(&asker, Consistency::Linearizable).await?;
@@ -336,7 +336,7 @@ async fn check_history(
         .await
         .context("reading the final data took too long")??;
     let evidence = CheckInput {
-        notes,
+        client_history,
         log: &log,
         final_state: &finals.entries,
         // Nothing is compacted in a live run.
@@ -344,14 +344,17 @@ async fn check_history(
     };
     let judged = verdict::check_history(&evidence);
     report.measures.extend(judged.measures);
-    judged.failures.into_iter().for_each(|one| story.fail(one));
-    judged.probes.into_iter().for_each(|one| story.probe(one));
+    judged
+        .failures
+        .into_iter()
+        .for_each(|one| run_log.fail(one));
+    judged.probes.into_iter().for_each(|one| run_log.probe(one));
     for (name, endpoint) in cluster.names().into_iter().zip(cluster.endpoints()) {
         let one = reader(context, &name, vec![endpoint]);
         let its = read_all_keys(&one, Consistency::Local).await?;
         // A lease may have expired between the two reads. Then the comparison proves nothing.
         if its.revision == finals.revision && its.entries != finals.entries {
-            story.fail(format!(
+            run_log.fail(format!(
                 "{name} has other values than the leader at {}",
                 its.revision
             ));
@@ -424,14 +427,14 @@ async fn read_changes(client: &Client, last: Revision) -> Result<Vec<Event>> {
 /// Measures the scenario's expectations and checks their bounds.
 fn check_expectations(
     plan: &Plan,
-    marks: &[JournalEvent],
+    events: &[JournalEvent],
     observed: &FaultPhase,
     report: &mut Report,
 ) {
     let labels = &observed.labels;
     let seen = RunObservations {
-        journal: marks,
-        acknowledged: &observed.notes.acknowledged,
+        journal: events,
+        acknowledged: &observed.client_history.acknowledged,
         now: report.length,
     };
     let of_tasks = |expectation: &scenarios::Expectation, span| {
@@ -470,23 +473,23 @@ fn check_expectations(
         };
         report.measures.insert(key, value);
         report.measured.push((expectation.clone(), value));
-        report.story.failures.extend(expectation.violation(value));
+        report.run_log.failures.extend(expectation.violation(value));
     }
 }
 
 /// Adds journal events to the run's log. A membership change is added once, when the first node
 /// applies it.
-fn log_journal(marks: &[JournalEvent], report: &mut Report) {
+fn log_journal(events: &[JournalEvent], report: &mut Report) {
     let mut membership = String::new();
-    for mark in marks {
-        if let Some(text) = journal::describe(&mark.event) {
-            let is_membership = matches!(mark.event, rt::Event::MembershipChanged { .. });
+    for entry in events {
+        if let Some(text) = journal::describe(&entry.event) {
+            let is_membership = matches!(entry.event, rt::Event::MembershipChanged { .. });
             if is_membership && std::mem::replace(&mut membership, text.clone()) == text {
                 continue;
             }
-            let (at, place) = (mark.at, mark.place.clone());
-            report.story.lines.push(StoryLine { at, place, text });
+            let (at, place) = (entry.at, entry.place.clone());
+            report.run_log.lines.push(RunLogLine { at, place, text });
         }
     }
-    report.story.lines.sort_by_key(|line| line.at);
+    report.run_log.lines.sort_by_key(|line| line.at);
 }

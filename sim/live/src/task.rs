@@ -157,13 +157,13 @@ pub(crate) fn unsupported_reason(command: &[String]) -> Option<&'static str> {
     .then_some("how long a process takes to start, and whether that fails, cannot be controlled")
 }
 
-/// Runs this process as a task. `words` is the command in the scenario.
-pub(crate) fn run(words: &[String]) -> ExitCode {
+/// Runs this process as a task. `argv` is the command in the scenario.
+pub(crate) fn run(argv: &[String]) -> ExitCode {
     let played = || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        runtime.block_on(run_task(words))
+        runtime.block_on(run_task(argv))
     };
     match played() {
         Ok(code) => ExitCode::from(code),
@@ -175,9 +175,9 @@ pub(crate) fn run(words: &[String]) -> ExitCode {
 }
 
 /// Runs the task until it ends. Returns the exit code.
-async fn run_task(words: &[String]) -> Result<u8> {
+async fn run_task(argv: &[String]) -> Result<u8> {
     let start = Instant::now();
-    let behaviour = Behaviour::parse(words).map_err(anyhow::Error::msg)?;
+    let behaviour = Behaviour::parse(argv).map_err(anyhow::Error::msg)?;
     let mut terminate = signal(SignalKind::terminate())?;
     let env: BTreeMap<String, String> = std::env::vars().collect();
     let var = |name: &str| env.get(name).with_context(|| format!("{name} is not set"));
@@ -189,7 +189,7 @@ async fn run_task(words: &[String]) -> Result<u8> {
         begins.task,
         begins.attempt,
         begins.service,
-        words.join(" ")
+        argv.join(" ")
     );
     send_message(&mut recorder, &TaskMessage::Started(begins)).await?;
     let at = |after: Option<Duration>| after.map(|after| start + after);
@@ -333,8 +333,8 @@ mod tests {
         let mut spec = Spec::new("web", &["sim", "slow-start", "1s"]);
         spec.health = serde_json::from_str(r#"{"check":{"tcp":{"port":80}}}"#).expect("it is one");
         let cast = stage().convert(&spec).expect("it is possible");
-        let words = ["/bin/storm", "live", VERB, "sim", "slow-start", "1s"];
-        assert_eq!(cast.command, words);
+        let argv = ["/bin/storm", "live", VERB, "sim", "slow-start", "1s"];
+        assert_eq!(cast.command, argv);
         assert_eq!(cast.env[RECORDER_VAR], "127.0.0.1:9");
         let check = cast.health.expect("it has one").check;
         assert!(matches!(check, HealthCheck::Exec { command } if command[2].contains("kill -0")));

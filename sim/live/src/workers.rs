@@ -65,7 +65,7 @@ pub(crate) struct Workers {
 impl Workers {
     /// Prepares workers and services for `cluster`. Starts no process.
     pub(crate) async fn create(cluster: &Cluster, dir: &Path) -> Result<Self> {
-        let recorder = ProcessRecorder::start(cluster.clock, cluster.story.clone()).await?;
+        let recorder = ProcessRecorder::start(cluster.clock, cluster.run_log.clone()).await?;
         let locks = dir.join("locks");
         fs::create_dir(&locks)?;
         let program =
@@ -99,9 +99,9 @@ impl Workers {
         let token: TokenCreated = self.create_token().await?;
         for number in 1..=plan.workers {
             let zone = format!("zone=z{}", (number - 1) % workloads::targets::ZONES + 1);
-            let words = ["--token", &token.token, "--label", &zone];
+            let argv = ["--token", &token.token, "--label", &zone];
             self.cluster
-                .add_worker(&format!("w{number}"), &words.map(OsString::from));
+                .add_worker(&format!("w{number}"), &argv.map(OsString::from));
         }
         let ready = || {
             let fleet = self.observer.newest();
@@ -137,7 +137,7 @@ impl Workers {
 
     fn log(&self, text: &str) {
         let now = self.cluster.clock.now();
-        self.cluster.story.line(now, "storm", text);
+        self.cluster.run_log.line(now, "storm", text);
     }
 
     /// Waits until all services have converged. Returns the time it took.
@@ -149,7 +149,7 @@ impl Workers {
             return Some(self.cluster.clock.now() - begin);
         }
         let why = self.not_converged().join("; ");
-        self.cluster.story.fail(format!(
+        self.cluster.run_log.fail(format!(
             "services_converged: not converged {when}, after {SERVICES_CONVERGE_MAX:?}: {why}"
         ));
         None
@@ -163,12 +163,12 @@ impl Workers {
             let wrong = self.not_converged();
             if !wrong.is_empty() {
                 let wrong = wrong.join("; ");
-                return self.cluster.story.fail(format!("services_stay: {wrong}"));
+                return self.cluster.run_log.fail(format!("services_stay: {wrong}"));
             }
         }
         let begun = &self.recorder.runs()[starts..];
         if let Some(wrong) = service_measures::needless_start(&self.observer.newest(), begun) {
-            self.cluster.story.fail(format!("services_stay: {wrong}"));
+            self.cluster.run_log.fail(format!("services_stay: {wrong}"));
         }
     }
 
@@ -194,10 +194,12 @@ impl Workers {
     /// Sends a command until it is accepted. A refused command fails the run, unless an earlier try
     /// may have been accepted without an answer.
     pub(crate) async fn command(&self, command: &Command) {
-        let story = &self.cluster.story;
+        let run_log = &self.cluster.run_log;
         let request = match self.request(command) {
             Ok(request) => request,
-            Err(error) => return story.fail(format!("the command cannot be converted: {error:#}")),
+            Err(error) => {
+                return run_log.fail(format!("the command cannot be converted: {error:#}"));
+            }
         };
         let mut in_doubt = false;
         for turn in 0..TRIES.0 {
@@ -210,12 +212,12 @@ impl Workers {
                     Err(error) if error.outcome_unknown => in_doubt = true,
                     Err(error) if error.retryable => {}
                     Err(_) if in_doubt => return,
-                    Err(error) => return story.fail(format!("{request} was refused: {error}")),
+                    Err(error) => return run_log.fail(format!("{request} was refused: {error}")),
                 }
             }
             tokio::time::sleep(TRIES.1).await;
         }
-        story.fail(format!("{request} was not accepted in {} tries", TRIES.0));
+        run_log.fail(format!("{request} was not accepted in {} tries", TRIES.0));
     }
 
     /// Converts a command of the log to an API request.
@@ -318,9 +320,12 @@ impl Workers {
             .map(|(begin, end)| (*begin, *end + SLOT_OVERLAP_GRACE))
             .collect();
         let judged = service_measures::check_processes(evidence, &excused);
-        let story = &self.cluster.story;
-        judged.failures.into_iter().for_each(|one| story.fail(one));
-        judged.probes.into_iter().for_each(|one| story.probe(one));
+        let run_log = &self.cluster.run_log;
+        judged
+            .failures
+            .into_iter()
+            .for_each(|one| run_log.fail(one));
+        judged.probes.into_iter().for_each(|one| run_log.probe(one));
         judged.measures
     }
 

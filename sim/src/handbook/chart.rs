@@ -62,9 +62,9 @@ pub fn draw(run: &Report) -> Option<String> {
     pen.steps(&steps, top, bottom);
     pen.axis(top, bottom);
     pen.legend();
-    for (place, (at_us, words)) in steps.iter().enumerate() {
+    for (place, (at_us, text)) in steps.iter().enumerate() {
         pen.y += 16.0;
-        let line = format!("{} · {:.1} s · {words}", place + 1, seconds(*at_us));
+        let line = format!("{} · {:.1} s · {text}", place + 1, seconds(*at_us));
         pen.text(LEFT, pen.y, "s", &line);
     }
     Some(pen.into_document(run))
@@ -90,18 +90,18 @@ impl Canvas {
         writeln!(self.out, "{element}").ok();
     }
 
-    fn text(&mut self, x: f64, y: f64, class: &str, words: &str) {
-        let words = escape(words);
+    fn text(&mut self, x: f64, y: f64, class: &str, text: &str) {
+        let text = escape(text);
         self.put(format_args!(
-            r#"<text class="{class}" x="{x:.1}" y="{y:.1}">{words}</text>"#
+            r#"<text class="{class}" x="{x:.1}" y="{y:.1}">{text}</text>"#
         ));
     }
 
     /// Text that ends at the left end of the time axis.
-    fn label(&mut self, y: f64, words: &str) {
-        let (x, words) = (LEFT - 8.0, escape(words));
+    fn label(&mut self, y: f64, text: &str) {
+        let (x, text) = (LEFT - 8.0, escape(text));
         self.put(format_args!(
-            r#"<text class="t" x="{x:.1}" y="{y:.1}" text-anchor="end">{words}</text>"#
+            r#"<text class="t" x="{x:.1}" y="{y:.1}" text-anchor="end">{text}</text>"#
         ));
     }
 
@@ -233,10 +233,10 @@ impl Canvas {
         if width >= room {
             self.text(x + 4.0, y + 10.5, "w", &band.text);
         } else if x + width + room > RIGHT {
-            let words = escape(&band.text);
+            let text = escape(&band.text);
             let at = x - 4.0;
             self.put(format_args!(
-                r#"<text class="t" x="{at:.1}" y="{:.1}" text-anchor="end">{words}</text>"#,
+                r#"<text class="t" x="{at:.1}" y="{:.1}" text-anchor="end">{text}</text>"#,
                 y + 10.5
             ));
         } else {
@@ -266,7 +266,7 @@ impl Canvas {
     }
 
     fn axis(&mut self, top: f64, bottom: f64) {
-        let mut marks = String::new();
+        let mut ticks = String::new();
         let end = self.end_us / 1_000_000;
         let every = AXIS_STEPS_S.into_iter().find(|step| end / step <= 20);
         let every = every.unwrap_or(end.max(1));
@@ -280,7 +280,7 @@ impl Canvas {
             let x = self.x(second * 1_000_000);
             // Inserted at the front of the document, to be behind everything else.
             writeln!(
-                marks,
+                ticks,
                 r#"<line class="grid" x1="{x:.1}" y1="{:.1}" x2="{x:.1}" y2="{bottom:.1}"/>"#,
                 top + 10.0
             )
@@ -291,7 +291,7 @@ impl Canvas {
                 second / unit_s
             ));
         }
-        self.out.insert_str(0, &marks);
+        self.out.insert_str(0, &ticks);
         self.y = bottom + 22.0;
     }
 
@@ -315,19 +315,19 @@ impl Canvas {
             x += 33.0 + 6.2 * class.len() as f64;
         }
         let (mut x, y) = (LEFT, y + 19.0);
-        for (class, words) in [
+        for (class, text) in [
             ("cut", "network partition"),
             ("disk", "disk fault"),
             ("clock", "clock fault"),
         ] {
-            self.rect(class, (x, y - 6.0), (10.0, 12.0), words);
-            self.text(x + 14.0, y + 4.0, "s", words);
-            x += 30.0 + 6.4 * words.len() as f64;
+            self.rect(class, (x, y - 6.0), (10.0, 12.0), text);
+            self.text(x + 14.0, y + 4.0, "s", text);
+            x += 30.0 + 6.4 * text.len() as f64;
         }
-        for (class, words) in [("unknown", "outcome unknown"), ("refused", "refused")] {
+        for (class, text) in [("unknown", "outcome unknown"), ("refused", "refused")] {
             self.line(class, (x + 2.0, y - 5.0), (x + 2.0, y + 5.0));
-            self.text(x + 7.0, y + 4.0, "s", words);
-            x += 24.0 + 6.6 * words.len() as f64;
+            self.text(x + 7.0, y + 4.0, "s", text);
+            x += 24.0 + 6.6 * text.len() as f64;
         }
         self.y += 36.0;
     }

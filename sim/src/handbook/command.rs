@@ -97,8 +97,8 @@ fn commit(out: &Path) -> String {
                 .unwrap_or(Path::new(".")),
         )
         .output();
-    let told = asked.ok().filter(|told| told.status.success());
-    let hash = told.and_then(|told| String::from_utf8(told.stdout).ok());
+    let output = asked.ok().filter(|output| output.status.success());
+    let hash = output.and_then(|output| String::from_utf8(output.stdout).ok());
     match hash.as_deref().map(str::trim) {
         Some(hash) if !hash.is_empty() => format!("`{hash}`"),
         _ => "unknown".to_owned(),

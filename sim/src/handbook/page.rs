@@ -183,7 +183,7 @@ fn measured(model: &PageData) -> String {
         row.expectation
             .runbook
             .as_ref()
-            .map(|said| format!("- {}: {said}", row.expectation.id))
+            .map(|text| format!("- {}: {text}", row.expectation.id))
     });
     let promises: Vec<String> = promises.collect();
     if !promises.is_empty() {
@@ -201,10 +201,10 @@ fn bound(row: &Row) -> String {
         (one.min, "at least"),
         (one.median_max, "median at most"),
     ];
-    let words = each.iter().filter_map(|(bound, words)| {
-        bound.map(|bound| format!("{words} {}", format_amount(bound, unit)))
+    let text = each.iter().filter_map(|(bound, text)| {
+        bound.map(|bound| format!("{text} {}", format_amount(bound, unit)))
     });
-    words.collect::<Vec<String>>().join(", ")
+    text.collect::<Vec<String>>().join(", ")
 }
 
 /// A value with its unit: milliseconds as seconds from one second on, counts without decimals.
@@ -314,8 +314,8 @@ fn errors(model: &PageData) -> String {
     if errors.is_empty() {
         return "none".to_owned();
     }
-    let words = errors.iter().map(|(code, count)| format!("{count} {code}"));
-    words.collect::<Vec<String>>().join(", ")
+    let text = errors.iter().map(|(code, count)| format!("{count} {code}"));
+    text.collect::<Vec<String>>().join(", ")
 }
 
 /// Requirement ids.

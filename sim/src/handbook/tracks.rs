@@ -25,8 +25,8 @@ pub struct Span {
 /// The tracks of all nodes, by name.
 pub fn tracks(timeline: &Timeline) -> Vec<Track> {
     let mut by_name: BTreeMap<&str, Vec<&StateChange>> = BTreeMap::new();
-    for moment in &timeline.state_changes {
-        by_name.entry(&moment.place).or_default().push(moment);
+    for change in &timeline.state_changes {
+        by_name.entry(&change.place).or_default().push(change);
     }
     by_name
         .into_iter()
@@ -46,16 +46,16 @@ fn spans(moments: &[&StateChange], end_us: u64) -> Vec<Span> {
         to_us: 0,
         state: State::Starting,
     };
-    for moment in moments {
-        let state = match moment.state {
+    for change in moments {
+        let state = match change.state {
             State::Resumed => before_pause,
             state => state,
         };
-        if moment.state == State::Paused {
+        if change.state == State::Paused {
             before_pause = now.state;
         }
         if state != now.state {
-            let to_us = moment.at_us.min(end_us);
+            let to_us = change.at_us.min(end_us);
             spans.push(Span { to_us, ..now });
             now = Span {
                 from_us: to_us,

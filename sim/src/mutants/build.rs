@@ -100,9 +100,9 @@ fn files(root: &Path) -> Result<Files> {
         "--others",
         "--exclude-standard",
     ]);
-    let told = git.current_dir(root).output().context("starting git")?;
-    ensure!(told.status.success(), "git cannot list the sources");
-    let names = String::from_utf8(told.stdout).context("names of files")?;
+    let output = git.current_dir(root).output().context("starting git")?;
+    ensure!(output.status.success(), "git cannot list the sources");
+    let names = String::from_utf8(output.stdout).context("names of files")?;
     let names = names
         .split_terminator('\0')
         .filter(|name| root.join(name).is_file());
@@ -206,20 +206,20 @@ fn tests(copy: &Path, dir: &Path) -> Result<Result<TestPrograms, Errors>> {
         cargo.args(["--package", name]);
     }
     cargo.arg("--target-dir").arg(dir.join("target"));
-    let told = cargo.output().context("starting cargo")?;
+    let output = cargo.output().context("starting cargo")?;
     let (mut errors, mut programs) = (Errors::new(), TestPrograms::new());
-    for line in told.stdout.split(|byte| *byte == b'\n') {
-        let Ok(said) = serde_json::from_slice::<serde_json::Value>(line) else {
+    for line in output.stdout.split(|byte| *byte == b'\n') {
+        let Ok(parsed) = serde_json::from_slice::<serde_json::Value>(line) else {
             continue;
         };
         if let (Some(path), Some(name), Some(true)) = (
-            said["executable"].as_str(),
-            said["target"]["name"].as_str(),
-            said["profile"]["test"].as_bool(),
+            parsed["executable"].as_str(),
+            parsed["target"]["name"].as_str(),
+            parsed["profile"]["test"].as_bool(),
         ) {
             programs.insert(name.to_owned(), PathBuf::from(path));
         }
-        let message = &said["message"];
+        let message = &parsed["message"];
         if message["level"] == "error" {
             let spans = message["spans"].as_array().into_iter().flatten();
             for span in spans.filter(|span| span["is_primary"] == true) {
@@ -229,11 +229,11 @@ fn tests(copy: &Path, dir: &Path) -> Result<Result<TestPrograms, Errors>> {
             }
         }
     }
-    if told.status.success() {
+    if output.status.success() {
         return Ok(Ok(programs));
     }
-    let words = String::from_utf8_lossy(&told.stderr);
-    ensure!(!errors.is_empty(), "cargo: {words}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(!errors.is_empty(), "cargo: {stderr}");
     Ok(Err(errors))
 }
 

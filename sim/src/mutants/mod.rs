@@ -97,10 +97,10 @@ fn list(root: &Path) -> Result<Vec<Mutant>> {
         for name in crates {
             cargo.args(["--package", name]);
         }
-        let told = cargo.output().context("starting cargo")?;
-        let mut mutants: Vec<Mutant> = serde_json::from_slice(&told.stdout).with_context(|| {
-            let words = String::from_utf8_lossy(&told.stderr);
-            format!("`cargo mutants` printed no list (to install it: cargo install cargo-mutants): {words}")
+        let output = cargo.output().context("starting cargo")?;
+        let mut mutants: Vec<Mutant> = serde_json::from_slice(&output.stdout).with_context(|| {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            format!("`cargo mutants` printed no list (to install it: cargo install cargo-mutants): {stderr}")
         })?;
         for mutant in &mut mutants {
             part.clone_into(&mut mutant.part);

@@ -15,16 +15,16 @@ const SWITCH: &str = "match ::base::mutant::active(";
 
 /// A position in a file: line and column from 1, columns in characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Place {
+pub struct SourcePosition {
     pub line: usize,
     pub column: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Span {
-    pub start: Place,
+    pub start: SourcePosition,
     /// Behind the last character.
-    pub end: Place,
+    pub end: SourcePosition,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -132,7 +132,7 @@ fn body(function: &str) -> Option<usize> {
 }
 
 /// The byte offset of a position in `text`.
-fn offset(text: &str, place: Place) -> usize {
+fn offset(text: &str, place: SourcePosition) -> usize {
     let before: usize = text
         .split_inclusive('\n')
         .take(place.line - 1)

@@ -73,17 +73,17 @@ pub(super) fn test_all(built: &Built, runs: u64, jobs: usize) -> Result<BTreeMap
         jobs,
     };
     let baseline = tester.baseline()?;
-    let notes = tester.folder.join("findings.jsonl");
-    let text = std::fs::read_to_string(&notes).unwrap_or_default();
+    let findings_file = tester.folder.join("findings.jsonl");
+    let text = std::fs::read_to_string(&findings_file).unwrap_or_default();
     let known = text
         .lines()
         .filter_map(|line| serde_json::from_str::<StoredFinding>(line).ok());
     let mut findings: BTreeMap<u32, Finding> =
         known.map(|noted| (noted.number, noted.finding)).collect();
-    let mut notes = std::fs::OpenOptions::new()
+    let mut findings_file = std::fs::OpenOptions::new()
         .create(true)
         .append(true)
-        .open(notes)?;
+        .open(findings_file)?;
     for (number, mutant) in &built.mutants {
         if findings.contains_key(number) {
             continue;
@@ -96,7 +96,7 @@ pub(super) fn test_all(built: &Built, runs: u64, jobs: usize) -> Result<BTreeMap
             number: *number,
             finding,
         };
-        writeln!(notes, "{}", serde_json::to_string(&noted)?)?;
+        writeln!(findings_file, "{}", serde_json::to_string(&noted)?)?;
         findings.insert(*number, noted.finding);
     }
     Ok(findings)

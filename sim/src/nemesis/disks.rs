@@ -21,13 +21,13 @@ impl Faults {
                 Stall::Syncs
             }
         });
-        let words = if what == Stall::Syncs {
+        let text = if what == Stall::Syncs {
             "syncs hang"
         } else {
             "disk stalls"
         };
         for name in &names {
-            self.mark_fault(name, FaultKind::Disk, span, words);
+            self.mark_fault(name, FaultKind::Disk, span, text);
             self.log(
                 name,
                 format!("its disk STALLS ({what:?}) for {} ms", span.as_millis()),

@@ -163,9 +163,9 @@ pub(super) struct End {
 }
 
 impl End {
-    pub(super) fn new(life: ProcessId, port: u16) -> Self {
+    pub(super) fn new(process: ProcessId, port: u16) -> Self {
         End {
-            process: life,
+            process,
             port,
             is_open: true,
             is_accepted: true,

@@ -141,10 +141,10 @@ impl Shared {
         let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
         let result = work(&mut core);
         let wakes = std::mem::take(&mut core.pending_wakers);
-        let notes = std::mem::take(&mut core.pending_notes);
+        let events = std::mem::take(&mut core.pending_notes);
         drop(core);
         wakes.into_iter().for_each(Waker::wake);
-        for (at, note) in &notes {
+        for (at, note) in &events {
             (self.trace)(*at, note);
         }
         result

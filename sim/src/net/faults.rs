@@ -186,9 +186,9 @@ impl Core {
         let Some(link) = self.links.get_mut(&(from, to)) else {
             return;
         };
-        let news = !link.blocked(now);
+        let has_changed = !link.blocked(now);
         link.block(now, until);
-        if news {
+        if has_changed {
             self.note(Note::Blocked(self.pair(from, to)));
         }
     }
@@ -198,9 +198,9 @@ impl Core {
         let Some(link) = self.links.get_mut(&(from, to)) else {
             return;
         };
-        let news = link.blocked(now);
+        let has_changed = link.blocked(now);
         link.heal();
-        if news {
+        if has_changed {
             self.note(Note::Healed(self.pair(from, to)));
         }
     }

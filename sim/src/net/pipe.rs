@@ -66,8 +66,8 @@ impl Core {
             return Some(process_ended());
         }
         if let Some(error) = end.error {
-            let told = std::mem::replace(&mut end.error_reported, true);
-            return Some(if told {
+            let was_reported = std::mem::replace(&mut end.error_reported, true);
+            return Some(if was_reported {
                 ErrorKind::BrokenPipe.into()
             } else {
                 error.into()
@@ -393,8 +393,8 @@ impl Core {
         } else {
             ErrorKind::ConnectionReset
         };
-        let news = end.alive();
-        if news {
+        let has_changed = end.alive();
+        if has_changed {
             self.counters.resets += 1;
             self.note(Note::Reset(self.pair(from, to)));
         }

@@ -18,7 +18,7 @@ struct ObservedStates {
     /// The last state of each manager.
     last_by_manager: BTreeMap<String, Arc<Fleet>>,
     /// The newest state, and the noteworthy changes before it.
-    looks: Observations,
+    observations: Observations,
     /// Number of notes that were already reported as probes.
     reported_notes: usize,
 }
@@ -46,23 +46,23 @@ impl FleetObserver {
 
     /// The newest fleet state that any manager published.
     pub fn newest(&self) -> Arc<Fleet> {
-        Arc::clone(&self.lock().looks.newest)
+        Arc::clone(&self.lock().observations.newest)
     }
 
     /// All observations of services so far.
-    pub fn looks(&self) -> Vec<ServiceSample> {
-        self.lock().looks.samples.clone()
+    pub fn observations(&self) -> Vec<ServiceSample> {
+        self.lock().observations.samples.clone()
     }
 
     /// Maximum number of tasks that one slot had at the same time, including finished ones that are
     /// still remembered.
     pub fn slot_tasks(&self) -> usize {
-        self.lock().looks.slot_tasks
+        self.lock().observations.slot_tasks
     }
 
     /// All noteworthy changes so far.
-    pub fn notes(&self) -> Vec<ObservedEvent> {
-        self.lock().looks.events.clone()
+    pub fn observed_events(&self) -> Vec<ObservedEvent> {
+        self.lock().observations.events.clone()
     }
 
     /// Follows the fleet state of `manager` until its process ends.
@@ -78,12 +78,12 @@ impl FleetObserver {
 
     /// Checks a state that a manager has published.
     fn check(&self, manager: &str, fleet: Arc<Fleet>) {
-        let mut wrongs = Vec::new();
+        let mut violations = Vec::new();
         let mut lines = Vec::new();
         let mut seen = self.lock();
         for (other, theirs) in &seen.last_by_manager {
             if other != manager && theirs.index == fleet.index && !is_equal(theirs, &fleet) {
-                wrongs.push(format!(
+                violations.push(format!(
                     "fleets_differ: {manager} and {other} differ at entry {}: {}",
                     fleet.index,
                     difference(theirs, &fleet)
@@ -91,27 +91,27 @@ impl FleetObserver {
             }
         }
         // Each state is checked once, for the first manager that publishes it.
-        if fleet.index > seen.looks.newest.index {
-            wrongs.extend(check::fleet::fleet(&fleet).iter().map(ToString::to_string));
+        if fleet.index > seen.observations.newest.index {
+            violations.extend(check::fleet::fleet(&fleet).iter().map(ToString::to_string));
         }
         if let Some(before) = seen
             .last_by_manager
             .insert(manager.to_owned(), Arc::clone(&fleet))
         {
-            wrongs.extend(
+            violations.extend(
                 check::fleet::steps(&before, &fleet)
                     .iter()
                     .map(ToString::to_string),
             );
         }
-        if fleet.index > seen.looks.newest.index {
-            let old = seen.looks.record(self.recorder.now(), &fleet);
-            let news = fleet.events.range((old.index + 1, 0)..);
-            lines.extend(news.map(|(_, event)| format!("{}: {}", event.kind, event.message)));
+        if fleet.index > seen.observations.newest.index {
+            let old = seen.observations.record(self.recorder.now(), &fleet);
+            let new_events = fleet.events.range((old.index + 1, 0)..);
+            lines.extend(new_events.map(|(_, event)| format!("{}: {}", event.kind, event.message)));
         }
-        let news = seen.looks.events.iter().skip(seen.reported_notes);
-        let probes: BTreeSet<&'static str> = news.filter_map(ObservedEvent::probe).collect();
-        seen.reported_notes = seen.looks.events.len();
+        let new_events = seen.observations.events.iter().skip(seen.reported_notes);
+        let probes: BTreeSet<&'static str> = new_events.filter_map(ObservedEvent::probe).collect();
+        seen.reported_notes = seen.observations.events.len();
         drop(seen);
         for probe in probes {
             self.recorder.sometimes(probe);
@@ -119,8 +119,8 @@ impl FleetObserver {
         for line in lines {
             self.recorder.log("fleet", Level::Story, line);
         }
-        for wrong in wrongs {
-            self.recorder.fail(wrong);
+        for violation in violations {
+            self.recorder.fail(violation);
         }
     }
 }

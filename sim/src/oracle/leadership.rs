@@ -122,8 +122,8 @@ impl LeadershipChecker {
     /// Updates which changes are on disks, and drops quorums with nodes that have restarted.
     fn update_stored(&mut self, now: Duration, seen: &[ManagerState]) {
         for one in seen {
-            let life = self.start_counts.insert(one.id, one.start_count);
-            if life.is_some_and(|life| life != one.start_count) {
+            let previous_count = self.start_counts.insert(one.id, one.start_count);
+            if previous_count.is_some_and(|previous_count| previous_count != one.start_count) {
                 self.quorums.retain(|nodes, _| !nodes.contains(&one.id));
                 // A change that is not certainly on its disk may be lost; otherwise the node
                 // reports it again.

@@ -188,7 +188,7 @@ impl Checker {
         }
         PATTERNS
             .iter()
-            .find(|(_, words)| failure.contains(words))
+            .find(|(_, pattern)| failure.contains(pattern))
             .map(|(checker, _)| *checker)
     }
 

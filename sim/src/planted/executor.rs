@@ -32,7 +32,7 @@ const ENDLESS: Duration = Duration::from_secs(1_000_000);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExecutorBug {
     /// A process that was told to stop counts as ended.
-    EndsWhenTold,
+    EndsOnSignal,
     /// The end of a process that was not told to stop is not noticed.
     MissesEnds,
     /// Running processes are not found after a restart of the worker.
@@ -114,9 +114,13 @@ impl FaultyExecutor {
 
     /// Ends when `handle` has been told to stop.
     fn wait_for_stop(&self, handle: &ProcessHandle) -> impl Future<Output = ()> + use<> {
-        let (mut told, name) = (self.stopped.subscribe(), handle.0.clone());
+        let (mut stopped, name) = (self.stopped.subscribe(), handle.0.clone());
         async move {
-            if told.wait_for(|told| told.contains(&name)).await.is_err() {
+            if stopped
+                .wait_for(|stopped| stopped.contains(&name))
+                .await
+                .is_err()
+            {
                 std::future::pending::<()>().await; // The worker has ended, and no task waits.
             }
         }
@@ -190,7 +194,7 @@ impl Executor for FaultyExecutor {
     }
 
     fn wait(&self, task: TaskId, attempt: u32, handle: ProcessHandle) -> BoxFuture<'static, Exit> {
-        let told = self.wait_for_stop(&handle);
+        let stopped = self.wait_for_stop(&handle);
         let (ended, bug) = (self.inner.wait(task, attempt, handle), self.bug);
         const SUCCESS: Exit = Exit {
             code: Some(0),
@@ -198,14 +202,14 @@ impl Executor for FaultyExecutor {
         };
         Box::pin(async move {
             match bug {
-                ExecutorBug::EndsWhenTold => tokio::select! {
+                ExecutorBug::EndsOnSignal => tokio::select! {
                     biased; // A real exit takes precedence.
                     exit = ended => exit,
-                    () = told => SUCCESS,
+                    () = stopped => SUCCESS,
                 },
                 ExecutorBug::MissesEnds => {
                     let exit = ended.await;
-                    told.await;
+                    stopped.await;
                     exit
                 }
                 ExecutorBug::AlwaysDone => {
@@ -223,8 +227,8 @@ impl Executor for FaultyExecutor {
             _ => signal,
         };
         self.inner.signal(handle, signal);
-        self.stopped.send_modify(|told| {
-            told.insert(handle.0.clone());
+        self.stopped.send_modify(|stopped| {
+            stopped.insert(handle.0.clone());
         });
     }
 

@@ -261,7 +261,7 @@ fn close<M: prost::Message>(kind: Kind, message: &M) -> Bytes {
 /// Whether a frame forwards a request of a worker.
 fn is_of_a_worker(bytes: &Bytes) -> bool {
     let asked = open::<Forward>(bytes, Kind::Forward).and_then(|forward| forward.ask);
-    matches!(asked, Some(WireAsk::Dispatch(said)) if !said.contains("\"last_seen\""))
+    matches!(asked, Some(WireAsk::Dispatch(json)) if !json.contains("\"last_seen\""))
 }
 
 /// The proxy of one connection.
@@ -424,8 +424,8 @@ impl PeerProxyConnection {
             return bytes;
         };
         match &mut reply.answer {
-            Some(WireAnswer::Dispatch(said)) if said.contains("\"last_seen\"") => {
-                r#"{"reply":"last_seen","ago_ms":[]}"#.clone_into(said);
+            Some(WireAnswer::Dispatch(json)) if json.contains("\"last_seen\"") => {
+                r#"{"reply":"last_seen","ago_ms":[]}"#.clone_into(json);
                 close(Kind::ForwardReply, &reply)
             }
             _ => bytes,

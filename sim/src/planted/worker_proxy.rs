@@ -332,19 +332,19 @@ impl ProxyConnection {
             let managers = self.heard().managers.clone().unwrap_or(json!([]));
             return Some(Message::ok(&json!({ "managers": managers })));
         }
-        let said = asked
+        let requested = asked
             .body
             .as_ref()
             .filter(|_| body["reply"] == "registration_ended")?;
         if asked.line.contains("/report") {
-            return Some(Message::ok(&acknowledged(said)));
+            return Some(Message::ok(&acknowledged(requested)));
         }
         asked.line.contains("/heartbeat").then(|| {
             Message::ok(&json!({
                 "reply": "heartbeat",
-                "number": said["number"],
-                "epoch": said["epoch"],
-                "assignments_version": said["assignments_version"],
+                "number": requested["number"],
+                "epoch": requested["epoch"],
+                "assignments_version": requested["assignments_version"],
                 "lease_ms": 0,
             }))
         })
@@ -353,8 +353,8 @@ impl ProxyConnection {
 
 /// Makes every task stop that belongs to the same service as one that must stop.
 fn stop_together(mut tasks: Vec<&mut Value>) {
-    let told = tasks.iter().filter(|task| task["desired"] == "stop");
-    let services: Vec<Value> = told.map(|task| task["service"].clone()).collect();
+    let stopping = tasks.iter().filter(|task| task["desired"] == "stop");
+    let services: Vec<Value> = stopping.map(|task| task["service"].clone()).collect();
     let same = tasks.iter_mut();
     for task in same.filter(|task| services.contains(&task["service"])) {
         task["desired"] = json!("stop");

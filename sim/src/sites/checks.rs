@@ -64,7 +64,7 @@ pub(super) async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Data
     let end = pair.recorder.now() + WAIT_MAX;
     loop {
         pair.pause(400..500).await;
-        let is_quiet = pair.notes().in_flight == 0;
+        let is_quiet = pair.pair_state().in_flight == 0;
         let both = (
             read(pair.leader(primary)).await,
             read(pair.leader(1 - primary)).await,
@@ -122,7 +122,7 @@ pub(super) fn check_writes(
     printed: Option<Failover>,
     state: &Data,
 ) -> Result<(), String> {
-    let writes = std::mem::take(&mut pair.notes().acknowledged);
+    let writes = std::mem::take(&mut pair.pair_state().acknowledged);
     let loss = printed.and_then(|failover| Some((failover.revision, failover.loss?)));
     let last_old = writes.iter().rfind(|write| write.site == former);
     if let (Some(old), Some(new)) = (last_old, writes.iter().find(|write| write.site != former)) {
@@ -174,7 +174,7 @@ pub(super) fn check_writes(
 }
 
 fn check_export(pair: &Pair, lost: &[&Write]) -> Result<(), String> {
-    let export = std::mem::take(&mut pair.notes().export);
+    let export = std::mem::take(&mut pair.pair_state().export);
     let lines: Vec<Value> = export
         .lines()
         .filter_map(|line| serde_json::from_str(line).ok())

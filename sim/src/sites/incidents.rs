@@ -10,7 +10,7 @@ use state::site::{FeedQuery, Phase};
 
 /// Returns the failover that the operator has seen, if any. Faults may remain.
 pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failover>, String> {
-    let primary = pair.notes().primary;
+    let primary = pair.pair_state().primary;
     let standby = 1 - primary;
     match incident {
         Incident::Switch => return pair.fail_over(standby, "").await.map(Some),

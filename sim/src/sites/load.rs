@@ -35,15 +35,15 @@ pub(super) fn start(pair: &Pair, site: usize) {
         let client = Client::with_options(&env, &tasks, pair.endpoints(site), options);
         for number in 0.. {
             pair.pause(30..200).await;
-            if !pair.notes().is_writing {
+            if !pair.pair_state().is_writing {
                 continue;
             }
-            pair.notes().in_flight += 1;
+            pair.pair_state().in_flight += 1;
             // Refusals are expected.
             if write(&pair, site, &client, number).await.is_ok() {
                 change_others(&pair, site, &client, number).await.ok();
             }
-            pair.notes().in_flight -= 1;
+            pair.pair_state().in_flight -= 1;
         }
     });
 }
@@ -64,9 +64,9 @@ async fn write(pair: &Pair, site: usize, client: &Client, number: u64) -> Result
     let done = client
         .txn(&serde_json::from_value(txn).expect("a transaction"))
         .await?;
-    let mut notes = pair.notes();
-    notes.acknowledged_count += 1;
-    notes.acknowledged.push(Write {
+    let mut state = pair.pair_state();
+    state.acknowledged_count += 1;
+    state.acknowledged.push(Write {
         site,
         key,
         has_deleted: done.succeeded,

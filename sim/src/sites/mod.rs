@@ -46,10 +46,10 @@ struct Pair {
     recorder: Recorder,
     has_lease: bool,
     bug: Option<bugs::SiteBug>,
-    notes: Arc<Mutex<Notes>>,
+    pair_state: Arc<Mutex<PairState>>,
 }
 
-struct Notes {
+struct PairState {
     rng: ChaCha8Rng,
     /// The site that was the primary after the last incident.
     primary: usize,
@@ -88,7 +88,7 @@ pub(crate) async fn simulate(
             .and_then(crate::planted::PlantedBug::of_sites),
         world,
         recorder,
-        notes: Arc::new(Mutex::new(Notes {
+        pair_state: Arc::new(Mutex::new(PairState {
             rng,
             primary: 0,
             is_writing: true,
@@ -120,7 +120,7 @@ impl Pair {
             return Err("a site has no leader at the start".to_owned());
         }
         tokio::join!(set_limits(a), set_limits(b));
-        let delay = Duration::from_millis(sites.delay_ms.at(self.notes().rng.random()) as u64);
+        let delay = Duration::from_millis(sites.delay_ms.at(self.pair_state().rng.random()) as u64);
         for (from, to) in self.links(0).into_iter().chain(self.links(1)) {
             self.world
                 .network
@@ -140,13 +140,13 @@ impl Pair {
         self.settle().await?;
         madsim::task::spawn(bugs::inject(self.clone()));
         for choices in sites.incidents.iter().filter(|choices| !choices.is_empty()) {
-            let incident = choices[self.notes().rng.random_range(0..choices.len())];
+            let incident = choices[self.pair_state().rng.random_range(0..choices.len())];
             self.pause(1_000..2_500).await;
             self.recorder
                 .log("storm", Level::Story, format!("incident: {incident:?}"));
             let printed = incidents::run(self, incident).await?;
             self.pause(500..1_500).await;
-            let former = self.notes().primary;
+            let former = self.pair_state().primary;
             let state = self.settle().await?;
             checks::check_writes(self, incident, former, printed, &state)?;
         }
@@ -165,16 +165,16 @@ impl Pair {
                 matches!(other, SiteRole::Standby | SiteRole::Fenced).then_some((primary, other))
             })
             .await?;
-        self.notes().primary = primary;
+        self.pair_state().primary = primary;
         if other == SiteRole::Fenced {
             self.rejoin(1 - primary).await?;
         }
         self.wait_until_synced(1 - primary).await?;
-        self.notes().is_writing = false;
+        self.pair_state().is_writing = false;
         let began = self.recorder.now();
         let state = checks::wait_until_equal(self, primary).await?;
         self.measure("sites_equal_ms", self.recorder.now() - began);
-        self.notes().is_writing = true;
+        self.pair_state().is_writing = true;
         Ok(state)
     }
 
@@ -233,7 +233,7 @@ impl Pair {
     }
 
     fn draw(&self, range: std::ops::Range<u64>) -> u64 {
-        self.notes().rng.random_range(range)
+        self.pair_state().rng.random_range(range)
     }
 
     async fn pause(&self, ms: std::ops::Range<u64>) {
@@ -241,19 +241,19 @@ impl Pair {
     }
 
     fn measure(&self, name: &str, value: Duration) {
-        let mut notes = self.notes();
-        let worst = notes.measures.entry(name.to_owned()).or_default();
+        let mut state = self.pair_state();
+        let worst = state.measures.entry(name.to_owned()).or_default();
         *worst = worst.max(value.as_secs_f64() * 1e3);
     }
 
-    fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock().expect("no panic under this lock")
+    fn pair_state(&self) -> MutexGuard<'_, PairState> {
+        self.pair_state.lock().expect("no panic under this lock")
     }
 
     fn report(&self, plan: &Plan) -> Report {
-        let notes = self.notes();
+        let state = self.pair_state();
         for expectation in &plan.scenario.expect {
-            let value = notes.measures.get(&expectation.key());
+            let value = state.measures.get(&expectation.key());
             if let Some(broken) = value.and_then(|value| expectation.violation(*value)) {
                 self.recorder.fail(broken);
             }
@@ -263,8 +263,8 @@ impl Pair {
             seed: plan.seed,
             nodes: plan.nodes,
             profile: format!("{:?}", plan.profile).to_lowercase(),
-            measures: notes.measures.clone(),
-            acknowledged: notes.acknowledged_count,
+            measures: state.measures.clone(),
+            acknowledged: state.acknowledged_count,
             ..Report::default()
         };
         let mut second = Report::default();

@@ -44,7 +44,7 @@ impl Pair {
         }))
         .with_host(Box::new(move |command| {
             if let HostCommand::SavePrivate { text, .. } = command {
-                pair.notes().export = match pair.bug {
+                pair.pair_state().export = match pair.bug {
                     Some(SiteBug::ExportWithoutDeletions) => text.0.replace("\"delete\"", "null"),
                     _ => text.0,
                 };

@@ -76,9 +76,10 @@ impl TappedStream {
             .secrets
             .check_received(&self.host, &mut self.secret_tail, bytes);
         self.tail.extend_from_slice(bytes);
-        let said = self.tail.windows(GRANT.len() + 1);
-        let grants =
-            said.filter(|said| said.starts_with(GRANT) && matches!(said.last(), Some(b'1'..=b'9')));
+        let candidates = self.tail.windows(GRANT.len() + 1);
+        let grants = candidates.filter(|candidates| {
+            candidates.starts_with(GRANT) && matches!(candidates.last(), Some(b'1'..=b'9'))
+        });
         if grants.count() > 0 {
             self.process_log.lease_granted(&self.host);
         }

@@ -284,14 +284,14 @@ impl Machine {
 
     /// Sends a signal to a process.
     fn signal(&self, number: u64, signal: Signal) {
-        let told = {
+        let signalled = {
             let table = self.table();
             table
                 .processes
                 .get(&number)
                 .map(|one| (one.log_index, one.behaviour.clone()))
         };
-        let Some((place, behaviour)) = told else {
+        let Some((place, behaviour)) = signalled else {
             return;
         };
         self.0.process_log.stop_requested(place);
@@ -371,8 +371,8 @@ pub struct SimExecutor {
 
 impl SimExecutor {
     /// Takes the given time, or a random one.
-    async fn pause(&self, said: Option<Duration>) {
-        let span = said.unwrap_or_else(|| self.machine.random_delay(STEP_DELAY_MAX));
+    async fn pause(&self, duration: Option<Duration>) {
+        let span = duration.unwrap_or_else(|| self.machine.random_delay(STEP_DELAY_MAX));
         madsim::time::sleep(span).await;
     }
 

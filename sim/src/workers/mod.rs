@@ -50,8 +50,10 @@ pub fn evidence(cluster: &Cluster, storm: (Duration, Duration)) -> service_measu
     let observer = cluster.observer.as_ref();
     service_measures::Evidence {
         runs: cluster.process_log.runs(),
-        samples: observer.map(|one| one.looks()).unwrap_or_default(),
-        events: observer.map(|one| one.notes()).unwrap_or_default(),
+        samples: observer.map(|one| one.observations()).unwrap_or_default(),
+        events: observer
+            .map(|one| one.observed_events())
+            .unwrap_or_default(),
         specs: observer
             .map(|one| service_measures::specs(&one.newest()))
             .unwrap_or_default(),

@@ -118,14 +118,14 @@ impl ProcessLog {
             run.version
         );
         self.recorder.log(&run.host, Level::Detail, text);
-        let mut wrongs = Vec::new();
+        let mut violations = Vec::new();
         let mut runs = self.lock();
         for other in runs.iter().filter(|other| other.is_running(run.started)) {
             if other.may_share(&run, run.started) {
                 continue;
             }
             if let Some(volume) = other.volumes.iter().find(|one| run.volumes.contains(one)) {
-                wrongs.push(format!(
+                violations.push(format!(
                     "writers_at_once: volume {volume} has two writers: {} on {} and {} on {}",
                     describe(other),
                     other.host,
@@ -134,7 +134,7 @@ impl ProcessLog {
                 ));
             }
         }
-        wrongs.extend(self.overcommitted(&runs, &run));
+        violations.extend(self.overcommitted(&runs, &run));
         let (host, task, alone) = (run.host.clone(), describe(&run), !run.volumes.is_empty());
         let begins = run.started;
         runs.push(run);
@@ -143,7 +143,7 @@ impl ProcessLog {
         if alone {
             self.check_lease(&host, &task, begins);
         }
-        wrongs
+        violations
             .into_iter()
             .for_each(|wrong| self.recorder.fail(wrong));
         place

@@ -140,7 +140,7 @@ impl SecretChecker {
         let mut read = lock(&self.known_values);
         let others = read.iter().filter(|((known, _), _)| known == name);
         let others = others.filter(|((_, other), known)| (*other == version) != (*known == value));
-        let wrongs: Vec<String> = others
+        let violations: Vec<String> = others
             .map(|((_, other), _)| {
                 format!(
                     "its version {version} of {name} contradicts version {other} of another task"
@@ -149,7 +149,7 @@ impl SecretChecker {
             .collect();
         read.insert((name.clone(), version), value.clone());
         drop(read);
-        for what in wrongs {
+        for what in violations {
             self.fail(host, assignment, &what);
         }
         self.recorder.sometimes("a task read a secret");

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Timeout of every wait.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Process 1 of a machine. crun refuses cgroups v1 and v2 together, so v2 is hidden then.
 const BOOT: &str = "
     mount -t tmpfs none /run
@@ -128,7 +128,7 @@ impl Machine {
     /// Repeats a script until it succeeds and says `wanted`.
     pub(crate) fn wait(&self, script: &str, wanted: &str) {
         let mut last = String::new();
-        until(PATIENCE, &format!("{script} says {wanted:?}"), || {
+        until(WAIT_TIMEOUT, &format!("{script} says {wanted:?}"), || {
             let (is_good, output) = self.try_run(script);
             if output != last {
                 eprintln!("{script}: {output}");

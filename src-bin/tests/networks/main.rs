@@ -292,11 +292,11 @@ fn workers_share_a_machine_whose_loopback_is_closed_to_containers() {
             "127.0.0.1",
             "$(awk \"/nameserver/ { print \\$2 }\" /etc/resolv.conf)",
         ] {
-            let said = machine.run(&inside(
+            let output = machine.run(&inside(
                 "127.0.0.1",
                 &format!("wget -qO- http://{host}:{port}"),
             ));
-            assert!(said.contains("Connection refused"), "{said}");
+            assert!(output.contains("Connection refused"), "{output}");
         }
     }
     machine.run("$S service rm db");

@@ -198,8 +198,8 @@ fn task_step(before: &Task, after: &Task) -> Vec<Finding> {
 /// Whether an event between the two states mentions the task.
 fn has_event(old: &Fleet, new: &Fleet, task: TaskId) -> bool {
     let later = new.events.range((old.index + 1, 0)..);
-    let mut told = later.filter_map(|(_, event)| event.task);
-    told.any(|told| told == task)
+    let mut event_task = later.filter_map(|(_, event)| event.task);
+    event_task.any(|event_task| event_task == task)
 }
 
 /// Finds a task that was assigned to a worker that was drained or down all the time from `old` to
@@ -241,19 +241,19 @@ fn on_unsuitable_worker(old: &Fleet, fleet: &Fleet, task: &Task) -> Vec<Finding>
             format!("task {} has no specification", task.id),
         )];
     };
-    let mut wrongs = Vec::new();
+    let mut violations = Vec::new();
     let mut later = fleet.events.range((old.index + 1, 0)..);
     let relabelled =
         later.any(|(_, event)| event.worker == task.worker && event.kind == "node.labelled");
     for rule in spec.placement.constraints.iter().filter(|_| !relabelled) {
         if meets_constraint(worker, rule) == Some(false) {
-            wrongs.push(format!("constraint {rule} does not hold"));
+            violations.push(format!("constraint {rule} does not hold"));
         }
     }
     if spec.image.is_some() && !worker.containers {
-        wrongs.push("the worker cannot run images".to_owned());
+        violations.push("the worker cannot run images".to_owned());
     }
-    wrongs.extend(too_many_copies(fleet, task, spec));
+    violations.extend(too_many_copies(fleet, task, spec));
     for mount in &task.volumes {
         let lies = fleet
             .view
@@ -261,7 +261,7 @@ fn on_unsuitable_worker(old: &Fleet, fleet: &Fleet, task: &Task) -> Vec<Finding>
             .get(&mount.volume)
             .and_then(|volume| volume.worker);
         if lies.is_some_and(|lies| Some(lies) != task.worker) {
-            wrongs.push(format!("its volume {} is on another worker", mount.volume));
+            violations.push(format!("its volume {} is on another worker", mount.volume));
         }
     }
     let name = |wrong: String| {
@@ -270,7 +270,7 @@ fn on_unsuitable_worker(old: &Fleet, fleet: &Fleet, task: &Task) -> Vec<Finding>
             format!("task {} was assigned to {}: {wrong}", task.id, worker.name),
         )
     };
-    wrongs.into_iter().map(name).collect()
+    violations.into_iter().map(name).collect()
 }
 
 /// Describes a violation of `replicas_per_node_max`.

@@ -22,7 +22,7 @@ pub(super) struct Hints {
     readers: BTreeMap<(usize, u64), Vec<usize>>,
     keys: Vec<KeyHints>,
     /// Whether puts count as redundant if only a condition could have noticed them.
-    is_hasty: bool,
+    is_pruned: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -43,13 +43,13 @@ impl Hints {
     pub(super) fn of<'s>(
         partition: &Partition<'_>,
         guesses: impl Iterator<Item = &'s Step>,
-        is_hasty: bool,
+        is_pruned: bool,
     ) -> Self {
         let mut hints = Self {
             puts: BTreeMap::new(),
             max_versions: BTreeMap::new(),
             readers: BTreeMap::new(),
-            is_hasty,
+            is_pruned,
             keys: vec![KeyHints::default(); partition.keys.len()],
         };
         for (at, item) in partition.items.iter().enumerate() {
@@ -196,6 +196,6 @@ impl Hints {
             (lo, hi) if lo == hi => self.max_versions.get(&(key, lo)).copied().unwrap_or(0),
             _ => hints.top,
         };
-        (self.is_hasty || !hints.needs_exact_version) && live.version > top.max(hints.failed_top)
+        (self.is_pruned || !hints.needs_exact_version) && live.version > top.max(hints.failed_top)
     }
 }

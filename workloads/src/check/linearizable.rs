@@ -90,8 +90,8 @@ pub fn linearizable_within(history: &History, steps_max: u64) -> Verdict {
 /// The pruned search usually finds an order if there is one. The lenient search usually proves that
 /// there is none. The exact search handles the remaining cases.
 fn check_partition(partition: &Partition<'_>, steps_max: u64) -> Verdict {
-    let hasty = search(partition, Mode::Hasty, steps_max.div_ceil(10));
-    if matches!(hasty, Outcome::Found) {
+    let pruned = search(partition, Mode::Pruned, steps_max.div_ceil(10));
+    if matches!(pruned, Outcome::Found) {
         return Verdict::Linearizable;
     }
     let lenient = search(partition, Mode::Lenient, steps_max);
@@ -130,11 +130,11 @@ fn violation(partition: &Partition<'_>, stuck: &Stuck) -> Violation {
         keys: partition.keys.iter().map(|key| (*key).clone()).collect(),
         prefix: names(&stuck.prefix),
         blocked: names(&stuck.blocked),
-        text: story(partition, stuck),
+        text: describe_history(partition, stuck),
     }
 }
 
-fn story(partition: &Partition<'_>, stuck: &Stuck) -> String {
+fn describe_history(partition: &Partition<'_>, stuck: &Stuck) -> String {
     let (placed, total) = (stuck.prefix.len(), partition.items.len());
     let mut lines = vec![
         format!("not linearizable on {}", key_list(partition)),
@@ -158,7 +158,7 @@ fn story(partition: &Partition<'_>, stuck: &Stuck) -> String {
         format!(
             "  {}: {}",
             partition.keys[key],
-            live(stuck.lives[key].as_ref())
+            live(stuck.current[key].as_ref())
         )
     }));
     lines.push("one of these operations must be next, but none fits:".to_owned());

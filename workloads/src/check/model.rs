@@ -136,7 +136,7 @@ enum Undo {
 /// State of all keys of one partition.
 #[derive(Debug)]
 pub(super) struct State {
-    lives: Vec<Option<Live>>,
+    current: Vec<Option<Live>>,
     floor: u64,
     open: usize,
     print: u128,
@@ -151,7 +151,7 @@ impl State {
     /// A store with `keys` keys, none of which exists.
     pub(super) fn empty(keys: usize) -> Self {
         Self {
-            lives: vec![None; keys],
+            current: vec![None; keys],
             floor: 0,
             open: 0,
             print: 0,
@@ -161,7 +161,7 @@ impl State {
 
     /// Returns the state of a key, if it exists.
     pub(super) fn live(&self, key: usize) -> Option<&Live> {
-        self.lives[key].as_ref()
+        self.current[key].as_ref()
     }
 
     /// The smallest possible revision of the last write.
@@ -219,7 +219,7 @@ impl State {
         let acts = step.branch(succeeded);
         let writes = acts.iter().any(|act| match act {
             Act::Put(..) => true,
-            Act::Delete(key) => self.lives[*key].is_some(),
+            Act::Delete(key) => self.current[*key].is_some(),
             Act::Get(_) | Act::Version(_) => false,
         });
         if !writes {
@@ -247,28 +247,28 @@ impl State {
                     return false;
                 };
                 self.put(*key, *value, Rev::exact(revision));
-                let live = self.lives[*key].expect("it was just put");
+                let live = self.current[*key].expect("it was just put");
                 live.version == version
                     && has_room(create, version, revision)
                     && self.observe(live.create, create)
             }
             (Act::Get(key), Seen::Get(entry)) => self.shows(*key, entry),
             (Act::Delete(key), Seen::Delete(existed)) => {
-                let fits = self.lives[*key].is_some() == existed;
+                let fits = self.current[*key].is_some() == existed;
                 if existed {
                     self.set(*key, None);
                 }
                 fits
             }
             (Act::Version(key), Seen::Version(version)) => {
-                self.lives[*key].map(|live| live.version) == version
+                self.current[*key].map(|live| live.version) == version
             }
             _ => false,
         }
     }
 
     fn shows(&mut self, key: usize, entry: Option<Entry>) -> bool {
-        let (live, entry) = match (self.lives[key], entry) {
+        let (live, entry) = match (self.current[key], entry) {
             (None, None) => return true,
             (Some(live), Some(entry)) => (live, entry),
             _ => return false,
@@ -278,7 +278,7 @@ impl State {
             && has_room(entry.create_revision, entry.version, entry.mod_revision)
             && self.observe(live.modified, entry.mod_revision)
             && self.observe(
-                self.lives[key].unwrap_or(live).create,
+                self.current[key].unwrap_or(live).create,
                 entry.create_revision,
             )
     }
@@ -294,7 +294,7 @@ impl State {
         }
         compares
             .iter()
-            .all(|(key, expect)| match (self.lives[*key], *expect) {
+            .all(|(key, expect)| match (self.current[*key], *expect) {
                 (_, Expect::Any) => true,
                 (live, Expect::Absent | Expect::Version(0) | Expect::ModRevision(0)) => {
                     live.is_none()
@@ -308,7 +308,7 @@ impl State {
     }
 
     fn may_fail(&self, key: usize, expect: Expect) -> bool {
-        match (self.lives[key], expect) {
+        match (self.current[key], expect) {
             (_, Expect::Any) => false,
             (live, Expect::Absent | Expect::Version(0) | Expect::ModRevision(0)) => live.is_some(),
             (Some(live), Expect::Version(version)) => live.version != version,
@@ -377,8 +377,8 @@ impl State {
 
     fn open_revs(&self) -> impl Iterator<Item = Rev> + '_ {
         // Most states have no inexact revision. Then the keys need not be scanned.
-        let lives: &[Option<Live>] = if self.open > 0 { &self.lives } else { &[] };
-        let revs = lives
+        let current: &[Option<Live>] = if self.open > 0 { &self.current } else { &[] };
+        let revs = current
             .iter()
             .flatten()
             .flat_map(|live| [live.create, live.modified]);
@@ -391,8 +391,8 @@ impl State {
             return true;
         }
         let changed = |rev: Rev| if rev.is_open() { change(rev) } else { rev };
-        for key in 0..self.lives.len() {
-            let Some(live) = self.lives[key].filter(Live::is_open) else {
+        for key in 0..self.current.len() {
+            let Some(live) = self.current[key].filter(Live::is_open) else {
                 continue;
             };
             let (create, modified) = (changed(live.create), changed(live.modified));
@@ -412,7 +412,7 @@ impl State {
     }
 
     fn put(&mut self, key: usize, value: Option<ValueId>, modified: Rev) {
-        let live = match self.lives[key] {
+        let live = match self.current[key] {
             Some(old) => Live {
                 value,
                 version: old.version + 1,
@@ -430,14 +430,14 @@ impl State {
     }
 
     fn set(&mut self, key: usize, live: Option<Live>) {
-        if self.lives[key] != live {
-            self.undo.push(Undo::Key(key, self.lives[key]));
+        if self.current[key] != live {
+            self.undo.push(Undo::Key(key, self.current[key]));
             self.replace(key, live);
         }
     }
 
     fn replace(&mut self, key: usize, live: Option<Live>) {
-        let old = std::mem::replace(&mut self.lives[key], live);
+        let old = std::mem::replace(&mut self.current[key], live);
         if let Some(old) = old {
             self.open -= usize::from(old.is_open());
             self.print ^= live_print(key, &old);

@@ -47,7 +47,7 @@ pub(super) struct Stuck {
     /// The operations of which one had to come next, but none fits.
     pub(super) blocked: Vec<usize>,
     /// The state of each key after the prefix.
-    pub(super) lives: Vec<Option<Live>>,
+    pub(super) current: Vec<Option<Live>>,
 }
 
 /// How the search handles writes with an unknown outcome and a value that no answer shows.
@@ -55,7 +55,7 @@ pub(super) struct Stuck {
 pub(super) enum Mode {
     /// Tries only those that could affect an answer. If it finds an order, the order is valid. If
     /// it finds none, there may still be one.
-    Hasty,
+    Pruned,
     /// Ignores their conditions, which leaves far fewer classes. If it finds an order, the order
     /// may be invalid. If it finds none, there is none.
     Lenient,
@@ -149,7 +149,7 @@ impl<'p> Search<'p> {
                 .or_default()
                 .push(item);
         }
-        let hints = Hints::of(partition, classes.keys(), mode == Mode::Hasty);
+        let hints = Hints::of(partition, classes.keys(), mode == Mode::Pruned);
         let state = State::empty(partition.keys.len());
         Self {
             answered_left: deadlines.len(),
@@ -171,7 +171,7 @@ impl<'p> Search<'p> {
             best: Stuck {
                 prefix: Vec::new(),
                 blocked: Vec::new(),
-                lives: Vec::new(),
+                current: Vec::new(),
             },
             steps_left: steps_max,
             partition,
@@ -496,7 +496,7 @@ impl<'p> Search<'p> {
         let blocked = blocked.filter(|item| !self.done[*item] && items[*item].call_ns <= horizon);
         self.best.blocked = blocked.collect();
         self.best.prefix.clone_from(&self.placed);
-        self.best.lives = (0..self.partition.keys.len())
+        self.best.current = (0..self.partition.keys.len())
             .map(|key| self.state.live(key).copied())
             .collect();
     }

@@ -8,7 +8,7 @@
 mod tests;
 
 use crate::streams::finish::{FinalPartition, FinalRecord};
-use crate::streams::history::{GroupOffset, Place, RecordId, StreamHistory, Topic};
+use crate::streams::history::{GroupOffset, RecordId, StreamHistory, Topic, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of findings of one kind and partition: one fault may lose many records.
@@ -305,7 +305,7 @@ impl Judged<'_> {
 
 /// A committed offset never goes back: who reads it gets the last acknowledged one, or a later one.
 fn committed_offsets(history: &StreamHistory) -> Vec<String> {
-    let mut by_place: BTreeMap<(&str, &Place), Vec<&GroupOffset>> = BTreeMap::new();
+    let mut by_place: BTreeMap<(&str, &TopicPartition), Vec<&GroupOffset>> = BTreeMap::new();
     for commit in &history.commits {
         let known = by_place.entry((&commit.group, &commit.place)).or_default();
         known.push(commit);

@@ -184,14 +184,14 @@ type Done = (Input, Result<Output, Failure>);
 /// connection after the last event or progress report. So a report that is too early causes a gap,
 /// and one that goes back causes duplicates.
 pub async fn watch_through_etcd(mut client: GrpcClient, name: &str, recorder: HistoryRecorder) {
-    let place = recorder.write(|notes| {
-        notes.watches.push(WatchRecord {
+    let place = recorder.write(|history| {
+        history.watches.push(WatchRecord {
             name: name.to_owned(),
             start_revision: 1,
             prefix: String::new(),
             steps: Vec::new(),
         });
-        notes.watches.len() - 1
+        history.watches.len() - 1
     });
     let (clock, mut from) = (client.env.clock.clone(), 1);
     loop {
@@ -207,7 +207,7 @@ pub async fn watch_through_etcd(mut client: GrpcClient, name: &str, recorder: Hi
                         | WatchStep::Progress(revision) => revision + 1,
                         WatchStep::Compacted { resume_at } => from.max(*resume_at),
                     };
-                    recorder.write(|notes| notes.watches[place].steps.push(step));
+                    recorder.write(|history| history.watches[place].steps.push(step));
                 }
             }
         }

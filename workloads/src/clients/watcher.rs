@@ -25,9 +25,9 @@ pub async fn watch_all(
         prefix: String::new(),
         steps: Vec::new(),
     };
-    let place = recorder.write(|notes| {
-        notes.watches.push(record);
-        notes.watches.len() - 1
+    let place = recorder.write(|history| {
+        history.watches.push(record);
+        history.watches.len() - 1
     });
     let mut from = Revision(1);
     // The last recorded revision and the number of its events. A new watch sends them again.
@@ -39,7 +39,7 @@ pub async fn watch_all(
         let step = WatchStep::Compacted {
             resume_at: next + 1,
         };
-        recorder.write(|notes| notes.watches[place].steps.push(step));
+        recorder.write(|history| history.watches[place].steps.push(step));
     };
     while !until() {
         let mut watch = match client.watch(&Range::All, Some(from)).await {
@@ -52,14 +52,14 @@ pub async fn watch_all(
         };
         let mut known = if from.0 == last.0 { last.1 } else { 0 };
         loop {
-            let told = match watch.next().await {
-                Ok(told) => told,
+            let item = match watch.next().await {
+                Ok(item) => item,
                 Err(error) if error.code == Code::Compacted => {
                     return gone(from, last.0);
                 }
                 Err(_) => break,
             };
-            let (step, next) = match told {
+            let (step, next) = match item {
                 WatchUpdate::Put(change) => (to_watch_step(&change, false), None),
                 WatchUpdate::Delete(change) => (to_watch_step(&change, true), None),
                 WatchUpdate::Progress(revision) => (
@@ -78,7 +78,7 @@ pub async fn watch_all(
                 from = Revision(event.revision);
             }
             if let Some(step) = step {
-                recorder.write(|notes| notes.watches[place].steps.push(step));
+                recorder.write(|history| history.watches[place].steps.push(step));
             }
             if until() {
                 return;

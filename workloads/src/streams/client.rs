@@ -3,7 +3,7 @@
 //! Like the clients that people use, it learns the brokers from any of them, ignores leader epochs
 //! that are older than what it knows, and asks again after every error.
 
-use super::history::Place;
+use super::history::TopicPartition;
 use bytes::Bytes;
 use kafka::apis::{API_VERSIONS, Api, METADATA};
 use kafka::messages::cluster::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
@@ -45,21 +45,21 @@ pub struct Client {
     /// Counts the requests for metadata, which go to the brokers in turn.
     turn: usize,
     /// Longest wait for an answer.
-    pub patience: Duration,
+    pub timeout: Duration,
     brokers: BTreeMap<i32, String>,
     connections: BTreeMap<String, Connection>,
-    leaders: BTreeMap<Place, Leader>,
+    leaders: BTreeMap<TopicPartition, Leader>,
 }
 
 impl Client {
-    pub fn new(env: &Env, name: String, seeds: Vec<String>, patience: Duration) -> Client {
+    pub fn new(env: &Env, name: String, seeds: Vec<String>, timeout: Duration) -> Client {
         Client {
             name,
             clock: env.clock.clone(),
             net: env.net.clone(),
             seeds,
             turn: 0,
-            patience,
+            timeout,
             brokers: BTreeMap::new(),
             connections: BTreeMap::new(),
             leaders: BTreeMap::new(),
@@ -84,17 +84,17 @@ impl Client {
         key: i16,
         request: &impl Wire,
     ) -> Result<(), NoAnswer> {
-        let (clock, patience) = (self.clock.clone(), self.patience);
+        let (clock, timeout) = (self.clock.clone(), self.timeout);
         let sending = self.try_send(address, key, request);
-        let sent = clock.timeout(patience, sending).await;
+        let sent = clock.timeout(timeout, sending).await;
         self.keep_connection(address, sent.ok().flatten())
     }
 
     /// The answer to the oldest request without one.
     pub async fn receive<A: Wire>(&mut self, address: &str, key: i16) -> Result<A, NoAnswer> {
-        let (clock, patience) = (self.clock.clone(), self.patience);
+        let (clock, timeout) = (self.clock.clone(), self.timeout);
         let received = match self.connections.get_mut(address) {
-            Some(connection) => clock.timeout(patience, receive(connection, key)).await,
+            Some(connection) => clock.timeout(timeout, receive(connection, key)).await,
             None => return Err(NoAnswer),
         };
         self.keep_connection(address, received.ok().flatten())
@@ -157,7 +157,7 @@ impl Client {
             .collect();
         for topic in &answer.topics {
             for one in &topic.partitions {
-                let place = Place::new(&topic.name, one.partition_index);
+                let place = TopicPartition::new(&topic.name, one.partition_index);
                 let leader = Leader {
                     node: (one.leader_id >= 0).then_some(one.leader_id),
                     epoch: one.leader_epoch,
@@ -173,7 +173,7 @@ impl Client {
     }
 
     /// The address of a partition's leader, with the leader epoch. Asks for it if it is not known.
-    pub async fn leader(&mut self, place: &Place) -> Option<(String, i32)> {
+    pub async fn leader(&mut self, place: &TopicPartition) -> Option<(String, i32)> {
         if self.known_leader(place).is_none() {
             self.refresh(std::slice::from_ref(&place.topic))
                 .await
@@ -182,14 +182,14 @@ impl Client {
         self.known_leader(place)
     }
 
-    fn known_leader(&self, place: &Place) -> Option<(String, i32)> {
+    fn known_leader(&self, place: &TopicPartition) -> Option<(String, i32)> {
         let leader = self.leaders.get(place)?;
         let address = self.brokers.get(&leader.node?)?;
         Some((address.clone(), leader.epoch))
     }
 
     /// The next request for this partition asks for its leader again.
-    pub fn forget_leader(&mut self, place: &Place) {
+    pub fn forget_leader(&mut self, place: &TopicPartition) {
         if let Some(leader) = self.leaders.get_mut(place) {
             leader.node = None;
         }

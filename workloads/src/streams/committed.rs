@@ -2,7 +2,7 @@
 //! do.
 
 use super::client::Client;
-use super::history::{Place, RecordId};
+use super::history::{RecordId, TopicPartition};
 use super::transactional::TOPIC;
 use kafka::apis::FETCH;
 use kafka::messages::records::*;
@@ -20,7 +20,7 @@ const ABORT: &[u8] = &[0; 4];
 /// Reads one partition of the topic for transactions from its start.
 pub struct CommittedReader {
     client: Client,
-    place: Place,
+    place: TopicPartition,
     offset: i64,
     pub records: Vec<RecordId>,
 }
@@ -29,7 +29,7 @@ impl CommittedReader {
     pub fn new(client: Client, partition: i32) -> Self {
         CommittedReader {
             client,
-            place: Place::new(TOPIC, partition),
+            place: TopicPartition::new(TOPIC, partition),
             offset: 0,
             records: Vec::new(),
         }

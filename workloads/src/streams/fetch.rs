@@ -1,7 +1,7 @@
 //! Reading records, and checking each answer by itself.
 
 use super::client::{Client, error};
-use super::history::{Loss, Place, Read, RecordId, StreamRecorder};
+use super::history::{Loss, Read, RecordId, StreamRecorder, TopicPartition};
 use kafka::apis::{FETCH, LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH};
 use kafka::messages::records::*;
 use std::collections::BTreeMap;
@@ -43,7 +43,7 @@ pub struct Fetcher {
     pub recorder: StreamRecorder,
     /// The consumer group; none for a consumer without one.
     pub group: Option<String>,
-    pub positions: BTreeMap<Place, Position>,
+    pub positions: BTreeMap<TopicPartition, Position>,
     /// Bytes of all batches so far.
     pub bytes: usize,
 }
@@ -61,7 +61,8 @@ impl Fetcher {
 
     /// Reads once from all partitions. Returns the number of records.
     pub async fn fetch(&mut self, wait: Duration) -> usize {
-        let mut by_leader: BTreeMap<String, Vec<(Place, FetchPartition)>> = BTreeMap::new();
+        let mut by_leader: BTreeMap<String, Vec<(TopicPartition, FetchPartition)>> =
+            BTreeMap::new();
         for place in self.positions.keys().cloned().collect::<Vec<_>>() {
             if let Some((address, epoch)) = self.client.leader(&place).await
                 && let Some(position) = self.compare(&place, &address, epoch).await
@@ -86,10 +87,10 @@ impl Fetcher {
     async fn fetch_from(
         &mut self,
         address: &str,
-        wanted: Vec<(Place, FetchPartition)>,
+        wanted: Vec<(TopicPartition, FetchPartition)>,
         wait: Duration,
     ) -> usize {
-        let places: Vec<Place> = wanted.iter().map(|(place, _)| place.clone()).collect();
+        let places: Vec<TopicPartition> = wanted.iter().map(|(place, _)| place.clone()).collect();
         let topics = wanted.into_iter().map(|(place, partition)| FetchTopic {
             topic: place.topic,
             partitions: vec![partition],
@@ -125,7 +126,7 @@ impl Fetcher {
     /// Records what was received, and continues behind it.
     fn take_records(
         &mut self,
-        place: &Place,
+        place: &TopicPartition,
         partition: &FetchedPartition,
         began: Duration,
     ) -> Result<usize, String> {
@@ -184,7 +185,12 @@ impl Fetcher {
 
     /// Asks a new leader whether it has the records before the position. If another topic has taken
     /// the name, it has not.
-    async fn compare(&mut self, place: &Place, address: &str, epoch: i32) -> Option<Position> {
+    async fn compare(
+        &mut self,
+        place: &TopicPartition,
+        address: &str,
+        epoch: i32,
+    ) -> Option<Position> {
         let position = self.positions.get(place).copied()?;
         if position.epoch < 0 || position.compared == epoch {
             return Some(position);
@@ -218,7 +224,7 @@ impl Fetcher {
 
     /// The broker says that the position does not exist: continues at the first record, as
     /// consumers do with `auto.offset.reset=earliest`.
-    async fn begin_again(&mut self, place: &Place) {
+    async fn begin_again(&mut self, place: &TopicPartition) {
         let Some(before) = self.positions.get(place).copied() else {
             return;
         };
@@ -240,7 +246,7 @@ impl Fetcher {
     }
 
     /// The offset at a time; -1 for the end, -2 for the start.
-    pub async fn find(&mut self, place: &Place, timestamp: i64) -> Option<i64> {
+    pub async fn find(&mut self, place: &TopicPartition, timestamp: i64) -> Option<i64> {
         let (address, _) = self.client.leader(place).await?;
         let request = ListOffsetsRequest {
             topics: vec![ListOffsetsTopic {
@@ -271,7 +277,7 @@ impl Fetcher {
             let topics = self.recorder.topics();
             let places = topics.iter().flat_map(|topic| {
                 let partitions = 0..topic.partitions;
-                partitions.map(move |partition| Place::new(&topic.name, partition))
+                partitions.map(move |partition| TopicPartition::new(&topic.name, partition))
             });
             for place in places {
                 if !self.positions.contains_key(&place)

@@ -1,7 +1,7 @@
 //! The end of a run: each partition must accept a record, and is read completely.
 
 use super::fetch::{Fetcher, Position};
-use super::history::{Place, RecordId};
+use super::history::{RecordId, TopicPartition};
 use super::producer::Producer;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub struct FinalRecord {
 /// A partition at the end of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FinalPartition {
-    pub place: Place,
+    pub place: TopicPartition,
     pub start: i64,
     pub end: i64,
     /// Bytes of all batches.
@@ -29,7 +29,11 @@ pub struct FinalPartition {
 
 /// Writes a record, with retries. Returns how long that took; none if it took longer than
 /// `longest`.
-pub async fn write(producer: &mut Producer, place: &Place, longest: Duration) -> Option<Duration> {
+pub async fn write(
+    producer: &mut Producer,
+    place: &TopicPartition,
+    longest: Duration,
+) -> Option<Duration> {
     let began = producer.recorder.now();
     loop {
         let is_written = producer.produce(place, 1).await;
@@ -48,7 +52,7 @@ pub async fn write(producer: &mut Producer, place: &Place, longest: Duration) ->
 /// meanwhile.
 pub async fn read(
     fetcher: &mut Fetcher,
-    place: &Place,
+    place: &TopicPartition,
     longest: Duration,
 ) -> Option<FinalPartition> {
     let recorder = fetcher.recorder.clone();

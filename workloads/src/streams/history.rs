@@ -11,14 +11,14 @@ pub const COMPACTED: &str = "compacted";
 
 /// A partition of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct TopicPartition {
     pub topic: String,
     pub partition: i32,
 }
 
-impl Place {
-    pub fn new(topic: &str, partition: i32) -> Place {
-        Place {
+impl TopicPartition {
+    pub fn new(topic: &str, partition: i32) -> TopicPartition {
+        TopicPartition {
             topic: topic.to_owned(),
             partition,
         }
@@ -29,7 +29,7 @@ impl Place {
     }
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for TopicPartition {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "partition {} of {}", self.partition, self.topic)
     }
@@ -63,7 +63,7 @@ impl RecordId {
     }
 
     /// The record for a partition. A tombstone has its id in a header.
-    pub fn record(self, place: &Place, value_bytes: usize, timestamp: i64) -> Record {
+    pub fn record(self, place: &TopicPartition, value_bytes: usize, timestamp: i64) -> Record {
         let mut record = Record {
             timestamp,
             key: place.is_compacted().then(|| self.key().into()),
@@ -77,7 +77,7 @@ impl RecordId {
     }
 
     /// The id of a record; none if no producer writes such a record.
-    pub fn of(record: &Record, place: &Place) -> Option<RecordId> {
+    pub fn of(record: &Record, place: &TopicPartition) -> Option<RecordId> {
         let in_header = || record.headers.first()?.1.as_ref();
         let text = record.value.as_ref().or_else(in_header)?;
         let id = RecordId::parse(text)?;
@@ -103,7 +103,7 @@ impl std::fmt::Display for RecordId {
 /// A record that a producer has sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sent {
-    pub place: Place,
+    pub place: TopicPartition,
     /// From the first request to the answer that acknowledged it, on the shared clock.
     pub began: Duration,
     pub acknowledged: Option<Duration>,
@@ -118,7 +118,7 @@ pub struct Sent {
 pub struct Read {
     /// The consumer group; none for a consumer without one.
     pub group: Option<String>,
-    pub place: Place,
+    pub place: TopicPartition,
     pub offset: i64,
     pub leader_epoch: i32,
     pub id: RecordId,
@@ -130,7 +130,7 @@ pub struct Read {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupOffset {
     pub group: String,
-    pub place: Place,
+    pub place: TopicPartition,
     /// The next record that the group will read; none if the answer had no offset.
     pub offset: Option<i64>,
     /// Leader epoch of the record before it; -1 if that is not known.
@@ -142,7 +142,7 @@ pub struct GroupOffset {
 /// An answer that says that records are gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loss {
-    pub place: Place,
+    pub place: TopicPartition,
     pub what: String,
     /// Whether retention explains it.
     pub is_old: bool,
@@ -171,7 +171,7 @@ pub struct Topic {
 impl Topic {
     /// Whether what a client knew was about an earlier topic of the name. `leader_epoch` is that of
     /// the last record that it knew, or -1.
-    pub fn is_newer(&self, place: &Place, leader_epoch: i32) -> bool {
+    pub fn is_newer(&self, place: &TopicPartition, leader_epoch: i32) -> bool {
         let at = usize::try_from(place.partition).ok();
         let first = at.and_then(|at| self.first_epochs.get(at));
         leader_epoch >= 0 && first.is_some_and(|first| leader_epoch < *first)

@@ -2,7 +2,7 @@
 
 use super::client::{NoAnswer, error};
 use super::fetch::{Fetcher, Position};
-use super::history::{GroupOffset, Place};
+use super::history::{GroupOffset, TopicPartition};
 use bytes::Bytes;
 use kafka::apis::{
     FIND_COORDINATOR, HEARTBEAT, JOIN_GROUP, LEAVE_GROUP, OFFSET_COMMIT, OFFSET_FETCH, SYNC_GROUP,
@@ -102,7 +102,7 @@ impl Member {
         let synced: SyncGroupResponse = synced.ok()?;
         self.check(error(synced.error_code))?;
         let assigned = assigned_partitions(&synced.assignment).into_iter();
-        let assigned = assigned.map(|one| Place::new(&one.topic, one.partition));
+        let assigned = assigned.map(|one| TopicPartition::new(&one.topic, one.partition));
         self.begin(coordinator, assigned.collect()).await
     }
 
@@ -141,10 +141,10 @@ impl Member {
         request: &impl Wire,
     ) -> Result<A, NoAnswer> {
         let client = &mut self.fetcher.client;
-        let patience = client.patience;
-        client.patience += Duration::from_millis(2 * u64::from(REBALANCE_MS.unsigned_abs()));
+        let timeout = client.timeout;
+        client.timeout += Duration::from_millis(2 * u64::from(REBALANCE_MS.unsigned_abs()));
         let answer = client.call(coordinator, key, request).await;
-        client.patience = patience;
+        client.timeout = timeout;
         answer
     }
 
@@ -184,7 +184,7 @@ impl Member {
     }
 
     /// Sets the positions in the assigned partitions.
-    async fn begin(&mut self, coordinator: &str, places: Vec<Place>) -> Option<()> {
+    async fn begin(&mut self, coordinator: &str, places: Vec<TopicPartition>) -> Option<()> {
         self.fetcher.positions.clear();
         let committed = self.committed(coordinator, &places).await?;
         for place in places {
@@ -203,8 +203,8 @@ impl Member {
     async fn committed(
         &mut self,
         coordinator: &str,
-        places: &[Place],
-    ) -> Option<BTreeMap<Place, (i64, i32)>> {
+        places: &[TopicPartition],
+    ) -> Option<BTreeMap<TopicPartition, (i64, i32)>> {
         let topics = places.iter().map(|place| OffsetFetchTopic {
             name: place.topic.clone(),
             partition_indexes: vec![place.partition],

@@ -1,7 +1,7 @@
 //! Producers: one that is idempotent and repeats its requests, and one that gives up at once.
 
 use super::client::{Client, error};
-use super::history::{Loss, Place, RecordId, Sent, StreamRecorder};
+use super::history::{Loss, RecordId, Sent, StreamRecorder, TopicPartition};
 use kafka::apis::{INIT_PRODUCER_ID, PRODUCE};
 use kafka::messages::records::{
     InitProducerIdRequest, InitProducerIdResponse, ProducePartition, ProduceRequest,
@@ -48,7 +48,7 @@ pub struct Producer {
     /// Length of values, bytes.
     value_bytes: usize,
     last_record: u32,
-    lines: BTreeMap<Place, Line>,
+    lines: BTreeMap<TopicPartition, Line>,
 }
 
 impl Producer {
@@ -77,7 +77,8 @@ impl Producer {
             let topics = self.recorder.topics();
             if !topics.is_empty() {
                 let topic = &topics[self.rng.random_range(0..topics.len())];
-                let place = Place::new(&topic.name, self.rng.random_range(0..topic.partitions));
+                let place =
+                    TopicPartition::new(&topic.name, self.rng.random_range(0..topic.partitions));
                 let batches = self.rng.random_range(1..=3);
                 self.produce(&place, batches).await;
             }
@@ -89,7 +90,7 @@ impl Producer {
 
     /// Writes new batches behind those that still wait, as far as there is room. True if all of
     /// them are acknowledged.
-    pub async fn produce(&mut self, place: &Place, batches: usize) -> bool {
+    pub async fn produce(&mut self, place: &TopicPartition, batches: usize) -> bool {
         let Some((address, _)) = self.client.leader(place).await else {
             return false;
         };
@@ -127,7 +128,7 @@ impl Producer {
     }
 
     /// The producer's number for a partition; -1 if it is not idempotent.
-    async fn producer_id(&mut self, place: &Place) -> Option<i64> {
+    async fn producer_id(&mut self, place: &TopicPartition) -> Option<i64> {
         if !self.is_idempotent {
             return Some(-1);
         }
@@ -150,7 +151,7 @@ impl Producer {
         Some(answer.producer_id)
     }
 
-    fn add_batch(&mut self, place: &Place) {
+    fn add_batch(&mut self, place: &TopicPartition) {
         let line = self.lines.entry(place.clone()).or_default();
         if line.waiting.len() == IN_FLIGHT_MAX {
             return;
@@ -179,7 +180,7 @@ impl Producer {
         line.waiting.push_back(Batch { sequence, ids });
     }
 
-    fn request(&self, place: &Place, producer: i64, at: usize) -> ProduceRequest {
+    fn request(&self, place: &TopicPartition, producer: i64, at: usize) -> ProduceRequest {
         let batch = &self.lines[place].waiting[at];
         let now_ms = i64::try_from(self.client.clock.wall_ms()).unwrap_or(i64::MAX);
         let records = batch.ids.iter();
@@ -209,7 +210,7 @@ impl Producer {
     }
 
     /// Removes the acknowledged batches, and prepares the next attempt for the others.
-    fn take_answers(&mut self, place: &Place, answers: &[ProduceResponse]) {
+    fn take_answers(&mut self, place: &TopicPartition, answers: &[ProduceResponse]) {
         let now = self.recorder.now();
         let line = self.lines.entry(place.clone()).or_default();
         let mut rest = VecDeque::new();

@@ -2,7 +2,7 @@
 //! the offset of the producer's own group. Then it is committed, aborted, fenced or left open.
 
 use super::client::{Client, error};
-use super::history::{Ending, Place, RecordId, StreamRecorder, Transaction};
+use super::history::{Ending, RecordId, StreamRecorder, TopicPartition, Transaction};
 use kafka::apis::*;
 use kafka::messages::admin::{CreateTopicsRequest, CreateTopicsResponse, NewTopic};
 use kafka::messages::cluster::*;
@@ -223,9 +223,14 @@ impl TransactionalProducer {
             }],
         };
         let code = |answer: &ProduceResponse| answer.responses[0].partition_responses[0].error_code;
-        self.ask(Some(&Place::new(TOPIC, index)), PRODUCE, &request, code)
-            .await
-            .map(drop)
+        self.ask(
+            Some(&TopicPartition::new(TOPIC, index)),
+            PRODUCE,
+            &request,
+            code,
+        )
+        .await
+        .map(drop)
     }
 
     async fn stage(&mut self, epoch: &Epoch, committed_offset: i64) -> Option<()> {
@@ -264,7 +269,7 @@ impl TransactionalProducer {
     /// Asks the leader of `place`, or the coordinator, until it accepts or refuses the request.
     async fn ask<A: Wire>(
         &mut self,
-        place: Option<&Place>,
+        place: Option<&TopicPartition>,
         key: i16,
         request: &impl Wire,
         code: impl Fn(&A) -> i16,
@@ -290,7 +295,7 @@ impl TransactionalProducer {
 
     async fn ask_once<A: Wire>(
         &mut self,
-        place: Option<&Place>,
+        place: Option<&TopicPartition>,
         key: i16,
         request: &impl Wire,
     ) -> Option<A> {

@@ -46,14 +46,14 @@ impl TestServer {
         let env = rt::real::env("test").unwrap();
         let tasks = TaskGroup::default();
         let (requests, queue) = mpsc::channel(64);
-        let (told, seen) = watch::channel(status());
+        let (status_sender, seen) = watch::channel(status());
         let (publisher, subscriber) = Publisher::new();
         publisher.set_loaded();
         let (clock, timeout) = (env.clock.clone(), Duration::from_secs(5));
         let render = Arc::new(String::new);
         let handle = Handle::new(requests, seen, subscriber, clock, timeout, render);
         let reads = Arc::default();
-        tasks.spawn(replica(queue, told.clone(), Arc::clone(&reads)));
+        tasks.spawn(replica(queue, status_sender.clone(), Arc::clone(&reads)));
         let listener = env.net.listen("127.0.0.1:0").await.unwrap();
         let address = listener.local_address();
         let options = Options {
@@ -67,7 +67,7 @@ impl TestServer {
             env,
             address,
             tasks,
-            status: told,
+            status: status_sender,
             reads,
             publisher: Arc::new(publisher),
         }
@@ -76,8 +76,8 @@ impl TestServer {
     pub(super) fn change_fleet(&self, change: impl FnOnce(&mut Fleet)) {
         let mut fleet = Fleet::clone(&self.publisher.fleet());
         change(&mut fleet);
-        let told = self.publisher.publish(Arc::new(fleet));
-        self.publisher.notify(told);
+        let published = self.publisher.publish(Arc::new(fleet));
+        self.publisher.notify(published);
     }
 
     pub(super) async fn client(&self) -> Client {
@@ -95,7 +95,7 @@ impl TestServer {
 /// Applies each command at once.
 async fn replica(
     mut queue: mpsc::Receiver<Request>,
-    told: watch::Sender<Status>,
+    status_sender: watch::Sender<Status>,
     reads: Arc<Reads>,
 ) {
     let mut memory = Memory::default();
@@ -122,7 +122,7 @@ async fn replica(
                 let compacted = batch.meta().compacted;
                 let writes = batch.finish();
                 memory.write(&writes);
-                told.send_modify(|status| {
+                status_sender.send_modify(|status| {
                     status.revision = Revision(outcome.revision);
                     status.compacted_revision = Revision(compacted);
                 });
@@ -147,7 +147,9 @@ async fn replica(
             Request::History { mut query, reply } => {
                 reads.of_history.fetch_add(1, Ordering::Relaxed);
                 // A replica reports no progress beyond its revision.
-                query.from = query.from.min(Revision(told.borrow().revision.0 + 1));
+                query.from = query
+                    .from
+                    .min(Revision(status_sender.borrow().revision.0 + 1));
                 let found = state::history(&memory, &query, 1_000);
                 reply.send(found.map_err(Into::into)).ok();
             }

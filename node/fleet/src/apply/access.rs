@@ -271,9 +271,9 @@ impl Fleet {
 
 /// Grants for people.
 fn in_words(grants: &Grants) -> String {
-    let words: Vec<String> = grants.iter().map(ToString::to_string).collect();
-    match words.is_empty() {
+    let names: Vec<String> = grants.iter().map(ToString::to_string).collect();
+    match names.is_empty() {
         true => "no rights".to_owned(),
-        false => words.join(", "),
+        false => names.join(", "),
     }
 }

@@ -85,12 +85,12 @@ impl Fleet {
         }
     }
 
-    /// Emits an event about a task: the message is the task's name followed by `says`.
-    pub(super) fn emit_task(&mut self, kind: &str, id: TaskId, says: &str, at: EntryContext) {
+    /// Emits an event about a task: the message is the task's name followed by `text`.
+    pub(super) fn emit_task(&mut self, kind: &str, id: TaskId, text: &str, at: EntryContext) {
         let Some(task) = self.view.tasks.get(&id) else {
             return;
         };
-        let (about, message) = (EventSubject::from(task), self.task_name(task) + " " + says);
+        let (about, message) = (EventSubject::from(task), self.task_name(task) + " " + text);
         self.emit(kind, about, message, at);
     }
 
@@ -104,17 +104,17 @@ impl Fleet {
             None => String::new(),
         };
         let (state, kind) = (task.state, format!("task.{}", task.state));
-        let mut says = format!("{state}{place}");
+        let mut message = format!("{state}{place}");
         if let Some(details) = self.task_details.get(&id) {
             let exit = details
                 .exit
                 .filter(|_| state.is_end() || state == State::Stopping);
             let why = exit_reason(exit, &details.message);
             if !why.is_empty() {
-                says += &format!(": {why}");
+                message += &format!(": {why}");
             }
         }
-        self.emit_task(&kind, id, &says, at);
+        self.emit_task(&kind, id, &message, at);
     }
 
     /// Emits the event for a task that its worker restarted.
@@ -124,11 +124,11 @@ impl Fleet {
             return;
         };
         let place = self.worker_name(worker);
-        let mut says = format!("restarted on {place}, attempt {}", details.attempts);
+        let mut message = format!("restarted on {place}, attempt {}", details.attempts);
         if let Some(exit) = details.exit {
-            says += &format!("; the previous attempt {}", exit.describe());
+            message += &format!("; the previous attempt {}", exit.describe());
         }
-        self.emit_task("task.restarted", id, &says, at);
+        self.emit_task("task.restarted", id, &message, at);
     }
 
     /// `web.3 (task 12)`.

@@ -110,7 +110,7 @@ impl Fleet {
         let Some(task) = self.view.tasks.get(&id) else {
             return;
         };
-        let says = match task.failures {
+        let message = match task.failures {
             0 => format!("created with version {}", task.version),
             failures => format!(
                 "created with version {} after {failures} consecutive failures",
@@ -119,7 +119,7 @@ impl Fleet {
         };
         self.task_details.insert(id, TaskDetails::default());
         self.mark_dirty(Key::Task(id));
-        self.emit_task("task.created", id, &says, at);
+        self.emit_task("task.created", id, &message, at);
     }
 
     /// Applies assignments: each only if the worker is ready, has the same epoch, and has capacity
@@ -170,21 +170,21 @@ impl Fleet {
         needs: &BTreeMap<(ServiceId, u64), Requirements<'_>>,
         at: EntryContext,
     ) -> ClusterUsage {
-        let moment = self.moment(at);
+        let leader_context = self.leader_context(at);
         if needs.values().any(Requirements::has_volumes) {
-            return ClusterUsage::new(&self.view, &moment);
+            return ClusterUsage::new(&self.view, &leader_context);
         }
         let workers = assigns.iter().filter_map(|change| match change {
             Change::Assign { worker, .. } => Some(*worker),
             _ => None,
         });
         let workers: BTreeSet<WorkerId> = workers.collect();
-        ClusterUsage::of_workers(&self.view, &moment, workers)
+        ClusterUsage::of_workers(&self.view, &leader_context, workers)
     }
 
     /// What the log knows about leases: a ready worker may hold one, and the leader has waited for
     /// the leases of workers that are down.
-    fn moment(&self, at: EntryContext) -> LeaderContext {
+    fn leader_context(&self, at: EntryContext) -> LeaderContext {
         let workers = self.view.workers.values();
         let ready = workers.filter(|worker| worker.status == Status::Ready);
         LeaderContext {
@@ -260,11 +260,11 @@ impl Fleet {
         if state == State::Pending {
             self.emit_task_state(id, at);
         } else if !state.is_end() {
-            let says = match desired {
+            let message = match desired {
                 Desired::Remove => "stopping: slot removed",
                 _ => "stopping: replaced by another task",
             };
-            self.emit_task("task.stop_requested", id, says, at);
+            self.emit_task("task.stop_requested", id, message, at);
         }
     }
 
@@ -365,7 +365,7 @@ impl Fleet {
         let name = service.current.spec.name.clone();
         self.view.apply(change, at.time_ms);
         self.mark_dirty(Key::Service(id));
-        let (kind, says) = match rollout.phase {
+        let (kind, message) = match rollout.phase {
             Phase::Completed if before.phase != Phase::Completed => (
                 "service.rollout.completed",
                 format!("rollout of service {name} to version {version} completed"),
@@ -391,7 +391,7 @@ impl Fleet {
             ),
             _ => return,
         };
-        self.emit(kind, id, says, at);
+        self.emit(kind, id, message, at);
     }
 
     fn end_rebalance(&mut self, change: &Change, id: ServiceId, at: EntryContext) {

@@ -350,9 +350,12 @@ impl Fleet {
     }
 
     fn no_such_service<T>(&self, name: &str) -> Result<T, Refused> {
-        let says = self.suggest_service(name);
-        let says = says.unwrap_or_else(|| "list them with `service ls`".to_owned());
-        let message = format!("there is no service `{}`; {says}", name.escape_debug());
+        let suggestion = self.suggest_service(name);
+        let suggestion = suggestion.unwrap_or_else(|| "list them with `service ls`".to_owned());
+        let message = format!(
+            "there is no service `{}`; {suggestion}",
+            name.escape_debug()
+        );
         refuse(Refusal::NotFound, message)
     }
 }

@@ -66,8 +66,8 @@ impl Fleet {
         let has = |mounts: &[service::spec::Mount]| mounts.iter().any(|mount| mount.volume == name);
         let user = self.view.services.values().find(|service| {
             let mut both = std::iter::once(&service.current).chain(&service.previous);
-            both.any(|revision| {
-                revision
+            both.any(|version| {
+                version
                     .spec
                     .uses_volume(name, service.current.spec.replicas)
             })

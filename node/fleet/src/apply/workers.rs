@@ -81,7 +81,7 @@ impl Fleet {
         }
         let details = self.task_details.or_default(id);
         let message: String = seen.message.chars().take(MESSAGE_CHARS_MAX).collect();
-        let news = (
+        let has_changes = (
             task.restarting,
             details.attempts,
             details.exit,
@@ -106,7 +106,7 @@ impl Fleet {
         details.message = message;
         details.ports.clone_from(&seen.ports);
         details.container.clone_from(&seen.container);
-        if moves || news {
+        if moves || has_changes {
             self.mark_dirty(Key::Task(id));
         }
         if again && !seen.state.is_end() {
@@ -182,14 +182,14 @@ impl Fleet {
             self.emit("node.labelled", id, message, at);
         }
         if before.availability != worker.availability {
-            let (kind, says) = match worker.availability {
+            let (kind, text) = match worker.availability {
                 Availability::Drain => (
                     "node.drained",
                     "is draining: its tasks move to other workers",
                 ),
                 Availability::Active => ("node.activated", "accepts tasks again"),
             };
-            self.emit(kind, id, format!("worker {name} {says}"), at);
+            self.emit(kind, id, format!("worker {name} {text}"), at);
             if worker.availability == Availability::Active {
                 self.rebalance_on_join(name, at);
             }
@@ -236,8 +236,8 @@ impl Fleet {
         self.view.workers.remove(&id);
         self.worker_details.remove(&id);
         self.mark_dirty(Key::Worker(id));
-        let says = if force { " by force" } else { "" };
-        let message = format!("worker {name} removed{says}");
+        let suffix = if force { " by force" } else { "" };
+        let message = format!("worker {name} removed{suffix}");
         self.emit("node.removed", id, message, at);
         Ok(CommandResult::Nothing)
     }

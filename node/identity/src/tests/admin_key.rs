@@ -48,9 +48,9 @@ fn only_managers_of_the_cluster_make_admin_keys() {
             "{holder}"
         );
     }
-    let stranger = create(&other.issue("manager/7", NOW_MS), end_ms);
+    let outsider = create(&other.issue("manager/7", NOW_MS), end_ms);
     let unknown = AdminKeyRefused::Rejected(Rejection::UnknownAuthority);
-    assert_eq!(check(&stranger, &trust, NOW_MS), Err(unknown));
+    assert_eq!(check(&outsider, &trust, NOW_MS), Err(unknown));
 }
 
 #[test]

@@ -229,13 +229,13 @@ fn renewal_is_spread_and_comes_in_time() {
         old.certificate.valid_until_ms(),
     );
     let times: Vec<u64> = (0..100).map(|_| old.renewal_ms(NOW_MS, &mut rng)).collect();
-    let life = until - from;
+    let lifetime = until - from;
     assert!(
         times
             .iter()
-            .all(|at| (from + life / 2..=from + life / 5 * 4).contains(at))
+            .all(|at| (from + lifetime / 2..=from + lifetime / 5 * 4).contains(at))
     );
-    assert!(times.iter().max().unwrap() - times.iter().min().unwrap() > life / 5);
+    assert!(times.iter().max().unwrap() - times.iter().min().unwrap() > lifetime / 5);
     for now_ms in [until, until + 365 * DAY_MS, 0] {
         assert_eq!(
             old.renewal_ms(now_ms, &mut rng),
@@ -296,7 +296,7 @@ fn damage_is_no_panic() {
     let (file, certificate) = (credentials.to_pem(), credentials.certificate.der());
     let request = SigningRequest::create(&credentials.key, &[]);
     let cases = ProptestConfig::with_cases(64);
-    proptest!(cases, |(at: prop::sample::Index, bit in 0_u8..8, rubbish: Vec<u8>)| {
+    proptest!(cases, |(at: prop::sample::Index, bit in 0_u8..8, garbage: Vec<u8>)| {
         let flip = |bytes: &[u8]| {
             let mut bytes = bytes.to_vec();
             let at = at.index(bytes.len());
@@ -310,9 +310,9 @@ fn damage_is_no_panic() {
         if let Ok(read) = SigningRequest::verify(&flip(&request)) {
             prop_assert_eq!(Ok(read), SigningRequest::verify(&request));
         }
-        Credentials::from_pem(&rubbish).ok();
-        prop_assert!(SigningRequest::verify(&rubbish).is_err());
-        prop_assert!(Certificate::from_der(&rubbish).is_err());
+        Credentials::from_pem(&garbage).ok();
+        prop_assert!(SigningRequest::verify(&garbage).is_err());
+        prop_assert!(Certificate::from_der(&garbage).is_err());
     });
 }
 

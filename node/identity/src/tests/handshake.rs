@@ -282,10 +282,10 @@ async fn joining_node_finds_its_cluster_by_the_token() {
     let (accepted, connected) = meet((&manager, ANYONE), (&newcomer, expected)).await;
     assert!(accepted.is_ok() && connected.is_ok());
 
-    let mut stranger = Cluster::new(5);
+    let mut outsider = Cluster::new(5);
     for name in ["manager/1", "worker/1"] {
         // The stranger also sends the certificate of the right authority, which is public.
-        let mut credentials = stranger.issue(name, NOW_MS);
+        let mut credentials = outsider.issue(name, NOW_MS);
         credentials.trust.previous = Some(cluster.record.root.clone());
         let found = meet((&node(&credentials), ANYONE), (&newcomer, expected)).await;
         let rejection = found.1.map(|_| ()).unwrap_err();
@@ -420,10 +420,10 @@ fn rubbish_is_refused() {
     let runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = { runtime }.build().unwrap();
     let manager = node(&Cluster::new(1).issue("manager/1", NOW_MS));
-    let refuses = async |rubbish: &[u8], accepts: bool| {
-        let (one, mut stranger) = duplex(1 << 16);
-        stranger.write_all(rubbish).await.unwrap();
-        stranger.shutdown().await.unwrap();
+    let refuses = async |garbage: &[u8], accepts: bool| {
+        let (one, mut outsider) = duplex(1 << 16);
+        outsider.write_all(garbage).await.unwrap();
+        outsider.shutdown().await.unwrap();
         match accepts {
             true => manager.accept(Box::new(one), ANYONE).await.is_err(),
             false => manager
@@ -433,10 +433,10 @@ fn rubbish_is_refused() {
         }
     };
     let bytes = prop::collection::vec(any::<u8>(), 0..200);
-    proptest!(|(mut rubbish in bytes, is_tls: bool, accepts: bool)| {
+    proptest!(|(mut garbage in bytes, is_tls: bool, accepts: bool)| {
         if is_tls {
-            rubbish.splice(0..0, [0x16, 3, 1]);
+            garbage.splice(0..0, [0x16, 3, 1]);
         }
-        prop_assert!(runtime.block_on(refuses(&rubbish, accepts)));
+        prop_assert!(runtime.block_on(refuses(&garbage, accepts)));
     });
 }

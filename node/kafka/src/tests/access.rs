@@ -160,8 +160,8 @@ async fn every_request_needs_its_right() {
         "admin:group/other",
         "admin:transaction/other",
     ];
-    let stranger = Setup::new(&others, Limits::default()).await;
-    let stream = &mut stranger.login().await;
+    let outsider = Setup::new(&others, Limits::default()).await;
+    let stream = &mut outsider.login().await;
     let reads = assert_refused! { stream,
         FETCH FetchRequest FetchResponse 29, |one| one.session_id = 0;
         LIST_OFFSETS ListOffsetsRequest ListOffsetsResponse 29;

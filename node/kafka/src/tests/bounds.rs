@@ -10,7 +10,7 @@ use crate::apis::*;
 use crate::messages::cluster::*;
 use crate::messages::groups::*;
 use crate::messages::records::*;
-use crate::request::{Reply, Session, handle};
+use crate::request::{ConnectionState, Reply, handle};
 use crate::server::{Context, Limits, Server};
 use crate::wire::{Reader, Wire, Writer};
 use bytes::Bytes;
@@ -49,7 +49,7 @@ fn context(broker: &Arc<OneTopic>, env: &Env, limits: Limits) -> Context {
 async fn ask<A: Wire>(broker: &Arc<OneTopic>, key: i16, version: i16, request: &impl Wire) -> A {
     let env = real::env("n1").unwrap();
     let context = Arc::new(context(broker, &env, Limits::default()));
-    let session = Arc::new(Session::new(&context, "127.0.0.1:1"));
+    let session = Arc::new(ConnectionState::new(&context, "127.0.0.1:1"));
     let (caller, request) = (
         context.caller(&session).unwrap(),
         encode(key, version, request),

@@ -28,7 +28,7 @@ impl LeaderState {
 
     /// Starts a reconciler pass.
     pub(super) fn start_pass(&mut self, now: Instant) -> Job {
-        let moment = LeaderContext {
+        let leader_context = LeaderContext {
             now_ms: self.time_ms(now),
             clock_stable_since_ms: self.clock_stable_since_ms,
             leases: self.leases.at(now),
@@ -39,7 +39,7 @@ impl LeaderState {
         self.in_flight.planning = true;
         let reconciler = std::mem::take(&mut self.reconciler);
         let fleet = Arc::clone(&self.fleet);
-        jobs::reconcile(&self.context, self.term, reconciler, fleet, moment)
+        jobs::reconcile(&self.context, self.term, reconciler, fleet, leader_context)
     }
 
     /// Handles a completed pass: proposes its plan.

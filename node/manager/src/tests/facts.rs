@@ -115,9 +115,9 @@ async fn age_of_oldest_pending_task_grows_without_events() {
     let oldest_s = || -> f64 {
         let page = world.metrics.render();
         let mut lines = page.lines();
-        let told =
+        let reported =
             lines.find_map(|line| line.strip_prefix("seaworthy_task_pending_oldest_seconds "));
-        told.unwrap().parse().unwrap()
+        reported.unwrap().parse().unwrap()
     };
     let spec = Spec::new("web", &["web"]);
     world.command(Command::ServiceCreate { spec }).await;
@@ -218,7 +218,7 @@ async fn silent_worker_is_marked_down_once_and_returns_by_registering() {
     let two = world.join("w2").await;
     for _ in 0..12 {
         world.pass(50).await;
-        assert_eq!(world.beat(two).await, 0);
+        assert_eq!(world.send_heartbeat(two).await, 0);
     }
     assert_eq!(world.status_of(one.0), Status::Down);
     assert_eq!(world.status_of(two.0), Status::Ready);
@@ -232,10 +232,10 @@ async fn silent_worker_is_marked_down_once_and_returns_by_registering() {
         matches!(back, Reply::Registered { epoch, .. } if epoch > one.1),
         "{back:?}"
     );
-    let marks = world.replica().commands.iter().fold(0, |count, command| {
+    let down_count = world.replica().commands.iter().fold(0, |count, command| {
         count + usize::from(matches!(command, Command::WorkerStatus { .. }))
     });
-    assert_eq!(marks, 1);
+    assert_eq!(down_count, 1);
     let page = world.metrics.render();
     assert!(page.contains("seaworthy_workers_marked_down_total 1\n"));
     world.end().await;
@@ -277,7 +277,11 @@ async fn heartbeat_interval_is_a_fifth_of_a_short_timeout_and_unheard_workers_ge
 async fn leases_need_a_leadership_confirmation_that_heartbeats_share() {
     let world = TestManager::new(knobs());
     let known = world.join("w1").await;
-    assert_eq!(world.beat(known).await, 0, "no task needs a lease");
+    assert_eq!(
+        world.send_heartbeat(known).await,
+        0,
+        "no task needs a lease"
+    );
     world.command(writer()).await;
     world
         .until("an assignment", |behind| {
@@ -286,7 +290,7 @@ async fn leases_need_a_leadership_confirmation_that_heartbeats_share() {
         })
         .await;
     world.pass(30).await;
-    assert_eq!(world.beat(known).await, 400);
+    assert_eq!(world.send_heartbeat(known).await, 400);
     let before = world.replica().reads;
     world.replica().is_cut_off = true;
     let mut waiting = Vec::new();
@@ -587,7 +591,7 @@ async fn slow_plan_does_not_delay_valid_leases() {
         tasks.any(|task| task.worker == Some(worker))
     };
     world.until("the writer has a worker", given).await;
-    assert_eq!(world.beat((worker, epoch)).await, 400);
+    assert_eq!(world.send_heartbeat((worker, epoch)).await, 400);
     #[expect(
         clippy::async_yields_async,
         reason = "the test checks whether the reply waits"

@@ -155,11 +155,11 @@ impl TestManager {
 
     /// Calls the manager; the reply comes later.
     pub(super) async fn send(&self, call: Call) -> oneshot::Receiver<Result<Reply, Error>> {
-        let (tell, told) = oneshot::channel();
-        let answer = Box::new(move |reply| drop(tell.send(reply)));
+        let (sender, receiver) = oneshot::channel();
+        let answer = Box::new(move |reply| drop(sender.send(reply)));
         let sent = self.calls.send(QueuedCall { call, answer }).await;
         assert!(sent.is_ok(), "the manager runs");
-        told
+        receiver
     }
 
     /// Commits a command as an operator would.
@@ -201,7 +201,7 @@ impl TestManager {
     }
 
     /// Sends a heartbeat; returns the granted lease, milliseconds.
-    pub(super) async fn beat(&self, (worker, epoch): (WorkerId, Epoch)) -> u64 {
+    pub(super) async fn send_heartbeat(&self, (worker, epoch): (WorkerId, Epoch)) -> u64 {
         match self.ask(self.heartbeat((worker, epoch))).await.unwrap() {
             Reply::Heartbeat { lease_ms, .. } => lease_ms,
             other => panic!("{other:?}"),
@@ -271,8 +271,8 @@ async fn serve(
             Request::Propose { command, reply, .. } => {
                 let term = status.borrow().term;
                 let result = behind.propose(command.op, term);
-                let told = fleet.publish(Arc::new(behind.fleet.clone()));
-                fleet.notify(told);
+                let published = fleet.publish(Arc::new(behind.fleet.clone()));
+                fleet.notify(published);
                 status.send_modify(|status| status.applied_index.0 = behind.index);
                 reply.send(result).ok();
             }
@@ -288,10 +288,10 @@ async fn serve(
                     reply.send(answer).ok();
                     continue;
                 }
-                let (tell, told) = oneshot::channel();
-                behind.waiting.push(tell);
+                let (sender, published) = oneshot::channel();
+                behind.waiting.push(sender);
                 tasks.spawn(async move {
-                    if told.await.is_ok() {
+                    if published.await.is_ok() {
                         reply.send(answer).ok();
                     }
                 });

@@ -316,8 +316,8 @@ mod tests {
         let node = node.await.unwrap();
         let mut status = node.handle.subscribe_status();
         let leads = status.wait_for(|status| status.role == Role::Leader);
-        let patience = Duration::from_secs(20);
-        env.clock.timeout(patience, leads).await.unwrap().unwrap();
+        let timeout = Duration::from_secs(20);
+        env.clock.timeout(timeout, leads).await.unwrap().unwrap();
         let op = Op::Put(Put {
             key: "a".into(),
             value: "1".into(),

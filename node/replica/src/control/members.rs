@@ -87,12 +87,12 @@ impl Control {
         if members.is_empty() {
             return;
         }
-        let lives = members
+        let incarnations = members
             .iter()
             .map(|one| (NodeId(one.id), Incarnation(one.incarnation)));
         host.shared
             .peer_policy
-            .set_members(lives.collect(), NodeId(self.members.next_id));
+            .set_members(incarnations.collect(), NodeId(self.members.next_id));
         let own = host.shared.config.as_member();
         let listed = &host.shared.config.cluster.members;
         let book: BTreeMap<NodeId, PeerAddress> = members
@@ -387,7 +387,7 @@ impl Control {
         if host.shared.peer_policy.callers().is_empty() {
             return;
         }
-        let (shared, me, news) = (
+        let (shared, me, results) = (
             host.shared.clone(),
             host.identity.clone(),
             host.results.clone(),
@@ -395,7 +395,7 @@ impl Control {
         host.shared.tasks.spawn(async move {
             if let Some(reason) = crate::bootstrap::find_older_cluster(&shared, &me).await {
                 // The replica may have ended.
-                drop(news.send(TaskResult::OlderCluster(reason)).await);
+                drop(results.send(TaskResult::OlderCluster(reason)).await);
             }
         });
     }
@@ -478,9 +478,9 @@ impl Control {
         }
         let progress = self.progress(host);
         let named = || self.members.all.iter().filter(|one| one.name == join.name);
-        let lives =
+        let is_alive =
             |one: &Member| is_active(&progress, NodeId(one.id)) || one.id == host.identity.id.0;
-        if named().any(lives) {
+        if named().any(is_alive) {
             let message = format!(
                 "a member named '{}' is active with another data directory",
                 join.name

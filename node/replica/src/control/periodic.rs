@@ -129,8 +129,8 @@ mod tests {
         let mut status = node.subscribe_status();
         let leads = status.wait_for(|status| status.role == Role::Leader);
         let clock = real::env("n1").unwrap().clock;
-        let patience = Duration::from_secs(20);
-        clock.timeout(patience, leads).await.unwrap().unwrap();
+        let timeout = Duration::from_secs(20);
+        clock.timeout(timeout, leads).await.unwrap().unwrap();
     }
 
     async fn ask(node: &Handle, op: Op) -> Result<Outcome, Error> {

@@ -172,12 +172,12 @@ impl Control {
             return Some(error);
         }
         // A silent peer is given up after this time; the others may then need an election.
-        let patience =
+        let timeout =
             host.shared.knobs.peer_idle_timeout + host.shared.config.profile.election_max();
         let message = if self.group.replica.applied().1.0 == 0 {
             "this node has no state yet"
         } else if self.raft().role() != Role::Leader
-            && host.now().since(self.group.replica.last_leader_contact()) >= patience
+            && host.now().since(self.group.replica.last_leader_contact()) >= timeout
         {
             "this node has had no contact with a leader for some seconds, so it may miss new events"
         } else {

@@ -26,10 +26,10 @@ pub(super) struct Refusals {
 
 impl Refusals {
     /// Whether the refusals mean that this node was removed: no leader has sent a message since
-    /// `leader_contact`, nor for at least `patience`.
-    fn count(&self, leader_contact: Instant, now: Instant, patience: Duration) -> bool {
+    /// `leader_contact`, nor for at least `timeout`.
+    fn count(&self, leader_contact: Instant, now: Instant, timeout: Duration) -> bool {
         let is_newer = self.last.is_some_and(|at| at > leader_contact);
-        is_newer && now.since(leader_contact) >= patience
+        is_newer && now.since(leader_contact) >= timeout
     }
 }
 
@@ -44,10 +44,10 @@ impl Control {
 
     /// Updates the condition of this node after news about its membership.
     pub(super) fn check_membership(&mut self, host: &Host, now: Instant) {
-        let patience = host.shared.config.profile.election_max();
+        let timeout = host.shared.config.profile.election_max();
         let leader_contact = self.group.replica.last_leader_contact();
-        let is_refused = self.raft().role() != Role::Leader
-            && self.refusals.count(leader_contact, now, patience);
+        let is_refused =
+            self.raft().role() != Role::Leader && self.refusals.count(leader_contact, now, timeout);
         let is_removed = is_refused || self.is_unlisted(host);
         let condition = host.shared.status.borrow().condition.clone();
         match condition {
@@ -81,21 +81,21 @@ mod tests {
     #[test]
     fn a_refusal_counts_only_without_a_leader() {
         let at = |ms| Instant(Duration::from_millis(ms));
-        let patience = Duration::from_millis(300);
+        let timeout = Duration::from_millis(300);
         let refused = Refusals {
             last: Some(at(500)),
         };
-        assert!(refused.count(at(400), at(700), patience));
+        assert!(refused.count(at(400), at(700), timeout));
         assert!(
-            !refused.count(at(400), at(699), patience),
+            !refused.count(at(400), at(699), timeout),
             "an election takes as long"
         );
         assert!(
-            !refused.count(at(500), at(900), patience),
+            !refused.count(at(500), at(900), timeout),
             "a leader has called since"
         );
         assert!(
-            !Refusals::default().count(at(0), at(900), patience),
+            !Refusals::default().count(at(0), at(900), timeout),
             "only partitioned"
         );
     }

@@ -102,9 +102,9 @@ impl Requests {
     /// Sets the current leader; zero if unknown.
     pub(super) fn set_leader(&self, leader: NodeId) {
         self.leader.send_if_modified(|known| {
-            let is_news = *known != leader;
+            let has_changed = *known != leader;
             *known = leader;
-            is_news
+            has_changed
         });
     }
 }
@@ -434,7 +434,7 @@ impl Control {
             return respond_with_error(responder, error);
         }
         let answer = host.shared.transport.forward(leader, ask.clone(), deadline);
-        let (news, clock) = (host.results.clone(), host.shared.env.clock.clone());
+        let (results, clock) = (host.results.clone(), host.shared.env.clock.clone());
         let successor = successor(self.requests.leader.subscribe(), leader);
         let timing = host.shared.config.profile.timing();
         let grace = timing.tick * SUCCESSOR_TICKS;
@@ -462,7 +462,7 @@ impl Control {
                     };
                     // If the replica has ended, `responder` is dropped, which informs the
                     // requester.
-                    drop(news.send(TaskResult::Retry(parked)).await);
+                    drop(results.send(TaskResult::Retry(parked)).await);
                 }
                 answer => responder.respond(answer),
             }

@@ -60,7 +60,7 @@ impl Control {
                 status.leader,
                 status.applied_index,
             );
-            let news = before != (role, term, leader, applied)
+            let has_changed = before != (role, term, leader, applied)
                 || (status.commit_index, status.last_index, status.first_index)
                     != (commit, last, first)
                 || status.revision != self.revision
@@ -70,7 +70,7 @@ impl Control {
                 || members
                     .as_ref()
                     .is_some_and(|members| *members != status.members);
-            if !news {
+            if !has_changed {
                 return false;
             }
             status.cluster_id = host.identity.cluster_id;

@@ -138,8 +138,8 @@ impl DiskState {
 /// a voter its vote, before the first election timeout ends.
 fn is_slow(took: Duration, profile: Profile) -> bool {
     let timing = profile.timing();
-    let patience = timing.tick * u32::try_from(timing.election_ticks_min).unwrap_or(u32::MAX);
-    took * 2 >= patience
+    let timeout = timing.tick * u32::try_from(timing.election_ticks_min).unwrap_or(u32::MAX);
+    took * 2 >= timeout
 }
 
 impl Host {
@@ -308,11 +308,11 @@ impl Host {
 
     /// Why this node should not lead; none if it may.
     pub(crate) fn unhealthy_reason(&self, now: Instant) -> Option<&'static str> {
-        let patience = self.shared.config.profile.election_max();
+        let timeout = self.shared.config.profile.election_max();
         let running = self.writer.running_for(now);
         if self.disk.read_only {
             Some("its disk is nearly full")
-        } else if running.is_some_and(|span| span >= patience) {
+        } else if running.is_some_and(|span| span >= timeout) {
             Some("its disk has stalled")
         } else {
             None
@@ -321,8 +321,8 @@ impl Host {
 
     /// Why this node should lead no group besides the control group; none if it may.
     pub(super) fn groups_unhealthy_reason(&self, now: Instant) -> Option<&'static str> {
-        let patience = self.shared.config.profile.election_max();
-        let own = || self.groups_log.unhealthy_reason(now, patience);
+        let timeout = self.shared.config.profile.election_max();
+        let own = || self.groups_log.unhealthy_reason(now, timeout);
         self.unhealthy_reason(now).or_else(own)
     }
 

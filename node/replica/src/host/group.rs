@@ -147,8 +147,8 @@ impl<M: StateMachine> Group<M> {
                     return None;
                 }
                 tracing::warn!(reason = %error, "a snapshot could not be taken");
-                let told = format!("no snapshot can be written: {error}");
-                self.files.set_error(told, now);
+                let message = format!("no snapshot can be written: {error}");
+                self.files.set_error(message, now);
                 let is_short = matches!(
                     error,
                     snapshot::Error::LowSpace { .. } | snapshot::Error::NoSpace { .. }

@@ -31,7 +31,7 @@ const REPLACE: &str = "its replicas of all partitions stay closed, and everythin
 
 /// The location and the owner of the log.
 #[derive(Clone)]
-struct Place {
+struct LogLocation {
     dirs: Dirs,
     options: wal::Options,
     me: Identity,
@@ -66,7 +66,7 @@ enum State {
 
 pub(crate) struct GroupsLog {
     state: State,
-    place: Place,
+    place: LogLocation,
     /// Groups in the control group's log.
     earlier: Arc<BTreeMap<GroupId, GroupLog>>,
     /// Why this log must not be used again.
@@ -84,7 +84,7 @@ impl GroupsLog {
     ) -> Self {
         GroupsLog {
             state: State::Unused,
-            place: Place {
+            place: LogLocation {
                 dirs: Dirs::new(&shared.config.data_dir),
                 options: wal_options(&shared.knobs),
                 me: me.clone(),
@@ -155,16 +155,12 @@ impl GroupsLog {
     }
 
     /// Why this node should lead none of these groups; none if it may.
-    pub(super) fn unhealthy_reason(
-        &self,
-        now: Instant,
-        patience: Duration,
-    ) -> Option<&'static str> {
+    pub(super) fn unhealthy_reason(&self, now: Instant, timeout: Duration) -> Option<&'static str> {
         let writer = self.writer()?;
         let running = writer.running_for(now);
         if writer.is_full() {
             Some("the disk of its log is full")
-        } else if running.is_some_and(|span| span >= patience) {
+        } else if running.is_some_and(|span| span >= timeout) {
             Some("the disk of its log has stalled")
         } else {
             None
@@ -293,7 +289,7 @@ pub(crate) fn is_used(dirs: &Dirs) -> bool {
 }
 
 /// Moves aside a log that must not be used again. Then the next start finds that it is missing.
-fn give_up(place: &Place, reason: String) -> NotOpened {
+fn give_up(place: &LogLocation, reason: String) -> NotOpened {
     match wal::quarantine(&place.dirs.groups_log) {
         Ok(_) => NotOpened::Lost(reason),
         Err(error) => NotOpened::Failed(format!("{reason}; moving it aside: {error}")),
@@ -301,12 +297,17 @@ fn give_up(place: &Place, reason: String) -> NotOpened {
 }
 
 /// Opens the log, or creates it. Blocks on the disk.
-fn open(place: &Place, earlier: &BTreeMap<GroupId, GroupLog>) -> Result<OpenedLog, NotOpened> {
-    let Place { dirs, options, me } = place;
+fn open(
+    place: &LogLocation,
+    earlier: &BTreeMap<GroupId, GroupLog>,
+) -> Result<OpenedLog, NotOpened> {
+    let LogLocation { dirs, options, me } = place;
     let (path, incarnation) = (&dirs.groups_log, me.incarnation.to_string());
     let failed = |error: std::io::Error| NotOpened::Failed(format!("{}: {error}", path.display()));
     let unusable = |error: wal::Error| match error {
-        wal::Error::Damaged(wreck) => NotOpened::Lost(format!("it is damaged: {}", wreck.damage)),
+        wal::Error::Damaged(damaged) => {
+            NotOpened::Lost(format!("it is damaged: {}", damaged.damage))
+        }
         error => NotOpened::Failed(error.to_string()),
     };
     create_dir_durably(&dirs.groups).map_err(failed)?;
@@ -419,8 +420,8 @@ mod tests {
     use super::*;
     use base::types::{ClusterId, Incarnation, NodeId};
 
-    fn place(root: &std::path::Path, incarnation: u64) -> Place {
-        Place {
+    fn place(root: &std::path::Path, incarnation: u64) -> LogLocation {
+        LogLocation {
             dirs: Dirs::new(root),
             options: wal::Options::new(64 << 10),
             me: Identity {

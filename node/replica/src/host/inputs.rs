@@ -63,7 +63,7 @@ impl EventLoop {
             written = self.host.writer.ended() => LoopInput::Written(written),
             written = self.host.groups_log.ended() => LoopInput::GroupsWritten(written),
             applied = self.control.group.applier.ended() => LoopInput::Applied(applied),
-            Some(news) = self.results.recv() => LoopInput::Result(news),
+            Some(result) = self.results.recv() => LoopInput::Result(result),
             served = self.control.reads.ended() => LoopInput::Served(served),
             _ = self.inbox.recv_many(&mut inbound, batch_len_max) => LoopInput::Inbound(inbound),
             () = std::future::ready(()), if self.has_more => LoopInput::Continue,

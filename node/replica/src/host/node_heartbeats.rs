@@ -79,11 +79,11 @@ impl NodeHeartbeats {
         before.is_some_and(|before| before.start != contact.start)
     }
 
-    /// Nodes that have been silent for `patience`. Each silence is reported once.
-    pub(super) fn newly_silent(&mut self, now: Instant, patience: Duration) -> Vec<NodeId> {
+    /// Nodes that have been silent for `timeout`. Each silence is reported once.
+    pub(super) fn newly_silent(&mut self, now: Instant, timeout: Duration) -> Vec<NodeId> {
         let mut silent = Vec::new();
         for (node, contact) in &mut self.contacts {
-            if !contact.is_silent && now.since(contact.at) >= patience {
+            if !contact.is_silent && now.since(contact.at) >= timeout {
                 contact.is_silent = true;
                 silent.push(*node);
             }
@@ -104,18 +104,18 @@ mod tests {
     fn a_restart_and_a_silence_are_reported_once() {
         let (here, there) = (NodeId(1), NodeId(2));
         let mut heartbeats = NodeHeartbeats::new(7);
-        let patience = Duration::from_millis(300);
+        let timeout = Duration::from_millis(300);
         let mut hear = |start, ms| {
             let message = NodeHeartbeats::new(start).message(there, here);
             let restarted = heartbeats.on_message(there, &message, at(ms));
-            (restarted, heartbeats.newly_silent(at(ms + 299), patience))
+            (restarted, heartbeats.newly_silent(at(ms + 299), timeout))
         };
         assert_eq!(hear(5, 0), (false, vec![]), "the first contact");
         assert_eq!(hear(5, 100), (false, vec![]));
         assert_eq!(hear(6, 200), (true, vec![]), "a quick restart");
         assert_eq!(hear(6, 300), (false, vec![]));
-        assert_eq!(heartbeats.newly_silent(at(600), patience), [there]);
-        assert_eq!(heartbeats.newly_silent(at(900), patience), []);
+        assert_eq!(heartbeats.newly_silent(at(600), timeout), [there]);
+        assert_eq!(heartbeats.newly_silent(at(900), timeout), []);
     }
 
     #[test]

@@ -268,8 +268,8 @@ impl SnapshotFiles {
             }
             Err(reason) => {
                 tracing::warn!(%reason, "a snapshot could not be fetched");
-                let told = format!("the leader's snapshot could not be fetched: {reason}");
-                self.set_error(told, now);
+                let error_text = format!("the leader's snapshot could not be fetched: {reason}");
+                self.set_error(error_text, now);
             }
         }
         Input::SnapshotFetched { message, is_here }

@@ -77,13 +77,13 @@ mod tests {
         };
         let merged = vec![append(9, &[12, 13, 14]), append(10, &[]), append(2, &[4])];
         let mended = correct_appends(merged, &log, 300);
-        let told = mended.iter().map(|one| {
+        let summary = mended.iter().map(|one| {
             let entries: Vec<u64> = one.entries.iter().map(|entry| entry.index).collect();
             (one.index, one.log_term, entries)
         });
-        let told: Vec<_> = told.collect();
+        let summary: Vec<_> = summary.collect();
         assert_eq!(
-            told,
+            summary,
             [(11, 3, vec![12, 13]), (13, 4, vec![14]), (10, 3, vec![])]
         );
     }

@@ -689,10 +689,10 @@ impl Core {
         let tells = |message: &&Message| {
             message.get_msg_type() == MessageType::MsgAppend && message.commit == commit
         };
-        let told = messages.iter().filter(tells).map(|message| message.to);
+        let notified_peers = messages.iter().filter(tells).map(|message| message.to);
         // A member that lags may get several messages.
-        let told: BTreeSet<u64> = told.collect();
-        if told.len() + 1 >= self.raw.raft.prs().iter().len() {
+        let notified_peers: BTreeSet<u64> = notified_peers.collect();
+        if notified_peers.len() + 1 >= self.raw.raft.prs().iter().len() {
             self.commit_sent = commit;
         }
     }

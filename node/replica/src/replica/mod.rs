@@ -291,11 +291,11 @@ impl<M: StateMachine> Replica<M> {
     /// arrived recently: raft-rs resets its own flag at every quorum check. The members of a quiet
     /// group send nothing, but the host reports lost ones.
     pub fn progress(&self, now: Instant) -> BTreeMap<NodeId, Progress> {
-        let patience = self.profile.election_max() * 2;
+        let timeout = self.profile.election_max() * 2;
         let mut all = self.core.progress();
         for (id, one) in &mut all {
             let contact = self.peers.get(id);
-            let is_recent = |peer: &PeerContact| now.since(peer.at) <= patience;
+            let is_recent = |peer: &PeerContact| now.since(peer.at) <= timeout;
             one.active =
                 *id == self.id || contact.is_some_and(|peer| self.is_quiet() || is_recent(peer));
         }

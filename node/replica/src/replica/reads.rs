@@ -61,7 +61,7 @@ pub(super) struct Reads {
     /// True if a request in the background is needed.
     refresh: bool,
     /// Twice the time that the last request took, or that the last lost one was waited for.
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Reads {
@@ -75,7 +75,7 @@ impl Reads {
             waiting: BTreeMap::new(),
             fresh_as_of: None,
             refresh: false,
-            patience: Duration::ZERO,
+            timeout: Duration::ZERO,
         }
     }
 
@@ -133,7 +133,7 @@ impl Reads {
         if let Some((_, sequence)) = own
             && let Some(request) = self.requests.remove(&sequence)
         {
-            self.patience = now.since(request.started) * 2;
+            self.timeout = now.since(request.started) * 2;
             self.waiting.insert((index, sequence), request);
         }
     }
@@ -176,13 +176,13 @@ impl Reads {
         retry: Duration,
         effects: &mut Vec<Effect<M>>,
     ) {
-        let wait = self.patience.clamp(retry, retry * RETRY_FACTOR_MAX);
+        let wait = self.timeout.clamp(retry, retry * RETRY_FACTOR_MAX);
         let lost = self
             .requests
             .extract_if(.., |_, one| now.since(one.started) >= wait);
         for (_, request) in lost {
             self.queued.extend(request.reads);
-            self.patience = wait * 2;
+            self.timeout = wait * 2;
         }
         expire(&mut self.queued, now, effects);
         for request in self.waiting.values_mut() {

@@ -196,14 +196,14 @@ impl Transfers {
         self.0.clear();
     }
 
-    /// Snapshots whose transfer made progress within `patience`. None if the log exceeds its bound
+    /// Snapshots whose transfer made progress within `timeout`. None if the log exceeds its bound
     /// with `log_bytes`: then the followers must start again. That costs at least as much as the
     /// snapshot has bytes, so the log may grow to this size meanwhile. Otherwise a follower of a
     /// busy group would never catch up.
     pub(super) fn active_indexes(
         &self,
         now: Instant,
-        patience: Duration,
+        timeout: Duration,
         (log_bytes, snapshot_bytes): (u64, u64),
         knobs: &Knobs,
     ) -> Vec<Index> {
@@ -217,7 +217,7 @@ impl Transfers {
         if log_bytes > log_bytes_max.max(snapshot_bytes * factor) {
             return Vec::new();
         }
-        let moving = |one: &&Transfer| now.since(one.moved_at) < patience;
+        let moving = |one: &&Transfer| now.since(one.moved_at) < timeout;
         self.0
             .values()
             .filter(moving)
@@ -349,13 +349,13 @@ mod tests {
 
     #[test]
     fn the_log_after_a_snapshot_is_kept_while_its_transfer_makes_progress() {
-        let (knobs, patience) = (knobs(), Duration::from_secs(10));
+        let (knobs, timeout) = (knobs(), Duration::from_secs(10));
         let at = |seconds| Instant(Duration::from_secs(seconds));
         let mut transfers = Transfers::default();
         transfers.begin(NodeId(3), Index(2_000), at(0));
         transfers.idle_for(NodeId(2), Index(2_500), at(0));
         let active_indexes = |transfers: &Transfers, now| {
-            transfers.active_indexes(at(now), patience, (MIB, 0), &knobs)
+            transfers.active_indexes(at(now), timeout, (MIB, 0), &knobs)
         };
         assert_eq!(active_indexes(&transfers, 9), [Index(2_500), Index(2_000)]);
         assert_eq!(active_indexes(&transfers, 10), [], "no progress");
@@ -371,7 +371,7 @@ mod tests {
         );
         let grown = |snapshot_mib: u64| {
             let bytes = (300 * MIB, snapshot_mib * MIB);
-            transfers.active_indexes(at(25), patience, bytes, &knobs)
+            transfers.active_indexes(at(25), timeout, bytes, &knobs)
         };
         assert_eq!(grown(0), [], "too much log");
         assert_eq!(grown(400), sending, "less than the snapshot");

@@ -195,12 +195,12 @@ impl<M: StateMachine> Replica<M> {
     fn active_transfers(&self, now: Instant) -> Vec<Index> {
         let (knobs, log_bytes) = (&self.knobs, self.core.log().bytes());
         let bytes = (log_bytes, self.snapshots.newest_bytes);
-        let patience = knobs.snapshot_timeout;
+        let timeout = knobs.snapshot_timeout;
         let transfers = &self.snapshots.transfers;
-        let mut active = transfers.active_indexes(now, patience, bytes, knobs);
+        let mut active = transfers.active_indexes(now, timeout, bytes, knobs);
         // A snapshot for a follower is not being sent immediately.
         let (newest, at) = (self.snapshots.newest, self.snapshots.published_at);
-        if M::SAVES_STATE && newest.0 > 0 && now.since(at) < patience {
+        if M::SAVES_STATE && newest.0 > 0 && now.since(at) < timeout {
             active.push(newest);
         }
         active

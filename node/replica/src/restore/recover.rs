@@ -199,8 +199,8 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
     let identity = crate::datadir::read_identity_file(&dirs)?;
     let (wal, recovered) = match Wal::open(&dirs.wal, wal_options(knobs)) {
         Ok(opened) => opened,
-        Err(wal::Error::Damaged(wreck)) => {
-            return Err(format!("its log is damaged: {}", wreck.damage));
+        Err(wal::Error::Damaged(damaged)) => {
+            return Err(format!("its log is damaged: {}", damaged.damage));
         }
         Err(error) => return Err(error.to_string()),
     };

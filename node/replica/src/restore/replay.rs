@@ -43,9 +43,9 @@ pub(super) struct Replay<'a> {
 
 impl<'a> Replay<'a> {
     pub(super) fn new(store: &'a Store, level_max: u32, end: RestoreEnd) -> Result<Self, String> {
-        let words = |error: base::view::Error| error.to_string();
-        let meta = state::meta(store).map_err(words)?;
-        let applied = state::applied(store).map_err(words)?;
+        let describe_error = |error: base::view::Error| error.to_string();
+        let meta = state::meta(store).map_err(describe_error)?;
+        let applied = state::applied(store).map_err(describe_error)?;
         Ok(Replay {
             store,
             level_max,

@@ -29,17 +29,17 @@ fn options() -> wal::Options {
 
 /// A data directory of the founding member n1. `starts` counts its starts, each of which draws a
 /// new incarnation.
-struct Home {
+struct TestDir {
     dir: tempfile::TempDir,
     dirs: Dirs,
     starts: u64,
 }
 
-impl Home {
+impl TestDir {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let dirs = Dirs::new(dir.path());
-        Home {
+        TestDir {
             dir,
             dirs,
             starts: 0,
@@ -48,13 +48,13 @@ impl Home {
 
     /// A directory that bootstrapped [`CLUSTER`] in its first incarnation, and was stopped.
     fn member() -> Self {
-        let mut home = Home::new();
-        let OpenedDir::New { incarnation, lost } = home.start().unwrap() else {
+        let mut dir = TestDir::new();
+        let OpenedDir::New { incarnation, lost } = dir.start().unwrap() else {
             panic!("a new directory belongs to no member");
         };
         assert_eq!((incarnation, lost), (Incarnation(1), None));
-        home.become_member(incarnation, 1, false);
-        home
+        dir.become_member(incarnation, 1, false);
+        dir
     }
 
     fn start(&mut self) -> Result<OpenedDir, String> {
@@ -177,9 +177,9 @@ fn a_log_continues_the_leader_s_snapshot_that_it_follows() {
 
 #[test]
 fn an_interrupted_bootstrap_continues_with_the_same_incarnation() {
-    let mut home = Home::new();
+    let mut dir = TestDir::new();
     for _ in 0..3 {
-        let opened = home.start().unwrap();
+        let opened = dir.start().unwrap();
         assert!(matches!(
             opened,
             OpenedDir::New {
@@ -192,9 +192,9 @@ fn an_interrupted_bootstrap_continues_with_the_same_incarnation() {
 
 #[test]
 fn a_member_without_its_log_never_bootstraps_a_cluster() {
-    let mut home = Home::member();
-    home.remove("wal");
-    let (incarnation, lost) = home.start_without_data();
+    let mut dir = TestDir::member();
+    dir.remove("wal");
+    let (incarnation, lost) = dir.start_without_data();
     assert_eq!(incarnation, Incarnation(2), "the old one may have voted");
     assert!(
         lost.contains("the log of this member is missing")
@@ -202,72 +202,72 @@ fn a_member_without_its_log_never_bootstraps_a_cluster() {
         "{lost}"
     );
     for _ in 0..3 {
-        assert_eq!(home.start_without_data(), (incarnation, lost.clone()));
+        assert_eq!(dir.start_without_data(), (incarnation, lost.clone()));
     }
-    home.remove("wal");
-    assert_eq!(home.start_without_data(), (incarnation, lost));
+    dir.remove("wal");
+    assert_eq!(dir.start_without_data(), (incarnation, lost));
 }
 
 #[test]
 fn any_trace_of_a_member_prevents_a_bootstrap() {
     // Only its snapshots.
-    let mut home = Home::member();
-    home.remove("wal");
-    home.remove("identity.json");
-    snapshot_of(&home.dirs.snapshots, CLUSTER, 42, 1);
-    let (_, lost) = home.start_without_data();
+    let mut dir = TestDir::member();
+    dir.remove("wal");
+    dir.remove("identity.json");
+    snapshot_of(&dir.dirs.snapshots, CLUSTER, 42, 1);
+    let (_, lost) = dir.start_without_data();
     assert!(
         lost.contains("a snapshot of cluster 0000000000000007"),
         "{lost}"
     );
     // They stay: the log may be restored to them.
-    assert_eq!(snapshot::list(&home.dirs.snapshots).unwrap().len(), 1);
-    home.start_without_data();
+    assert_eq!(snapshot::list(&dir.dirs.snapshots).unwrap().len(), 1);
+    dir.start_without_data();
 
     // Only a directory with damaged data, and an identity file without a loss.
-    let mut home = Home::new();
-    fs::create_dir(home.dir.path().join("damaged-00000000000000aa")).unwrap();
+    let mut dir = TestDir::new();
+    fs::create_dir(dir.dir.path().join("damaged-00000000000000aa")).unwrap();
     let old = r#"{"format":2,"name":"n1","incarnation":"00000000000000aa","was_member":false}"#;
-    fs::write(&home.dirs.identity, old).unwrap();
-    let (_, lost) = home.start_without_data();
+    fs::write(&dir.dirs.identity, old).unwrap();
+    let (_, lost) = dir.start_without_data();
     assert!(lost.contains("damaged-00000000000000aa"), "{lost}");
 
     // Only the store.
-    let mut home = Home::new();
-    fs::create_dir_all(home.dirs.store.join("db-1")).unwrap();
-    home.start_without_data();
+    let mut dir = TestDir::new();
+    fs::create_dir_all(dir.dirs.store.join("db-1")).unwrap();
+    dir.start_without_data();
 
     // Only an identity file that cannot be read.
-    let mut home = Home::new();
-    fs::write(&home.dirs.identity, "{").unwrap();
-    let (incarnation, lost) = home.start_without_data();
+    let mut dir = TestDir::new();
+    fs::write(&dir.dirs.identity, "{").unwrap();
+    let (incarnation, lost) = dir.start_without_data();
     assert!(lost.contains("identity.json cannot be read"), "{lost}");
-    assert_eq!(home.start_without_data(), (incarnation, lost));
+    assert_eq!(dir.start_without_data(), (incarnation, lost));
 }
 
 /// The format of the log's commands and of the state changed. Old ones must not be read.
 #[test]
 fn data_directory_of_an_older_format_is_refused_unchanged() {
-    let home = Home::new();
+    let dir = TestDir::new();
     let old = r#"{"name":"n1","incarnation":"00000000000000aa","member":true,"seat":{"cluster":"0000000000000007","id":1}}"#;
-    fs::write(&home.dirs.identity, old).unwrap();
-    let error = home.refused();
+    fs::write(&dir.dirs.identity, old).unwrap();
+    let error = dir.refused();
     assert!(
-        error.starts_with(&format!("the data directory {}", home.dir.path().display()))
+        error.starts_with(&format!("the data directory {}", dir.dir.path().display()))
             && error.contains("has format 1, written by a development build")
             && error.contains("start with an empty data directory"),
         "{error}"
     );
-    assert_eq!(fs::read_to_string(&home.dirs.identity).unwrap(), old);
-    assert_eq!(fs::read_dir(home.dir.path()).unwrap().count(), 1);
+    assert_eq!(fs::read_to_string(&dir.dirs.identity).unwrap(), old);
+    assert_eq!(fs::read_dir(dir.dir.path()).unwrap().count(), 1);
 
-    fs::write(&home.dirs.identity, r#"{"format":3,"made_by":"9.0"}"#).unwrap();
-    assert!(home.refused().contains("run that version or a newer one"));
+    fs::write(&dir.dirs.identity, r#"{"format":3,"made_by":"9.0"}"#).unwrap();
+    assert!(dir.refused().contains("run that version or a newer one"));
 }
 
 #[test]
 fn log_of_an_older_format_is_refused_without_its_identity_file() {
-    let home = Home::new();
+    let dir = TestDir::new();
     let record = BootstrapRecord {
         joined: true,
         ..BootstrapRecord::default()
@@ -278,40 +278,40 @@ fn log_of_an_older_format_is_refused_without_its_identity_file() {
         incarnation: Incarnation(1),
         extra: record.encode_to_vec().into(),
     };
-    let (mut wal, _) = Wal::open(&home.dirs.wal, options()).unwrap();
+    let (mut wal, _) = Wal::open(&dir.dirs.wal, options()).unwrap();
     wal.append_and_sync(&[Record::Genesis(genesis)]).unwrap();
     drop(wal);
-    assert!(home.refused().contains("has format 1"));
-    assert!(!home.dirs.identity.exists());
+    assert!(dir.refused().contains("has format 1"));
+    assert!(!dir.dirs.identity.exists());
 }
 
 #[test]
 fn files_of_a_new_file_system_are_not_traces_of_a_member() {
-    let mut home = Home::new();
-    for part in [&home.dirs.root, &home.dirs.snapshots, &home.dirs.store] {
+    let mut dir = TestDir::new();
+    for part in [&dir.dirs.root, &dir.dirs.snapshots, &dir.dirs.store] {
         fs::create_dir_all(part.join("lost+found")).unwrap();
     }
-    let opened = home.start().unwrap();
+    let opened = dir.start().unwrap();
     assert!(matches!(opened, OpenedDir::New { lost: None, .. }));
 }
 
 #[test]
 fn files_of_others_in_the_directory_keep_their_mode() {
-    let home = Home::new();
-    let root = &home.dirs.root;
+    let dir = TestDir::new();
+    let root = &dir.dirs.root;
     let set = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     let (site, page) = (root.join("site"), root.join("site/index.html"));
     fs::create_dir_all(&site).unwrap();
-    fs::create_dir_all(&home.dirs.wal).unwrap();
+    fs::create_dir_all(&dir.dirs.wal).unwrap();
     fs::write(&page, "hello").unwrap();
-    for (path, mode) in [(&page, 0o644), (&site, 0o755), (&home.dirs.wal, 0o755)] {
+    for (path, mode) in [(&page, 0o644), (&site, 0o755), (&dir.dirs.wal, 0o755)] {
         set(path, mode);
     }
     set(root, 0o755);
     drop(lock_dir(root).unwrap());
     assert_eq!(
-        [mode(root), mode(&site), mode(&page), mode(&home.dirs.wal)],
+        [mode(root), mode(&site), mode(&page), mode(&dir.dirs.wal)],
         [0o755, 0o755, 0o644, 0o700]
     );
     // Without other files the node restricts the directory itself.
@@ -322,120 +322,120 @@ fn files_of_others_in_the_directory_keep_their_mode() {
 
 #[test]
 fn a_log_identifies_its_member_without_the_identity_file() {
-    let mut home = Home::member();
-    home.remove("identity.json");
-    let error = home.start_as("n2", false).err().unwrap();
+    let mut dir = TestDir::member();
+    dir.remove("identity.json");
+    let error = dir.start_as("n2", false).err().unwrap();
     assert!(error.contains("belongs to a node called 'n1'"), "{error}");
-    assert_eq!(home.start_as_member(), Incarnation(1));
-    home.remove("wal");
-    home.start_without_data();
+    assert_eq!(dir.start_as_member(), Incarnation(1));
+    dir.remove("wal");
+    dir.start_without_data();
 }
 
 #[test]
 fn a_bootstrap_without_its_identity_file_is_completed() {
-    let mut home = Home::member();
+    let mut dir = TestDir::member();
     // The state after a crash between the log and the identity file.
-    write_identity_file(&home.dirs, &IdentityFile::fresh("n1", Incarnation(1))).unwrap();
-    assert_eq!(home.start_as_member(), Incarnation(1));
-    assert!(home.note().was_member);
+    write_identity_file(&dir.dirs, &IdentityFile::fresh("n1", Incarnation(1))).unwrap();
+    assert_eq!(dir.start_as_member(), Incarnation(1));
+    assert!(dir.note().was_member);
     // It took part in the cluster. With an empty log it must not do so with the same incarnation.
-    home.remove("wal");
-    assert_ne!(home.start_without_data().0, Incarnation(1));
+    dir.remove("wal");
+    assert_ne!(dir.start_without_data().0, Incarnation(1));
 }
 
 #[test]
 fn a_log_that_was_moved_back_is_used_again() {
-    let mut home = Home::member();
-    let (wal, elsewhere) = (&home.dirs.wal.clone(), home.dir.path().join("elsewhere"));
+    let mut dir = TestDir::member();
+    let (wal, elsewhere) = (&dir.dirs.wal.clone(), dir.dir.path().join("elsewhere"));
     fs::rename(wal, &elsewhere).unwrap();
-    home.start_without_data();
-    home.start_without_data();
+    dir.start_without_data();
+    dir.start_without_data();
     fs::remove_dir_all(wal).unwrap();
     fs::rename(&elsewhere, wal).unwrap();
-    assert_eq!(home.start_as_member(), Incarnation(1));
-    assert_eq!(home.note().lost, None);
+    assert_eq!(dir.start_as_member(), Incarnation(1));
+    assert_eq!(dir.note().lost, None);
 }
 
 #[test]
 fn a_node_that_joined_again_is_a_member_without_its_identity_file() {
-    let mut home = Home::member();
-    home.remove("wal");
-    let (incarnation, _) = home.start_without_data();
-    let lost = home.note();
-    home.become_member(incarnation, 4, true);
-    write_identity_file(&home.dirs, &lost).unwrap();
-    assert_eq!(home.start_as_member(), incarnation);
-    let note = home.note();
+    let mut dir = TestDir::member();
+    dir.remove("wal");
+    let (incarnation, _) = dir.start_without_data();
+    let lost = dir.note();
+    dir.become_member(incarnation, 4, true);
+    write_identity_file(&dir.dirs, &lost).unwrap();
+    assert_eq!(dir.start_as_member(), incarnation);
+    let note = dir.note();
     assert_eq!((note.lost, note.member.unwrap().id), (None, NodeId(4)));
 }
 
 #[test]
 fn a_log_that_lost_acknowledged_entries_is_never_used_again() {
-    let mut home = Home::member();
+    let mut dir = TestDir::member();
     let me = Identity {
         cluster_id: CLUSTER,
         id: NodeId(1),
         incarnation: Incarnation(1),
         name: "n1".to_owned(),
     };
-    mark_log_unusable(&home.dirs, &me, "it lost entry 9").unwrap();
-    let (incarnation, lost) = home.start_without_data();
+    mark_log_unusable(&dir.dirs, &me, "it lost entry 9").unwrap();
+    let (incarnation, lost) = dir.start_without_data();
     assert_ne!(incarnation, Incarnation(1));
     assert!(lost.contains("it lost entry 9"), "{lost}");
-    assert_eq!(home.start_without_data(), (incarnation, lost));
+    assert_eq!(dir.start_without_data(), (incarnation, lost));
     // Not even if it is moved back.
-    let aside = home
+    let aside = dir
         .dir
         .path()
         .join(format!("damaged-{incarnation}"))
         .join("wal");
-    home.remove("wal");
-    fs::rename(aside, &home.dirs.wal).unwrap();
-    home.start_without_data();
+    dir.remove("wal");
+    fs::rename(aside, &dir.dirs.wal).unwrap();
+    dir.start_without_data();
 
     // If the identity file cannot be written, the log itself is moved: a member without a log does
     // not vote either.
-    let mut home = Home::member();
-    fs::create_dir(home.dirs.identity.with_extension("json.new")).unwrap();
-    mark_log_unusable(&home.dirs, &me, "it lost entry 9").unwrap();
-    assert!(!home.dirs.wal.exists());
-    home.remove("identity.json.new");
-    home.start_without_data();
+    let mut dir = TestDir::member();
+    fs::create_dir(dir.dirs.identity.with_extension("json.new")).unwrap();
+    mark_log_unusable(&dir.dirs, &me, "it lost entry 9").unwrap();
+    assert!(!dir.dirs.wal.exists());
+    dir.remove("identity.json.new");
+    dir.start_without_data();
 }
 
 #[test]
 fn a_damaged_log_is_moved_aside_with_its_snapshots() {
-    let mut home = Home::member();
-    snapshot_of(&home.dirs.snapshots, CLUSTER, 1, 1);
-    let segment = home.dirs.wal.join("00000000000000000001.wal");
+    let mut dir = TestDir::member();
+    snapshot_of(&dir.dirs.snapshots, CLUSTER, 1, 1);
+    let segment = dir.dirs.wal.join("00000000000000000001.wal");
     let mut bytes = fs::read(&segment).unwrap();
     bytes[100] ^= 1;
     fs::write(&segment, bytes).unwrap();
     // A single-node cluster keeps everything as it is, and reports the damage at each start.
     for _ in 0..2 {
-        let error = home.start_as("n1", true).err().unwrap();
+        let error = dir.start_as("n1", true).err().unwrap();
         assert!(error.contains("no other member is configured"), "{error}");
-        assert!(segment.exists() && home.note().lost.is_none());
+        assert!(segment.exists() && dir.note().lost.is_none());
     }
-    let (incarnation, lost) = home.start_without_data();
+    let (incarnation, lost) = dir.start_without_data();
     assert!(lost.contains("the log is damaged"), "{lost}");
-    let aside = home.dir.path().join(format!("damaged-{incarnation}"));
+    let aside = dir.dir.path().join(format!("damaged-{incarnation}"));
     assert!(aside.join("wal").exists() && aside.join("snapshots").exists());
-    assert_eq!(home.start_without_data(), (incarnation, lost));
+    assert_eq!(dir.start_without_data(), (incarnation, lost));
 }
 
 #[test]
 fn a_node_without_a_state_accepts_members_that_joined_later() {
-    let mut home = Home::new();
-    let Ok(OpenedDir::New { incarnation, .. }) = home.start() else {
+    let mut dir = TestDir::new();
+    let Ok(OpenedDir::New { incarnation, .. }) = dir.start() else {
         panic!("a new directory belongs to no member");
     };
-    home.become_member(incarnation, 4, true);
-    let Ok(OpenedDir::Existing(known)) = home.start() else {
+    dir.become_member(incarnation, 4, true);
+    let Ok(OpenedDir::Existing(known)) = dir.start() else {
         panic!("it has joined");
     };
     let journal = Journal::new(EventLog::default());
-    let Ok(rebuilt) = recover(&home.dirs, &Knobs::default(), *known, &journal) else {
+    let Ok(rebuilt) = recover(&dir.dirs, &Knobs::default(), *known, &journal) else {
         panic!("it has nothing to lose");
     };
     let policy = MembershipPolicy::default();
@@ -445,9 +445,9 @@ fn a_node_without_a_state_accepts_members_that_joined_later() {
         incarnation,
         name: "n1".to_owned(),
     });
-    let lives = rebuilt.members.iter();
-    let lives = lives.map(|one| (NodeId(one.id), Incarnation(one.incarnation)));
-    policy.set_members(lives.collect(), NodeId(rebuilt.next_id));
+    let incarnations = rebuilt.members.iter();
+    let incarnations = incarnations.map(|one| (NodeId(one.id), Incarnation(one.incarnation)));
+    policy.set_members(incarnations.collect(), NodeId(rebuilt.next_id));
     let hears = |from| {
         let hello = Hello {
             cluster_id: CLUSTER.0,
@@ -474,11 +474,11 @@ impl JournalSink for EventLog {
 /// Starts a founding member whose log has its snapshot mark at entry `mark` and contains the
 /// entries `first` to 62, all of term 2; returns the result of the recovery, and the events.
 fn recover_with_log(
-    home: &mut Home,
+    dir: &mut TestDir,
     mark: u64,
     first: u64,
 ) -> (Result<RecoveredData, RecoveryError>, String) {
-    let Ok(OpenedDir::Existing(mut known)) = home.start() else {
+    let Ok(OpenedDir::Existing(mut known)) = dir.start() else {
         panic!("it is a member");
     };
     let entry = |index| wal::Entry {
@@ -500,21 +500,21 @@ fn recover_with_log(
             term: Term(2),
         });
     }
-    let told = EventLog::default();
-    let journal = Journal::new(told.clone());
-    let rebuilt = recover(&home.dirs, &Knobs::default(), *known, &journal);
-    let told = format!("{:?}", told.0.lock().unwrap());
-    (rebuilt, told)
+    let logged = EventLog::default();
+    let journal = Journal::new(logged.clone());
+    let rebuilt = recover(&dir.dirs, &Knobs::default(), *known, &journal);
+    let logged = format!("{:?}", logged.0.lock().unwrap());
+    (rebuilt, logged)
 }
 
 /// Starts a founding member whose log goes back to the bootstrap; returns the index of its state,
 /// and the events.
-fn recover_from_bootstrap(home: &mut Home) -> (Index, String) {
-    let (rebuilt, told) = recover_with_log(home, 1, 2);
+fn recover_from_bootstrap(dir: &mut TestDir) -> (Index, String) {
+    let (rebuilt, logged) = recover_with_log(dir, 1, 2);
     let Ok(rebuilt) = rebuilt else {
         panic!("the state can be built");
     };
-    (rebuilt.applied, told)
+    (rebuilt.applied, logged)
 }
 
 /// Damages the records of a snapshot: the damage is only found when the file is read to its end.
@@ -529,16 +529,16 @@ fn damage_snapshot(dirs: &Dirs, index: u64) {
 
 #[test]
 fn an_older_snapshot_is_used_if_the_newest_is_damaged() {
-    let mut home = Home::member();
-    snapshot_of(&home.dirs.snapshots, CLUSTER, 30, 2);
-    snapshot_of(&home.dirs.snapshots, CLUSTER, 42, 2);
-    damage_snapshot(&home.dirs, 42);
-    let (rebuilt, told) = recover_with_log(&mut home, 42, 28);
+    let mut dir = TestDir::member();
+    snapshot_of(&dir.dirs.snapshots, CLUSTER, 30, 2);
+    snapshot_of(&dir.dirs.snapshots, CLUSTER, 42, 2);
+    damage_snapshot(&dir.dirs, 42);
+    let (rebuilt, logged) = recover_with_log(&mut dir, 42, 28);
     let Ok(RecoveredData { applied, log, .. }) = rebuilt else {
-        panic!("the older one is intact: {told}");
+        panic!("the older one is intact: {logged}");
     };
     assert_eq!((applied, log.base().0), (Index(30), Index(28)));
-    let left = snapshot::list(&home.dirs.snapshots).unwrap();
+    let left = snapshot::list(&dir.dirs.snapshots).unwrap();
     assert_eq!(
         left.len(),
         1,
@@ -546,10 +546,10 @@ fn an_older_snapshot_is_used_if_the_newest_is_damaged() {
     );
 
     // There is no older snapshot than the first one, but the log goes back to the bootstrap.
-    damage_snapshot(&home.dirs, 30);
-    let (rebuilt, told) = recover_with_log(&mut home, 30, 2);
+    damage_snapshot(&dir.dirs, 30);
+    let (rebuilt, logged) = recover_with_log(&mut dir, 30, 2);
     let Ok(RecoveredData { applied, log, .. }) = rebuilt else {
-        panic!("the log is complete: {told}");
+        panic!("the log is complete: {logged}");
     };
     assert_eq!(
         (applied, log.base()),
@@ -559,19 +559,19 @@ fn an_older_snapshot_is_used_if_the_newest_is_damaged() {
 
 #[test]
 fn the_old_store_stays_until_a_snapshot_is_verified() {
-    let mut home = Home::member();
-    snapshot_of(&home.dirs.snapshots, CLUSTER, 20, 2);
-    snapshot_of(&home.dirs.snapshots, CLUSTER, 42, 2);
-    damage_snapshot(&home.dirs, 42);
-    let old = home.dirs.store.join("db-7");
+    let mut dir = TestDir::member();
+    snapshot_of(&dir.dirs.snapshots, CLUSTER, 20, 2);
+    snapshot_of(&dir.dirs.snapshots, CLUSTER, 42, 2);
+    damage_snapshot(&dir.dirs, 42);
+    let old = dir.dirs.store.join("db-7");
     fs::create_dir_all(&old).unwrap();
-    let (rebuilt, _) = recover_with_log(&mut home, 42, 28);
+    let (rebuilt, _) = recover_with_log(&mut dir, 42, 28);
     assert!(
         matches!(rebuilt, Err(RecoveryError::Lost(_))),
         "entries are missing"
     );
     assert!(old.exists(), "it may be the last copy");
-    assert_eq!(snapshot::list(&home.dirs.snapshots).unwrap().len(), 2);
+    assert_eq!(snapshot::list(&dir.dirs.snapshots).unwrap().len(), 2);
 }
 
 /// Writes a store of [`CLUSTER`] whose last entry is `index`.
@@ -591,57 +591,57 @@ fn store_at(dirs: &Dirs, index: u64) {
 /// for a candidate without entries that it has acknowledged.
 #[test]
 fn a_store_ahead_of_the_log_proves_lost_entries() {
-    let mut home = Home::member();
-    store_at(&home.dirs, 62);
-    let (rebuilt, told) = recover_with_log(&mut home, 1, 2);
+    let mut dir = TestDir::member();
+    store_at(&dir.dirs, 62);
+    let (rebuilt, logged) = recover_with_log(&mut dir, 1, 2);
     let Ok(rebuilt) = rebuilt else {
-        panic!("the log has all entries: {told}");
+        panic!("the log has all entries: {logged}");
     };
     assert_eq!(
-        (rebuilt.applied, told.contains("StoreRebuilt")),
+        (rebuilt.applied, logged.contains("StoreRebuilt")),
         (Index(62), false)
     );
     drop(rebuilt);
-    store_at(&home.dirs, 63);
-    let (rebuilt, _) = recover_with_log(&mut home, 1, 2);
+    store_at(&dir.dirs, 63);
+    let (rebuilt, _) = recover_with_log(&mut dir, 1, 2);
     let Err(RecoveryError::Lost(reason)) = rebuilt else {
         panic!("it would vote");
     };
     assert!(reason.contains("the log ends at entry 62"), "{reason}");
-    assert!(Store::open(&home.dirs.store, &Knobs::default()).is_ok());
+    assert!(Store::open(&dir.dirs.store, &Knobs::default()).is_ok());
     // It is the only copy of the lost entries on this node, so it is kept.
-    let (incarnation, lost) = home.start_without_data();
+    let (incarnation, lost) = dir.start_without_data();
     assert_eq!(lost, reason);
-    let aside = home.dir.path().join(format!("damaged-{incarnation}"));
+    let aside = dir.dir.path().join(format!("damaged-{incarnation}"));
     assert!(aside.join("wal").exists() && aside.join("store").exists());
 }
 
 #[test]
 fn a_new_member_does_not_compare_its_log_with_an_old_store() {
-    let mut home = Home::member();
-    store_at(&home.dirs, 63);
-    home.remove("wal");
-    let (incarnation, _) = home.start_without_data();
-    home.become_member(incarnation, 4, true);
-    let Ok(OpenedDir::Existing(known)) = home.start() else {
+    let mut dir = TestDir::member();
+    store_at(&dir.dirs, 63);
+    dir.remove("wal");
+    let (incarnation, _) = dir.start_without_data();
+    dir.become_member(incarnation, 4, true);
+    let Ok(OpenedDir::Existing(known)) = dir.start() else {
         panic!("it has joined");
     };
     let journal = Journal::new(EventLog::default());
-    let rebuilt = recover(&home.dirs, &Knobs::default(), *known, &journal);
+    let rebuilt = recover(&dir.dirs, &Knobs::default(), *known, &journal);
     assert!(rebuilt.is_ok_and(|rebuilt| rebuilt.applied == Index(0)));
 }
 
 #[test]
 fn a_snapshot_of_a_newer_version_stops_the_start_and_changes_nothing() {
-    let mut home = Home::member();
-    snapshot_of(&home.dirs.snapshots, CLUSTER, 42, 2);
-    let path = home.dirs.snapshots.join(snapshot::file_name(42, 2));
+    let mut dir = TestDir::member();
+    snapshot_of(&dir.dirs.snapshots, CLUSTER, 42, 2);
+    let path = dir.dirs.snapshots.join(snapshot::file_name(42, 2));
     let mut bytes = fs::read(&path).unwrap();
     bytes[7] = 2;
     fs::write(&path, bytes).unwrap();
-    let old = home.dirs.store.join("db-7");
+    let old = dir.dirs.store.join("db-7");
     fs::create_dir_all(&old).unwrap();
-    let (rebuilt, _) = recover_with_log(&mut home, 1, 2);
+    let (rebuilt, _) = recover_with_log(&mut dir, 1, 2);
     let Err(RecoveryError::Failed(reason)) = rebuilt else {
         panic!("it would continue without the newest state");
     };
@@ -651,30 +651,30 @@ fn a_snapshot_of_a_newer_version_stops_the_start_and_changes_nothing() {
 
 #[test]
 fn a_snapshot_of_another_cluster_is_reported_and_not_loaded() {
-    let mut home = Home::member();
-    snapshot_of(&home.dirs.snapshots, ClusterId(8), 42, 2);
-    let (applied, told) = recover_from_bootstrap(&mut home);
+    let mut dir = TestDir::member();
+    snapshot_of(&dir.dirs.snapshots, ClusterId(8), 42, 2);
+    let (applied, logged) = recover_from_bootstrap(&mut dir);
     assert_eq!(applied, BOOTSTRAP_POSITION.0);
     assert!(
-        told.contains("belongs to cluster 0000000000000008"),
-        "{told}"
+        logged.contains("belongs to cluster 0000000000000008"),
+        "{logged}"
     );
     let name = format!("{}.unrelated", snapshot::file_name(42, 2));
-    assert!(home.dirs.snapshots.join(name).exists());
-    assert_eq!(snapshot::list(&home.dirs.snapshots).unwrap().len(), 0);
+    assert!(dir.dirs.snapshots.join(name).exists());
+    assert_eq!(snapshot::list(&dir.dirs.snapshots).unwrap().len(), 0);
 }
 
 #[test]
 fn a_snapshot_that_contradicts_the_log_is_not_loaded() {
-    let mut home = Home::member();
-    snapshot_of(&home.dirs.snapshots, CLUSTER, 30, 2);
-    snapshot_of(&home.dirs.snapshots, CLUSTER, 42, 3);
-    snapshot_of(&home.dirs.snapshots, CLUSTER, 99, 3);
-    let (applied, told) = recover_from_bootstrap(&mut home);
-    assert_eq!(applied, Index(30), "{told}");
+    let mut dir = TestDir::member();
+    snapshot_of(&dir.dirs.snapshots, CLUSTER, 30, 2);
+    snapshot_of(&dir.dirs.snapshots, CLUSTER, 42, 3);
+    snapshot_of(&dir.dirs.snapshots, CLUSTER, 99, 3);
+    let (applied, logged) = recover_from_bootstrap(&mut dir);
+    assert_eq!(applied, Index(30), "{logged}");
     assert!(
-        told.contains("entry 42 in the log is not of term 3"),
-        "{told}"
+        logged.contains("entry 42 in the log is not of term 3"),
+        "{logged}"
     );
-    assert_eq!(snapshot::list(&home.dirs.snapshots).unwrap().len(), 3);
+    assert_eq!(snapshot::list(&dir.dirs.snapshots).unwrap().len(), 3);
 }

@@ -17,7 +17,7 @@ use stream_log::records::{ProducerStamp, Record, encode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Longer than any step here takes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Listens on a port that the system gives to no outgoing connection, and that no other test of
 /// this process gets: a manager that was stopped must find it free again.
@@ -63,7 +63,7 @@ impl Node {
     pub(crate) async fn wait_until_running(&self) {
         let mut status = self.running.handle.subscribe_status();
         let runs = status.wait_for(|status| status.condition == Condition::Running);
-        let runs = self.env.clock.timeout(PATIENCE, runs).await;
+        let runs = self.env.clock.timeout(WAIT_TIMEOUT, runs).await;
         runs.expect("the manager runs in time").unwrap();
     }
 
@@ -72,7 +72,7 @@ impl Node {
         self.wait_until_running().await;
         let mut fleets = self.running.handle.subscribe_fleet();
         let registered = fleets.wait_for(|fleet| fleet.streams.brokers.len() == count);
-        let registered = self.env.clock.timeout(PATIENCE, registered).await;
+        let registered = self.env.clock.timeout(WAIT_TIMEOUT, registered).await;
         registered.expect("the brokers register in time").unwrap();
     }
 

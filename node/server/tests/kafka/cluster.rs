@@ -660,7 +660,7 @@ async fn the_scrubber_finds_and_repairs_damage_on_a_follower() {
             clock.sleep(Duration::from_millis(50)).await;
         }
     };
-    let repaired = clock.timeout(PATIENCE, repairing).await;
+    let repaired = clock.timeout(WAIT_TIMEOUT, repairing).await;
     repaired.expect("the follower gets the segment again");
     cluster.stop_all().await;
 }

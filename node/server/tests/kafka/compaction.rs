@@ -72,7 +72,7 @@ fn offsets(mut batches: Bytes) -> Vec<i64> {
 /// Waits until the segments in `dir` have exactly these records.
 async fn wait_for_files(dir: &Path, expected: &[i64]) {
     let mut found = Vec::new();
-    for _ in 0..PATIENCE.as_millis() / 50 {
+    for _ in 0..WAIT_TIMEOUT.as_millis() / 50 {
         let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
         let segments = files.filter(|file| file.path().extension().is_some_and(|one| one == "log"));
         let segments = segments.filter_map(|file| std::fs::read(file.path()).ok());

@@ -91,7 +91,11 @@ async fn topics_can_be_read_and_removed_while_the_disk_is_nearly_full() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    node.env.clock.timeout(PATIENCE, is_served).await.unwrap();
+    node.env
+        .clock
+        .timeout(WAIT_TIMEOUT, is_served)
+        .await
+        .unwrap();
     let request = DeleteTopicsRequest {
         topic_names: vec!["a".to_owned()],
         timeout_ms: 1_000,

@@ -144,6 +144,6 @@ async fn an_open_transaction_survives_a_restart_and_a_late_request() {
             clock.sleep(std::time::Duration::from_millis(100)).await;
         }
     };
-    clock.timeout(PATIENCE, timed_out).await.unwrap();
+    clock.timeout(WAIT_TIMEOUT, timed_out).await.unwrap();
     node.stop().await;
 }

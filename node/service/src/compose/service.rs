@@ -110,12 +110,12 @@ pub(super) fn read(name: &Key, node: &Node, defined: &Defined, report: &mut Repo
         deploy::read(&path, node, &mut reading.spec, reading.report);
     }
     // The error about `build` already asks for an image.
-    let is_told =
+    let is_reported =
         super::field(node, "build").is_some() && !reading.report.project.ignore_unsupported;
     let needs_image =
         super::field(node, "build").is_some() || super::field(node, "extends").is_some();
     let has_command = reading.entrypoint.is_some() || !reading.spec.command.is_empty();
-    if reading.spec.image.is_none() && !is_told && (needs_image || !has_command) {
+    if reading.spec.image.is_none() && !is_reported && (needs_image || !has_command) {
         let why = if needs_image {
             "`image` is required"
         } else {

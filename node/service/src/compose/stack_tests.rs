@@ -144,7 +144,7 @@ configs: {c: {content: $SHELL}}";
 
 #[test]
 fn impossible_stacks_are_refused() {
-    for (services, says) in [
+    for (services, expected) in [
         (
             "a_b: {image: a}, a-b: {image: a}",
             "would both be my-shop-a-b",
@@ -170,7 +170,7 @@ fn impossible_stacks_are_refused() {
     ] {
         let error = stack(&format!("services: {{{services}}}"), &[]).unwrap_err();
         assert!(
-            error.contains(says) && error.lines().count() == 1,
+            error.contains(expected) && error.lines().count() == 1,
             "{error}"
         );
     }

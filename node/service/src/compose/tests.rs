@@ -277,11 +277,11 @@ const WRONG: &[(&str, usize, &str)] = &[
 
 #[test]
 fn errors_and_differences_are_reported() {
-    for (rest, line, words) in WRONG {
+    for (rest, line, expected) in WRONG {
         let found = faults(&format!("services:\n  web:\n    image: a\n{rest}"));
         assert_eq!(found.len(), 1, "{rest}: {found:#?}");
         let place = format!("compose.yaml:{line}: ");
-        let right = found[0].starts_with(&place) && found[0].contains(words);
+        let right = found[0].starts_with(&place) && found[0].contains(expected);
         assert!(right, "{rest}: {found:#?}");
     }
     let several = faults("services:\n  a: {networks: [x], image: a}\n  b: {privileged: true}\n");

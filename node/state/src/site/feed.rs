@@ -42,12 +42,12 @@ pub fn feed(view: &dyn View, query: &FeedQuery) -> Result<Feed, ReadError> {
 }
 
 /// What still fits into a batch.
-struct Room {
+struct Capacity {
     records: usize,
     bytes: usize,
 }
 
-impl Room {
+impl Capacity {
     /// Counts a record; false if the batch was full before.
     fn take(&mut self, bytes: usize) -> bool {
         let fits = self.records > 0 && self.bytes > 0;
@@ -75,16 +75,16 @@ fn batch(
         revision: meta.revision,
         ..KeyBatch::default()
     };
-    let mut room = Room {
+    let mut capacity = Capacity {
         records: RECORDS_MAX,
         bytes: bytes_max.max(1),
     };
     let starts_copy = from.is_copying && from.copied_key.is_empty();
     if !starts_copy {
-        read_events(view, meta, &mut batch, &mut room)?;
+        read_events(view, meta, &mut batch, &mut capacity)?;
     }
     if from.is_copying && batch.revision == meta.revision {
-        read_keys(view, &mut batch, &mut room)?;
+        read_keys(view, &mut batch, &mut capacity)?;
     }
     let events = batch.events.iter().map(|event| event.kv.lease);
     let leases: BTreeSet<u64> = events
@@ -102,7 +102,7 @@ fn read_events(
     view: &dyn View,
     meta: &Meta,
     batch: &mut KeyBatch,
-    room: &mut Room,
+    capacity: &mut Capacity,
 ) -> Result<(), ReadError> {
     let wanted = Revision(batch.from.revision);
     if wanted.0 > meta.revision {
@@ -116,7 +116,7 @@ fn read_events(
     let (start, end) = keys::history_range(wanted.0 + 1, batch.from.held_events, u64::MAX);
     for record in view.scan(&start, &end) {
         let (key, raw) = record?;
-        if !room.take(raw.len()) {
+        if !capacity.take(raw.len()) {
             batch.revision = keys::history_position(&key).0 - 1;
             break;
         }
@@ -127,12 +127,12 @@ fn read_events(
     Ok(())
 }
 
-fn read_keys(view: &dyn View, batch: &mut KeyBatch, room: &mut Room) -> Result<(), Error> {
+fn read_keys(view: &dyn View, batch: &mut KeyBatch, capacity: &mut Capacity) -> Result<(), Error> {
     let next = [&batch.from.copied_key[..], &[0]].concat();
     let (start, end) = keys::current_range(&next, None);
     for record in view.scan(&start, &end) {
         let (_, raw) = record?;
-        if !room.take(raw.len()) {
+        if !capacity.take(raw.len()) {
             return Ok(());
         }
         let StoredKey { kv, sub, .. } = decode("current key", raw)?;

@@ -59,7 +59,7 @@ pub fn list(dir: &Path) -> Result<Vec<ListedSnapshot>, Error> {
     found.sort_unstable_by(|a, b| b.cmp(a));
     let listed = found.into_iter().map(|((index, term), path)| {
         let meta = read_meta(&path).and_then(|meta| match (meta.index.0, meta.term.0) {
-            said if said == (index, term) => Ok(meta),
+            named if named == (index, term) => Ok(meta),
             _ => Err(Error::invalid(
                 &path,
                 "the file name does not match the header",

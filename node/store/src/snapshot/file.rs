@@ -347,12 +347,14 @@ pub fn load(path: &Path, store: &Store) -> Result<Meta, Error> {
             Ok(records.try_for_each(|(key, value)| sink(key, Some(value)))?)
         })
     })?;
-    let (said, applied) = (state::meta(store)?, state::applied(store)?);
-    let fits = said.zip(applied).is_some_and(|(said, applied)| {
-        let header = format::header(meta.group, meta.time_ms, &said, &applied);
-        Meta::new(header, meta.trailer(), meta.bytes) == meta
-            && applied.state_hash == meta.state_hash
-    });
+    let (stored_meta, applied) = (state::meta(store)?, state::applied(store)?);
+    let fits = stored_meta
+        .zip(applied)
+        .is_some_and(|(stored_meta, applied)| {
+            let header = format::header(meta.group, meta.time_ms, &stored_meta, &applied);
+            Meta::new(header, meta.trailer(), meta.bytes) == meta
+                && applied.state_hash == meta.state_hash
+        });
     match fits {
         true => Ok(meta),
         false => Err(Error::invalid(path, "its header does not match its state")),

@@ -194,13 +194,13 @@ impl Receiver {
 
     /// Checks that the received file is the one offered.
     fn check(&self, meta: Meta) -> Result<Meta, Error> {
-        let said = Offer {
+        let described = Offer {
             index: meta.index,
             term: meta.term,
             bytes: meta.bytes,
             checksum: meta.checksum,
         };
-        match said == self.offer {
+        match described == self.offer {
             true => Ok(meta),
             false => Err(Error::invalid(
                 &self.path,

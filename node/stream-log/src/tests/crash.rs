@@ -11,21 +11,21 @@ struct Saved {
 }
 
 /// A log with all its batches, and what was saved last.
-struct Life {
+struct TestLog {
     log: StreamLog,
     batches: Vec<(i64, Vec<u8>)>,
     saved: Saved,
 }
 
-impl Life {
-    fn new(path: &Path) -> Life {
+impl TestLog {
+    fn new(path: &Path) -> TestLog {
         restore(path, &Image::new());
         let log = StreamLog::open(path, SMALL, 0..0).unwrap();
         let saved = Saved {
             range: 0..0,
             files: image(path),
         };
-        Life {
+        TestLog {
             log,
             batches: Vec::new(),
             saved,
@@ -116,11 +116,11 @@ fn a_power_cut_loses_nothing_that_was_synced() {
     let (path, cut) = (dir.path().join("life"), dir.path().join("cut"));
     for seed in 0..25 {
         let mut chance = TestRng(seed);
-        let mut life = Life::new(&path);
+        let mut test_log = TestLog::new(&path);
         for _ in 0..10 + chance.below(60) {
-            life.step(&path, &mut chance);
+            test_log.step(&path, &mut chance);
         }
-        let (old, new) = (&life.saved.files, image(&path));
+        let (old, new) = (&test_log.saved.files, image(&path));
         for _ in 0..4 {
             let mut files = Image::new();
             for (name, now) in &new {
@@ -138,7 +138,7 @@ fn a_power_cut_loses_nothing_that_was_synced() {
                     files.insert(name.clone(), before.clone());
                 }
             }
-            life.check(&cut, &files);
+            test_log.check(&cut, &files);
         }
     }
 }
@@ -149,14 +149,14 @@ fn a_crash_between_sync_and_save_changes_nothing() {
     let (path, cut) = (dir.path().join("life"), dir.path().join("cut"));
     for seed in 100..125 {
         let mut chance = TestRng(seed);
-        let mut life = Life::new(&path);
+        let mut test_log = TestLog::new(&path);
         for _ in 0..10 + chance.below(60) {
-            life.step(&path, &mut chance);
+            test_log.step(&path, &mut chance);
         }
         let old = image(&path);
-        life.log.sync().unwrap();
+        test_log.log.sync().unwrap();
         let new = image(&path);
-        life.check(&cut, &new);
+        test_log.check(&cut, &new);
         // The batches are durable, but only some of the new indexes.
         let mut files = old.clone();
         for (name, now) in &new {
@@ -164,6 +164,6 @@ fn a_crash_between_sync_and_save_changes_nothing() {
                 files.insert(name.clone(), now.clone());
             }
         }
-        life.check(&cut, &files);
+        test_log.check(&cut, &files);
     }
 }

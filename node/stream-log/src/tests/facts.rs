@@ -110,7 +110,7 @@ fn a_failed_sync_is_final_also_without_space() {
 #[test]
 fn a_changed_byte_is_never_served() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, hurt) = (dir.path().join("log"), dir.path().join("hurt"));
+    let (path, damaged) = (dir.path().join("log"), dir.path().join("hurt"));
     let mut log = filled(&path, 40, 50);
     log.sync().unwrap();
     let files = image(&path);
@@ -126,8 +126,8 @@ fn a_changed_byte_is_never_served() {
         let place = chance.below(bytes.len() as u64) as usize;
         bytes[place] ^= 1 << chance.below(8);
         let is_index = name.ends_with(INDEX_SUFFIX);
-        restore(&hurt, &files);
-        let opened = StreamLog::open(&hurt, SMALL, 0..120);
+        restore(&damaged, &files);
+        let opened = StreamLog::open(&damaged, SMALL, 0..120);
         let result = opened.and_then(|mut log| {
             let (mut from, mut all) = (0, Vec::<u8>::new());
             while from < log.end() {
@@ -151,15 +151,15 @@ fn a_changed_byte_is_never_served() {
 #[test]
 fn a_lost_segment_is_damage() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, hurt) = (dir.path().join("log"), dir.path().join("hurt"));
+    let (path, damaged) = (dir.path().join("log"), dir.path().join("hurt"));
     let mut log = filled(&path, 100, 50);
     log.sync().unwrap();
     let files = image(&path);
     for name in files.keys().filter(|name| name.ends_with(LOG_SUFFIX)) {
         let mut files = files.clone();
         files.remove(name);
-        restore(&hurt, &files);
-        let opened = StreamLog::open(&hurt, SMALL, 0..300);
+        restore(&damaged, &files);
+        let opened = StreamLog::open(&damaged, SMALL, 0..300);
         assert!(matches!(opened, Err(Error::Damaged { .. })), "{name}");
     }
 }

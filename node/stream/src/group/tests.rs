@@ -78,8 +78,8 @@ fn a_silent_member_loses_its_partitions_after_its_session() {
     assert_eq!(groups.heartbeat(&sender(&one, None, 1), 9_000), Ok(()));
     assert_eq!(groups.next_deadline(), Some(11_000));
     assert!(groups.tick(11_000).is_empty());
-    let beat = groups.heartbeat(&sender(&one, None, 1), 11_000);
-    assert_eq!(beat, Err(ErrorCode::RebalanceInProgress));
+    let result = groups.heartbeat(&sender(&one, None, 1), 11_000);
+    assert_eq!(result, Err(ErrorCode::RebalanceInProgress));
     let again = joined(&groups.join(join(&one, None), 5, 11_100), 5);
     assert_eq!((again.generation, again.members.len()), (2, 1));
     let gone = groups.heartbeat(&sender(&two, None, 1), 11_200);
@@ -94,8 +94,8 @@ fn members_that_do_not_join_again_in_time_are_removed() {
     // The second member sends heartbeats, but does not join again.
     for now in (3_000..62_000).step_by(3_000) {
         assert!(groups.tick(now).is_empty());
-        let beat = groups.heartbeat(&sender(&two, None, 1), now);
-        assert_eq!(beat, Err(ErrorCode::RebalanceInProgress));
+        let result = groups.heartbeat(&sender(&two, None, 1), now);
+        assert_eq!(result, Err(ErrorCode::RebalanceInProgress));
     }
     let answers = groups.tick(62_000);
     assert_eq!(joined(&answers, 6).members.len(), 2);

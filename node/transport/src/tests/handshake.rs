@@ -246,8 +246,8 @@ async fn repeated_refusals_are_logged_rarely() {
         );
     }
     one.refusal("belongs to cluster").await;
-    let told = one.record.0.lock().unwrap().len();
-    assert!((1..4).contains(&told), "{told}");
+    let logged = one.record.0.lock().unwrap().len();
+    assert!((1..4).contains(&logged), "{logged}");
 }
 
 #[tokio::test]

@@ -91,12 +91,12 @@ fn append_without_sync(path: &Path, chance: &mut TestRng) -> (Image, Image, Vec<
 #[test]
 fn any_mixture_of_unsynced_sectors_recovers() {
     let dir = temp_dir();
-    let (life, cut) = (dir.path().join("life"), dir.path().join("cut"));
+    let (original, cut) = (dir.path().join("life"), dir.path().join("cut"));
     let mut outcomes = [0_usize; 8];
     for seed in 0..40 {
         let mut chance = TestRng(seed);
-        restore(&life, &Image::new());
-        let (old, new, models) = append_without_sync(&life, &mut chance);
+        restore(&original, &Image::new());
+        let (old, new, models) = append_without_sync(&original, &mut chance);
         let places = differences(&old, &new);
         let few = places.len() <= 4;
         for round in 0..16_u64 {
@@ -118,11 +118,11 @@ fn any_mixture_of_unsynced_sectors_recovers() {
 #[test]
 fn a_crash_while_the_log_is_repaired_changes_nothing() {
     let dir = temp_dir();
-    let (life, cut) = (dir.path().join("life"), dir.path().join("cut"));
+    let (original, cut) = (dir.path().join("life"), dir.path().join("cut"));
     for seed in 100..130 {
         let mut chance = TestRng(seed);
-        restore(&life, &Image::new());
-        let (old, new, models) = append_without_sync(&life, &mut chance);
+        restore(&original, &Image::new());
+        let (old, new, models) = append_without_sync(&original, &mut chance);
         let places = differences(&old, &new);
         let before = torn(&old, &new, &places, |_| chance.below(2) == 0);
         restore(&cut, &before);
@@ -154,17 +154,17 @@ fn a_crash_while_the_log_is_repaired_changes_nothing() {
 #[test]
 fn a_crash_at_any_step_of_a_trim_loses_nothing() {
     let dir = temp_dir();
-    let (life, cut) = (dir.path().join("life"), dir.path().join("cut"));
+    let (original, cut) = (dir.path().join("life"), dir.path().join("cut"));
     for seed in 200..240 {
         let mut chance = TestRng(seed);
-        restore(&life, &Image::new());
-        let (mut wal, mut model) = history(&life, 25, &mut chance);
-        let old = image(&life);
+        restore(&original, &Image::new());
+        let (mut wal, mut model) = history(&original, 25, &mut chance);
+        let old = image(&original);
         for _ in 0..3 {
             model.release(&mut wal, &mut chance);
         }
         wal.trim().unwrap();
-        let new = image(&life);
+        let new = image(&original);
         // Step 1: records are written again, the anchor is still old, all old files exist.
         let mut early = old.clone();
         for (name, bytes) in new.iter().filter(|(name, _)| *name != "anchor") {

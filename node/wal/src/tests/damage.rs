@@ -6,7 +6,7 @@ use super::*;
 fn open_or_damage(path: &Path) -> Result<Recovered, Damage> {
     match Wal::open(path, options()) {
         Ok((_, recovered)) => Ok(recovered),
-        Err(Error::Damaged(wreck)) => Err(wreck.damage),
+        Err(Error::Damaged(damaged)) => Err(damaged.damage),
         Err(other) => panic!("{other}"),
     }
 }
@@ -34,31 +34,31 @@ fn synced_log(path: &Path) -> (Image, Vec<(String, usize)>) {
 #[test]
 fn every_flipped_byte_of_synced_data_is_damage() {
     let dir = temp_dir();
-    let (life, hurt) = (dir.path().join("life"), dir.path().join("hurt"));
-    let (good, live) = synced_log(&life);
+    let (original, damaged) = (dir.path().join("life"), dir.path().join("hurt"));
+    let (good, live) = synced_log(&original);
     assert!(live.len() > 15);
     let mut chance = TestRng(1);
-    restore(&hurt, &good);
+    restore(&damaged, &good);
     for (name, sector) in &live {
         for _ in 0..12 {
             let mut bytes = good[name].clone();
             let at = sector * SECTOR + chance.below(SECTOR as u64) as usize;
             bytes[at] ^= 1 << chance.below(8);
-            fs::write(hurt.join(name), &bytes).unwrap();
-            let found = open_or_damage(&hurt).expect_err("a flipped bit was not detected");
+            fs::write(damaged.join(name), &bytes).unwrap();
+            let found = open_or_damage(&damaged).expect_err("a flipped bit was not detected");
             assert_eq!(segment::name(found.segment), *name);
         }
-        fs::write(hurt.join(name), &good[name]).unwrap();
+        fs::write(damaged.join(name), &good[name]).unwrap();
     }
-    assert_eq!(image(&hurt), good, "a damaged log must not be changed");
+    assert_eq!(image(&damaged), good, "a damaged log must not be changed");
 }
 
 #[test]
 fn flips_anywhere_are_damage_or_change_nothing() {
     let dir = temp_dir();
-    let (life, hurt) = (dir.path().join("life"), dir.path().join("hurt"));
-    let (good, _) = synced_log(&life);
-    let (_, expected) = open(&life);
+    let (original, damaged) = (dir.path().join("life"), dir.path().join("hurt"));
+    let (good, _) = synced_log(&original);
+    let (_, expected) = open(&original);
     let mut chance = TestRng(2);
     let (mut seen, mut harmless) = (0, 0);
     for _ in 0..400 {
@@ -68,18 +68,18 @@ fn flips_anywhere_are_damage_or_change_nothing() {
         let bytes = image.get_mut(name).unwrap();
         let at = chance.below(bytes.len() as u64) as usize;
         bytes[at] ^= 1 << chance.below(8);
-        restore(&hurt, &image);
-        match open_or_damage(&hurt) {
+        restore(&damaged, &image);
+        match open_or_damage(&damaged) {
             Err(_) => seen += 1,
             Ok(recovered) => {
                 assert_eq!(recovered.groups, expected.groups, "{name} {at}");
                 harmless += 1;
                 // Harmless bad sectors stay harmless: opening removes those in the way of later
                 // batches.
-                let (mut wal, _) = open(&hurt);
+                let (mut wal, _) = open(&damaged);
                 wal.append_and_sync(&[hard_state(0, 10, 10)]).unwrap();
                 drop(wal);
-                open_or_damage(&hurt).expect("the log became damaged later");
+                open_or_damage(&damaged).expect("the log became damaged later");
             }
         }
     }
@@ -89,40 +89,40 @@ fn flips_anywhere_are_damage_or_change_nothing() {
 #[test]
 fn a_lost_write_in_front_of_synced_data_is_damage() {
     let dir = temp_dir();
-    let (life, hurt) = (dir.path().join("life"), dir.path().join("hurt"));
-    let (good, live) = synced_log(&life);
+    let (original, damaged) = (dir.path().join("life"), dir.path().join("hurt"));
+    let (good, live) = synced_log(&original);
     // The last batch has one sector and no later sector proves that it was synced: its loss is the
     // only one that cannot be detected.
     for (name, sector) in &live[..live.len() - 1] {
         let mut image = good.clone();
         let range = sector * SECTOR..(sector + 1) * SECTOR;
         image.get_mut(name).unwrap()[range].fill(0);
-        restore(&hurt, &image);
-        open_or_damage(&hurt).expect_err("a lost write was not detected");
+        restore(&damaged, &image);
+        open_or_damage(&damaged).expect_err("a lost write was not detected");
     }
 }
 
 #[test]
 fn the_loss_of_any_segment_is_damage() {
     let dir = temp_dir();
-    let (life, hurt) = (dir.path().join("life"), dir.path().join("hurt"));
-    let (good, live) = synced_log(&life);
+    let (original, damaged) = (dir.path().join("life"), dir.path().join("hurt"));
+    let (good, live) = synced_log(&original);
     let segments: std::collections::BTreeSet<&String> = live.iter().map(|(name, _)| name).collect();
     assert!(segments.len() > 2);
     for name in segments {
         let mut image = good.clone();
         image.remove(name);
-        restore(&hurt, &image);
-        open_or_damage(&hurt).expect_err("a lost segment was not detected");
+        restore(&damaged, &image);
+        open_or_damage(&damaged).expect_err("a lost segment was not detected");
         image.insert(name.clone(), vec![0; SEGMENT as usize]);
-        restore(&hurt, &image);
-        open_or_damage(&hurt).expect_err("a zeroed segment was not detected");
+        restore(&damaged, &image);
+        open_or_damage(&damaged).expect_err("a zeroed segment was not detected");
         image.insert(name.clone(), good[name][..SECTOR].to_vec());
-        restore(&hurt, &image);
+        restore(&damaged, &image);
         // Without its newest batches, a log looks as it did before they were written.
         let is_last = live.last().is_some_and(|(last, _)| last == name);
         if !is_last && good[name][SECTOR..2 * SECTOR].iter().any(|byte| *byte != 0) {
-            open_or_damage(&hurt).expect_err("a truncated segment was not detected");
+            open_or_damage(&damaged).expect_err("a truncated segment was not detected");
         }
     }
 }
@@ -130,27 +130,27 @@ fn the_loss_of_any_segment_is_damage() {
 #[test]
 fn a_lost_anchor_is_damage_and_one_bad_slot_is_not() {
     let dir = temp_dir();
-    let (life, hurt) = (dir.path().join("life"), dir.path().join("hurt"));
-    let (good, _) = synced_log(&life);
+    let (original, damaged_dir) = (dir.path().join("life"), dir.path().join("hurt"));
+    let (good, _) = synced_log(&original);
     let mut image = good.clone();
     image.remove("anchor");
-    restore(&hurt, &image);
-    let Err(Error::Damaged(wreck)) = Wal::open(&hurt, options()) else {
+    restore(&damaged_dir, &image);
+    let Err(Error::Damaged(damaged)) = Wal::open(&damaged_dir, options()) else {
         panic!("a lost anchor was not detected")
     };
-    assert_eq!(wreck.damage.segment, 0);
-    assert!(!wreck.groups_before_damage().is_empty());
-    assert!(wreck.genesis().is_some());
+    assert_eq!(damaged.damage.segment, 0);
+    assert!(!damaged.groups_before_damage().is_empty());
+    assert!(damaged.genesis().is_some());
     image.insert("anchor".to_owned(), vec![0; 2 * SECTOR]);
-    restore(&hurt, &image);
-    open_or_damage(&hurt).expect_err("a zeroed anchor was not detected");
+    restore(&damaged_dir, &image);
+    open_or_damage(&damaged_dir).expect_err("a zeroed anchor was not detected");
     for slot in 0..2 {
         let mut bytes = good["anchor"].clone();
         bytes[slot * SECTOR + 20] ^= 1;
         image.insert("anchor".to_owned(), bytes);
-        restore(&hurt, &image);
+        restore(&damaged_dir, &image);
         // The older claim may require a segment that was trimmed since, but it never hides a loss.
-        if let Ok(recovered) = open_or_damage(&hurt) {
+        if let Ok(recovered) = open_or_damage(&damaged_dir) {
             assert_eq!(recovered.verdict, RecoveryStatus::Clean);
         }
     }

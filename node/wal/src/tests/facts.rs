@@ -440,7 +440,7 @@ fn a_lack_of_descriptors_or_memory_is_retryable_like_a_full_disk() {
 
 #[test]
 fn a_tail_and_the_skipped_entries_are_the_whole_log() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     let mut skipped = Vec::new();
     let steps = [
@@ -474,7 +474,7 @@ fn a_tail_and_the_skipped_entries_are_the_whole_log() {
 
 #[test]
 fn bytes_after_the_mark_count_whole_sectors() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     for index in 1..=40 {
         wal.append_and_sync(&[entries(0, index, 1, 1, 1)]).unwrap();

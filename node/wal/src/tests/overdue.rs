@@ -39,7 +39,7 @@ fn overdue_log(path: &Path) -> (Wal, GroupLog) {
 
 #[test]
 fn a_closed_group_keeps_everything_and_does_not_hold_back_the_log() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, closed) = log_with_closed_group(dir.path());
     for index in 1..=400 {
         write_busy(&mut wal, index);
@@ -55,7 +55,7 @@ fn a_closed_group_keeps_everything_and_does_not_hold_back_the_log() {
 /// Each trim has the budget for the short entries of only one group.
 #[test]
 fn no_short_group_waits_for_ever_for_its_turn() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
     for group in 1..=4 {
         wal.append_and_sync(&[entries(group, 1, 2, 1, 700)])
@@ -77,7 +77,7 @@ fn no_short_group_waits_for_ever_for_its_turn() {
 fn overdue_entries_are_moved_with_those_that_arrive_while_they_are_read() {
     // Appended, or in place of the last one that was read.
     for (first, is_moved) in [(13, true), (12, false)] {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let (mut wal, mut expected) = overdue_log(dir.path());
         let read = wal.slow_groups(u64::MAX).read();
         wal.append_and_sync(&[entries(5, first, 2, 3, 10)]).unwrap();
@@ -93,7 +93,7 @@ fn overdue_entries_are_moved_with_those_that_arrive_while_they_are_read() {
 
 #[test]
 fn overdue_entries_stay_if_the_disk_has_no_space_for_them() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, _) = overdue_log(dir.path());
     let read = wal.slow_groups(SEGMENT).read();
     let trimmed = wal.trim_with(read).unwrap();
@@ -103,7 +103,7 @@ fn overdue_entries_stay_if_the_disk_has_no_space_for_them() {
 /// The copy is a chain of batches, one in each new segment.
 #[test]
 fn a_crash_while_overdue_entries_are_moved_loses_none() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (mut wal, closed) = overdue_log(dir.path());
     let (mut crashed, last) = (image(dir.path()), wal.stats().last_segment);
     wal.trim().unwrap();

@@ -195,7 +195,7 @@ impl Bundle<'_> {
     fn command(&self) -> Result<Vec<String>, ExecutorError> {
         let (command, args) = (&self.spec().command[..], &self.spec().container.args[..]);
         let entrypoint = self.image_config.entrypoint.as_deref().unwrap_or_default();
-        let words = match (command, args) {
+        let argv = match (command, args) {
             ([], []) => [
                 entrypoint,
                 self.image_config.cmd.as_deref().unwrap_or_default(),
@@ -204,11 +204,11 @@ impl Bundle<'_> {
             ([], _) => [entrypoint, args].concat(),
             _ => [command, args].concat(),
         };
-        match words.is_empty() {
+        match argv.is_empty() {
             true => Err(permanent_error(
                 "the image has no command: set one in the service",
             )),
-            false => Ok(words),
+            false => Ok(argv),
         }
     }
 

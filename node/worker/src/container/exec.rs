@@ -12,7 +12,7 @@ impl ContainerExecutor {
         self,
         assignment: Arc<Assignment>,
         attempt: u32,
-        words: Vec<String>,
+        argv: Vec<String>,
     ) -> Result<u64, Error> {
         let key = Key {
             task: assignment.task,
@@ -25,7 +25,7 @@ impl ContainerExecutor {
                 format!("{}exec.{key}.{}", this.mark_prefix(), exec.1),
             );
             let process = this.with_bundle(&assignment, &id, &mark, |bundle| {
-                bundle.process(&words, &mark)
+                bundle.process(&argv, &mark)
             })?;
             let file = this.process.exec_dir(exec).join("process.json");
             let path = file.display().to_string();

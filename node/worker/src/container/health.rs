@@ -14,7 +14,7 @@ impl ContainerExecutor {
         &self,
         assignment: Arc<Assignment>,
         key: Key,
-        words: &[String],
+        argv: &[String],
         span: Duration,
     ) -> bool {
         // A check that has timed out may still be ending when the next one starts.
@@ -26,11 +26,11 @@ impl ContainerExecutor {
             kill_with: self.process.check_kill_with(&assignment),
             ..self.plain(self.runtime_command(&["exec", "--process", &path, &id]))
         };
-        let (this, words) = (self.clone(), words.to_vec());
+        let (this, argv) = (self.clone(), argv.to_vec());
         let (described, its_mark) = (file.clone(), mark.clone());
         let written = on_io_thread(&self.io_thread, move || {
             let process = this.with_bundle(&assignment, &id, &its_mark, |bundle| {
-                bundle.process(&words, &its_mark)
+                bundle.process(&argv, &its_mark)
             })?;
             write(&described, &process)
         });

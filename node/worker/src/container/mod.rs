@@ -226,7 +226,7 @@ impl ContainerExecutor {
 
     /// The command line of the runtime with these arguments.
     fn runtime_command(&self, arguments: &[&str]) -> Vec<String> {
-        let mut words = vec![
+        let mut argv = vec![
             self.runtime.program.display().to_string(),
             "--root".to_owned(),
             self.state_dir().display().to_string(),
@@ -234,16 +234,16 @@ impl ContainerExecutor {
         // Without root, crun could not create cgroups. The container stays in those that the
         // worker has created for it, if any.
         if self.runtime.is_crun() && !self.runtime.is_root() {
-            words.push("--cgroup-manager=disabled".to_owned());
+            argv.push("--cgroup-manager=disabled".to_owned());
         }
-        words.extend(arguments.iter().map(|&argument| argument.to_owned()));
-        words
+        argv.extend(arguments.iter().map(|&argument| argument.to_owned()));
+        argv
     }
 
     /// A command outside of containers.
-    fn plain(&self, words: Vec<String>) -> Command {
+    fn plain(&self, argv: Vec<String>) -> Command {
         Command {
-            words,
+            argv,
             env: BTreeMap::from([("PATH".to_owned(), PATH.to_owned())]),
             ..Command::default()
         }
@@ -436,10 +436,10 @@ impl ContainerExecutor {
     /// Deletes all attempts of a task in the runtime. After a power loss its state directory still
     /// lists them.
     async fn forget_containers(&self, task: TaskId) {
-        let (notes, prefix) = (self.state_dir(), self.id_prefix());
+        let (records_dir, prefix) = (self.state_dir(), self.id_prefix());
         let attempts = self
             .io_thread
-            .run(move || attempts_in(&notes, &prefix))
+            .run(move || attempts_in(&records_dir, &prefix))
             .await;
         let all = attempts.unwrap_or_default();
         for key in all.into_iter().filter(|key| key.task == task) {
@@ -449,8 +449,8 @@ impl ContainerExecutor {
 }
 
 /// The attempts in a runtime's state directory.
-fn attempts_in(notes: &Path, prefix: &str) -> Vec<Key> {
-    let listed = fs::read_dir(notes).into_iter().flatten().flatten();
+fn attempts_in(records_dir: &Path, prefix: &str) -> Vec<Key> {
+    let listed = fs::read_dir(records_dir).into_iter().flatten().flatten();
     let names = listed.filter_map(|entry| entry.file_name().into_string().ok());
     let mut all: Vec<Key> = names
         .filter_map(|name| Key::parse(name.strip_prefix(prefix)?))
@@ -574,12 +574,12 @@ impl Executor for ContainerExecutor {
             // The other checks run outside, and connect to the address of the container.
             return self.process.check(assignment, attempt);
         };
-        let (words, span) = (command.clone(), Duration::from_millis(timeout_ms));
+        let (argv, span) = (command.clone(), Duration::from_millis(timeout_ms));
         let key = Key {
             task: assignment.task,
             attempt,
         };
-        Box::pin(async move { this.exec(assignment, key, &words, span).await })
+        Box::pin(async move { this.exec(assignment, key, &argv, span).await })
     }
 
     fn list_running(&self) -> BoxFuture<'static, Result<Vec<RunningAttempt>, String>> {
@@ -630,11 +630,11 @@ impl Executor for ContainerExecutor {
         &self,
         assignment: Arc<Assignment>,
         attempt: u32,
-        words: Vec<String>,
+        argv: Vec<String>,
     ) -> BoxFuture<'static, Result<u64, Error>> {
         match assignment.spec.image {
-            None => self.process.start_exec(assignment, attempt, words),
-            Some(_) => Box::pin(self.clone().launch_exec(assignment, attempt, words)),
+            None => self.process.start_exec(assignment, attempt, argv),
+            Some(_) => Box::pin(self.clone().launch_exec(assignment, attempt, argv)),
         }
     }
 

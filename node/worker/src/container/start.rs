@@ -15,7 +15,7 @@ use std::time::Duration;
 /// First and longest pause between two checks whether a container has started.
 const BEGIN_LOOK: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 /// Maximum length of a runtime's error message.
-const SAID_BYTES_MAX: usize = 500;
+const OUTPUT_BYTES_MAX: usize = 500;
 
 impl ContainerExecutor {
     /// The command that runs the container of an attempt in the foreground.
@@ -136,20 +136,20 @@ impl ContainerExecutor {
             .run(move || fs::read_to_string(log).ok())
             .await;
         let text = read.ok().flatten().unwrap_or_default();
-        let said = text.trim().lines().last().unwrap_or_default();
-        let said: String = said.chars().take(SAID_BYTES_MAX).collect();
+        let output = text.trim().lines().last().unwrap_or_default();
+        let output: String = output.chars().take(OUTPUT_BYTES_MAX).collect();
         let program = self.runtime.program.display();
         let code = ended
             .code
             .map_or("without an exit code".to_owned(), |code| {
                 format!("with code {code}")
             });
-        let lower = said.to_lowercase();
+        let lower = output.to_lowercase();
         let hopeless = ["not found", "no such file", "permission denied"];
         ExecutorError {
             is_permanent: hopeless.iter().any(|word| lower.contains(word)),
             message: format!(
-                "{program} exited {code} before the container started: {said}{}",
+                "{program} exited {code} before the container started: {output}{}",
                 advice(&lower)
             ),
         }
@@ -157,8 +157,8 @@ impl ContainerExecutor {
 }
 
 /// A hint for an error message of the runtime, in lower case. Empty if the message explains itself.
-pub(super) fn advice(said: &str) -> &'static str {
-    match said.contains("cgroups in hybrid mode") {
+pub(super) fn advice(output: &str) -> &'static str {
+    match output.contains("cgroups in hybrid mode") {
         true => {
             " (this machine uses cgroups v1 and v2 together, which crun does not support: boot it with only one of them, \
              or use runc with `worker start --runtime`)"

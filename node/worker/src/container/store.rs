@@ -498,8 +498,10 @@ fn fill_bundle(
 ) -> Result<(), ExecutorError> {
     make_private(tmp)?;
     let root = tmp.join(ROOTFS);
-    let told = fs::metadata(from);
-    let is_dir = told.map_err(|error| absent(image, from, &error))?.is_dir();
+    let metadata = fs::metadata(from);
+    let is_dir = metadata
+        .map_err(|error| absent(image, from, &error))?
+        .is_dir();
     let laid = match is_dir {
         true => layers::copy(from, &root, is_root, &mut budget),
         false => {

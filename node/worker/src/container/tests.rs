@@ -24,7 +24,7 @@ use std::sync::Mutex;
 use tokio::time::timeout;
 
 /// Timeout of every operation.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A runtime without isolation: it runs the command of `config.json` in the root file system, in
 /// its own session.
@@ -61,7 +61,7 @@ esac
 struct TestWorker {
     root: tempfile::TempDir,
     executor: ContainerExecutor,
-    shelf: TestRegistry,
+    registry: TestRegistry,
 }
 
 impl TestWorker {
@@ -77,15 +77,15 @@ impl TestWorker {
     }
 
     fn with(root: tempfile::TempDir, program: PathBuf) -> Self {
-        let shelf = TestRegistry::default();
-        let executor = executor(&root, program, &shelf);
-        let yard = TestWorker {
+        let registry = TestRegistry::default();
+        let executor = executor(&root, program, &registry);
+        let worker = TestWorker {
             root,
             executor,
-            shelf,
+            registry,
         };
-        yard.lease(PATIENCE);
-        yard
+        worker.lease(WAIT_TIMEOUT);
+        worker
     }
 
     /// Sets the lease to end after `span`.
@@ -98,7 +98,7 @@ impl TestWorker {
         executor(
             &self.root,
             self.executor.runtime.program.clone(),
-            &self.shelf,
+            &self.registry,
         )
     }
 
@@ -108,8 +108,8 @@ impl TestWorker {
         Arc::new(assignment(id, self.spec(&["sh", "./script"])))
     }
 
-    fn spec(&self, words: &[&str]) -> Spec {
-        let mut spec = Spec::new("web", words);
+    fn spec(&self, argv: &[&str]) -> Spec {
+        let mut spec = Spec::new("web", argv);
         spec.image = Some(format!("rootfs:{}", self.path("image").display()));
         spec
     }
@@ -129,7 +129,7 @@ impl TestWorker {
 
     async fn wait(&self, id: u64, handle: &ProcessHandle) -> Exit {
         let wait = self.executor.wait(TaskId(id), 1, handle.clone());
-        timeout(PATIENCE, wait).await.expect("it ends")
+        timeout(WAIT_TIMEOUT, wait).await.expect("it ends")
     }
 
     async fn prepare(&self, image: &str) -> Result<(), ExecutorError> {
@@ -148,7 +148,7 @@ impl TestWorker {
     }
 
     /// Waits until a task has written `text`.
-    async fn says(&self, id: u64, text: &str) {
+    async fn wait_for_output(&self, id: u64, text: &str) {
         for _ in 0..2_000 {
             if self.read(&format!("{id}/stdout.log")).contains(text) {
                 return;
@@ -172,7 +172,7 @@ impl TestWorker {
                 watcher.clock.sleep(Duration::from_millis(10)).await;
             }
         };
-        let gone = timeout(PATIENCE, gone).await;
+        let gone = timeout(WAIT_TIMEOUT, gone).await;
         gone.expect("it is killed, although it has its own session");
         watcher.remove_data(TaskId(1)).await;
         assert_eq!(fs::read_dir(watcher.state_dir()).unwrap().count(), 0);
@@ -180,12 +180,16 @@ impl TestWorker {
     }
 }
 
-fn executor(root: &tempfile::TempDir, program: PathBuf, shelf: &TestRegistry) -> ContainerExecutor {
+fn executor(
+    root: &tempfile::TempDir,
+    program: PathBuf,
+    registry: &TestRegistry,
+) -> ContainerExecutor {
     let env = real::env("test").unwrap();
     let runtime = real::container_runtime(Some(&program), "");
     let containers = ContainerConfig {
         runtime: runtime.unwrap().unwrap(),
-        images: Images::new(shelf.clone()),
+        images: Images::new(registry.clone()),
         platform: real::host().platform,
     };
     let dir = root.path().to_owned();
@@ -218,129 +222,138 @@ fn checked(task: &Assignment, script: &str, timeout_ms: u64) -> Arc<Assignment> 
 
 #[tokio::test]
 async fn a_container_runs_and_leaves_nothing_behind() {
-    let yard = TestWorker::new();
+    let worker = TestWorker::new();
     let script = "cat hello; echo mine >hello; exit 7";
-    let handle = yard.start(yard.script(1, script)).await;
-    assert_eq!(yard.wait(1, &handle).await.code, Some(7));
-    assert_eq!(yard.read("1/stdout.log"), "ahoy\n");
-    assert_eq!(yard.read("1/bundle/rootfs/hello"), "mine\n", "its own copy");
-    let image = fs::read_to_string(yard.path("image/hello"));
+    let handle = worker.start(worker.script(1, script)).await;
+    assert_eq!(worker.wait(1, &handle).await.code, Some(7));
+    assert_eq!(worker.read("1/stdout.log"), "ahoy\n");
+    assert_eq!(
+        worker.read("1/bundle/rootfs/hello"),
+        "mine\n",
+        "its own copy"
+    );
+    let image = fs::read_to_string(worker.path("image/hello"));
     assert_eq!(image.unwrap(), "ahoy\n");
-    assert_eq!(fs::read_dir(yard.executor.state_dir()).unwrap().count(), 0);
-    yard.executor.remove_data(TaskId(1)).await;
-    assert!(!yard.path("tasks/1").exists());
+    assert_eq!(
+        fs::read_dir(worker.executor.state_dir()).unwrap().count(),
+        0
+    );
+    worker.executor.remove_data(TaskId(1)).await;
+    assert!(!worker.path("tasks/1").exists());
 }
 
 #[tokio::test]
 async fn a_task_without_an_image_is_a_process() {
-    let yard = TestWorker::new();
+    let worker = TestWorker::new();
     let plain = assignment(1, Spec::new("web", &["sleep", "1000"]));
-    let handle = yard.start(Arc::new(plain)).await;
+    let handle = worker.start(Arc::new(plain)).await;
     assert_eq!(parse_handle(&handle), None);
-    assert_eq!(yard.executor.list_running().await.unwrap().len(), 1);
-    yard.executor.signal(&handle, Signal::Term);
-    assert_eq!(yard.wait(1, &handle).await.signal, Some(15));
+    assert_eq!(worker.executor.list_running().await.unwrap().len(), 1);
+    worker.executor.signal(&handle, Signal::Term);
+    assert_eq!(worker.wait(1, &handle).await.signal, Some(15));
 }
 
 #[tokio::test]
 async fn signals_reach_the_process_in_the_container() {
-    let yard = TestWorker::new();
+    let worker = TestWorker::new();
     let script = "trap 'echo told; exit 3' TERM; echo up; while :; do sleep 0.01; done";
-    let handle = yard.start(yard.script(1, script)).await;
-    yard.says(1, "up").await;
-    yard.executor.signal(&handle, Signal::Term);
-    assert_eq!(yard.wait(1, &handle).await.code, Some(3));
-    yard.says(1, "told").await;
+    let handle = worker.start(worker.script(1, script)).await;
+    worker.wait_for_output(1, "up").await;
+    worker.executor.signal(&handle, Signal::Term);
+    assert_eq!(worker.wait(1, &handle).await.code, Some(3));
+    worker.wait_for_output(1, "told").await;
     let script = "trap '' TERM; echo up; while :; do sleep 1; done";
-    let deaf = yard.start(yard.script(2, script)).await;
-    yard.says(2, "up").await;
-    yard.executor.signal(&deaf, Signal::Term);
-    let moment = yard.executor.clock.sleep(Duration::from_millis(100));
+    let deaf = worker.start(worker.script(2, script)).await;
+    worker.wait_for_output(2, "up").await;
+    worker.executor.signal(&deaf, Signal::Term);
+    let moment = worker.executor.clock.sleep(Duration::from_millis(100));
     moment.await;
-    assert_eq!(yard.executor.list_running().await.unwrap().len(), 1);
-    yard.executor.signal(&deaf, Signal::Kill);
-    let code = yard.wait(2, &deaf).await.code;
+    assert_eq!(worker.executor.list_running().await.unwrap().len(), 1);
+    worker.executor.signal(&deaf, Signal::Kill);
+    let code = worker.wait(2, &deaf).await.code;
     assert_eq!(code, Some(137), "the exit code of a killed container");
-    assert_eq!(yard.executor.list_running().await.unwrap(), []);
+    assert_eq!(worker.executor.list_running().await.unwrap(), []);
 }
 
 #[tokio::test]
 async fn running_containers_are_found_again_and_orphans_are_killed() {
-    let yard = TestWorker::new();
-    let kept = yard.start(yard.script(11, "echo up; sleep 1000")).await;
-    let orphan = yard.start(yard.script(1, "sleep 1000")).await;
-    let again = yard.again();
+    let worker = TestWorker::new();
+    let kept = worker.start(worker.script(11, "echo up; sleep 1000")).await;
+    let orphan = worker.start(worker.script(1, "sleep 1000")).await;
+    let again = worker.again();
     let found = again.list_running().await.unwrap();
     let handles: Vec<_> = found.iter().map(|one| (one.task.0, &one.handle)).collect();
     assert_eq!(handles, [(1, &orphan), (11, &kept)]);
-    let ended = timeout(PATIENCE, again.end_orphan(TaskId(1), 1)).await;
+    let ended = timeout(WAIT_TIMEOUT, again.end_orphan(TaskId(1), 1)).await;
     ended.expect("an orphan can be ended");
     let left = again.list_running().await.unwrap();
     assert_eq!(left.len(), 1, "task 11 is not task 1");
-    yard.wait(1, &orphan).await;
+    worker.wait(1, &orphan).await;
     let watch = again.wait(TaskId(11), 1, kept.clone());
     again.signal(&kept, Signal::Kill);
-    timeout(PATIENCE, watch).await.expect("its end is noticed");
+    timeout(WAIT_TIMEOUT, watch)
+        .await
+        .expect("its end is noticed");
     assert_eq!(fs::read_dir(again.state_dir()).unwrap().count(), 0);
 }
 
 #[tokio::test]
 async fn a_container_does_not_outlive_its_runtime() {
-    let yard = TestWorker::new();
-    let handle = yard.start(yard.script(1, "echo up; sleep 1000")).await;
-    yard.says(1, "up").await;
+    let worker = TestWorker::new();
+    let handle = worker.start(worker.script(1, "echo up; sleep 1000")).await;
+    worker.wait_for_output(1, "up").await;
     let (_, process) = parse_handle(&handle).unwrap();
-    let processes = &yard.executor.processes;
+    let processes = &worker.executor.processes;
     processes.signal(process, processes::Signal::Kill).unwrap();
-    assert_eq!(yard.wait(1, &handle).await.signal, Some(9));
-    assert_eq!(yard.executor.list_running().await.unwrap(), []);
+    assert_eq!(worker.wait(1, &handle).await.signal, Some(9));
+    assert_eq!(worker.executor.list_running().await.unwrap(), []);
 }
 
 #[tokio::test]
 async fn a_single_writer_container_is_killed_when_its_worker_ends() {
-    let yard = TestWorker::new();
-    let mut writer = Arc::unwrap_or_clone(yard.script(1, "echo up; sleep 1000"));
+    let worker = TestWorker::new();
+    let mut writer = Arc::unwrap_or_clone(worker.script(1, "echo up; sleep 1000"));
     Arc::make_mut(&mut writer.spec).volumes.push(data());
-    yard.start(Arc::new(writer)).await;
-    yard.says(1, "up").await;
-    yard.dies_and_takes_all_with_it().await;
+    worker.start(Arc::new(writer)).await;
+    worker.wait_for_output(1, "up").await;
+    worker.dies_and_takes_all_with_it().await;
 }
 
 #[tokio::test]
 async fn a_single_writer_container_is_killed_when_its_lease_ends() {
-    let yard = TestWorker::new();
-    let mut writer = Arc::unwrap_or_clone(yard.script(1, "trap '' TERM; echo up; sleep 1000"));
+    let worker = TestWorker::new();
+    let mut writer = Arc::unwrap_or_clone(worker.script(1, "trap '' TERM; echo up; sleep 1000"));
     Arc::make_mut(&mut writer.spec).volumes.push(data());
-    yard.lease(Duration::from_secs(2));
-    let handle = yard.start(Arc::new(writer)).await;
-    yard.says(1, "up").await;
-    yard.wait(1, &handle).await;
-    assert_eq!(yard.executor.list_running().await.unwrap(), []);
+    worker.lease(Duration::from_secs(2));
+    let handle = worker.start(Arc::new(writer)).await;
+    worker.wait_for_output(1, "up").await;
+    worker.wait(1, &handle).await;
+    assert_eq!(worker.executor.list_running().await.unwrap(), []);
 }
 
 #[tokio::test]
 async fn health_checks_run_in_the_container() {
-    let yard = TestWorker::new();
-    let task = yard.script(1, "echo up; sleep 1000");
-    let check = |script: &str, ms: u64| yard.executor.check(checked(&task, script, ms), 1);
-    let handle = yard.start(Arc::clone(&task)).await;
+    let worker = TestWorker::new();
+    let task = worker.script(1, "echo up; sleep 1000");
+    let check = |script: &str, ms: u64| worker.executor.check(checked(&task, script, ms), 1);
+    let handle = worker.start(Arc::clone(&task)).await;
     assert!(check("exit 0", 5_000).await);
     assert!(!check("exit 1", 5_000).await);
-    let slow = timeout(PATIENCE, check("sleep 1000", 200)).await;
+    let slow = timeout(WAIT_TIMEOUT, check("sleep 1000", 200)).await;
     assert!(!slow.unwrap());
     let both = async { tokio::join!(check("sleep 1000", 200), check("sleep 0.5", 5_000)) };
-    let both = timeout(PATIENCE, both).await.unwrap();
+    let both = timeout(WAIT_TIMEOUT, both).await.unwrap();
     assert_eq!(both, (false, true), "each check ends on its own");
     let (task, attempt) = (TaskId(1), 1);
-    let mark = yard.executor.check_mark(Key { task, attempt });
-    let left = yard.executor.processes.marked(&mark).await;
+    let mark = worker.executor.check_mark(Key { task, attempt });
+    let left = worker.executor.processes.marked(&mark).await;
     assert_eq!(
         left.unwrap(),
         [],
         "a check that timed out leaves no process"
     );
-    yard.executor.signal(&handle, Signal::Kill);
-    yard.wait(1, &handle).await;
+    worker.executor.signal(&handle, Signal::Kill);
+    worker.wait(1, &handle).await;
 }
 
 #[test]
@@ -352,27 +365,30 @@ fn unclear_errors_of_the_runtime_get_a_hint() {
 
 #[tokio::test]
 async fn failed_starts_have_an_explanation() {
-    let yard = TestWorker::new();
+    let worker = TestWorker::new();
     let refused = |task: Arc<Assignment>| {
-        let executor = yard.executor.clone();
+        let executor = worker.executor.clone();
         async move { executor.start(task, 1, Vec::new()).await.unwrap_err() }
     };
-    let missing = assignment(1, yard.spec(&["no-such-program"]));
+    let missing = assignment(1, worker.spec(&["no-such-program"]));
     let refusal = refused(Arc::new(missing)).await;
-    let says = |word: &str| refusal.message.contains(word);
+    let contains = |word: &str| refusal.message.contains(word);
     assert!(
-        refusal.is_permanent && says("no-such-program"),
+        refusal.is_permanent && contains("no-such-program"),
         "{refusal:?}"
     );
-    assert_eq!(yard.executor.list_running().await.unwrap(), []);
-    let refusal = refused(Arc::new(assignment(2, yard.spec(&[])))).await;
-    let says = |word: &str| refusal.message.contains(word);
-    assert!(refusal.is_permanent && says("no command"), "{refusal:?}");
-    fs::remove_file(&yard.executor.runtime.program).unwrap();
-    let refusal = refused(yard.script(3, "exit")).await;
-    let says = |word: &str| refusal.message.contains(word);
+    assert_eq!(worker.executor.list_running().await.unwrap(), []);
+    let refusal = refused(Arc::new(assignment(2, worker.spec(&[])))).await;
+    let contains = |word: &str| refusal.message.contains(word);
     assert!(
-        !refusal.is_permanent && says("still installed"),
+        refusal.is_permanent && contains("no command"),
+        "{refusal:?}"
+    );
+    fs::remove_file(&worker.executor.runtime.program).unwrap();
+    let refusal = refused(worker.script(3, "exit")).await;
+    let contains = |word: &str| refusal.message.contains(word);
+    assert!(
+        !refusal.is_permanent && contains("still installed"),
         "{refusal:?}"
     );
     for (image, word) in [
@@ -382,7 +398,7 @@ async fn failed_starts_have_an_explanation() {
         ("no/such:1", "there is no no/such:1"),
         ("bad image", "is not an image"),
     ] {
-        let refusal = yard.prepare(image).await.unwrap_err();
+        let refusal = worker.prepare(image).await.unwrap_err();
         assert!(
             refusal.is_permanent && refusal.message.contains(word),
             "{refusal:?}"
@@ -392,63 +408,69 @@ async fn failed_starts_have_an_explanation() {
 
 #[tokio::test]
 async fn an_image_is_pulled_once_verified_and_cached() {
-    let yard = TestWorker::new();
-    let shelf = || yard.shelf.0.lock().unwrap();
+    let worker = TestWorker::new();
+    let registry = || worker.registry.0.lock().unwrap();
     let image_config = json!({ "Cmd": ["serve"], "Env": null });
-    let first = yard
-        .shelf
+    let first = worker
+        .registry
         .put("h/web:1", &image_config, ("bin/serve", "one"));
-    yard.prepare("h/web:1").await.unwrap();
-    assert_eq!(yard.read("9/bundle/rootfs/bin/serve"), "one");
-    let asked = shelf().asked;
-    yard.prepare("h/web:1").await.unwrap();
-    assert_eq!(shelf().asked, asked, "nothing is pulled twice");
+    worker.prepare("h/web:1").await.unwrap();
+    assert_eq!(worker.read("9/bundle/rootfs/bin/serve"), "one");
+    let asked = registry().asked;
+    worker.prepare("h/web:1").await.unwrap();
+    assert_eq!(registry().asked, asked, "nothing is pulled twice");
     // The tag moves; then the registry goes down, and the last known manifest is used.
-    yard.shelf
+    worker
+        .registry
         .put("h/web:1", &image_config, ("bin/serve", "two"));
-    yard.prepare("h/web:1").await.unwrap();
-    shelf().is_away = true;
-    yard.prepare("h/web:1").await.unwrap();
-    assert_eq!(yard.read("9/bundle/rootfs/bin/serve"), "two");
-    let refusal = yard.prepare("h/other:1").await.unwrap_err();
+    worker.prepare("h/web:1").await.unwrap();
+    registry().is_away = true;
+    worker.prepare("h/web:1").await.unwrap();
+    assert_eq!(worker.read("9/bundle/rootfs/bin/serve"), "two");
+    let refusal = worker.prepare("h/other:1").await.unwrap_err();
     assert!(!refusal.is_permanent, "{refusal:?}");
-    shelf().is_away = false;
+    registry().is_away = false;
     // With its digest the reference always means the first image, whatever the registry returns.
     let pinned = format!("h/web@{}", Digest::of(&first));
-    shelf()
+    registry()
         .manifests
         .insert(pinned.clone(), Bytes::from(first.clone()));
-    yard.prepare(&pinned).await.unwrap();
-    assert_eq!(yard.read("9/bundle/rootfs/bin/serve"), "one");
+    worker.prepare(&pinned).await.unwrap();
+    assert_eq!(worker.read("9/bundle/rootfs/bin/serve"), "one");
     let forged = format!("h/web@{}", Digest::of(b"else"));
-    shelf()
+    registry()
         .manifests
         .insert(forged.clone(), Bytes::from(first.clone()));
-    let refusal = yard.prepare(&forged).await.unwrap_err();
+    let refusal = worker.prepare(&forged).await.unwrap_err();
     assert!(refusal.message.contains("forged"), "{refusal:?}");
 }
 
 #[tokio::test]
 async fn a_slow_pull_does_not_delay_other_images() {
-    let yard = TestWorker::new();
-    yard.shelf.put("h/web:1", &json!({}), ("a", "cached"));
-    yard.shelf.put("h/new:1", &json!({}), ("a", "new"));
-    yard.shelf.put_slow("h/slow:1");
-    yard.prepare("h/web:1").await.unwrap();
-    let slow = tokio::spawn(yard.prepare_as(1, "h/slow:1"));
-    while yard.shelf.0.lock().unwrap().asked < 3 {
-        yard.executor.clock.sleep(Duration::from_millis(5)).await;
+    let worker = TestWorker::new();
+    worker.registry.put("h/web:1", &json!({}), ("a", "cached"));
+    worker.registry.put("h/new:1", &json!({}), ("a", "new"));
+    worker.registry.put_slow("h/slow:1");
+    worker.prepare("h/web:1").await.unwrap();
+    let slow = tokio::spawn(worker.prepare_as(1, "h/slow:1"));
+    while worker.registry.0.lock().unwrap().asked < 3 {
+        worker.executor.clock.sleep(Duration::from_millis(5)).await;
     }
     for (id, image, contents) in [(2, "h/web:1", "cached"), (3, "h/new:1", "new")] {
-        let prepared = timeout(PATIENCE, yard.prepare_as(id, image)).await;
+        let prepared = timeout(WAIT_TIMEOUT, worker.prepare_as(id, image)).await;
         prepared
             .expect("it does not wait for the slow pull")
             .unwrap();
-        assert_eq!(yard.read(&format!("{id}/bundle/rootfs/a")), contents);
+        assert_eq!(worker.read(&format!("{id}/bundle/rootfs/a")), contents);
     }
     assert!(!slow.is_finished());
     slow.abort();
-    let mode = |path: &str| fs::metadata(yard.path(path)).unwrap().permissions().mode();
+    let mode = |path: &str| {
+        fs::metadata(worker.path(path))
+            .unwrap()
+            .permissions()
+            .mode()
+    };
     for private in ["images", "tasks/2/bundle"] {
         let others = mode(private) & 0o077;
         assert_eq!(others, 0, "other users can access {private}");
@@ -457,58 +479,66 @@ async fn a_slow_pull_does_not_delay_other_images() {
 
 #[tokio::test]
 async fn a_task_removed_during_its_pull_leaves_nothing_behind() {
-    let yard = TestWorker::new();
-    yard.shelf.put_slow("h/slow:1");
-    let slow = tokio::spawn(yard.prepare_as(1, "h/slow:1"));
-    while yard.shelf.0.lock().unwrap().asked < 2 {
-        yard.executor.clock.sleep(Duration::from_millis(5)).await;
+    let worker = TestWorker::new();
+    worker.registry.put_slow("h/slow:1");
+    let slow = tokio::spawn(worker.prepare_as(1, "h/slow:1"));
+    while worker.registry.0.lock().unwrap().asked < 2 {
+        worker.executor.clock.sleep(Duration::from_millis(5)).await;
     }
-    yard.executor.remove_data(TaskId(1)).await;
-    let ended = timeout(PATIENCE, slow)
+    worker.executor.remove_data(TaskId(1)).await;
+    let ended = timeout(WAIT_TIMEOUT, slow)
         .await
         .expect("the pull is cancelled");
-    assert!(ended.unwrap().is_err() && !yard.path("tasks/1").exists());
+    assert!(ended.unwrap().is_err() && !worker.path("tasks/1").exists());
 }
 
 #[tokio::test]
 async fn files_written_by_a_container_cannot_block_its_worker() {
-    let yard = TestWorker::new();
-    let etc = yard.path("image/etc");
+    let worker = TestWorker::new();
+    let etc = worker.path("image/etc");
     fs::create_dir(&etc).unwrap();
     fs::write(etc.join("passwd"), "root:x:0:0:root:/srv/root:/bin/sh\n").unwrap();
-    let task = yard.script(1, "echo up; sleep 1000");
-    let handle = yard.start(Arc::clone(&task)).await;
-    yard.says(1, "up").await;
+    let task = worker.script(1, "echo up; sleep 1000");
+    let handle = worker.start(Arc::clone(&task)).await;
+    worker.wait_for_output(1, "up").await;
     // A pipe without a writer: opening it for reading blocks.
-    let passwd = yard.path("tasks/1/bundle/rootfs/etc/passwd");
+    let passwd = worker.path("tasks/1/bundle/rootfs/etc/passwd");
     fs::remove_file(&passwd).unwrap();
     let made = std::process::Command::new("mkfifo").arg(&passwd).status();
     assert!(made.unwrap().success());
-    let check = yard.executor.check(checked(&task, "exit 0", 5_000), 1);
-    assert!(timeout(PATIENCE, check).await.expect("it does not wait"));
-    yard.executor.signal(&handle, Signal::Kill);
-    yard.wait(1, &handle).await;
-    let again = yard.executor.start(task, 2, Vec::new());
-    let again = timeout(PATIENCE, again).await.expect("it does not wait");
-    let config = yard.read("1/bundle/config.json");
+    let check = worker.executor.check(checked(&task, "exit 0", 5_000), 1);
+    assert!(
+        timeout(WAIT_TIMEOUT, check)
+            .await
+            .expect("it does not wait")
+    );
+    worker.executor.signal(&handle, Signal::Kill);
+    worker.wait(1, &handle).await;
+    let again = worker.executor.start(task, 2, Vec::new());
+    let again = timeout(WAIT_TIMEOUT, again)
+        .await
+        .expect("it does not wait");
+    let config = worker.read("1/bundle/config.json");
     assert!(
         config.contains("HOME=/srv/root"),
         "the home directory of the image: {config}"
     );
-    yard.executor.signal(&again.unwrap(), Signal::Kill);
+    worker.executor.signal(&again.unwrap(), Signal::Kill);
 }
 
 #[tokio::test]
 async fn a_damaged_blob_is_refused() {
-    let yard = TestWorker::new();
-    yard.shelf.put("h/web:1", &json!({}), ("a", "contents"));
-    let whole = yard.shelf.0.lock().unwrap().blobs.clone();
+    let worker = TestWorker::new();
+    worker
+        .registry
+        .put("h/web:1", &json!({}), ("a", "contents"));
+    let whole = worker.registry.0.lock().unwrap().blobs.clone();
     type Spoil = fn(&Bytes) -> Vec<u8>;
     let spoil = |spoil: Spoil| {
         let blobs = whole
             .iter()
             .map(|(digest, bytes)| (digest.clone(), Bytes::from(spoil(bytes))));
-        yard.shelf.0.lock().unwrap().blobs = blobs.collect();
+        worker.registry.0.lock().unwrap().blobs = blobs.collect();
     };
     let kinds: [(&str, Spoil); 3] = [
         ("forged", |bytes| {
@@ -519,23 +549,23 @@ async fn a_damaged_blob_is_refused() {
     ];
     for (word, kind) in kinds {
         spoil(kind);
-        let refusal = yard.prepare("h/web:1").await.unwrap_err();
+        let refusal = worker.prepare("h/web:1").await.unwrap_err();
         assert!(refusal.message.contains(word), "{refusal:?}");
-        assert!(!yard.path("tasks/9/bundle").exists());
+        assert!(!worker.path("tasks/9/bundle").exists());
     }
     spoil(|bytes| bytes.to_vec());
-    yard.prepare("h/web:1").await.unwrap();
-    assert_eq!(yard.read("9/bundle/rootfs/a"), "contents");
+    worker.prepare("h/web:1").await.unwrap();
+    assert_eq!(worker.read("9/bundle/rootfs/a"), "contents");
 }
 
 #[tokio::test]
 async fn layouts_and_archives_are_read_from_the_local_disk() {
-    let yard = TestWorker::new();
-    let layout = yard.path("layout");
+    let worker = TestWorker::new();
+    let layout = worker.path("layout");
     fs::create_dir_all(layout.join("blobs/sha256")).unwrap();
-    let manifest = yard.shelf.put("x", &json!({}), ("a", "from a layout"));
-    yard.shelf.blob_of("m", &manifest);
-    for (digest, bytes) in &yard.shelf.0.lock().unwrap().blobs {
+    let manifest = worker.registry.put("x", &json!({}), ("a", "from a layout"));
+    worker.registry.blob_of("m", &manifest);
+    for (digest, bytes) in &worker.registry.0.lock().unwrap().blobs {
         let file = layout.join("blobs").join(digest.replace(':', "/"));
         fs::write(file, bytes).unwrap();
     }
@@ -545,42 +575,42 @@ async fn layouts_and_archives_are_read_from_the_local_disk() {
     }] });
     fs::write(layout.join("index.json"), index.to_string()).unwrap();
     let named = |name: &str| format!("oci:{}:{name}", layout.display());
-    yard.prepare(&named("1.0")).await.unwrap();
-    assert_eq!(yard.read("9/bundle/rootfs/a"), "from a layout");
-    let refusal = yard.prepare(&named("2.0")).await.unwrap_err();
+    worker.prepare(&named("1.0")).await.unwrap();
+    assert_eq!(worker.read("9/bundle/rootfs/a"), "from a layout");
+    let refusal = worker.prepare(&named("2.0")).await.unwrap_err();
     assert!(refusal.message.contains("1.0"), "{refusal:?}");
-    let file = yard.path("r.tar.gz");
+    let file = worker.path("r.tar.gz");
     let fast = flate2::Compression::fast();
     let mut writer = flate2::write::GzEncoder::new(Vec::new(), fast);
     let packed = archive(&[("a", "from an archive")]);
     std::io::Write::write_all(&mut writer, &packed).unwrap();
     fs::write(&file, writer.finish().unwrap()).unwrap();
     let image = format!("rootfs:{}", file.display());
-    yard.prepare(&image).await.unwrap();
-    assert_eq!(yard.read("9/bundle/rootfs/a"), "from an archive");
+    worker.prepare(&image).await.unwrap();
+    assert_eq!(worker.read("9/bundle/rootfs/a"), "from an archive");
     fs::write(&file, "nonsense that is no archive").unwrap();
-    let refusal = yard.prepare(&image).await.unwrap_err();
+    let refusal = worker.prepare(&image).await.unwrap_err();
     assert!(refusal.message.contains("unpacked"), "{refusal:?}");
 }
 
 #[tokio::test]
 async fn unused_images_are_deleted() {
-    let yard = TestWorker::new();
-    yard.shelf.put("h/web:1", &json!({}), ("a", "1"));
-    yard.prepare("h/web:1").await.unwrap();
-    let images = yard.path("images");
+    let worker = TestWorker::new();
+    worker.registry.put("h/web:1", &json!({}), ("a", "1"));
+    worker.prepare("h/web:1").await.unwrap();
+    let images = worker.path("images");
     let count = |part: &str| fs::read_dir(images.join(part)).unwrap().count();
     let counts = || (count("refs"), count("blobs"), count("unpacked"));
     fs::write(images.join("blobs/tmp-x"), "half").unwrap();
-    yard.executor.tidy().await;
+    worker.executor.tidy().await;
     assert_eq!(counts(), (1, 3, 1));
-    let (now, day_ms) = (yard.executor.clock.wall_ms(), 24 * 3_600 * 1_000);
+    let (now, day_ms) = (worker.executor.clock.wall_ms(), 24 * 3_600 * 1_000);
     usage::tidy(&images, now + day_ms + 1_000, &Mutex::default()).unwrap();
     assert_eq!(counts(), (1, 2, 1), "incomplete entries are deleted first");
     usage::tidy(&images, now + 8 * day_ms, &Mutex::default()).unwrap();
     assert_eq!(counts(), (0, 0, 0));
     assert_eq!(
-        yard.read("9/bundle/rootfs/a"),
+        worker.read("9/bundle/rootfs/a"),
         "1",
         "the task has its own copy"
     );

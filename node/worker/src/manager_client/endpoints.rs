@@ -28,7 +28,7 @@ impl ManagerClient {
             if self.catalog.borrow().needs_certificates && asked.since(refreshed) >= WAIT_MAX {
                 (after, refreshed) = (0, asked);
             }
-            let is_news = match self.ask_for_endpoints(polls, registered, after).await {
+            let has_changed = match self.ask_for_endpoints(polls, registered, after).await {
                 Ok(answer) => self
                     .catalog
                     .send_if_modified(|known| known.apply(after, answer)),
@@ -45,7 +45,7 @@ impl ManagerClient {
                     continue;
                 }
             };
-            match is_news || !self.is_hasty(asked) {
+            match has_changed || !self.is_too_soon(asked) {
                 true => polls.attempts.reset(),
                 false => self.pause(polls).await,
             }

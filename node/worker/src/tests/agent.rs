@@ -170,7 +170,7 @@ async fn tasks_run_without_managers_and_reports_follow_later() {
     let worker = cluster.start().await;
     cluster.script().assign(vec![web(1)]);
     cluster.hears(1, State::Running).await;
-    cluster.script().moods.insert(0, ManagerMode::Silent);
+    cluster.script().modes.insert(0, ManagerMode::Silent);
     cluster
         .until_status(&worker, "no registration", |status| {
             !status.connection.registered
@@ -182,7 +182,7 @@ async fn tasks_run_without_managers_and_reports_follow_later() {
             cluster.table.lock().started.len() == 2
         })
         .await;
-    cluster.script().moods.clear();
+    cluster.script().modes.clear();
     cluster
         .until("the report of the restart", |cluster| {
             let script = cluster.script();
@@ -200,7 +200,7 @@ async fn tasks_run_without_managers_and_reports_follow_later() {
 
 #[tokio::test]
 async fn the_worker_switches_managers_without_a_new_registration() {
-    for mood in [ManagerMode::Silent, ManagerMode::Lost] {
+    for mode in [ManagerMode::Silent, ManagerMode::Lost] {
         let cluster = TestCluster::new(2).await;
         let worker = cluster.start().await;
         cluster
@@ -208,7 +208,7 @@ async fn the_worker_switches_managers_without_a_new_registration() {
             .await;
         let first = *cluster.script().beats.keys().next().unwrap();
         let other = 1 - first;
-        cluster.script().moods.insert(first, mood);
+        cluster.script().modes.insert(first, mode);
         cluster
             .until("heartbeats at the other manager", |cluster| {
                 cluster.script().beats.get(&other).copied() > Some(2)
@@ -217,7 +217,7 @@ async fn the_worker_switches_managers_without_a_new_registration() {
         // Assignments also come from the other manager.
         cluster.script().assign(vec![web(1)]);
         cluster.hears(1, State::Running).await;
-        assert_eq!(cluster.script().hellos.len(), 1, "{mood:?}");
+        assert_eq!(cluster.script().hellos.len(), 1, "{mode:?}");
         worker.kill().await;
     }
 }
@@ -242,7 +242,7 @@ async fn a_short_heartbeat_interval_also_shortens_the_timeout_of_a_manager() {
         .until("heartbeats", |cluster| cluster.beats() > 4)
         .await;
     let first = *cluster.script().beats.keys().next().unwrap();
-    cluster.script().moods.insert(first, ManagerMode::Silent);
+    cluster.script().modes.insert(first, ManagerMode::Silent);
     cluster
         .until("heartbeats at the other manager", |cluster| {
             cluster.script().beats.get(&(1 - first)).copied() > Some(2)
@@ -282,7 +282,7 @@ async fn a_worker_that_one_manager_refuses_registers_with_the_next_one() {
         let mut script = cluster.script();
         let current = *script.beats.keys().next().unwrap();
         script
-            .moods
+            .modes
             .insert(current, ManagerMode::RefusesRegistrations);
         script.is_over = true;
     }
@@ -333,7 +333,7 @@ async fn a_single_writer_is_stopped_before_its_lease_expires() {
         .assign(vec![assignment(1, writer("data")), web(2)]);
     cluster.hears(1, State::Running).await;
     cluster.hears(2, State::Running).await;
-    cluster.script().moods.insert(0, ManagerMode::Silent);
+    cluster.script().modes.insert(0, ManagerMode::Silent);
     let status = cluster
         .until_status(&worker, "the end of the writer", |status| {
             status.tasks[0].observation.state == State::Stopped
@@ -480,11 +480,11 @@ async fn a_stopping_worker_stops_single_writers_first_and_keeps_its_lease() {
         cluster.table.end(2, 1, 0);
     };
     tokio::join!(stopping, ends);
-    let (told, started) = {
+    let (reported, started) = {
         let table = cluster.table.lock();
         (table.signals.clone(), table.started.len())
     };
-    assert_eq!(told, [(ProcessHandle("2.1".to_owned()), Signal::Term)]);
+    assert_eq!(reported, [(ProcessHandle("2.1".to_owned()), Signal::Term)]);
     assert_eq!(started, 2, "nothing starts during the shutdown");
     let worker = cluster.start().await;
     cluster

@@ -34,7 +34,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Timeout of every wait in a test.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause between two checks.
 const LOOK: Duration = Duration::from_millis(5);
 
@@ -75,7 +75,7 @@ pub(super) struct Script {
     /// The newest report of each task.
     pub(super) reports: BTreeMap<TaskId, Report>,
     /// How each manager responds.
-    pub(super) moods: BTreeMap<usize, ManagerMode>,
+    pub(super) modes: BTreeMap<usize, ManagerMode>,
     /// Addresses of all managers.
     managers: Vec<String>,
 }
@@ -392,7 +392,7 @@ impl TestCluster {
                 self.env.clock.sleep(LOOK).await;
             }
         };
-        let waited = self.env.clock.timeout(PATIENCE, waited).await;
+        let waited = self.env.clock.timeout(WAIT_TIMEOUT, waited).await;
         assert!(waited.is_ok(), "timed out waiting for {what}");
     }
 
@@ -411,7 +411,7 @@ impl TestCluster {
                 }
             }
         };
-        let waited = self.env.clock.timeout(PATIENCE, waited).await;
+        let waited = self.env.clock.timeout(WAIT_TIMEOUT, waited).await;
         waited.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
     }
 
@@ -439,8 +439,8 @@ async fn serve(
     script: &Mutex<Script>,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
-    let mood = script.lock().unwrap().moods.get(&number).copied();
-    match mood.unwrap_or_default() {
+    let mode = script.lock().unwrap().modes.get(&number).copied();
+    match mode.unwrap_or_default() {
         ManagerMode::Well => {}
         ManagerMode::Silent => std::future::pending().await,
         ManagerMode::Lost => {
@@ -483,9 +483,9 @@ async fn assignments(clock: &Clock, script: &Mutex<Script>, query: &str) -> Resp
     loop {
         let (assignments, managers) = {
             let script = script.lock().unwrap();
-            let is_news = script.epoch == numbers["epoch"]
+            let has_changed = script.epoch == numbers["epoch"]
                 && script.assignments_version > numbers["assignments_version"];
-            let assignments = is_news.then(|| Assignments {
+            let assignments = has_changed.then(|| Assignments {
                 epoch: Epoch(script.epoch),
                 assignments_version: script.assignments_version,
                 tasks: script.tasks.clone(),

@@ -419,13 +419,13 @@ impl Model {
             self.disk = disk::encode(self.worker.saved());
             // Requests for tasks that have ended are not repeated; the others are, in the order of
             // the tasks.
-            let lives = |id: &TaskId| {
+            let is_alive = |id: &TaskId| {
                 (self.worker.task(*id)).is_some_and(|task| !task.observation().state.is_end())
             };
             let asked = self
                 .pending
                 .iter()
-                .filter(|pending| matches!(pending, Pending::Prepare(id) if lives(id)));
+                .filter(|pending| matches!(pending, Pending::Prepare(id) if is_alive(id)));
             let mut asked: Vec<_> = asked.cloned().collect();
             asked.sort_by_key(|pending| match pending {
                 Pending::Prepare(id) => *id,

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout of every operation.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An executor in its own directory.
 struct TestWorker {
@@ -72,7 +72,7 @@ impl TestWorker {
         let wait = self.executor.wait(TaskId(id), 1, handle.clone());
         self.env
             .clock
-            .timeout(PATIENCE, wait)
+            .timeout(WAIT_TIMEOUT, wait)
             .await
             .expect("it ends")
     }
@@ -88,7 +88,7 @@ impl TestWorker {
     }
 
     /// Waits until a task has written `text`.
-    async fn says(&self, id: u64, text: &str) {
+    async fn wait_for_output(&self, id: u64, text: &str) {
         for _ in 0..2_000 {
             if self.output(id).contains(text) {
                 return;
@@ -105,7 +105,7 @@ fn shell(id: u64, script: &str) -> Arc<Assignment> {
 
 #[tokio::test]
 async fn a_process_has_its_own_environment_and_its_exit_code_is_returned() {
-    let yard = TestWorker::new();
+    let worker = TestWorker::new();
     let mut spec = Spec::new(
         "web",
         &[
@@ -115,15 +115,15 @@ async fn a_process_has_its_own_environment_and_its_exit_code_is_returned() {
         ],
     );
     spec.env.insert("GREETING".to_owned(), "ahoy".to_owned());
-    let handle = yard.start(Arc::new(assignment(1, spec))).await;
+    let handle = worker.start(Arc::new(assignment(1, spec))).await;
     assert_eq!(
-        yard.wait(1, &handle).await,
+        worker.wait(1, &handle).await,
         Exit {
             code: Some(7),
             ..Exit::UNKNOWN
         }
     );
-    let output = yard.output(1);
+    let output = worker.output(1);
     assert!(output.starts_with("ahoy 1\n"), "{output}");
     let variables: u32 = output.lines().nth(1).unwrap().trim().parse().unwrap();
     assert!(variables < 10, "nothing is inherited: {variables}");
@@ -131,53 +131,53 @@ async fn a_process_has_its_own_environment_and_its_exit_code_is_returned() {
 
 #[tokio::test]
 async fn a_signal_reaches_the_whole_process_group() {
-    let yard = TestWorker::new();
-    let handle = yard
+    let worker = TestWorker::new();
+    let handle = worker
         .shell(1, "sleep 1000 & sleep 1000 & echo up; wait")
         .await;
-    yard.says(1, "up").await;
-    yard.executor.signal(&handle, Signal::Term);
-    let exit = yard.wait(1, &handle).await;
+    worker.wait_for_output(1, "up").await;
+    worker.executor.signal(&handle, Signal::Term);
+    let exit = worker.wait(1, &handle).await;
     assert_eq!(exit.signal, Some(15));
-    assert_eq!(yard.executor.list_running().await.unwrap(), []);
+    assert_eq!(worker.executor.list_running().await.unwrap(), []);
 }
 
 #[tokio::test]
 async fn a_task_receives_the_stop_signal_of_its_service() {
-    let yard = TestWorker::new();
-    let handle = yard.shell(1, "trap '' TERM; echo up; sleep 1000").await;
-    yard.says(1, "up").await;
+    let worker = TestWorker::new();
+    let handle = worker.shell(1, "trap '' TERM; echo up; sleep 1000").await;
+    worker.wait_for_output(1, "up").await;
     let signal = Signal::Stop(StopSignal::Usr1);
-    yard.executor.signal(&handle, signal);
-    assert_eq!(yard.wait(1, &handle).await.signal, Some(10));
+    worker.executor.signal(&handle, signal);
+    assert_eq!(worker.wait(1, &handle).await.signal, Some(10));
 }
 
 #[tokio::test]
 async fn a_task_that_ignores_term_is_killed_with_all_its_children() {
-    let yard = TestWorker::new();
+    let worker = TestWorker::new();
     // A child in its own session is not in the task's process group, but has its marker.
-    let handle = yard
+    let handle = worker
         .shell(
             1,
             "trap '' TERM; setsid sleep 1000 & echo up; sleep 1000; sleep 1000",
         )
         .await;
-    yard.says(1, "up").await;
-    yard.executor.signal(&handle, Signal::Term);
-    yard.env.clock.sleep(Duration::from_millis(100)).await;
-    assert_eq!(yard.executor.list_running().await.unwrap().len(), 1);
-    yard.executor.signal(&handle, Signal::Kill);
-    assert_eq!(yard.wait(1, &handle).await.signal, Some(9));
-    assert_eq!(yard.executor.list_running().await.unwrap(), []);
+    worker.wait_for_output(1, "up").await;
+    worker.executor.signal(&handle, Signal::Term);
+    worker.env.clock.sleep(Duration::from_millis(100)).await;
+    assert_eq!(worker.executor.list_running().await.unwrap().len(), 1);
+    worker.executor.signal(&handle, Signal::Kill);
+    assert_eq!(worker.wait(1, &handle).await.signal, Some(9));
+    assert_eq!(worker.executor.list_running().await.unwrap(), []);
 }
 
 #[tokio::test]
 async fn running_tasks_are_found_again_and_watched() {
-    let yard = TestWorker::new();
-    let handle = yard.shell(11, "echo up; sleep 1000").await;
-    let other = yard.shell(1, "sleep 1000").await;
-    yard.says(11, "up").await;
-    let again = yard.again();
+    let worker = TestWorker::new();
+    let handle = worker.shell(11, "echo up; sleep 1000").await;
+    let other = worker.shell(1, "sleep 1000").await;
+    worker.wait_for_output(11, "up").await;
+    let again = worker.again();
     let found = again.list_running().await.unwrap();
     assert_eq!(found.len(), 2);
     let same = found.iter().find(|found| found.task == TaskId(11)).unwrap();
@@ -192,53 +192,57 @@ async fn running_tasks_are_found_again_and_watched() {
         1,
         "task 11 is not task 1"
     );
-    yard.wait(1, &other).await;
+    worker.wait(1, &other).await;
     let watch = again.wait(TaskId(11), 1, handle.clone());
-    yard.executor.signal(&handle, Signal::Kill);
-    yard.env
+    worker.executor.signal(&handle, Signal::Kill);
+    worker
+        .env
         .clock
-        .timeout(PATIENCE, watch)
+        .timeout(WAIT_TIMEOUT, watch)
         .await
         .expect("its end is noticed");
 }
 
 #[tokio::test]
 async fn a_single_writer_is_killed_when_its_worker_ends() {
-    let yard = TestWorker::new();
-    yard.lease(PATIENCE);
+    let worker = TestWorker::new();
+    worker.lease(WAIT_TIMEOUT);
     let mut spec = super::writer("data-1");
     let script = "trap '' TERM; echo $SEAWORTHY_VOLUME_DATA_1; sleep 1000; sleep 1000";
     spec.command = ["sh", "-c", script].map(str::to_owned).to_vec();
-    let handle = yard.start(Arc::new(assignment(1, spec))).await;
-    yard.says(1, "volumes/data-1").await;
+    let handle = worker.start(Arc::new(assignment(1, spec))).await;
+    worker.wait_for_output(1, "volumes/data-1").await;
     // The end of a worker closes its pipes. Dropping the executor has the same effect.
-    let (watcher, clock) = (yard.again(), yard.env.clock.clone());
+    let (watcher, clock) = (worker.again(), worker.env.clock.clone());
     assert_eq!(watcher.list_running().await.unwrap().len(), 1);
     let TestWorker {
         root,
         env,
         executor,
-    } = yard;
+    } = worker;
     drop((env, executor));
     let watch = watcher.wait(TaskId(1), 1, handle);
-    clock.timeout(PATIENCE, watch).await.expect("it is killed");
+    clock
+        .timeout(WAIT_TIMEOUT, watch)
+        .await
+        .expect("it is killed");
     assert_eq!(watcher.list_running().await.unwrap(), []);
     drop(root);
 }
 
 #[tokio::test]
 async fn a_watchdog_does_not_outlive_its_task() {
-    let yard = TestWorker::new();
-    yard.lease(PATIENCE);
+    let worker = TestWorker::new();
+    worker.lease(WAIT_TIMEOUT);
     let mut spec = super::writer("v");
     spec.command = ["sh", "-c", "exit 3"].map(str::to_owned).to_vec();
-    let handle = yard.start(Arc::new(assignment(1, spec))).await;
+    let handle = worker.start(Arc::new(assignment(1, spec))).await;
     let group: u32 = handle.0.split('.').nth(1).unwrap().parse().unwrap();
     assert!(
         Path::new(&format!("/proc/{group}")).exists(),
         "the watchdog"
     );
-    assert_eq!(yard.wait(1, &handle).await.code, Some(3));
+    assert_eq!(worker.wait(1, &handle).await.code, Some(3));
     assert!(
         !Path::new(&format!("/proc/{group}")).exists(),
         "the watchdog was awaited"
@@ -247,19 +251,19 @@ async fn a_watchdog_does_not_outlive_its_task() {
 
 #[tokio::test]
 async fn a_single_writer_is_killed_by_its_watchdog_when_its_lease_ends() {
-    let yard = TestWorker::new();
+    let worker = TestWorker::new();
     let mut spec = super::writer("v");
     spec.command = ["sh", "-c", "trap '' TERM; echo up; sleep 1000; sleep 1000"]
         .map(str::to_owned)
         .to_vec();
-    let began = yard.env.clock.now();
-    let passed = || yard.env.clock.now().since(began);
-    yard.lease(Duration::from_millis(1_500));
-    let first = yard.start(Arc::new(assignment(1, spec.clone()))).await;
-    yard.says(1, "up").await;
-    yard.lease(Duration::from_millis(2_500));
-    let second = yard.start(Arc::new(assignment(2, spec))).await;
-    let (one, other) = tokio::join!(yard.wait(1, &first), yard.wait(2, &second));
+    let began = worker.env.clock.now();
+    let passed = || worker.env.clock.now().since(began);
+    worker.lease(Duration::from_millis(1_500));
+    let first = worker.start(Arc::new(assignment(1, spec.clone()))).await;
+    worker.wait_for_output(1, "up").await;
+    worker.lease(Duration::from_millis(2_500));
+    let second = worker.start(Arc::new(assignment(2, spec))).await;
+    let (one, other) = tokio::join!(worker.wait(1, &first), worker.wait(2, &second));
     assert_eq!(
         (one.signal, other.signal),
         (Some(9), Some(9)),
@@ -267,37 +271,37 @@ async fn a_single_writer_is_killed_by_its_watchdog_when_its_lease_ends() {
     );
     let (least, most) = (Duration::from_millis(2_450), Duration::from_millis(4_000));
     assert!((least..most).contains(&passed()), "{:?}", passed());
-    assert_eq!(yard.executor.list_running().await.unwrap(), []);
+    assert_eq!(worker.executor.list_running().await.unwrap(), []);
 }
 
 #[tokio::test]
 async fn no_single_writer_starts_without_a_lease() {
-    let yard = TestWorker::new();
+    let worker = TestWorker::new();
     let mut spec = super::writer("v");
     spec.command = ["sh", "-c", "echo up"].map(str::to_owned).to_vec();
     for id in [1, 2] {
         let task = Arc::new(assignment(id, spec.clone()));
-        yard.executor.prepare(Arc::clone(&task)).await.unwrap();
+        worker.executor.prepare(Arc::clone(&task)).await.unwrap();
         // The start can succeed before the watchdog notices the expired lease.
-        if let Ok(handle) = yard.executor.start(task, 1, Vec::new()).await {
-            assert!(!yard.wait(id, &handle).await.is_success());
+        if let Ok(handle) = worker.executor.start(task, 1, Vec::new()).await {
+            assert!(!worker.wait(id, &handle).await.is_success());
         }
-        yard.lease(Duration::from_millis(10));
-        yard.env.clock.sleep(Duration::from_millis(50)).await;
+        worker.lease(Duration::from_millis(10));
+        worker.env.clock.sleep(Duration::from_millis(50)).await;
     }
-    assert_eq!(yard.output(1) + &yard.output(2), "");
-    yard.lease(PATIENCE);
-    let held = yard.start(Arc::new(assignment(3, spec))).await;
-    assert!(yard.wait(3, &held).await.is_success());
-    assert_eq!(yard.output(3), "up\n");
+    assert_eq!(worker.output(1) + &worker.output(2), "");
+    worker.lease(WAIT_TIMEOUT);
+    let held = worker.start(Arc::new(assignment(3, spec))).await;
+    assert!(worker.wait(3, &held).await.is_success());
+    assert_eq!(worker.output(3), "up\n");
 }
 
 #[tokio::test]
 async fn failed_starts_have_an_explanation() {
-    let yard = TestWorker::new();
+    let worker = TestWorker::new();
     let missing = Arc::new(assignment(1, Spec::new("web", &["/no/such/program"])));
-    yard.executor.prepare(Arc::clone(&missing)).await.unwrap();
-    let refusal = yard
+    worker.executor.prepare(Arc::clone(&missing)).await.unwrap();
+    let refusal = worker
         .executor
         .start(missing, 1, Vec::new())
         .await
@@ -308,7 +312,8 @@ async fn failed_starts_have_an_explanation() {
     );
     let mut spec = Spec::new("web", &[]);
     assert!(
-        yard.executor
+        worker
+            .executor
             .prepare(Arc::new(assignment(2, spec.clone())))
             .await
             .unwrap_err()
@@ -316,14 +321,15 @@ async fn failed_starts_have_an_explanation() {
     );
     spec.image = Some("web:1".to_owned());
     assert!(
-        yard.executor
+        worker
+            .executor
             .prepare(Arc::new(assignment(2, spec)))
             .await
             .unwrap_err()
             .message
             .contains("web:1")
     );
-    let refusal = yard
+    let refusal = worker
         .executor
         .prepare(Arc::new(assignment(3, super::writer("../../etc"))))
         .await
@@ -333,7 +339,7 @@ async fn failed_starts_have_an_explanation() {
 
 #[tokio::test]
 async fn health_checks_return_the_health() {
-    let yard = TestWorker::new();
+    let worker = TestWorker::new();
     let check = |check: HealthCheck| {
         let mut spec = Spec::new("web", &["web"]);
         spec.health = Some(Health {
@@ -344,9 +350,9 @@ async fn health_checks_return_the_health() {
             start_period_ms: 0,
         });
         let assignment = Arc::new(assignment(1, spec));
-        yard.executor.check(assignment, 1)
+        worker.executor.check(assignment, 1)
     };
-    yard.executor.prepare(shell(1, "true")).await.unwrap();
+    worker.executor.prepare(shell(1, "true")).await.unwrap();
     let exec = |script: &str| HealthCheck::Exec {
         command: ["sh", "-c", script].map(str::to_owned).to_vec(),
     };
@@ -356,7 +362,7 @@ async fn health_checks_return_the_health() {
         !check(exec("sleep 1000")).await,
         "it has a timeout of two seconds"
     );
-    let mut listener = yard.env.net.listen("127.0.0.1:0").await.unwrap();
+    let mut listener = worker.env.net.listen("127.0.0.1:0").await.unwrap();
     let port = listener
         .local_address()
         .rsplit_once(':')
@@ -403,19 +409,19 @@ async fn health_checks_return_the_health() {
 
 #[tokio::test]
 async fn a_removed_task_leaves_nothing_behind() {
-    let yard = TestWorker::new();
-    let handle = yard.shell(1, "echo up").await;
-    yard.wait(1, &handle).await;
-    assert_eq!(yard.output(1), "up\n");
-    yard.executor.tidy().await;
-    yard.executor.remove_data(TaskId(1)).await;
-    yard.executor.remove_data(TaskId(1)).await;
-    assert!(!yard.root.path().join("tasks/1").exists());
+    let worker = TestWorker::new();
+    let handle = worker.shell(1, "echo up").await;
+    worker.wait(1, &handle).await;
+    assert_eq!(worker.output(1), "up\n");
+    worker.executor.tidy().await;
+    worker.executor.remove_data(TaskId(1)).await;
+    worker.executor.remove_data(TaskId(1)).await;
+    assert!(!worker.root.path().join("tasks/1").exists());
 }
 
 #[tokio::test]
 async fn limits_are_enforced_where_cgroups_are_available() {
-    let yard = TestWorker::new();
+    let worker = TestWorker::new();
     let mut spec = Spec::new(
         "web",
         &[
@@ -426,18 +432,18 @@ async fn limits_are_enforced_where_cgroups_are_available() {
     );
     spec.resources.limits.memory_bytes = 32 << 20;
     spec.resources.limits.cpu_milli = 500;
-    let handle = yard.start(Arc::new(assignment(1, spec))).await;
+    let handle = worker.start(Arc::new(assignment(1, spec))).await;
     // In version 2 and version 1.
     let files = ["memory.max", "memory.limit_in_bytes"];
-    let is_limited = groups_of(yard.root.path()).iter().any(|dir| {
+    let is_limited = groups_of(worker.root.path()).iter().any(|dir| {
         let limits = files.map(|file| std::fs::read_to_string(dir.join(file)));
         limits
             .into_iter()
             .flatten()
             .any(|limit| limit.trim() == "33554432")
     });
-    let exit = yard.wait(1, &handle).await;
-    let output = yard.output(1);
+    let exit = worker.wait(1, &handle).await;
+    let output = worker.output(1);
     if is_limited {
         assert!(exit.oom && !exit.is_success(), "{exit:?} {output}");
     } else {
@@ -451,26 +457,27 @@ async fn limits_are_enforced_where_cgroups_are_available() {
 
 #[tokio::test]
 async fn a_task_that_survives_the_out_of_memory_kill_of_a_child_can_succeed() {
-    let yard = TestWorker::new();
+    let worker = TestWorker::new();
     let child = "(x=$(head -c 100000000 /dev/zero | tr '\\0' x)); echo over; exit 0";
     let mut spec = Spec::new("web", &["sh", "-c", child]);
     spec.resources.limits.memory_bytes = 32 << 20;
-    let handle = yard.start(Arc::new(assignment(1, spec))).await;
-    let exit = yard.wait(1, &handle).await;
-    assert!(exit.is_success(), "{exit:?} {}", yard.output(1));
+    let handle = worker.start(Arc::new(assignment(1, spec))).await;
+    let exit = worker.wait(1, &handle).await;
+    assert!(exit.is_success(), "{exit:?} {}", worker.output(1));
 }
 
 #[tokio::test]
 async fn a_missing_program_with_limits_is_a_permanent_error() {
-    let yard = TestWorker::new();
+    let worker = TestWorker::new();
     let mut spec = Spec::new("web", &["no-such-program"]);
     spec.resources.limits.cpu_milli = 500;
     let assignment = Arc::new(assignment(1, spec));
-    yard.executor
+    worker
+        .executor
         .prepare(Arc::clone(&assignment))
         .await
         .unwrap();
-    let refused = yard
+    let refused = worker
         .executor
         .start(assignment, 1, Vec::new())
         .await
@@ -480,18 +487,18 @@ async fn a_missing_program_with_limits_is_a_permanent_error() {
 
 #[tokio::test]
 async fn task_logs_can_be_read_and_followed() {
-    let yard = TestWorker::new();
-    let handle = yard
+    let worker = TestWorker::new();
+    let handle = worker
         .shell(1, "echo one; echo two; echo bad >&2; sleep 1000")
         .await;
-    yard.says(1, "two").await;
+    worker.wait_for_output(1, "two").await;
     let page = async |task, stream, since: Option<u64>| {
         let query = LogQuery {
             stream,
             tail: Some(1),
             since: since.map(Since::Offset),
         };
-        yard.executor.logs(TaskId(task), query).await
+        worker.executor.logs(TaskId(task), query).await
     };
     let last = page(1, LogStream::Stdout, None).await.unwrap();
     assert_eq!((&last.bytes[..], last.next_offset), (&b"two\n"[..], 8));
@@ -501,8 +508,8 @@ async fn task_logs_can_be_read_and_followed() {
     assert!(rest.bytes.is_empty());
     let nothing = page(9, LogStream::Stdout, None).await.unwrap_err();
     assert!(nothing.is_permanent, "{nothing:?}");
-    yard.executor.signal(&handle, Signal::Kill);
-    yard.wait(1, &handle).await;
+    worker.executor.signal(&handle, Signal::Kill);
+    worker.wait(1, &handle).await;
     let bad = page(1, LogStream::Stderr, None).await.unwrap();
     assert_eq!(&bad.bytes[..], b"bad\n", "the logs outlive the process");
 }
@@ -530,7 +537,7 @@ impl TestWorker {
     }
 
     /// Whether the process started by [`CHILD`] is still running.
-    fn child_lives(&self, id: u64) -> bool {
+    fn is_child_alive(&self, id: u64) -> bool {
         let path = self.root.path().join(format!("tasks/{id}/child"));
         let pid = std::fs::read_to_string(path).unwrap();
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.trim()));
@@ -540,81 +547,83 @@ impl TestWorker {
 
 #[tokio::test]
 async fn a_program_without_its_marker_is_found_by_its_cgroup() {
-    let yard = TestWorker::new();
-    if !yard.has_cgroups().await {
+    let worker = TestWorker::new();
+    if !worker.has_cgroups().await {
         return;
     }
-    let handle = yard.shell(1, &format!("echo up; {TITLED}")).await;
-    yard.says(1, "up").await;
-    yard.env.clock.sleep(Duration::from_millis(100)).await;
-    let again = yard.again();
+    let handle = worker.shell(1, &format!("echo up; {TITLED}")).await;
+    worker.wait_for_output(1, "up").await;
+    worker.env.clock.sleep(Duration::from_millis(100)).await;
+    let again = worker.again();
     let found = again.list_running().await.unwrap();
     assert_eq!(found.len(), 1, "{found:?}");
     assert_eq!(found[0].handle, handle);
     again.end_orphan(TaskId(1), 1).await;
-    assert_eq!(yard.wait(1, &handle).await.signal, Some(9));
+    assert_eq!(worker.wait(1, &handle).await.signal, Some(9));
 }
 
 #[tokio::test]
 async fn children_in_their_own_sessions_end_with_their_task() {
-    let yard = TestWorker::new();
-    if !yard.has_cgroups().await {
+    let worker = TestWorker::new();
+    if !worker.has_cgroups().await {
         return;
     }
     // Three cases: the task is killed, it exits after forking, or it exits while no worker watches
     // it.
-    let killed = yard.shell(1, &format!("{CHILD}; echo up; {TITLED}")).await;
-    yard.says(1, "up").await;
-    assert!(yard.child_lives(1));
-    yard.executor.signal(&killed, Signal::Kill);
-    assert_eq!(yard.wait(1, &killed).await.signal, Some(9));
-    assert!(!yard.child_lives(1), "the child must be killed too");
+    let killed = worker
+        .shell(1, &format!("{CHILD}; echo up; {TITLED}"))
+        .await;
+    worker.wait_for_output(1, "up").await;
+    assert!(worker.is_child_alive(1));
+    worker.executor.signal(&killed, Signal::Kill);
+    assert_eq!(worker.wait(1, &killed).await.signal, Some(9));
+    assert!(!worker.is_child_alive(1), "the child must be killed too");
 
-    let forked = yard.shell(2, CHILD).await;
-    assert_eq!(yard.wait(2, &forked).await.code, Some(0));
-    assert!(!yard.child_lives(2));
+    let forked = worker.shell(2, CHILD).await;
+    assert_eq!(worker.wait(2, &forked).await.code, Some(0));
+    assert!(!worker.is_child_alive(2));
 
-    let handle = yard.shell(3, CHILD).await;
+    let handle = worker.shell(3, CHILD).await;
     let pid: u32 = handle.0.split('.').next().unwrap().parse().unwrap();
     let path = format!("/proc/{pid}/stat");
     let ended = async {
         while std::fs::read_to_string(&path).is_ok_and(|stat| !stat.contains(") Z ")) {
-            yard.env.clock.sleep(Duration::from_millis(5)).await;
+            worker.env.clock.sleep(Duration::from_millis(5)).await;
         }
     };
-    yard.env.clock.timeout(PATIENCE, ended).await.unwrap();
-    assert!(yard.child_lives(3));
-    let again = yard.again();
+    worker.env.clock.timeout(WAIT_TIMEOUT, ended).await.unwrap();
+    assert!(worker.is_child_alive(3));
+    let again = worker.again();
     assert_eq!(again.list_running().await.unwrap().len(), 1, "an orphan");
     again.end_orphan(TaskId(3), 1).await;
-    assert!(!yard.child_lives(3));
+    assert!(!worker.is_child_alive(3));
 }
 
 #[tokio::test]
 async fn a_watchdog_kills_children_in_their_own_sessions() {
-    let yard = TestWorker::new();
-    if !yard.has_cgroups().await {
+    let worker = TestWorker::new();
+    if !worker.has_cgroups().await {
         return;
     }
     let mut spec = super::writer("v");
     let script = format!("{CHILD}; echo up; {TITLED}");
     spec.command = ["sh", "-c", &script].map(str::to_owned).to_vec();
-    yard.lease(Duration::from_millis(1_500));
-    let handle = yard.start(Arc::new(assignment(1, spec))).await;
-    yard.says(1, "up").await;
+    worker.lease(Duration::from_millis(1_500));
+    let handle = worker.start(Arc::new(assignment(1, spec))).await;
+    worker.wait_for_output(1, "up").await;
     // No one waits for the task or signals it; only its lease ends.
     let pid: u32 = handle.0.split('.').next().unwrap().parse().unwrap();
     let gone = async {
-        while yard.child_lives(1) {
-            yard.env.clock.sleep(Duration::from_millis(20)).await;
+        while worker.is_child_alive(1) {
+            worker.env.clock.sleep(Duration::from_millis(20)).await;
         }
     };
-    let gone = yard.env.clock.timeout(Duration::from_secs(5), gone).await;
+    let gone = worker.env.clock.timeout(Duration::from_secs(5), gone).await;
     assert!(
         gone.is_ok(),
         "the child still runs after the end of the lease ({pid})"
     );
-    yard.wait(1, &handle).await;
+    worker.wait(1, &handle).await;
 }
 
 /// The cgroups of a worker's tasks.
@@ -638,8 +647,8 @@ fn groups_of(dir: &Path) -> Vec<PathBuf> {
 
 #[tokio::test]
 async fn cgroups_are_removed_with_their_attempts_and_checks_have_separate_ones() {
-    let yard = TestWorker::new();
-    if !yard.has_cgroups().await {
+    let worker = TestWorker::new();
+    if !worker.has_cgroups().await {
         return;
     }
     let mut spec = Spec::new("web", &["sh", "-c", "sleep 1000 & sleep 1000 & sleep 1000"]);
@@ -656,50 +665,50 @@ async fn cgroups_are_removed_with_their_attempts_and_checks_have_separate_ones()
         start_period_ms: 0,
     });
     let task = Arc::new(assignment(1, spec));
-    let handle = yard.start(Arc::clone(&task)).await;
-    assert!(!groups_of(yard.root.path()).is_empty());
-    let checks = [1, 1].map(|attempt| yard.executor.check(Arc::clone(&task), attempt));
+    let handle = worker.start(Arc::clone(&task)).await;
+    assert!(!groups_of(worker.root.path()).is_empty());
+    let checks = [1, 1].map(|attempt| worker.executor.check(Arc::clone(&task), attempt));
     assert_eq!(futures::future::join_all(checks).await, [true, true]);
-    let said = std::fs::read_to_string(yard.root.path().join("tasks/1/groups")).unwrap();
-    let mut groups: Vec<_> = said
+    let text = std::fs::read_to_string(worker.root.path().join("tasks/1/groups")).unwrap();
+    let mut groups: Vec<_> = text
         .lines()
         .filter_map(|line| line.split("/seaworthy-").nth(1))
         .collect();
     groups.sort_unstable();
     groups.dedup();
-    assert_eq!(groups.len(), 2, "{said}");
-    yard.executor.signal(&handle, Signal::Kill);
-    yard.wait(1, &handle).await;
-    assert_eq!(groups_of(yard.root.path()), Vec::<PathBuf>::new());
+    assert_eq!(groups.len(), 2, "{text}");
+    worker.executor.signal(&handle, Signal::Kill);
+    worker.wait(1, &handle).await;
+    assert_eq!(groups_of(worker.root.path()), Vec::<PathBuf>::new());
 }
 
 #[tokio::test]
 async fn a_process_is_not_started_without_its_volume() {
-    let yard = TestWorker::new();
-    yard.lease(PATIENCE);
+    let worker = TestWorker::new();
+    worker.lease(WAIT_TIMEOUT);
     let mut spec = super::writer("data");
     spec.command = vec!["true".to_owned()];
     let task = Arc::new(assignment(1, spec));
-    let handle = yard.start(Arc::clone(&task)).await;
-    yard.wait(1, &handle).await;
-    std::fs::remove_dir(yard.root.path().join("volumes/data")).unwrap();
-    let again = yard.executor.start(task, 2, Vec::new()).await;
+    let handle = worker.start(Arc::clone(&task)).await;
+    worker.wait(1, &handle).await;
+    std::fs::remove_dir(worker.root.path().join("volumes/data")).unwrap();
+    let again = worker.executor.start(task, 2, Vec::new()).await;
     let refusal = again.unwrap_err();
     assert!(refusal.message.contains("is missing"), "{refusal:?}");
 }
 
 #[tokio::test]
 async fn a_recreated_volume_begins_empty() {
-    let yard = TestWorker::new();
-    yard.lease(PATIENCE);
+    let worker = TestWorker::new();
+    worker.lease(WAIT_TIMEOUT);
     let mut spec = super::writer("data");
     let script = "cd $SEAWORTHY_VOLUME_DATA; ls; touch old";
     spec.command = ["sh", "-c", script].map(str::to_owned).to_vec();
     for (id, first, files) in [(1, 1, ""), (2, 1, "old\n"), (3, 3, "")] {
         let mut task = assignment(id, spec.clone());
         task.volumes.insert("data".to_owned(), TaskId(first));
-        let handle = yard.start(Arc::new(task)).await;
-        assert!(yard.wait(id, &handle).await.is_success());
-        assert_eq!(yard.output(id), files, "task {id}");
+        let handle = worker.start(Arc::new(task)).await;
+        assert!(worker.wait(id, &handle).await.is_success());
+        assert_eq!(worker.output(id), files, "task {id}");
     }
 }

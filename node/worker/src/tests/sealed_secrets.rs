@@ -228,15 +228,23 @@ async fn lost_data_key_is_reported_and_replaced() {
     };
     world.run(join).unwrap();
     let given = world.worker(&pair);
-    let says = |task: &Assignment| {
+    let message_of = |task: &Assignment| {
         let refused = open(&pair, WORKER, task);
         refused.map(|_| ()).unwrap_err().message
     };
     let task = delivered(&world, (&first, 1), given.clone()).await.unwrap();
-    assert!(says(&task).contains("secret update db"), "{}", says(&task));
+    assert!(
+        message_of(&task).contains("secret update db"),
+        "{}",
+        message_of(&task)
+    );
     let first = world.make(1).await;
     let task = delivered(&world, (&first, 1), given.clone()).await.unwrap();
-    assert!(says(&task).contains("secret update db"), "{}", says(&task));
+    assert!(
+        message_of(&task).contains("secret update db"),
+        "{}",
+        message_of(&task)
+    );
     world.put((&first, 1), "db", 2).await.unwrap();
     let living = world.fleet.view.tasks.get_mut(&TaskId(1)).unwrap();
     living.secrets.insert("db".to_owned(), 2);

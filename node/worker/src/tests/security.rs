@@ -154,8 +154,8 @@ async fn replaced_authority_does_not_come_back_with_the_join_token() {
     assert!(refused.contains("with a new token"), "{refused}");
 
     // The cluster was restored from a backup that is older than the rotation.
-    let told = cluster.worker(dir.path(), &other_token).await;
-    cluster.connect(&told, &old).await.unwrap();
+    let other_worker = cluster.worker(dir.path(), &other_token).await;
+    cluster.connect(&other_worker, &old).await.unwrap();
 }
 
 #[tokio::test]
@@ -192,8 +192,8 @@ async fn worker_says_that_the_clocks_differ() {
     let refused = reads(-8 * 24 * HOUR_MS).await.unwrap_err();
     assert!(refused.hint.unwrap().contains("set the clocks"));
     reads(2 * HOUR_MS).await.unwrap();
-    let stranger = worker.check_reader(None).unwrap_err();
-    assert!(stranger.message.contains("only managers"), "{stranger}");
+    let error = worker.check_reader(None).unwrap_err();
+    assert!(error.message.contains("only managers"), "{error}");
     let restarted = cluster.worker(dir.path(), &token).await;
     let reason = restarted.renewal_reason().unwrap();
     assert!(reason.contains("set the clocks"), "{reason}");

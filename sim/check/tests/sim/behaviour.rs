@@ -5,8 +5,8 @@ use std::time::Duration;
 
 /// Parses the words of `text`.
 fn parse(text: &str) -> Result<Behaviour, String> {
-    let words: Vec<String> = text.split(' ').map(str::to_owned).collect();
-    Behaviour::parse(&words)
+    let argv: Vec<String> = text.split(' ').map(str::to_owned).collect();
+    Behaviour::parse(&argv)
 }
 
 #[test]

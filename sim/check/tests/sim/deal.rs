@@ -16,7 +16,7 @@ fn weighted(one_in: &[u32]) -> Vec<Scenario> {
 #[test]
 fn long_scenarios_come_up_once_in_several_turns() {
     let all = weighted(&[1, 3, 1]);
-    let dealt = schedule(&all, 9);
+    let runs = schedule(&all, 9);
     let expected = [
         (0, 0),
         (2, 0),
@@ -28,7 +28,7 @@ fn long_scenarios_come_up_once_in_several_turns() {
         (0, 3),
         (2, 3),
     ];
-    assert_eq!(dealt, expected);
+    assert_eq!(runs, expected);
     assert!(schedule(&[], 3).is_empty());
 }
 

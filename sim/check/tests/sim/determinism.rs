@@ -122,7 +122,7 @@ async fn settle(world: &SimWorld) {
 fn trace(seed: u64) -> u64 {
     let hash: Hash = Arc::new(Mutex::new(Xxh3::new()));
     let noted = Arc::clone(&hash);
-    let tell = Arc::new(move |_: Duration, told: &Note| note(&noted, &format!("{told:?}")));
+    let tell = Arc::new(move |_: Duration, event: &Note| note(&noted, &format!("{event:?}")));
     let mut rng = Rngs::from_seed([seed as u8; 32]).stream("config");
     let config = NetConfig {
         loss: 0.01,

@@ -372,14 +372,17 @@ fn swizzled(seed: u64) -> Vec<String> {
 
 #[test]
 fn swizzle_blocks_and_heals_every_link_of_its_hosts() {
-    let story = swizzled(16);
-    let blocked = story.iter().filter(|line| line.contains("Blocked")).count();
-    let healed = story.iter().filter(|line| line.contains("Healed")).count();
+    let events = swizzled(16);
+    let blocked = events
+        .iter()
+        .filter(|line| line.contains("Blocked"))
+        .count();
+    let healed = events.iter().filter(|line| line.contains("Healed")).count();
     assert_eq!(blocked, healed);
     // Three of five hosts: all pairs but those between the other two.
-    assert!(blocked >= 18, "{story:#?}");
-    assert_ne!(story, swizzled(17));
-    assert_eq!(story, swizzled(16));
+    assert!(blocked >= 18, "{events:#?}");
+    assert_ne!(events, swizzled(17));
+    assert_eq!(events, swizzled(16));
 }
 
 #[test]

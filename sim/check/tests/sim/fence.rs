@@ -131,11 +131,11 @@ fn forbidden_system_call_ends_the_run_and_is_named() {
     assert_eq!(content.unwrap(), b"real", "{printed}");
     assert!(printed.contains("seed 0: []\n"), "{printed}");
     for (seed, call) in WAYS.iter().enumerate().skip(1) {
-        let words = format!("seed {seed}: [\"the system call {call}");
-        let line = printed.lines().find(|line| line.contains(&words));
+        let expected = format!("seed {seed}: [\"the system call {call}");
+        let line = printed.lines().find(|line| line.contains(&expected));
         assert!(
             line.is_some_and(|line| line.contains("left the simulation")),
-            "{words} in {printed}"
+            "{expected} in {printed}"
         );
     }
 }

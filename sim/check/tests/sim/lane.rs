@@ -23,15 +23,15 @@ fn cost(span: Duration) {
     DEBT_NS.set(DEBT_NS.get() + span.as_nanos() as u64);
 }
 
-/// Runs `story` with an I/O thread whose jobs have costs.
-fn simulate_lane<T, F>(seed: u64, story: impl FnOnce(SimWorld, IoThread) -> F + Send + 'static) -> T
+/// Runs `body` with an I/O thread whose jobs have costs.
+fn simulate_lane<T, F>(seed: u64, body: impl FnOnce(SimWorld, IoThread) -> F + Send + 'static) -> T
 where
     T: Send + 'static,
     F: Future<Output = T>,
 {
     simulate_traced(seed, exact(), Network::untraced(), take_debt, |world| {
         let io_thread = env(&world, "a").io_threads.open("wal");
-        story(world, io_thread)
+        body(world, io_thread)
     })
 }
 

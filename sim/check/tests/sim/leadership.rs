@@ -27,7 +27,7 @@ fn well(nodes: &[u64], leader: u64) -> Vec<ManagerState> {
 }
 
 /// Calls the checker every second from `from` to `to`; returns its first message.
-fn looks(
+fn observe_period(
     judge: &mut LeadershipChecker,
     (from, to): (u64, u64),
     seen: &[ManagerState],
@@ -47,18 +47,30 @@ fn three() -> LeadershipChecker {
 #[test]
 fn a_majority_without_a_leader_is_reported_once_after_the_bound() {
     let mut judge = three();
-    assert_eq!(looks(&mut judge, (0, 20), &well(&[1, 2, 3], 2)), None);
+    assert_eq!(
+        observe_period(&mut judge, (0, 20), &well(&[1, 2, 3], 2)),
+        None
+    );
     // Node 2 is gone; the others still follow it.
-    assert_eq!(looks(&mut judge, (21, 31), &well(&[1, 3], 2)), None);
-    let said = looks(&mut judge, (32, 32), &well(&[1, 3], 2)).unwrap();
-    assert!(said.starts_with("no_leader: nodes 1, 3 "), "{said}");
-    assert_eq!(looks(&mut judge, (33, 60), &well(&[1, 3], 2)), None);
+    assert_eq!(
+        observe_period(&mut judge, (21, 31), &well(&[1, 3], 2)),
+        None
+    );
+    let violation = observe_period(&mut judge, (32, 32), &well(&[1, 3], 2)).unwrap();
+    assert!(
+        violation.starts_with("no_leader: nodes 1, 3 "),
+        "{violation}"
+    );
+    assert_eq!(
+        observe_period(&mut judge, (33, 60), &well(&[1, 3], 2)),
+        None
+    );
 }
 
 #[test]
 fn minority_and_partitioned_nodes_need_no_leader() {
     let mut judge = three();
-    assert_eq!(looks(&mut judge, (0, 60), &well(&[3], 0)), None);
+    assert_eq!(observe_period(&mut judge, (0, 60), &well(&[3], 0)), None);
     let apart = |from: NodeId, to: NodeId| (from, to) != (NodeId(1), NodeId(3));
     for second in 61..120 {
         assert_eq!(
@@ -71,11 +83,11 @@ fn minority_and_partitioned_nodes_need_no_leader() {
 #[test]
 fn restart_of_a_node_resets_the_time() {
     let mut judge = three();
-    assert_eq!(looks(&mut judge, (0, 8), &well(&[1, 2], 0)), None);
+    assert_eq!(observe_period(&mut judge, (0, 8), &well(&[1, 2], 0)), None);
     let mut again = well(&[1, 2], 0);
     again[1].start_count = 2;
-    assert_eq!(looks(&mut judge, (9, 19), &again), None);
-    assert!(looks(&mut judge, (20, 20), &again).is_some());
+    assert_eq!(observe_period(&mut judge, (9, 19), &again), None);
+    assert!(observe_period(&mut judge, (20, 20), &again).is_some());
 }
 
 #[test]
@@ -87,8 +99,11 @@ fn configuration_without_stored_majority_needs_the_old_majority_too() {
             judge.configuration_applied(at(1), id, Index(5), &ids(&[1, 2, 3]));
         }
         // All nodes are healthy for a while, so that what they applied is on their disks.
-        assert_eq!(looks(&mut judge, (1, 5), &well(&[1, 2, 3], 1)), None);
-        looks(&mut judge, (6, 40), &well(&[2, 3], 0))
+        assert_eq!(
+            observe_period(&mut judge, (1, 5), &well(&[1, 2, 3], 1)),
+            None
+        );
+        observe_period(&mut judge, (6, 40), &well(&[2, 3], 0))
     };
     // 2 and 3 suffice once two of the three have stored the change; before that the founder is
     // needed.

@@ -1,7 +1,7 @@
 //! Mutants in source text: each is behind a switch, and a compiler error leads back to its mutant.
 
 use sim::mutants::draw;
-use sim::mutants::plant::{Function, Mutant, Place, Span, insert, responsible_mutants};
+use sim::mutants::plant::{Function, Mutant, SourcePosition, Span, insert, responsible_mutants};
 use std::collections::BTreeMap;
 
 const TEXT: &str = "\
@@ -17,7 +17,7 @@ const fn fixed() -> u8 {
 ";
 
 fn span(from: (usize, usize), to: (usize, usize)) -> Span {
-    let place = |(line, column)| Place { line, column };
+    let place = |(line, column)| SourcePosition { line, column };
     Span {
         start: place(from),
         end: place(to),

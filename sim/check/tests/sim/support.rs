@@ -31,11 +31,11 @@ pub(crate) fn exact() -> NetConfig {
     }
 }
 
-/// Runs `story` in its own simulation on a new thread.
+/// Runs `body` in its own simulation on a new thread.
 pub(crate) fn simulate<T, F>(
     seed: u64,
     config: NetConfig,
-    story: impl FnOnce(SimWorld) -> F + Send + 'static,
+    body: impl FnOnce(SimWorld) -> F + Send + 'static,
 ) -> T
 where
     T: Send + 'static,
@@ -46,7 +46,7 @@ where
         config,
         Network::untraced(),
         sim::io_thread::no_cost,
-        story,
+        body,
     )
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn simulate_traced<T, F>(
     config: NetConfig,
     trace: NetTrace,
     take_debt: sim::io_thread::TakeDiskCost,
-    story: impl FnOnce(SimWorld) -> F + Send + 'static,
+    body: impl FnOnce(SimWorld) -> F + Send + 'static,
 ) -> T
 where
     T: Send + 'static,
@@ -69,7 +69,7 @@ where
             let mut bytes = [0; 32];
             bytes[..8].copy_from_slice(&seed.to_le_bytes());
             let world = SimWorld::new(bytes, config, trace, take_debt);
-            let result = story(world.clone()).await;
+            let result = body(world.clone()).await;
             world.network.shutdown();
             result
         })

@@ -265,16 +265,17 @@ impl StopSignals {
 
 /// A queue with a text for each node that has stopped. It closes when all have.
 fn watch_ends(nodes: Vec<Running>, tasks: &TaskGroup) -> mpsc::Receiver<String> {
-    let (tell, ends) = mpsc::channel(nodes.len().max(1));
+    let (sender, ends) = mpsc::channel(nodes.len().max(1));
     for node in nodes {
-        let tell = tell.clone();
+        let sender = sender.clone();
         tasks.spawn(async move {
             let address = node.http_address.clone();
             let ended = node.ended().await;
             let kind = if ended.poisoned { "failed" } else { "stopped" };
             // The receiver is gone if the program is about to end.
             drop(
-                tell.send(format!("{address}, {kind}: {}", ended.reason))
+                sender
+                    .send(format!("{address}, {kind}: {}", ended.reason))
                     .await,
             );
         });

@@ -80,7 +80,7 @@ pub(crate) async fn run(
 
 /// Writes a key, counts the others, and opens the data key.
 async fn check(node: &Handle, backup: &FetchedBackup, created: &Created) -> Result<(), String> {
-    let words = |error: base::error::Error| error.to_string();
+    let describe_error = |error: base::error::Error| error.to_string();
     let key = bytes::Bytes::from_static(b"seaworthy/drill");
     let put = Op::Put(Put {
         key: key.clone(),
@@ -111,7 +111,7 @@ async fn check(node: &Handle, backup: &FetchedBackup, created: &Created) -> Resu
     let (found, _) = node
         .read(all, Consistency::Linearizable, None)
         .await
-        .map_err(words)?;
+        .map_err(describe_error)?;
     // The new key, unless an earlier drill's cluster was backed up.
     if !(created.keys..=created.keys + 1).contains(&found.count) {
         let (found, expected) = (found.count, created.keys);
@@ -120,8 +120,8 @@ async fn check(node: &Handle, backup: &FetchedBackup, created: &Created) -> Resu
     let Some(expected) = &backup.data_key else {
         return Ok(());
     };
-    let vault = node.vault().map_err(words)?;
-    let pair = vault.pair().await.map_err(words)?;
+    let vault = node.vault().map_err(describe_error)?;
+    let pair = vault.pair().await.map_err(describe_error)?;
     let key = vault.data_key(&pair, &node.fleet(), node.status().id);
     match key.is_some_and(|key| key.bytes() == expected.bytes()) {
         true => Ok(()),

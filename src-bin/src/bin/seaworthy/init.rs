@@ -35,14 +35,14 @@ pub(crate) async fn run(args: &[String]) -> io::Result<u8> {
         if let Some(code) = reap(child) {
             return Ok(code);
         }
-        let told = tokio::select! {
+        let received = tokio::select! {
             biased; // A child that has ended needs no signal.
             _ = ended.recv() => continue,
             _ = terminate.recv() => Signal::TERM,
             _ = interrupt.recv() => Signal::INT,
             _ = quit.recv() => Signal::QUIT,
         };
-        kill_process(child, told).ok(); // It may have just ended; the next loop reaps it.
+        kill_process(child, received).ok(); // It may have just ended; the next loop reaps it.
     }
 }
 

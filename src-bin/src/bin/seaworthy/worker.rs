@@ -117,7 +117,7 @@ pub(crate) async fn start(
     machine.platform = host.platform.clone();
     let runtime = container_runtime(means.runtime.as_deref()).map_err(|error| wrong(&error))?;
     machine.containers = runtime.is_some();
-    let given = |said: u64, has: u64| if said == 0 { has } else { said };
+    let given = |configured: u64, has: u64| if configured == 0 { has } else { configured };
     machine.capacity = Amounts {
         cpu_milli: given(machine.capacity.cpu_milli, host.cpu_milli),
         memory_bytes: given(machine.capacity.memory_bytes, host.memory_bytes),

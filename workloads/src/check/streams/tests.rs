@@ -13,8 +13,8 @@ fn span(from: u64, to: u64) -> Range<Duration> {
     at(from)..at(to)
 }
 
-fn place() -> Place {
-    Place::new("a", 0)
+fn place() -> TopicPartition {
+    TopicPartition::new("a", 0)
 }
 
 fn id(number: u32) -> RecordId {
@@ -207,7 +207,7 @@ fn an_answer_that_records_are_gone_counts_as_a_loss() {
 /// The rules that a compacted partition breaks. The records `written` were acknowledged from offset
 /// 0 on, and those at the offsets `kept` remain.
 fn compacted(written: &[u32], kept: &[i64], edit: impl Fn(&mut FinalPartition)) -> Vec<String> {
-    let place = Place::new(COMPACTED, 0);
+    let place = TopicPartition::new(COMPACTED, 0);
     let mut history = history();
     history.topics[0].name = COMPACTED.to_owned();
     let first = history.sent[&id(0)].clone();

@@ -126,18 +126,18 @@ fn remove_service(name: &str) -> Call<RemoveService> {
 impl FleetBench<'_> {
     async fn measure(&mut self, tasks: &TaskGroup) -> Result<(), Error> {
         self.join(tasks).await?;
-        let rested = self.measure_idle().await;
+        let idle_since = self.measure_idle().await;
         for size in &self.options.tasks {
             self.measure_service(*size).await?;
         }
         if self.options.services > 0 {
             self.measure_requests(self.options.services).await?;
         }
-        let beats = self.pool.take_heartbeats();
-        let took = self.now().since(rested);
+        let heartbeats = self.pool.take_heartbeats();
+        let took = self.now().since(idle_since);
         self.add(
             "heartbeats during the phases after that",
-            beats,
+            heartbeats,
             took,
             Cost::default(),
         );
@@ -173,9 +173,9 @@ impl FleetBench<'_> {
         let (began, before) = (self.now(), self.costs().await);
         self.pool.take_heartbeats();
         clock.sleep(self.options.duration).await;
-        let beats = self.pool.take_heartbeats();
+        let heartbeats = self.pool.take_heartbeats();
         let (took, cost) = self.time_and_cost(began, &before).await;
-        self.add("heartbeats on the idle cluster", beats, took, cost);
+        self.add("heartbeats on the idle cluster", heartbeats, took, cost);
         began.plus(took)
     }
 

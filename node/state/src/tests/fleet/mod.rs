@@ -52,7 +52,7 @@ struct TestFleet {
     index: u64,
     term: Term,
     now_ms: u64,
-    moment: LeaderContext,
+    leader_context: LeaderContext,
 }
 
 impl TestFleet {
@@ -64,7 +64,7 @@ impl TestFleet {
             index: 100,
             term: Term(3),
             now_ms: 1_000_000,
-            moment: LeaderContext::default(),
+            leader_context: LeaderContext::default(),
         };
         test.apply_ok(Command::TokenCreate {
             hash: hash('a'),
@@ -111,10 +111,10 @@ impl TestFleet {
         self.run(command).unwrap()
     }
 
-    /// Runs a command that must be refused with `says` in the message; returns the reason.
-    fn refused(&mut self, command: Command, says: &str) -> Refusal {
+    /// Runs a command that must be refused with `expected` in the message; returns the reason.
+    fn refused(&mut self, command: Command, expected: &str) -> Refusal {
         let refused = self.run(command).unwrap_err();
-        assert!(refused.message.contains(says), "{}", refused.message);
+        assert!(refused.message.contains(expected), "{}", refused.message);
         refused.why
     }
 
@@ -133,8 +133,8 @@ impl TestFleet {
     /// Runs the reconciler and applies its plans until there is nothing left to do.
     fn converge(&mut self) {
         for _ in 0..20 {
-            self.moment.now_ms = self.now_ms;
-            let plan = reconcile(&self.fleet.view, &self.moment);
+            self.leader_context.now_ms = self.now_ms;
+            let plan = reconcile(&self.fleet.view, &self.leader_context);
             if plan.changes.is_empty() {
                 return;
             }
@@ -219,8 +219,8 @@ impl TestFleet {
     }
 
     /// Sends a registration that must be refused; returns the reason.
-    fn register_refused(&mut self, registration: WorkerRegistration, says: &str) -> Refusal {
-        self.refused(Command::WorkerRegister(Box::new(registration)), says)
+    fn register_refused(&mut self, registration: WorkerRegistration, expected: &str) -> Refusal {
+        self.refused(Command::WorkerRegister(Box::new(registration)), expected)
     }
 
     /// Reports a state for a task, as its worker, with the next number.

@@ -249,9 +249,9 @@ fn failure_is_counted_once() {
     let change = assign(&test, task, "w1");
     test.plan(vec![change]);
     test.report(1, State::Failed);
-    for told in [&["task.failure_counted"] as &[&str], &[]] {
+    for expected in [&["task.failure_counted"] as &[&str], &[]] {
         test.plan(vec![Change::CountFailure { task }]);
-        assert_eq!(test.event_kinds(), told);
+        assert_eq!(test.event_kinds(), expected);
         assert_eq!(test.service("web").rollout.failures, 1);
     }
 }

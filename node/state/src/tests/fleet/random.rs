@@ -213,7 +213,7 @@ impl Pair {
         assert_eq!(self.second, self.records);
     }
 
-    fn moment(&self) -> LeaderContext {
+    fn leader_context(&self) -> LeaderContext {
         LeaderContext {
             now_ms: self.now_ms,
             clock_stable_since_ms: 0,
@@ -278,7 +278,7 @@ impl Pair {
                 force: *force,
             },
             Step::Plan => {
-                let changes = reconcile(&self.fleet.view, &self.moment()).changes;
+                let changes = reconcile(&self.fleet.view, &self.leader_context()).changes;
                 self.late.clone_from(&changes);
                 Command::Plan { term, changes }
             }

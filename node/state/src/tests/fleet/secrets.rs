@@ -55,7 +55,7 @@ fn task_waits_for_its_secret_and_keeps_the_assigned_version() {
     let spec = with_secret(spec("web", 1), "db");
     test.apply_ok(Command::ServiceCreate { spec });
     test.converge();
-    let why = Explainer::new(&test.fleet.view, &test.moment).explain(test.task(1));
+    let why = Explainer::new(&test.fleet.view, &test.leader_context).explain(test.task(1));
     assert!(
         why.summary.contains("there is no secret db"),
         "{}",

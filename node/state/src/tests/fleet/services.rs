@@ -302,7 +302,7 @@ fn removed_service_is_deleted_after_its_last_task() {
     test.apply_ok(remove("web"));
     test.converge();
     assert!(test.service("web").removing);
-    for (name, says) in [
+    for (name, expected) in [
         (
             "web.1",
             "web.1 is slot 1 of service web: use the service name",
@@ -310,7 +310,7 @@ fn removed_service_is_deleted_after_its_last_task() {
         ("1", "1 is a task of service web: use the service name"),
         ("db.1", "`service ls`"),
     ] {
-        assert_eq!(test.refused(scale(name, 1), says), Refusal::NotFound);
+        assert_eq!(test.refused(scale(name, 1), expected), Refusal::NotFound);
     }
     let again = Command::ServiceCreate {
         spec: spec("web", 1),
@@ -391,9 +391,9 @@ fn recreated_volume_starts_empty() {
         test.apply_ok(Command::VolumeRemove {
             name: "data".to_owned(),
         });
-        let said = test.last_event().message.clone();
+        let message = test.last_event().message.clone();
         let place = format!("remain on w1, in volumes/data.{task} ");
-        assert!(said.contains(&place), "{said}");
+        assert!(message.contains(&place), "{message}");
     }
     assert!(firsts[0] < firsts[1] && firsts[1] < firsts[2], "{firsts:?}");
 }
@@ -505,13 +505,15 @@ fn manager_is_admitted_once_per_data_directory() {
         assert_eq!(done, CommandResult::Token { id, expires_ms });
     }
     assert_eq!(test.fleet.tokens[&id].used, 1);
-    let told = test
+    let reported = test
         .fleet
         .events
         .values()
         .filter(|event| event.kind == "manager.joined");
-    let told: Vec<&String> = told.map(|event| &event.message).collect();
-    assert!(matches!(&told[..], [one] if one.contains(&format!("n4 admitted with token {id}"))));
+    let reported: Vec<&String> = reported.map(|event| &event.message).collect();
+    assert!(
+        matches!(&reported[..], [one] if one.contains(&format!("n4 admitted with token {id}")))
+    );
     test.apply_ok(manager("n4", 8, 'b'));
     test.apply_ok(manager("n5", 9, 'b'));
     assert_eq!(test.fleet.tokens[&id].used, 3);

@@ -368,9 +368,9 @@ fn explanations_name_removed_workers() {
     test.register("w2").unwrap();
     test.converge();
     let waits = test.fleet.view.tasks.values().last().unwrap();
-    let why = Explainer::new(&test.fleet.view, &test.moment).explain(waits);
-    let says = "volume data is on w1, which was removed";
-    assert!(why.summary.contains(says), "{}", why.summary);
+    let why = Explainer::new(&test.fleet.view, &test.leader_context).explain(waits);
+    let expected = "volume data is on w1, which was removed";
+    assert!(why.summary.contains(expected), "{}", why.summary);
 }
 
 #[test]

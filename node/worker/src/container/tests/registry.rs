@@ -82,9 +82,9 @@ impl ImagesDriver for TestRegistry {
         let mut shelved = self.0.lock().unwrap();
         shelved.asked += 1;
         let found = shelved.blobs.get(digest).cloned();
-        let (shelf, digest) = (self.clone(), digest.to_owned());
+        let (registry, digest) = (self.clone(), digest.to_owned());
         Box::pin(async move {
-            while shelf.0.lock().unwrap().stuck.contains(&digest) {
+            while registry.0.lock().unwrap().stuck.contains(&digest) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
             let bytes = found.ok_or_else(|| Error::Refused("no such blob".to_owned()))?;
