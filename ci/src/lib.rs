@@ -4,8 +4,8 @@
 //! finds a violation, because a check that cannot fail is useless. Reading order: [`source`], Rust
 //! code without comments and strings; [`rust`], rules for one Rust file; [`text`], rules for any
 //! file; [`prose`], the length of lines in comments and Markdown; [`docs`], links and the glossary;
-//! [`manifest`], the workspace's dependencies; [`deps`], licences and advisories; [`tree`], the
-//! files of the repository.
+//! [`names`], banned identifiers; [`manifest`], the workspace's dependencies; [`deps`], licences
+//! and advisories; [`tree`], the files of the repository.
 //!
 //! `tests/tidy.rs` and `tests/deps.rs` apply the rules to this repository. Nothing here uses the
 //! network.
@@ -13,6 +13,7 @@
 pub mod deps;
 pub mod docs;
 pub mod manifest;
+pub mod names;
 pub mod prose;
 pub mod rust;
 pub mod source;

@@ -27,6 +27,7 @@ pub fn check(path: &str, text: &str) -> Vec<Finding> {
     found.extend(skipped_tests(path, &code));
     found.extend(hash_collections(path, &code));
     found.extend(unbounded_queues(path, &code));
+    found.extend(crate::names::banned(path, &code));
     found.extend(long_lines(path, text, &code));
     found.extend(long_file(path, text, LONG_FILES));
     found
