@@ -187,7 +187,6 @@ impl<M: StateMachine> Replica<M> {
     /// Has a frozen view written to a file.
     pub(super) fn write_snapshot(&mut self, view: M::View, now: Instant) {
         let held = self.active_transfers(now);
-        self.snapshots.has_held_older = held.iter().any(|index| *index < newest);
         self.effects.push(Effect::WriteSnapshot { view, held });
     }
 
@@ -321,6 +320,7 @@ impl<M: StateMachine> Replica<M> {
 
     fn remove_snapshots(&mut self, keep: usize, newest: Index, now: Instant) {
         let held = self.active_transfers(now);
+        self.snapshots.has_held_older = held.iter().any(|index| *index < newest);
         self.effects
             .push(Effect::RemoveSnapshots { keep, newest, held });
     }
