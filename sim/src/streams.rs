@@ -242,7 +242,7 @@ impl StreamClients {
                     continue;
                 };
                 slowest = slowest.max(took);
-                // Otherwise the next leader could have removed the tombstone of a key that was read.
+                // Otherwise the next leader could lack the tombstone of a key that was read.
                 if place.is_compacted()
                     && let Err(why) = self.compare_copies(group, &replicas, 0).await
                 {

@@ -1,9 +1,9 @@
 //! Key compaction: one pass over a log removes the records that later ones have superseded.
 //!
 //! A pass first finds the last offset of each key among the records that no pass has seen yet. Then
-//! it writes the segments again, oldest first, and merges short ones. The records that remain depend
-//! only on the last [`Plan`], not on earlier passes or on the lengths of segments. So replicas can
-//! work at their own pace.
+//! it writes the segments again, oldest first, and merges short ones. The records that remain
+//! depend only on the last [`Plan`], not on earlier passes or on the lengths of segments. So
+//! replicas can work at their own pace.
 //!
 //! The owner calls [`Pass::read`] and [`Pass::work`] in turn. Only the first one needs the log.
 

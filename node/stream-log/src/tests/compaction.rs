@@ -227,7 +227,8 @@ proptest! {
                 let expected = model.expected(compacted.end, horizon);
                 let mut new = expected.range(done..compacted.end);
                 let has_tombstones = new.any(|(offset, record)| {
-                    model.markers.contains(offset) || (record.key.is_some() && record.value.is_none())
+                    let is_tombstone = record.key.is_some() && record.value.is_none();
+                    is_tombstone || model.markers.contains(offset)
                 });
                 prop_assert!(compacted.has_tombstones || !has_tombstones);
                 (done, removed) = (compacted.end, removed + compacted.removed as usize);
