@@ -65,8 +65,8 @@ def compaction():
     assert b"validate record" in keyless.stderr, keyless.stderr
     for codec in CODECS:
         records = [(f"{codec}{at % 70}" if at % 2 else f"all{at % 10}", "x" * 50) for at in range(500)]
-        # The partition ends with a tombstone.
-        records.append((f"{codec}1", ""))
+        # The last record of a partition stays, so the tombstone comes before it.
+        records += [(f"{codec}1", ""), ("last", codec)]
         lines = "".join(f"{key}:{value}\n" for key, value in records)
         kcat("-P", "-t", topic, "-K:", "-Z", "-z", codec, text=lines)
         for key, value in records:

@@ -4,6 +4,7 @@
 use crate::command::{Commits, Op, Outcome};
 use crate::compaction::Compactor;
 use crate::coordinator::Coordinator;
+use crate::key_check::KeyCheck;
 use crate::local::lock;
 use crate::machine::Sizes;
 use crate::markers::{self, Markers};
@@ -32,9 +33,8 @@ use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::Isolation;
 use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::partition::{self, AdvanceStart, Append};
-use stream::topics::{Refusal, Settings};
+use stream::topics::Refusal;
 use stream_log::batch;
-use stream_log::records::{RecordsError, has_keys};
 use tokio::sync::watch;
 
 /// Ids of idempotent producers that a broker reserves at once.
@@ -68,6 +68,7 @@ pub struct ClusterBroker {
     pub(crate) shared: Arc<Shared>,
     metrics: Metrics,
     reads: IoThread,
+    keys: KeyCheck,
     pub(crate) coordinator: Coordinator,
     pub(crate) markers: Arc<Markers>,
     /// Reserved ids of producers.
@@ -94,6 +95,7 @@ impl ClusterBroker {
             locals: Mutex::default(),
             changes: Arc::new(changes),
             is_full: AtomicBool::new(false),
+            is_reserve_near: AtomicBool::new(false),
         });
         let incarnation = env.rngs.stream("broker").next_u64();
         let coordinator = Coordinator::new(options.groups, incarnation, env.clock.clone());
@@ -151,6 +153,7 @@ impl ClusterBroker {
             tasks.clone(),
         ));
         ClusterBroker {
+            keys: KeyCheck::default(),
             options,
             shared,
             metrics,
@@ -208,18 +211,6 @@ impl ClusterBroker {
             true => Ok(()),
             false => Err(otherwise),
         }
-    }
-}
-
-/// Checks a batch against the settings of its topic.
-fn check_batch(batch: &[u8], settings: &Settings) -> Result<(), ErrorCode> {
-    if batch.len() > settings.message_bytes_max {
-        return Err(ErrorCode::MessageTooLarge);
-    }
-    match settings.is_compacted.then(|| has_keys(batch)) {
-        None | Some(Ok(true)) => Ok(()),
-        Some(Err(RecordsError::TooLong)) => Err(ErrorCode::MessageTooLarge),
-        Some(_) => Err(ErrorCode::InvalidRecord),
     }
 }
 
@@ -307,7 +298,12 @@ impl Broker for ClusterBroker {
             let led = self.shared.led(group)?;
             let settings = settings_of(&fleet.streams, &place.topic);
             let settings = settings.ok_or(ErrorCode::InvalidConfig)?;
-            check_batch(&batch, &settings)?;
+            if batch.len() > settings.message_bytes_max {
+                return Err(ErrorCode::MessageTooLarge);
+            }
+            if settings.is_compacted {
+                self.keys.check(&batch, self.shared.clock.now())?;
+            }
             Ok((led, settings.has_append_time))
         };
         let (led, has_append_time) = match prepare() {

@@ -16,6 +16,7 @@ use handle::metrics::Metrics;
 use rt::{Instant, IoThread};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use stream::compaction::Compaction;
 use stream::isolation::ABORTED_MAX;
@@ -155,6 +156,10 @@ impl Compactor {
 
     async fn complete(&self, group: GroupId, mut job: Job) -> Result<(), Stopped> {
         loop {
+            if self.shared.is_reserve_near.load(Ordering::Relaxed) {
+                let full = std::io::ErrorKind::StorageFull.into();
+                return Err(Stopped::NotWritten(Error::Full(full)));
+            }
             let step;
             (step, job) = self.thread.run(move || (job.step(), job)).await?;
             match step? {
@@ -226,7 +231,8 @@ fn next_compaction(
     let is_urgent = state.partition.transactions.count_aborted(wanted.end) >= ABORTED_MAX / 2;
     drop(state);
     let mut next = wanted;
-    next.tombstones_end = expired.max(wanted.tombstones_end);
+    // The last record stays: some clients cannot pass an empty batch without a record after it.
+    next.tombstones_end = expired.min(stable - 1).max(wanted.tombstones_end);
     if is_done && stable > wanted.end {
         let mut log = lock(&local.log);
         let log = log.as_mut().ok_or(Stopped::Interrupted)?;

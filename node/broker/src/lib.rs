@@ -13,7 +13,7 @@
 //! Reading order: `command`, the entries of a group; `local`, a partition on this node; `machine`
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
 //! `scrub` and `space`, the disk; `coordinator`, consumer groups; `broker`, the implementation of
-//! the trait, with `topics`; `transactions` with `markers`.
+//! the trait, with `topics` and `key_check`; `transactions` with `markers`.
 //!
 //! # Safety
 //!
@@ -28,6 +28,7 @@ mod command;
 mod compaction;
 mod coordinator;
 mod files;
+mod key_check;
 mod local;
 mod machine;
 mod markers;

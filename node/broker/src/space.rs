@@ -27,7 +27,13 @@ pub(crate) async fn run(shared: Arc<Shared>, thread: IoThread, knobs: Knobs) {
         let least = if was_full { least + least / 8 } else { least };
         let least = least + shared.groups.reserved_bytes();
         // If the space is not known, the log of the groups reports a full disk.
-        let is_full = space.is_ok_and(|space| space.free < least);
+        let free = space.map_or(u64::MAX, |space| space.free);
+        let is_full = free < least;
+        // Compaction frees space, so it goes on for longer than producers.
+        let is_reserve_near = free < least - knobs.disk_low_bytes / 2;
+        shared
+            .is_reserve_near
+            .store(is_reserve_near, Ordering::Relaxed);
         if shared.is_full.swap(is_full, Ordering::Relaxed) != is_full {
             match is_full {
                 true => tracing::warn!("the disk is nearly full: this broker refuses records"),

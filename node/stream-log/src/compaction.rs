@@ -278,8 +278,13 @@ impl Filter {
             self.result.removed += u64::try_from(header.record_count).unwrap_or(0);
             return Kept::Nothing;
         }
+        if header.is_control() {
+            return Kept::All;
+        }
         // What cannot be read was written before the topic became a compacted one.
-        let Some(opened) = Opened::new(batch).ok().filter(|_| !header.is_control()) else {
+        let Ok(opened) = Opened::new(batch) else {
+            // It may have any key, so all later tombstones must stay.
+            self.tombstones_end = self.tombstones_end.min(header.base_offset);
             return Kept::All;
         };
         let (mut body, mut count, mut latest_time) = (Vec::new(), 0, i64::MIN);

@@ -55,8 +55,9 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-/// A read gives up after this many bytes of empty batches, and returns them.
-const EMPTY_BYTES_MAX: usize = 4 << 10;
+/// A read gives up after this many bytes of empty batches, and returns them. Each stands for a
+/// segment, so this is a terabyte before compaction.
+const EMPTY_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {

@@ -149,10 +149,12 @@ fn decode_body(header: &Header, body: &Bytes) -> Option<Vec<(i64, Record)>> {
     Some(records)
 }
 
-/// Whether each record of a checked batch has a key, as compacted topics require.
-pub fn has_keys(batch: &[u8]) -> Result<bool, RecordsError> {
+/// Whether each record of a checked batch has a key, as compacted topics require; and the length of
+/// the decompressed records.
+pub fn has_keys(batch: &[u8]) -> Result<(bool, usize), RecordsError> {
     let opened = Opened::new(batch)?;
-    Ok(opened.records().all(|record| record.key.is_some()))
+    let has_keys = opened.records().all(|record| record.key.is_some());
+    Ok((has_keys, opened.body.len()))
 }
 
 /// The decompressed records of a batch. They are valid, and their offsets ascend within the batch.

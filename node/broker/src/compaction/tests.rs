@@ -156,18 +156,30 @@ impl Replica {
 #[test]
 fn a_tombstone_stays_for_its_time() {
     let mut one = Replica::new();
-    one.write("abcabA");
+    one.write("abcaAb");
     one.decide(&settings(), 0);
     assert!(!one.pass(0), "the decision is not saved yet");
     one.compact(1_000);
-    assert_eq!(one.contents(), "..c.bA");
+    assert_eq!(one.contents(), "..c.Ab");
     one.compact(1_099);
-    assert_eq!(one.contents(), "..c.bA");
+    assert_eq!(one.contents(), "..c.Ab");
     one.restart();
     one.compact(1_100);
-    assert_eq!(one.contents(), "..c.b.");
+    assert_eq!(one.contents(), "..c..b");
     one.save();
     assert_eq!(one.decide(&settings(), 9_000), None);
+}
+
+#[test]
+fn the_last_record_stays_until_another_one_follows() {
+    let mut one = Replica::new();
+    one.write("abA");
+    one.compact(0);
+    one.compact(1_000);
+    assert_eq!(one.contents(), ".bA");
+    one.write("c");
+    one.compact(1_001);
+    assert_eq!(one.contents(), ".b.c");
 }
 
 #[test]

@@ -114,8 +114,9 @@ async fn all_replicas_keep_the_last_record_of_each_key() {
     for number in 0..90 {
         expected.push(write(&cluster, Some(number % 3), true).await.1);
     }
-    let expected = expected.split_off(87);
+    let mut expected = expected.split_off(87);
     write(&cluster, Some(9), false).await;
+    expected.push(write(&cluster, Some(8), true).await.1);
     wait_for_files(&dirs[0], &expected).await;
     cluster.restart(2).await;
     for dir in &dirs {

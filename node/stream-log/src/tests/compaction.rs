@@ -309,6 +309,29 @@ fn short_segments_are_merged_and_reads_skip_empty_ones() {
 }
 
 #[test]
+fn a_read_passes_hundreds_of_emptied_segments() {
+    let (dir, model) = (tempfile::tempdir().unwrap(), with_keys([1; 200]));
+    let mut log = model.log(dir.path(), 400);
+    run(&mut log, model.plan(0..200, 0, 10));
+    assert!(log.segments.len() >= 100);
+    assert_eq!(batch::count_records(&log.read(0, 1).unwrap()), 1);
+}
+
+#[test]
+fn tombstones_stay_after_a_batch_that_cannot_be_opened() {
+    let (dir, mut model) = (tempfile::tempdir().unwrap(), with_keys([1]));
+    let tombstone = Record {
+        key: Some(vec![1].into()),
+        ..Record::default()
+    };
+    model.add(records::encode(&[tombstone], ProducerStamp::NONE));
+    model.batches[0] = batch::with_records(&model.batches[0], 1, b"no gzip", 1, 0);
+    let mut log = model.log(dir.path(), 2_000);
+    run(&mut log, model.plan(0..2, 2, 10));
+    assert_eq!(filled_batches(&mut log).len(), 2);
+}
+
+#[test]
 fn merging_does_not_keep_old_records_from_retention() {
     let (dir, model) = (tempfile::tempdir().unwrap(), with_keys(0..20));
     let mut log = model.log(dir.path(), 1);
@@ -356,9 +379,12 @@ fn compacted_topics_need_keys_and_ascending_offsets() {
     let keyed = with_keys([1]).records[&0].clone();
     let encode = |records: &[Record]| records::encode(records, ProducerStamp::NONE);
     let two = encode(&[keyed.clone(), keyed.clone()]);
-    assert_eq!(records::has_keys(&two), Ok(true));
+    assert_eq!(
+        records::has_keys(&two),
+        Ok((true, two.len() - HEADER_BYTES))
+    );
     let keyless = encode(&[keyed.clone(), Record::default()]);
-    assert_eq!(records::has_keys(&keyless), Ok(false));
+    assert!(!records::has_keys(&keyless).unwrap().0);
     let same_offset = encode(&[keyed])[HEADER_BYTES..].repeat(2);
     let wrong = batch::with_records(&two, 0, &same_offset, 2, 0);
     assert_eq!(
