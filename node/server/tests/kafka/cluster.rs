@@ -5,7 +5,7 @@ mod members;
 use crate::client::*;
 use api_types::Call;
 use api_types::operations::RemoveMember;
-use api_types::params::{MEMBER, TIMEOUT_MS};
+use api_types::params::MEMBER;
 use base::config::{Config, MemberConfig};
 use base::knobs::Knobs;
 use base::types::{GroupId, NodeId, Role};

@@ -327,7 +327,8 @@ fn tombstones_stay_after_a_batch_that_cannot_be_opened() {
     model.add(records::encode(&[tombstone], ProducerStamp::NONE));
     model.batches[0] = batch::with_records(&model.batches[0], 1, b"no gzip", 1, 0);
     let mut log = model.log(dir.path(), 2_000);
-    run(&mut log, model.plan(0..2, 2, 10));
+    run(&mut log, model.plan(0..2, 0, 10));
+    run(&mut log, model.plan(2..2, 2, 10));
     assert_eq!(filled_batches(&mut log).len(), 2);
 }
 

@@ -114,7 +114,6 @@ async fn a_manager_whose_removal_was_refused_still_has_its_replicas() {
     let endpoints = cluster.members.iter().map(|one| one.http.clone());
     let client = HttpClient::new(&env, &tasks, endpoints.collect());
     let call = Call::<RemoveMember>::new().with(&MEMBER, id);
-    let call = call.with(&TIMEOUT_MS, std::num::NonZeroU64::new(20_000).unwrap());
     let refused = client.call(call).await.unwrap_err();
     assert!(
         refused.message.contains("single would be lost"),
