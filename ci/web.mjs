@@ -220,6 +220,7 @@ for (const name of ["report", "stock", "shop"]) seaworthy("service", "rm", name)
 
 // With the keyboard only: digits choose pages, `/` the filter, arrows the row.
 await page.keyboard.press("4");
+await page.getByRole("heading", { name: "Nodes", exact: true }).waitFor();
 await page.keyboard.press("/");
 await page.keyboard.type("w2");
 await page.keyboard.press("Tab");
