@@ -230,7 +230,12 @@ impl ApiRequest {
     }
 
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
-        serde_json::from_slice(&self.body).map_err(|error| {
+        // serde would read the items of an array as the fields of an object.
+        let parsed = match self.body.trim_ascii_start().starts_with(b"[") {
+            true => Err(serde::de::Error::custom("expected an object, not an array")),
+            false => serde_json::from_slice(&self.body),
+        };
+        parsed.map_err(|error: serde_json::Error| {
             invalid(format!(
                 "the request body is not the JSON that this route expects: {error}"
             ))

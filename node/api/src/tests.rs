@@ -101,7 +101,8 @@ async fn ranges_are_paged_without_gaps() {
 #[tokio::test]
 async fn invalid_requests_get_json_errors() {
     let world = TestServer::new().await;
-    let cases: [(&str, &str, &str, u16, &str); 16] = [
+    let cases: [(&str, &str, &str, u16, &str); 17] = [
+        ("PUT", "/v1/quotas", " [null]", 400, "not an array"),
         ("GET", "/helth", "", 404, "GET /health"),
         ("PATCH", "/v1/kv/a", "", 405, "PUT, GET, DELETE"),
         ("POST", "/health", "", 405, "allowed methods: GET"),
