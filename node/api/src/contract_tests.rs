@@ -216,6 +216,8 @@ fn document_has_common_errors_and_required_parameters() {
         }
     }
     assert_eq!(count, ROUTES.len());
+    let of_removed_manager = &document["paths"]["/v1/requests/slow"]["get"]["responses"]["503"];
+    assert_eq!(of_removed_manager["description"], json!("no_leader"));
     let responses = &document["paths"]["/v1/compact"]["post"]["responses"];
     assert_eq!(responses["413"]["description"], json!("too_large"));
     let route = &document["paths"]["/v1/workers/{id}/assignments"]["get"];

@@ -264,7 +264,8 @@ fn errors(route: &Route) -> BTreeMap<u16, BTreeSet<String>> {
         _ => &WITH_BODY,
     };
     let of_class: &[Code] = Class::errors(route.class);
-    let codes = route.own_errors.iter().chain(of_class);
+    let if_removed = super::routes::is_about_cluster(route).then_some(&Code::NoLeader);
+    let codes = route.own_errors.iter().chain(of_class).chain(if_removed);
     let mut by_status: BTreeMap<u16, BTreeSet<String>> = BTreeMap::new();
     for code in codes.chain(&ANYWHERE).chain(with_body) {
         let word = json!(code).as_str().unwrap_or_default().to_owned();

@@ -214,10 +214,14 @@ fn check_while_streaming(response: Response, call: ApiRequest) -> Response {
 /// The error of a manager that was removed from the cluster. It still responds to requests about
 /// itself, such as `/health`.
 fn removed_error(api: &Api, route: &Route) -> Option<Error> {
-    let is_about_cluster = route.path.starts_with("/v1/") || route.path.starts_with("/cluster/");
-    is_about_cluster
+    is_about_cluster(route)
         .then(|| api.handle.removed_error())
         .flatten()
+}
+
+/// Whether a removed manager refuses this operation.
+pub(super) fn is_about_cluster(route: &Route) -> bool {
+    route.path.starts_with("/v1/") || route.path.starts_with("/cluster/")
 }
 
 /// Responds to a request without a matching route: unknown path (404) or method not allowed (405).
