@@ -168,7 +168,7 @@ impl Control {
                 self.step(host, input);
             }
             Inbound::Unreachable { peer } => self.step(host, Input::Unreachable(peer)),
-            Inbound::Rejected { reject, .. } => self.on_rejected(host, &reject),
+            Inbound::Rejected { by, reject } => self.on_rejected(host, by, &reject),
             Inbound::Forward {
                 ask,
                 deadline,
