@@ -22,6 +22,9 @@ pub(super) struct StatusPublisher {
     pub(super) key_count: u64,
     /// Size of the state on disk, bytes.
     pub(super) store_bytes: u64,
+    /// The digest of the state that was last published; none at first. It can change without
+    /// the applied index: after a start, the replica learns it from the store.
+    state_hash: Option<u64>,
     /// Role, term and leader when progress and metrics were last published; none at first.
     role: Option<(Role, Term, NodeId)>,
     /// Time when they were last published.
@@ -44,6 +47,8 @@ impl Control {
         let commit = self.raft().commit();
         let now = host.now();
         let applied = self.group.replica.applied().0;
+        let state_hash = self.group.replica.state_hash();
+        let has_new_hash = self.status.state_hash.replace(state_hash) != Some(state_hash);
         let turned = self.status.role != Some((role, term, leader));
         let is_due = turned || now.since(self.status.published_at) >= DETAIL_INTERVAL;
         let members = is_due.then(|| {
@@ -61,6 +66,7 @@ impl Control {
                 status.applied_index,
             );
             let has_changed = before != (role, term, leader, applied)
+                || has_new_hash
                 || (status.commit_index, status.last_index, status.first_index)
                     != (commit, last, first)
                 || status.revision != self.revision
@@ -85,9 +91,9 @@ impl Control {
             status.read_only = host.disk.read_only;
             status.no_snapshot = no_snapshot.map(str::to_owned);
             status.elections = self.status.elections;
-            if status.applied_index != applied || status.state_hash.is_empty() {
-                status.applied_index = applied;
-                status.state_hash = format!("{:016x}", self.group.replica.state_hash());
+            status.applied_index = applied;
+            if has_new_hash {
+                status.state_hash = format!("{state_hash:016x}");
             }
             if let Some(members) = members {
                 status.members = members;
