@@ -29,8 +29,9 @@ const SEPARATOR: &str = "\u{1f}";
 const PROGRAM: [&str; 6] = ["-p", "seaworthy", "--bin", "storm", "--profile", "sim"];
 
 /// Variables of cargo that users set themselves; all others come from an outer cargo.
-const KEPT_VARIABLES: [&str; 7] = [
+const KEPT_VARIABLES: [&str; 8] = [
     "CARGO_HOME",
+    "CARGO_INCREMENTAL",
     "CARGO_PROFILE_",
     "CARGO_NET_",
     "CARGO_HTTP_",
@@ -234,6 +235,7 @@ mod tests {
         assert!(is_inherited("CARGO_ENCODED_RUSTFLAGS"));
         assert!(is_inherited("CARGO_TARGET_DIR"));
         assert!(!is_inherited("CARGO_HOME"));
+        assert!(!is_inherited("CARGO_INCREMENTAL"));
         assert!(!is_inherited("CARGO_REGISTRIES_X_INDEX"));
         assert!(!is_inherited("PATH"));
     }
