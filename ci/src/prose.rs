@@ -47,9 +47,32 @@ fn comment_marker(path: &str) -> Option<&'static str> {
     }
 }
 
+/// Finds code blocks in doc comments that rustdoc would run: `ci/test` runs no doctests.
+pub fn doctests(path: &str, text: &str) -> Vec<Finding> {
+    let fences = numbered(text).filter_map(|(line, content)| {
+        let content = content.trim_start();
+        let words = content
+            .strip_prefix("///")
+            .or(content.strip_prefix("//!"))?;
+        Some((line, words.trim().strip_prefix("```")?))
+    });
+    let opening = fences.step_by(2);
+    let tests = opening.filter(|(_, language)| matches!(*language, "" | "rust"));
+    let what = "no command runs doctests: write a unit test, or mark the block as `text`";
+    tests
+        .map(|(line, _)| Finding::new(path, line, what))
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_doctest_is_found_but_not_a_block_of_text() {
+        let found = doctests("a.rs", "//! ```text\n//! ```\n    /// ```\n    /// ```\n");
+        assert_eq!(found.len(), 1);
+    }
 
     /// The lines of all findings in `text`.
     fn lines(path: &str, text: &str) -> Vec<usize> {

@@ -16,6 +16,11 @@ fn rust_files_follow_the_rules() {
 }
 
 #[test]
+fn there_are_no_doctests() {
+    over(&tree::read(), ".rs", prose::doctests);
+}
+
+#[test]
 fn exceptions_are_needed() {
     let tree = tree::read();
     let lines_of = |path: &str| tree.get(path).map(|text| text.lines().count());
