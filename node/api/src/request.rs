@@ -229,13 +229,17 @@ impl ApiRequest {
         accept.is_some_and(|accept| accept.starts_with(b"application/octet-stream"))
     }
 
-    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
+    /// Parses the body, which must be a JSON object. The error may quote the body.
+    pub(super) fn parse_object<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
         // serde would read the items of an array as the fields of an object.
-        let parsed = match self.body.trim_ascii_start().starts_with(b"[") {
+        match self.body.trim_ascii_start().starts_with(b"[") {
             true => Err(serde::de::Error::custom("expected an object, not an array")),
             false => serde_json::from_slice(&self.body),
-        };
-        parsed.map_err(|error: serde_json::Error| {
+        }
+    }
+
+    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        self.parse_object().map_err(|error| {
             invalid(format!(
                 "the request body is not the JSON that this route expects: {error}"
             ))

@@ -76,7 +76,7 @@ fn decode(name: &str, value: String) -> Result<Zeroizing<Vec<u8>>, Error> {
 /// Parses the JSON body. The error has only the position: a parser's message could contain a part
 /// of the value.
 pub(super) fn body<T: DeserializeOwned>(call: &ApiRequest) -> Result<T, Error> {
-    serde_json::from_slice(&call.body).map_err(|error| {
+    call.parse_object().map_err(|error| {
         let (line, column) = (error.line(), error.column());
         let message =
             format!("the request body is not the JSON that this route expects (line {line}, column {column})");
