@@ -3,7 +3,7 @@
 use super::Scenario;
 
 /// The files, in the order of the handbook.
-const FILES: [(&str, &str); 56] = [
+const FILES: [(&str, &str); 57] = [
     ("leader-crash", include_str!("../files/leader-crash.toml")),
     (
         "follower-crash",
@@ -120,6 +120,10 @@ const FILES: [(&str, &str); 56] = [
     (
         "streams-partition",
         include_str!("../files/streams-partition.toml"),
+    ),
+    (
+        "streams-replaced-topic",
+        include_str!("../files/streams-replaced-topic.toml"),
     ),
     (
         "streams-power-loss",

@@ -190,6 +190,11 @@ impl Reconciler {
             return Ok(CHECK_INTERVAL);
         }
         self.remove_groups(streams, me).await?;
+        if let Some(broker) = known.filter(|broker| !broker.removing.is_empty()) {
+            let groups = broker.removing.iter().map(|one| one.group).collect();
+            let command = Command::ReplicasRemoved { node: me, groups };
+            self.shared.handle.command(&command, None).await?;
+        }
         if let Some(full) = self.full.changed(streams) {
             // It fails only if the node stops.
             self.shared.groups.set_full(full).await?;

@@ -16,6 +16,8 @@ use stream::topics::Refusal;
 
 /// A new topic is returned after this time, even if not all of its partitions have a leader yet.
 const LEADERS_WAIT: Duration = Duration::from_secs(5);
+/// A new topic waits this long for the brokers to stop an earlier one of its name.
+const REMOVAL_WAIT: Duration = Duration::from_secs(3);
 /// The first topic of a new cluster waits this long for the other managers to register as brokers.
 const BROKERS_WAIT: Duration = Duration::from_secs(3);
 
@@ -50,7 +52,11 @@ impl ClusterBroker {
         if self.shared.handle.fleet().streams.topics.is_empty() {
             self.wait_for_brokers().await;
         }
-        let fleet = self.current_fleet().await?;
+        let mut fleet = self.current_fleet().await?;
+        if fleet.streams.check_removed(name).is_err() {
+            self.wait_for_removal(name).await;
+            fleet = self.current_fleet().await?;
+        }
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let partitions = number(shape.partitions.unwrap_or(self.options.partitions));
         let replicas = shape.replicas.map(number);
@@ -151,6 +157,14 @@ impl ClusterBroker {
         let complete = async { drop(fleets.wait_for(is_complete).await) };
         // Managers without a listener for Kafka never register.
         _ = self.shared.clock.timeout(BROKERS_WAIT, complete).await;
+    }
+
+    /// Waits until the brokers have stopped an earlier topic of this name, or for a while.
+    async fn wait_for_removal(&self, name: &str) {
+        let mut fleets = self.shared.handle.subscribe_fleet();
+        let is_free = |fleet: &Arc<Fleet>| fleet.streams.check_removed(name).is_ok();
+        let free = async { drop(fleets.wait_for(is_free).await) };
+        _ = self.shared.clock.timeout(REMOVAL_WAIT, free).await;
     }
 
     /// Waits until this node knows the topic and the leaders of its partitions, or for a while.

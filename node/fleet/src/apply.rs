@@ -210,6 +210,7 @@ impl Fleet {
             Command::PartitionsBehind { node, partitions } => {
                 Ok(self.set_behind(*node, partitions))
             }
+            Command::ReplicasRemoved { node, groups } => Ok(self.confirm_removed(*node, groups)),
             Command::OffsetsCreate => Ok(self.create_offsets()),
             Command::QuotaSet { quota } => self.set_quota(quota, at),
             Command::ProducerIds { count } => Ok(self.give_producer_ids(*count)),

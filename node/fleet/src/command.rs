@@ -305,6 +305,9 @@ pub enum Command {
         node: NodeId,
         partitions: Vec<(GroupId, Vec<NodeId>)>,
     },
+    /// A broker confirms that it has stopped its replicas of these deleted partitions. Returns
+    /// [`CommandResult::Nothing`].
+    ReplicasRemoved { node: NodeId, groups: Vec<GroupId> },
     /// Creates the partition for committed offsets and transactions, unless it exists. Returns
     /// [`CommandResult::Nothing`].
     OffsetsCreate,

@@ -5,6 +5,10 @@
 //! that they lead, and get the leader epochs that clients see. So every manager can answer where
 //! the leader of a partition is, and epochs never go back, not even for the name of a topic that
 //! was removed and created again.
+//!
+//! Brokers that are cut off do not learn that a topic was removed, and may go on to acknowledge
+//! records for it. Producers would take these for records of a new topic of the same name. So the
+//! name is free only when too few replicas are left for that: see [`Broker::removing`].
 
 use base::map::PersistentMap;
 use base::types::{GroupId, NodeId, Term};
@@ -42,6 +46,19 @@ pub struct Broker {
     /// Whether its disk is nearly full.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_full: bool,
+    /// Its replicas of deleted partitions that could still acknowledge records, until it confirms
+    /// that it has stopped them, or enough other brokers do.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removing: Vec<RemovedReplica>,
+}
+
+/// A replica of a partition whose topic was removed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemovedReplica {
+    pub topic: String,
+    pub group: GroupId,
+    /// Replicas that the partition needs to acknowledge a record.
+    pub quorum: usize,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +126,18 @@ impl Partition {
     /// Whether the node has, or should get, a replica.
     pub fn has_replica(&self, node: NodeId) -> bool {
         self.replicas.contains(&node) || self.may_vote(node)
+    }
+
+    /// The fewest replicas that can acknowledge a record. While replicas move, its group may have
+    /// other voters than those that are known here.
+    pub(crate) fn quorum(&self) -> usize {
+        let is_settled = self.cancelled.is_empty()
+            && self.replicas.len() == self.voters.len()
+            && self.replicas.iter().all(|node| self.voters.contains(node));
+        match is_settled {
+            true => self.voters.len() / 2 + 1,
+            false => 1,
+        }
     }
 
     fn may_vote(&self, node: NodeId) -> bool {
@@ -183,6 +212,7 @@ impl Streams {
             return refuse(ErrorCode::TopicAlreadyExists, message);
         }
         Settings::read(settings)?;
+        self.check_removed(name)?;
         let brokers = self.brokers.len();
         if replicas == 0 || replicas > REPLICAS_MAX || replicas as usize > brokers {
             let message = format!(
@@ -191,6 +221,22 @@ impl Streams {
             return refuse(ErrorCode::InvalidReplicationFactor, message);
         }
         self.check_count(partitions)
+    }
+
+    /// Whether no earlier topic of this name can acknowledge records any more.
+    pub fn check_removed(&self, name: &str) -> Result<(), Refusal> {
+        let is_late = |broker: &Broker| broker.removing.iter().any(|one| one.topic == name);
+        let late = self.brokers.iter().filter(|(_, broker)| is_late(broker));
+        let late: Vec<String> = late.map(|(node, _)| node.to_string()).collect();
+        if late.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "topic {name} is still being removed: these managers have not confirmed that, and could acknowledge records for it: {}. Try again when they are back or removed, or use another name",
+            late.join(", ")
+        );
+        // Clients take `TopicAlreadyExists` for success.
+        refuse(ErrorCode::RequestTimedOut, message)
     }
 
     /// Whether the topic could get `total` partitions.
@@ -216,6 +262,16 @@ impl Streams {
     }
 
     fn check_count(&self, more: u32) -> Result<(), Refusal> {
+        let removing = self
+            .brokers
+            .iter()
+            .map(|(node, one)| (one.removing.len(), node));
+        if let Some((count, node)) = removing.max().filter(|(count, _)| *count > PARTITIONS_MAX) {
+            let message = format!(
+                "manager {node} has not confirmed the removal of {count} partitions: start it, or remove it from the cluster"
+            );
+            return refuse(ErrorCode::RequestTimedOut, message);
+        }
         if more == 0 || self.partitions.len() + more as usize > PARTITIONS_MAX {
             let message = format!(
                 "{more} partitions: a topic needs at least one, and all topics together can have {PARTITIONS_MAX}"
@@ -377,6 +433,36 @@ mod tests {
         }
     }
 
+    fn confirm(node: u64, groups: &[GroupId]) -> Command {
+        Command::ReplicasRemoved {
+            node: NodeId(node),
+            groups: groups.to_vec(),
+        }
+    }
+
+    #[test]
+    fn a_name_is_free_when_no_majority_of_an_old_partition_is_left() {
+        let mut fleet = with_brokers(3);
+        let mut create_and_remove = |name: &str, replicas| {
+            run(&mut fleet, &create(name, 1, replicas)).unwrap();
+            let groups = fleet.streams.topics.get(name).unwrap().partitions.clone();
+            let leader = fleet.streams.partitions.get(&groups[0]).unwrap().replicas[0];
+            run(&mut fleet, &Command::TopicRemove { name: name.into() }).unwrap();
+            (groups, leader)
+        };
+        let ((three, _), (_, only)) = (create_and_remove("a", 3), create_and_remove("b", 1));
+        run(&mut fleet, &confirm(2, &three)).unwrap();
+        let refused = run(&mut fleet, &create("a", 1, 3)).unwrap_err();
+        assert!(refused.contains("records for it: 1, 3."), "{refused}");
+        run(&mut fleet, &confirm(3, &three)).unwrap();
+        run(&mut fleet, &create("a", 1, 3)).unwrap();
+        assert!(run(&mut fleet, &create("b", 1, 1)).is_err());
+        run(&mut fleet, &Command::BrokerRemove { node: only }).unwrap();
+        run(&mut fleet, &create("b", 1, 1)).unwrap();
+        let mut brokers = fleet.streams.brokers.values();
+        assert!(brokers.all(|broker| broker.removing.is_empty()));
+    }
+
     #[test]
     fn replicas_and_leaders_are_spread() {
         let mut fleet = with_brokers(5);
@@ -408,6 +494,7 @@ mod tests {
         let remove = Command::TopicRemove { name: "a".into() };
         run(&mut fleet, &remove).unwrap();
         assert_eq!(fleet.streams.partitions.len(), 1);
+        run(&mut fleet, &confirm(1, &groups)).unwrap();
         run(&mut fleet, &create("a", 1, 1)).unwrap();
         let again = fleet.streams.topics.get("a").unwrap().partitions[0];
         assert!(again > groups[1], "an id is used once");

@@ -6,10 +6,10 @@ use crate::Fleet;
 use crate::command::CommandResult;
 use crate::quota::{QUOTAS_MAX, Quota};
 use crate::records::Key;
-use crate::streams::{Broker, OFFSETS, Partition, Topic};
+use crate::streams::{Broker, OFFSETS, Partition, RemovedReplica, Topic};
 use base::error::Refusal;
 use base::types::{GroupId, NodeId, Term};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use stream::ErrorCode;
 
@@ -22,6 +22,7 @@ impl From<stream::topics::Refusal> for Refused {
         let why = match refusal.code {
             ErrorCode::UnknownTopicOrPartition => Refusal::NotFound,
             ErrorCode::TopicAlreadyExists => Refusal::Conflict,
+            ErrorCode::RequestTimedOut => Refusal::Precondition,
             _ => Refusal::Invalid,
         };
         Refused {
@@ -43,6 +44,7 @@ impl Fleet {
             address: address.to_owned(),
             is_leaving: known.is_some_and(|known| known.is_leaving),
             is_full,
+            removing: known.map_or_else(Vec::new, |known| known.removing.clone()),
         };
         let before = self.streams.brokers.insert(node, broker.clone());
         if before.as_deref() != Some(&broker) {
@@ -82,6 +84,7 @@ impl Fleet {
             self.mark_dirty(Key::Broker(node));
             let message = format!("manager {node} does not serve Kafka clients any more");
             self.emit("broker.removed", EventSubject::default(), message, at);
+            self.forget_stopped_partitions();
             self.replace_lost_offsets(at);
             self.replace_missing_replicas(at);
         }
@@ -273,13 +276,66 @@ impl Fleet {
     ) -> Result<CommandResult, Refused> {
         let topic = self.streams.topic(name)?.clone();
         for group in topic.partitions {
+            self.await_removal(group);
             self.remove_partition(group);
         }
+        self.forget_stopped_partitions();
         self.streams.topics.remove(name);
         self.mark_dirty(Key::Topic(name.to_owned()));
         let message = format!("topic {name} removed");
         self.emit("topic.removed", EventSubject::default(), message, at);
         Ok(CommandResult::Nothing)
+    }
+
+    /// Asks the brokers of a partition to confirm that they have stopped their replicas.
+    fn await_removal(&mut self, group: GroupId) {
+        let Some(partition) = self.streams.partitions.get(&group) else {
+            return;
+        };
+        let removed = RemovedReplica {
+            topic: partition.topic.clone(),
+            group,
+            quorum: partition.quorum(),
+        };
+        let nodes = self.streams.brokers.keys().copied();
+        let nodes: Vec<NodeId> = nodes.filter(|node| partition.has_replica(*node)).collect();
+        for node in nodes {
+            if let Some(broker) = self.streams.brokers.get_mut(&node) {
+                broker.removing.push(removed.clone());
+                self.mark_dirty(Key::Broker(node));
+            }
+        }
+    }
+
+    /// The node has stopped its replicas of these deleted partitions.
+    pub(super) fn confirm_removed(&mut self, node: NodeId, groups: &[GroupId]) -> CommandResult {
+        let groups: BTreeSet<&GroupId> = groups.iter().collect();
+        self.forget_removed(node, |one| groups.contains(&one.group));
+        self.forget_stopped_partitions();
+        CommandResult::Nothing
+    }
+
+    /// Stops waiting for the deleted partitions that have too few replicas left for a quorum.
+    fn forget_stopped_partitions(&mut self) {
+        let mut left: BTreeMap<GroupId, usize> = BTreeMap::new();
+        let brokers = &self.streams.brokers;
+        for one in brokers.values().flat_map(|broker| &broker.removing) {
+            *left.entry(one.group).or_default() += 1;
+        }
+        for node in brokers.keys().copied().collect::<Vec<_>>() {
+            self.forget_removed(node, |one| left[&one.group] < one.quorum);
+        }
+    }
+
+    fn forget_removed(&mut self, node: NodeId, is_done: impl Fn(&RemovedReplica) -> bool) {
+        let brokers = &mut self.streams.brokers;
+        let has_any = |broker: &Broker| broker.removing.iter().any(&is_done);
+        if brokers.get(&node).is_some_and(has_any)
+            && let Some(broker) = brokers.get_mut(&node)
+        {
+            broker.removing.retain(|one| !is_done(one));
+            self.mark_dirty(Key::Broker(node));
+        }
     }
 
     fn remove_partition(&mut self, group: GroupId) {

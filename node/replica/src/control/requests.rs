@@ -508,7 +508,8 @@ fn prepare_forward(level: &FeatureLevel, ask: &mut PeerRequest) -> Result<(), Er
 /// leases of active clients, or fence this site. Partitions need leaders to be read, and to remove
 /// old records.
 fn is_allowed_when_full(command: &Command) -> bool {
-    use fleet::Command::{BrokerRegister, PartitionsBehind, PartitionsLead, TopicRemove, TopicSet};
+    use fleet::Command::{BrokerRegister, PartitionsBehind, PartitionsLead, ReplicasRemoved};
+    use fleet::Command::{TopicRemove, TopicSet};
     if let Some(Op::Fleet(command)) = &command.op {
         return matches!(
             fleet::Command::from_json(&command.json),
@@ -516,6 +517,7 @@ fn is_allowed_when_full(command: &Command) -> bool {
                 | TopicSet { .. }
                 | BrokerRegister { .. }
                 | PartitionsLead { .. }
+                | ReplicasRemoved { .. }
                 | PartitionsBehind { .. })
         );
     }
