@@ -9,7 +9,7 @@
 
 mod common;
 
-use common::{Server, three, until, whole};
+use common::{Server, three, until, wait_for_voters, whole};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -60,16 +60,6 @@ fn value_of(servers: &[Server], key: &str) -> String {
         let value = String::from_utf8(output.stdout).unwrap();
         output.status.success().then_some(value)
     })
-}
-
-/// Waits until the cluster has this number of voters.
-fn wait_for_voters(servers: &[Server], count: usize) {
-    until(WAIT_TIMEOUT, "all members are voters", || {
-        let cluster = servers[0].cluster()?;
-        let learner = base::types::Role::Learner;
-        let voters = cluster.members.iter().filter(|one| one.role != learner);
-        (voters.count() == count).then_some(())
-    });
 }
 
 fn wipe(server: &mut Server) {

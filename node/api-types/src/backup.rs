@@ -32,6 +32,49 @@ pub struct BackupSnapshot {
     pub recovery_key: Option<String>,
     /// Keys of the cluster by name, encrypted for the recovery key, base64.
     pub sealed: BTreeMap<String, String>,
+    /// The partitions of all topics, and the one of the committed offsets. The snapshot does not
+    /// contain their records. Absent from versions that do not hand them out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<Vec<BackupPartition>>,
+}
+
+/// A partition that a backup can copy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupPartition {
+    /// Name of its topic; `__consumer_offsets` for the committed offsets.
+    pub topic: String,
+    pub partition: u32,
+    /// Id of its Raft group. A later topic of the same name has others.
+    pub group: u64,
+    /// HTTP address of its last leader; absent if it has had none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader_http: Option<String>,
+}
+
+/// The state of a partition without its records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupCheckpoint {
+    /// A protobuf message, base64. Absent if there is no such partition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<String>,
+}
+
+/// Records of a partition as they are stored, also those of open and aborted transactions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupRecords {
+    /// Id of its Raft group. Absent if there is no such partition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<u64>,
+    /// Batches in Kafka's format, base64. Empty if the partition does not have the offset.
+    pub data: String,
+    /// The first offset of the partition.
+    pub start_offset: i64,
+    /// The records were compacted at least up to this offset.
+    pub compacted_offset_min: i64,
+    /// And at most up to this one.
+    pub compacted_offset_max: i64,
+    /// No tombstone from this offset on was removed.
+    pub tombstones_offset_max: i64,
 }
 
 /// A part of a snapshot file.

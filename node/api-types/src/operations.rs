@@ -23,7 +23,8 @@ use crate::access::{
     ReadOnlyAnswer, ReadOnlyRequest, RotateRequest,
 };
 use crate::backup::{
-    BackupLogPart, BackupSettingsAnswer, BackupSnapshot, RecoveryKeyRequest, SnapshotPart,
+    BackupCheckpoint, BackupLogPart, BackupRecords, BackupSettingsAnswer, BackupSnapshot,
+    RecoveryKeyRequest, SnapshotPart,
 };
 use crate::cluster::{
     ClusterAnswer, HealthAnswer, LiveAnswer, ManagersHealthAnswer, MemberAnswer, MemberRequest,
@@ -486,6 +487,13 @@ operations! {
     /// that a snapshot has replaced are gone.
     ReadBackupLog: GET "/v1/backup/log" -> Json<BackupLogPart>,
         Node, Admin, [FIRST_ENTRY], [Compacted, NoLeader, Timeout, Overloaded, ShuttingDown, Poisoned];
+    /// Returns the state of a partition without its records, for a backup.
+    ReadBackupCheckpoint: GET "/v1/backup/topics/{name}/partitions/{partition}" -> Json<BackupCheckpoint>,
+        PartitionRead, Admin, [TOPIC, PARTITION], [NotFound, Conflict, TooStale];
+    /// Returns records of a partition as they are stored, for a backup. Its compaction pauses for a
+    /// minute.
+    ReadBackupRecords: GET "/v1/backup/topics/{name}/partitions/{partition}/records" -> Json<BackupRecords>,
+        PartitionRead, Admin, [TOPIC, PARTITION, BACKUP_OFFSET], [NotFound, Conflict, TooStale];
     /// Lets the workers of the clusters from which this one was restored, directly or not, register
     /// here. Tasks that this cluster does not know are stopped.
     AdoptWorkers: POST "/v1/backup/adopt" -> Json<WriteHeader>,

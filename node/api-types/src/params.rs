@@ -475,6 +475,8 @@ params! {
     SNAPSHOT_TERM: u64 = Query "term", required(), example("2");
     /// The first entry to read.
     FIRST_ENTRY: Index = Query "from", required(), example("4");
+    /// Offset of the first record.
+    BACKUP_OFFSET: u64 = Query "offset", required(), example("0");
     /// Offset in the file, bytes.
     FROM_OFFSET: u64 = Query "offset", required(), example("0");
 

@@ -80,6 +80,7 @@ pub(super) async fn snapshot(call: ApiRequest) -> Result<Reply<BackupSnapshot>, 
         sealed: (sealed.iter())
             .map(|(name, sealed)| (name.clone(), sealed.as_str().to_owned()))
             .collect(),
+        partitions: Some(super::backup_topics::partitions(&call, &fleet.streams)),
     })
 }
 

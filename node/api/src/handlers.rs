@@ -4,9 +4,9 @@
 use super::reply::Answer;
 use super::request::ApiRequest;
 use super::{
-    api_keys, backup, cluster, events, explain, fleet_watch, groups, health, kv, leases, logs,
-    managers, nodes, plan, quotas, read_only, records, secrets, services, slow_requests, tokens,
-    topics, traffic, upgrade, volumes, watch, workers,
+    api_keys, backup, backup_topics, cluster, events, explain, fleet_watch, groups, health, kv,
+    leases, logs, managers, nodes, plan, quotas, read_only, records, secrets, services,
+    slow_requests, tokens, topics, traffic, upgrade, volumes, watch, workers,
 };
 use super::{site, site_feed};
 use api_types::Operation;
@@ -198,6 +198,8 @@ handlers! {
     SetRecoveryKey => backup::set_key,
     TakeBackupSnapshot => backup::snapshot,
     ReadBackupSnapshot => backup::part,
+    ReadBackupCheckpoint => backup_topics::checkpoint,
+    ReadBackupRecords => backup_topics::records,
     AdoptWorkers => backup::adopt,
 
     ShowSite => site::show,

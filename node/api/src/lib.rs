@@ -31,6 +31,7 @@
 mod access;
 mod api_keys;
 mod backup;
+mod backup_topics;
 mod cluster;
 mod disk_forecast;
 mod events;

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::{Mutex, MutexGuard};
 use stream::ErrorCode;
+use stream::backup::Checkpoint;
 use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::Isolation;
 use stream::offsets::{Commit, Committed, Offsets, TopicPartition};
@@ -222,6 +223,29 @@ impl Broker for FakeBroker {
 
     fn delete_records<'a>(&'a self, _: &'a TopicPartition, _: Option<i64>) -> Pending<'a, i64> {
         unreachable!("only Kafka clients ask for this")
+    }
+
+    fn checkpoint<'a>(&'a self, place: &'a TopicPartition) -> Pending<'a, Checkpoint> {
+        let taken = self.position(place).map(|position| {
+            let mut checkpoint = Checkpoint::default();
+            checkpoint.partition.end = position.end;
+            checkpoint
+        });
+        Box::pin(ready(taken))
+    }
+
+    fn read_for_backup<'a>(
+        &'a self,
+        place: &'a TopicPartition,
+        offset: i64,
+    ) -> Pending<'a, BackupRecords> {
+        Box::pin(async move {
+            let read = self.read(place, offset, usize::MAX, Isolation::ReadUncommitted);
+            Ok(BackupRecords {
+                batches: read.await?.batches,
+                ..BackupRecords::default()
+            })
+        })
     }
 
     fn new_producer_id(&self) -> Pending<'_, i64> {

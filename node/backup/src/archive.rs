@@ -5,10 +5,10 @@
     reason = "files are read and written on an I/O thread, in a temporary directory of the caller"
 )]
 
-use super::manifest::{Decoded, FOOTER_BYTES, Manifest, SUFFIX, parse_name};
+use super::manifest::{Decoded, FOOTER_BYTES, Manifest, Position, SUFFIX, parse_name};
 use super::storage::{Object, Storage};
 use super::{Error, file};
-use base::types::{ClusterId, Index, Term};
+use base::types::ClusterId;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream;
@@ -33,11 +33,10 @@ pub struct ListedBackup {
 }
 
 impl ListedBackup {
-    /// Its cluster, and the last entry and term in it. An unusable backup has them in its name.
-    /// None for unusable objects with other names.
-    fn position(&self) -> Option<(ClusterId, Index, Term)> {
+    /// An unusable backup has it in its name. None for unusable objects with other names.
+    fn position(&self) -> Option<Position> {
         match &self.manifest {
-            Ok(manifest) => Some((manifest.cluster, manifest.index, manifest.term)),
+            Ok(manifest) => Some(manifest.position()),
             Err(_) => parse_name(&self.object.name),
         }
     }
@@ -46,12 +45,12 @@ impl ListedBackup {
 /// The newest backup of each cluster, by its last entry: clocks of managers may be wrong. It may be
 /// unusable: whoever restores a cluster must know that, and not get an older one instead.
 pub fn newest_of_each_cluster(listed: Vec<ListedBackup>) -> Vec<ListedBackup> {
-    let mut newest: BTreeMap<ClusterId, ((Index, Term), ListedBackup)> = BTreeMap::new();
+    let mut newest: BTreeMap<ClusterId, (Position, ListedBackup)> = BTreeMap::new();
     for one in listed {
-        let Some((cluster, index, term)) = one.position() else {
+        let Some(at) = one.position() else {
             continue;
         };
-        let at = (index, term);
+        let cluster = at.cluster;
         if newest.get(&cluster).is_none_or(|(before, _)| at > *before) {
             newest.insert(cluster, (at, one));
         }
@@ -228,7 +227,7 @@ pub async fn fetch_snapshot(
 }
 
 /// Removes the oldest backups of a cluster, except the newest `keep` that have a readable manifest,
-/// and the parts of its log that no backup needs.
+/// with their topics and the parts of its log that no backup needs.
 /// Returns the names of those removed.
 pub async fn remove_old(
     storage: &Storage,
@@ -237,12 +236,12 @@ pub async fn remove_old(
 ) -> Result<Vec<String>, Error> {
     let own = list(storage).await?.into_iter().filter_map(|one| {
         let manifest = one.manifest.ok()?;
-        (manifest.cluster == cluster).then_some((manifest.index, one.object.name))
+        (manifest.cluster == cluster).then_some((manifest.position(), one.object.name))
     });
     let mut own: Vec<_> = own.collect();
     own.sort_unstable();
     let gone = own.len().saturating_sub(keep.max(1));
-    let oldest_kept = own.get(gone).map(|(index, _)| *index);
+    let oldest_kept = own.get(gone).map(|(position, _)| *position);
     own.truncate(gone);
     let mut removed = Vec::new();
     for (_, name) in own {
@@ -250,7 +249,10 @@ pub async fn remove_old(
         removed.push(name);
     }
     if let Some(oldest) = oldest_kept {
-        removed.extend(super::log::remove_before(storage, cluster, oldest).await?);
+        removed.extend(super::log::remove_before(storage, cluster, oldest.index).await?);
+        // Also those that interrupted commands have left.
+        let is_older = |of: Position| of.cluster == cluster && of < oldest;
+        super::topics::remove_unused(storage, is_older).await?;
     }
     Ok(removed)
 }

@@ -1,5 +1,5 @@
 //! Backups: a snapshot of the control group in one object, with everything that is needed to
-//! restore it elsewhere.
+//! restore it elsewhere. The records of topics are in further objects.
 //!
 //! A backup is a snapshot file, followed by a [`Manifest`] (`docs/format/backup-v1.md`). So the
 //! snapshot is verified, copied and loaded by the code that managers use for their own, and a list
@@ -7,7 +7,7 @@
 //!
 //! Reading order: [`manifest`], the format; [`file`](mod@file), a backup on the local disk;
 //! [`storage`], where backups are kept; [`archive`], storing, listing, fetching and removing them;
-//! [`log`](mod@log), the entries after a backup.
+//! [`log`](mod@log), the entries after a backup; [`topics`], the records of partitions.
 //!
 //! This crate talks to no cluster: `cli::backup` gets the snapshot from a manager, and
 //! `replica::restore` creates a cluster from it.
@@ -19,6 +19,7 @@ pub mod manifest;
 pub mod storage;
 #[cfg(test)]
 mod tests;
+pub mod topics;
 
 pub use manifest::Manifest;
 pub use storage::Storage;

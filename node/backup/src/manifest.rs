@@ -7,6 +7,7 @@
 //!
 //! Numbers are little-endian.
 
+use super::topics::Topics;
 use base::format_version::refusal;
 use base::types::{ClusterId, Index, Revision, Term};
 use fleet::backup::DATA_KEY;
@@ -52,13 +53,37 @@ pub struct Manifest {
     /// Keys of the cluster by name, encrypted for the recovery key. [`DATA_KEY`] is one of them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sealed: BTreeMap<String, Sealed>,
+    /// None if the cluster has no topics, or if the backup is only a snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topics: Option<Topics>,
+}
+
+/// What the name of a backup says. Newer backups of a cluster are greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    pub cluster: ClusterId,
+    pub index: Index,
+    pub term: Term,
+    /// Only in backups with topics: they change without a new entry.
+    pub time_ms: Option<u64>,
 }
 
 impl Manifest {
     /// Name of the backup's object. Backups of one cluster sort by age.
     pub fn object_name(&self) -> String {
         let (cluster, index, term) = (self.cluster, self.index.0, self.term);
-        format!("{cluster}-{index:020}-{term}{SUFFIX}")
+        let time = self.position().time_ms;
+        let time = time.map(|ms| format!("-{ms}")).unwrap_or_default();
+        format!("{cluster}-{index:020}-{term}{time}{SUFFIX}")
+    }
+
+    pub fn position(&self) -> Position {
+        Position {
+            cluster: self.cluster,
+            index: self.index,
+            term: self.term,
+            time_ms: self.topics.as_ref().map(|_| self.time_ms),
+        }
     }
 
     /// The data key of the secrets; none if the backup has none, or `key` is not its recovery key.
@@ -125,15 +150,18 @@ impl Manifest {
     }
 }
 
-/// Cluster, last entry and term in the name of a backup.
-pub fn parse_name(name: &str) -> Option<(ClusterId, Index, Term)> {
+/// None if this is not the name of a backup.
+pub fn parse_name(name: &str) -> Option<Position> {
     let mut parts = name.strip_suffix(SUFFIX)?.split('-');
     let cluster = u64::from_str_radix(parts.next()?, 16).ok()?;
     let (index, term) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-    parts
-        .next()
-        .is_none()
-        .then_some((ClusterId(cluster), Index(index), Term(term)))
+    let time_ms = parts.next().map(str::parse).transpose().ok()?;
+    parts.next().is_none().then_some(Position {
+        cluster: ClusterId(cluster),
+        index: Index(index),
+        term: Term(term),
+        time_ms,
+    })
 }
 
 /// Suffix of the names of backups.

@@ -4,6 +4,8 @@
     reason = "damages files on purpose, and each test builds the runtime it runs on"
 )]
 
+mod topics;
+
 use super::archive::{fetch_snapshot, list, newest_of_each_cluster, remove_old, store};
 use super::storage::{Content, Error as StorageError, Object, Storage, StorageDriver};
 use super::{Error, Manifest};
@@ -145,6 +147,7 @@ fn snapshot_file(
         members: vec!["n1".to_owned()],
         version: "0.1.0".to_owned(),
         tag: None,
+        topics: None,
         snapshot_bytes: written.bytes,
         snapshot_checksum: written.checksum,
         recovery_key: sealed.map(|(key, _)| key.pair().public()),

@@ -29,6 +29,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use stream::ErrorCode;
+use stream::backup::Checkpoint;
 use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::Isolation;
 use stream::offsets::{Commit, Committed, TopicPartition};
@@ -203,7 +204,7 @@ impl ClusterBroker {
     }
 
     /// Confirms that this node still leads a partition.
-    async fn confirm(&self, led: &Led, otherwise: ErrorCode) -> Result<(), ErrorCode> {
+    pub(crate) async fn confirm(&self, led: &Led, otherwise: ErrorCode) -> Result<(), ErrorCode> {
         let groups = &self.shared.groups;
         let confirmed = groups.wait_for_read(led.group, Consistency::Linearizable);
         confirmed.await.map_err(|_| otherwise)?;
@@ -466,6 +467,18 @@ impl Broker for ClusterBroker {
             let start = lock(&led.local.state).partition.start;
             Ok(start)
         })
+    }
+
+    fn checkpoint<'a>(&'a self, place: &'a TopicPartition) -> Pending<'a, Checkpoint> {
+        Box::pin(self.take_checkpoint(place))
+    }
+
+    fn read_for_backup<'a>(
+        &'a self,
+        place: &'a TopicPartition,
+        offset: i64,
+    ) -> Pending<'a, BackupRecords> {
+        Box::pin(self.read_with_bounds(place, offset))
     }
 
     fn new_producer_id(&self) -> Pending<'_, i64> {

@@ -116,6 +116,9 @@ impl Compactor {
             .check_writable()
             .and_then(|()| self.shared.led(group));
         let local = led.map_err(|_| Stopped::Interrupted)?.local;
+        if local.is_read_by_backup(self.shared.clock.now()) {
+            return Ok(());
+        }
         let (settings, now_ms) = (settings.clone(), self.shared.wall_ms());
         let job = move || next_compaction(&local, &settings, now_ms);
         if let Some(next) = self.thread.run(job).await??

@@ -13,7 +13,8 @@
 //! Reading order: `command`, the entries of a group; `local`, a partition on this node; `machine`
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
 //! `scrub` and `space`, the disk; `coordinator`, consumer groups; `broker`, the implementation of
-//! the trait, with `topics` and `key_check`; `transactions` with `markers`.
+//! the trait, with `topics` and `key_check`; `transactions` with `markers`; `backup` and
+//! [`restore`].
 //!
 //! # Safety
 //!
@@ -23,6 +24,7 @@
 //! - A partition whose files are damaged stops on this node, and gets a new copy from its leader.
 //!   Its other replicas and all other groups, with the control group, go on.
 
+mod backup;
 mod broker;
 mod command;
 mod compaction;
@@ -34,6 +36,7 @@ mod machine;
 mod markers;
 mod moves;
 mod reconcile;
+pub mod restore;
 mod retention;
 mod scrub;
 mod shared;

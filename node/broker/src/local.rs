@@ -27,6 +27,8 @@ pub(crate) struct LocalPartition {
     pub(crate) handover: Mutex<Option<Handover>>,
     /// Each snapshot that is being written has a clone.
     pub(crate) readers: Arc<()>,
+    /// When a backup has last read from this replica.
+    pub(crate) backup_read: Mutex<Option<rt::Instant>>,
 }
 
 impl LocalPartition {

@@ -32,7 +32,7 @@ use tokio::sync::watch;
 use xxhash_rust::xxh3;
 
 /// Name of the directory with the segments and the saved state.
-const DIR: &str = "partition";
+pub(crate) const DIR: &str = "partition";
 
 /// The state without the records, as it is saved and sent to other replicas.
 #[derive(Clone, PartialEq, Message)]
@@ -535,7 +535,7 @@ impl From<&str> for Failure {
 }
 
 /// The batch of a command that has got an offset.
-fn batch_of(command: partition::Command) -> Vec<u8> {
+pub(crate) fn batch_of(command: partition::Command) -> Vec<u8> {
     match command.op {
         Some(partition::Op::Append(append)) => append.batch.to_vec(),
         Some(partition::Op::End(end)) => {

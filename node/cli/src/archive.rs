@@ -1,7 +1,7 @@
 //! `backup archive`: stores the log of a cluster next to its backups, so that a restore loses only
 //! seconds, and can end at any entry.
 
-use super::args_backup::StorageArgs;
+use super::args_backup::{StorageArgs, TopicChoice};
 use super::backup::{local, managers, new_backup, open};
 use super::context::{CommandOutput, Context};
 use super::exit::Error;
@@ -33,6 +33,7 @@ pub(super) struct Options {
     /// Ends when everything is stored.
     pub(super) once: bool,
     pub(super) without_secrets: bool,
+    pub(super) topics: TopicChoice,
 }
 
 struct Archiver<'a> {
@@ -119,7 +120,7 @@ async fn back_up(
     options: &Options,
     context: &Context,
 ) -> Result<(), Error> {
-    let created = new_backup(remote, place, options.without_secrets, context).await?;
+    let created = new_backup(remote, place, options, context).await?;
     context.err(&created.text);
     Ok(())
 }

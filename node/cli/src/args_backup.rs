@@ -10,8 +10,9 @@ const CREATE_HELP: &str = "\
 Examples:
   seaworthy backup create --storage /mnt/backups
   seaworthy backup create --storage s3://my-bucket/seaworthy --keep 28 --tag before-upgrade
+  seaworthy backup create --storage /mnt/backups --exclude-topic logs
 
-The backup is taken from a follower while the cluster works, and verified after it was stored. For
+The backup is taken while the cluster works, with all topics, and verified after it was stored. For
 S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, for other providers,
 AWS_ENDPOINT_URL. For a schedule, run this command from a systemd timer or cron.";
 
@@ -22,7 +23,7 @@ Example:
 This creates a new cluster with one voter, this machine, in the empty data directory of node.toml.
 Start it, then start the other managers in its configuration with empty data directories: they copy
 the state and become voters. Managers of the old cluster are refused. Its workers keep their tasks,
-and are refused until `seaworthy backup adopt --yes`.";
+and are refused until `seaworthy backup adopt --yes`. This machine needs space for all topics.";
 
 const ARCHIVE_HELP: &str = "\
 Examples:
@@ -31,7 +32,7 @@ Examples:
 
 This runs until it is stopped, for example as a systemd service. It continues where the archived
 log ends. It creates a backup if there is none, or if the managers have already removed the next
-entries. A restore applies the archived log after the backup.";
+entries. A restore applies the archived log after the backup. The log has no records of topics.";
 
 const ADOPT_HELP: &str = "\
 After a restore, the workers of the old cluster keep their tasks but are refused. This command asks
@@ -72,6 +73,8 @@ pub enum Backup {
         /// Create the backup although it cannot contain the values of secrets
         #[arg(long)]
         without_secrets: bool,
+        #[command(flatten)]
+        topics: TopicChoice,
     },
     /// Store the log next to the backups, so that a restore loses only seconds
     #[command(after_help = ARCHIVE_HELP)]
@@ -87,6 +90,8 @@ pub enum Backup {
         /// Create backups although they cannot contain the values of secrets
         #[arg(long)]
         without_secrets: bool,
+        #[command(flatten)]
+        topics: TopicChoice,
     },
     /// List backups
     #[command(visible_alias = "list")]
@@ -122,6 +127,8 @@ pub enum Backup {
         /// End with the last entry before this time, such as 2026-12-24T18:30:00Z
         #[arg(long, value_name = "TIME", value_parser = utc)]
         to_time: Option<u64>,
+        #[command(flatten)]
+        topics: TopicChoice,
     },
     /// Restore a backup to a temporary cluster on this machine, check it, and report how long that
     /// took and how much would be lost; exit code 7 if the check fails
@@ -132,6 +139,8 @@ pub enum Backup {
         place: StorageArgs,
         #[command(flatten)]
         key: KeySource,
+        #[command(flatten)]
+        topics: TopicChoice,
     },
     /// Create the recovery key, which opens the secrets in backups, and show it once
     Key {
@@ -160,6 +169,20 @@ pub struct StorageArgs {
     /// Directory for a temporary copy of the backup [env: TMPDIR] [default: /tmp]
     #[arg(long, value_name = "DIR")]
     pub temp_dir: Option<String>,
+}
+
+/// The topics whose records are copied. Others are empty after a restore.
+#[derive(Clone, Debug, Args)]
+pub struct TopicChoice {
+    /// Only the records of this topic; repeat for several [default: all topics]
+    #[arg(long = "topic", value_name = "NAME")]
+    pub topics: Vec<String>,
+    /// Leave out the records of this topic; repeat for several
+    #[arg(long = "exclude-topic", value_name = "NAME")]
+    pub excluded: Vec<String>,
+    /// Leave out the records of all topics, and the offsets of consumer groups
+    #[arg(long, conflicts_with_all = ["topics", "excluded"])]
+    pub without_topics: bool,
 }
 
 /// Where the recovery key comes from.

@@ -5,7 +5,8 @@
 //! system and is done by the [host](super::context::Host).
 
 use super::args::Output;
-use super::args_backup::{Backup, KeySource, StorageArgs};
+use super::args_backup::{Backup, KeySource, StorageArgs, TopicChoice};
+use super::backup_topics;
 use super::context::{CommandOutput, Context, HostCommand};
 use super::exit::{Error, Exit};
 use super::remote::Remote;
@@ -13,13 +14,14 @@ use super::table;
 use api_types::Call;
 use api_types::backup::{BackupSnapshot, RecoveryKeyRequest, SnapshotPart};
 use api_types::operations::{
-    ListTopics, ReadBackupSnapshot, SetRecoveryKey, ShowBackupSettings, TakeBackupSnapshot,
+    ReadBackupSnapshot, SetRecoveryKey, ShowBackupSettings, TakeBackupSnapshot,
 };
 use api_types::params::{FROM_OFFSET, SNAPSHOT_INDEX, SNAPSHOT_TERM};
 use backup::archive::{
     ListedBackup, fetch_snapshot, list, newest_of_each_cluster, remove_old, store,
 };
 use backup::log::{LogPart, after, fetch_part, list_log};
+use backup::topics::StoredTopics;
 use backup::{Manifest, Storage};
 use base::types::Index;
 use base64::Engine;
@@ -54,6 +56,8 @@ pub struct FetchedBackup {
     /// Files with the archived log after it, in order: encoded entries ([`backup::log`]).
     pub log: Vec<PathBuf>,
     pub until: Until,
+    /// The chosen partitions. They are verified when they are read.
+    pub topics: Arc<StoredTopics>,
     /// The data key of the secrets; none if the backup has none or the operator gave it up.
     pub data_key: Option<DataKey>,
     /// Holds the file.
@@ -87,11 +91,13 @@ pub async fn run(
             node,
             tag,
             without_secrets,
+            topics,
         } => {
             let wanted = Wanted {
                 node,
                 tag,
                 without_secrets,
+                topics,
             };
             create(&remote()?, &place, keep, wanted, context).await?
         }
@@ -100,11 +106,13 @@ pub async fn run(
             interval,
             once,
             without_secrets,
+            topics,
         } => {
             let options = super::archive::Options {
                 interval,
                 once,
                 without_secrets,
+                topics,
             };
             super::archive::run(&remote()?, &place, options, context).await?
         }
@@ -122,6 +130,7 @@ pub async fn run(
             adopt_workers,
             to_entry,
             to_time,
+            topics,
         } => {
             let until = Until {
                 entry: to_entry.map(Index),
@@ -129,7 +138,7 @@ pub async fn run(
             };
             // The configuration first: an error in it must not cost a download.
             let config = Box::new(super::config::of_file(config, context)?);
-            let backup = fetch((name, until), &place, &key, context).await?;
+            let backup = fetch((name, until), &place, (&key, &topics), context).await?;
             return context
                 .host(HostCommand::Restore {
                     config,
@@ -139,9 +148,14 @@ pub async fn run(
                 })
                 .await;
         }
-        Backup::Drill { name, place, key } => {
+        Backup::Drill {
+            name,
+            place,
+            key,
+            topics,
+        } => {
             let began = context.env.clock.now();
-            let backup = fetch((name, Until::default()), &place, &key, context).await?;
+            let backup = fetch((name, Until::default()), &place, (&key, &topics), context).await?;
             let fetch_time = context.env.clock.now().since(began);
             let newest = newest_entry(remote()?, &backup.manifest).await;
             return context
@@ -160,17 +174,18 @@ pub async fn run(
     Ok(Exit::Ok)
 }
 
-/// Creates a backup with the default options.
+/// Creates a backup for an archive.
 pub(super) async fn new_backup(
     remote: &Remote,
     place: &StorageArgs,
-    without_secrets: bool,
+    options: &super::archive::Options,
     context: &Context,
 ) -> Result<CommandOutput, Error> {
     let wanted = Wanted {
         node: None,
         tag: None,
-        without_secrets,
+        without_secrets: options.without_secrets,
+        topics: options.topics.clone(),
     };
     create(remote, place, None, wanted, context).await
 }
@@ -180,6 +195,7 @@ struct Wanted {
     node: Option<String>,
     tag: Option<String>,
     without_secrets: bool,
+    topics: TopicChoice,
 }
 
 async fn create(
@@ -203,7 +219,9 @@ async fn create(
     let path = dir.path().join("snapshot");
     let io_thread = context.env.io_threads.open("backup");
     download(remote, &address, &taken, &path, &io_thread).await?;
-    let manifest = manifest(&taken, wanted.tag)?;
+    let mut manifest = manifest(&taken, wanted.tag)?;
+    let partitions = taken.partitions.as_deref().unwrap_or_default();
+    backup_topics::store(remote, &storage, &mut manifest, partitions, &wanted.topics).await?;
     let object = store(&storage, &io_thread, path, &manifest).await;
     let object = object.map_err(local)?;
     let removed = match keep {
@@ -218,19 +236,23 @@ async fn create(
         ("taken on", manifest.node.clone()),
         ("size", table::size(object.bytes)),
         ("keys", keys_of(&manifest)),
+        ("topics", backup_topics::summary(&manifest)),
         ("removed", removed.len().to_string()),
     ];
     let mut text = table::pairs(&rows) + "the stored backup was read back and is intact\n";
-    // Best effort: the backup is complete without this line.
-    let topics = remote.list(Call::<ListTopics>::new()).await;
-    let topics = topics.map_or_else(|_| Vec::new(), |(answer, _)| answer.topics);
-    let topics: Vec<String> = topics.into_iter().map(|topic| topic.name).collect();
-    if !topics.is_empty() {
-        text += &format!("not in the backup: the topics {}\n", topics.join(", "));
+    let left_out = manifest.topics.iter().flat_map(|topics| &topics.left_out);
+    let left_out: Vec<&str> = left_out.map(String::as_str).collect();
+    if !left_out.is_empty() {
+        text += &format!(
+            "not in the backup: the records of {}\n",
+            left_out.join(", ")
+        );
+    }
+    if taken.partitions.is_none() {
+        text += "not in the backup: topics, because this manager runs an older version\n";
     }
     let mut json = to_json(&manifest, object.bytes);
     json["removed"] = json!(removed);
-    json["missing_topics"] = json!(topics);
     Ok(CommandOutput { json, text })
 }
 
@@ -345,6 +367,7 @@ fn manifest(taken: &BackupSnapshot, tag: Option<String>) -> Result<Manifest, Err
             .transpose()
             .map_err(unreadable)?,
         sealed: sealed.collect::<Result<_, _>>().map_err(unreadable)?,
+        topics: None,
     })
 }
 
@@ -414,7 +437,7 @@ async fn find(
 async fn fetch(
     (name, until): (Option<String>, Until),
     place: &StorageArgs,
-    key: &KeySource,
+    (key, choice): (&KeySource, &TopicChoice),
     context: &Context,
 ) -> Result<FetchedBackup, Error> {
     let storage = open(place, false, context)?;
@@ -425,6 +448,7 @@ async fn fetch(
         Error::local(error.to_string(), hint)
     })?;
     let data_key = data_key(&manifest, key, context)?;
+    let topics = Arc::new(backup_topics::find(&storage, &manifest, choice).await?);
     let dir = temp_dir(place, context)?;
     let snapshot = dir.path().join("snapshot");
     let io_thread = context.env.io_threads.open("backup");
@@ -436,6 +460,7 @@ async fn fetch(
         snapshot,
         log,
         until,
+        topics,
         data_key,
         _dir: Arc::new(dir),
     })
@@ -527,9 +552,17 @@ async fn verify(
     let name = &found.object.name;
     let (exit, answer) = match fetch_snapshot(&storage, &io_thread, &found.object, &path).await {
         Ok(manifest) => {
-            let text = format!("backup {name} is intact: entry {}\n", manifest.index);
-            let json = to_json(&manifest, found.object.bytes);
-            (Exit::Ok, CommandOutput { json, text })
+            let damaged = backup_topics::verify(&storage, &manifest).await?;
+            if damaged.is_empty() {
+                let (index, topics) = (manifest.index, backup_topics::summary(&manifest));
+                let text = format!("backup {name} is intact: entry {index}, topics: {topics}\n");
+                let json = to_json(&manifest, found.object.bytes);
+                (Exit::Ok, CommandOutput { json, text })
+            } else {
+                let json = json!({ "name": name, "damaged": damaged.join("; ") });
+                let text = damaged.join("\n") + "\n";
+                (Exit::CheckFailed, CommandOutput { json, text })
+            }
         }
         Err(error @ (backup::Error::Damaged { .. } | backup::Error::OtherFormat(_))) => {
             let json = json!({ "name": name, "damaged": error.to_string() });
@@ -590,16 +623,33 @@ fn listing(listed: &[ListedBackup], log: &[LogPart]) -> CommandOutput {
                 table::time(manifest.time_ms),
                 manifest.index.to_string(),
                 size,
+                backup_topics::summary(manifest),
                 keys_of(manifest),
                 manifest.tag.clone().unwrap_or_else(|| "-".to_owned()),
             ],
             Err(error) => {
                 let dash = || "-".to_owned();
-                vec![name, dash(), dash(), size, dash(), error.to_string()]
+                vec![
+                    name,
+                    dash(),
+                    dash(),
+                    size,
+                    dash(),
+                    dash(),
+                    error.to_string(),
+                ]
             }
         }
     };
-    let heading = ["name", "taken", "last entry", "size", "secrets", "tag"];
+    let heading = [
+        "name",
+        "taken",
+        "last entry",
+        "size",
+        "topics",
+        "secrets",
+        "tag",
+    ];
     let json = listed.iter().map(|one| match &one.manifest {
         Ok(manifest) => to_json(manifest, one.object.bytes),
         Err(error) => json!({ "name": one.object.name, "damaged": error.to_string() }),

@@ -22,6 +22,7 @@ pub mod args_site;
 pub mod args_stack;
 pub mod args_stream;
 pub mod backup;
+mod backup_topics;
 pub mod bench;
 pub mod cluster;
 pub mod config;

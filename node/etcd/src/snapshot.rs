@@ -86,5 +86,6 @@ async fn take(call: &Call) -> Result<Manifest, Status> {
         snapshot_checksum: done.checksum,
         recovery_key: fleet.backup.recovery_key.map(|key| key.public_key),
         sealed,
+        topics: None,
     })
 }

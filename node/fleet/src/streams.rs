@@ -591,6 +591,49 @@ mod tests {
         assert!(!partition(&fleet).voters.contains(&NodeId(3)));
     }
 
+    fn restored(mut fleet: Fleet, time_ms: u64) -> Fleet {
+        let from = crate::backup::RestoredFrom {
+            cluster: base::types::ClusterId(time_ms),
+            index: base::types::Index(9),
+            time_ms,
+            adopts_workers: false,
+        };
+        let at = EntryContext {
+            time_ms,
+            ..EntryContext::default()
+        };
+        fleet.restart(from, 1, (NodeId(50), None), at);
+        fleet
+    }
+
+    #[test]
+    fn each_restore_continues_above_the_epochs_and_producers_before_it() {
+        const NOW_MS: u64 = 1_800_000_000_000;
+        let mut old = with_brokers(3);
+        run(&mut old, &create("a", 1, 3)).unwrap();
+        run(&mut old, &lead(GroupId(2), 1, 5)).unwrap();
+        let first = restored(old.clone(), NOW_MS);
+        let in_order = [
+            old.clone(),
+            restored(old.clone(), 0), // Without a clock.
+            first.clone(),
+            restored(old, NOW_MS + 60_000),
+            restored(first.clone(), NOW_MS + 3_600_000),
+            restored(first.clone(), NOW_MS + 3_660_000),
+        ];
+        let numbers = in_order.map(|fleet| {
+            let epoch = fleet.streams.partitions.get(&GroupId(2)).unwrap().epoch;
+            (epoch, fleet.streams.counters.producers)
+        });
+        for pair in numbers.windows(2) {
+            let is_above = pair[1].0 >= pair[0].0 + 60 && pair[1].1 >= pair[0].1 + 1_000_000;
+            assert!(is_above, "{numbers:?}");
+        }
+        let partition = first.streams.partitions.get(&GroupId(2)).unwrap();
+        assert_eq!(partition.voters, [NodeId(50)]);
+        assert_eq!(first.streams.counters.epochs, partition.epoch);
+    }
+
     #[test]
     fn committed_offsets_get_more_replicas_when_the_cluster_grows() {
         let mut fleet = with_brokers(1);

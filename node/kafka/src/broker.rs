@@ -8,6 +8,7 @@ use bytes::Bytes;
 use rt::net::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
+use stream::backup::{Checkpoint, CompactionBounds};
 use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::{Aborted, Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
@@ -84,6 +85,17 @@ pub struct Fetched {
     pub batches: Bytes,
     /// The transactions among them that a reader of committed records must skip.
     pub aborted: Vec<Aborted>,
+}
+
+/// Records of a partition, for a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupRecords {
+    /// See [`Checkpoint::group`].
+    pub group: u64,
+    /// Empty if the partition does not have the offset.
+    pub batches: Bytes,
+    pub start: i64,
+    pub compaction: CompactionBounds,
 }
 
 /// An appended batch. It is durable on a majority.
@@ -201,6 +213,16 @@ pub trait Broker: Send + Sync {
         offset: Option<i64>,
     ) -> Pending<'a, i64>;
     fn new_producer_id(&self) -> Pending<'_, i64>;
+
+    /// The state of a partition, or of the one of the committed offsets, with everything that was
+    /// acknowledged before the call.
+    fn checkpoint<'a>(&'a self, place: &'a TopicPartition) -> Pending<'a, Checkpoint>;
+    /// As [`Broker::read`], with the records of all transactions.
+    fn read_for_backup<'a>(
+        &'a self,
+        place: &'a TopicPartition,
+        offset: i64,
+    ) -> Pending<'a, BackupRecords>;
 
     /// The broker that coordinates a group.
     fn coordinator(&self, group: &str) -> Result<i32, ErrorCode>;

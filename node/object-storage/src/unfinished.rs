@@ -5,7 +5,6 @@
     reason = "short calls, only in the command line"
 )]
 
-use backup::manifest::SUFFIX;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -26,7 +25,9 @@ pub(super) fn protect(dir: &Path, name: &str) -> io::Result<()> {
         else {
             continue;
         };
-        if !backup.ends_with(SUFFIX) || !number.bytes().all(|byte| byte.is_ascii_digit()) {
+        let suffixes = [backup::manifest::SUFFIX, backup::topics::SUFFIX];
+        let is_own = suffixes.iter().any(|suffix| backup.ends_with(suffix));
+        if !is_own || !number.bytes().all(|byte| byte.is_ascii_digit()) {
             continue;
         }
         let Ok(metadata) = entry.metadata() else {

@@ -11,16 +11,15 @@
 
 mod recover;
 mod replay;
+mod unfinished;
 
-pub use recover::{Candidate, RecoverySource, compare};
+pub use recover::{Candidate, RecoverySource, SurvivingReplica, compare};
 use replay::Replay;
 pub use replay::{Replayed, RestoreEnd};
+pub use unfinished::{GROUP_POSITION, Unfinished};
 
 use crate::bootstrap::ClusterIdentity;
-use crate::datadir::{
-    Dirs, IdentityFile, find_member_traces, lock_dir, read_identity_file, write_identity_file,
-};
-use crate::startup::persist_identity;
+use crate::datadir::{DirLock, Dirs, find_member_traces, lock_dir, read_identity_file};
 use base::config::Config;
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, ClusterId, ClusterOrigin, Incarnation, Index, NodeId, Term};
@@ -67,8 +66,6 @@ pub struct Created {
     /// API keys that are valid in the restored state, also if they were revoked later: ids and
     /// users.
     pub api_keys: Vec<(String, String)>,
-    /// Topics of the old cluster. The new one does not have them.
-    pub lost_topics: Vec<String>,
     pub from: RestoredFrom,
 }
 
@@ -79,22 +76,22 @@ pub struct ArchivedLog<'a> {
     pub end: RestoreEnd,
 }
 
-/// Creates a cluster from a verified snapshot file, and the log after it.
-pub fn from_snapshot<R: RngCore>(
+/// Begins a cluster from a verified snapshot file, and the log after it.
+pub fn begin_from_snapshot<R: RngCore>(
     file: &Path,
     log: ArchivedLog<'_>,
     new: NewCluster<'_, R>,
-) -> Result<(Created, Replayed), String> {
+) -> Result<(Unfinished, Replayed), String> {
     let meta = snapshot::read_meta(file).map_err(|error| error.to_string())?;
     check_level(meta.feature_level, new.knobs)?;
     let dirs = Dirs::new(&new.config.data_dir);
-    let _lock = claim(&dirs)?;
+    let lock = claim(&dirs)?;
     let store = Store::create(&dirs.store, new.knobs).map_err(|error| error.to_string())?;
     let replayed = snapshot::load(file, &store)
         .map_err(|error| error.to_string())
         .and_then(|_| replay(&store, log, &new));
     match replayed {
-        Ok(replayed) => Ok((create(&dirs, store, new)?, replayed)),
+        Ok(replayed) => Ok((begin((dirs, lock), store, new)?, replayed)),
         Err(error) => {
             drop(store);
             Store::destroy(&dirs.store).map_err(|error| error.to_string())?;
@@ -140,12 +137,12 @@ fn replay<R: RngCore>(
 }
 
 /// Locks the new data directory. Refuses one that has been used.
-fn claim(dirs: &Dirs) -> Result<crate::datadir::DirLock, String> {
+fn claim(dirs: &Dirs) -> Result<DirLock, String> {
     let lock = lock_dir(&dirs.root)?;
     let file = read_identity_file(dirs)?;
     let shown = dirs.root.display();
     let advice = format!("move it away first, for example: mv {shown} {shown}.old");
-    if dirs.wal.exists() || file.is_some() {
+    if dirs.wal.exists() || dirs.groups.exists() || file.is_some() {
         return Err(format!("the data directory {shown} is in use: {advice}"));
     }
     match find_member_traces(dirs, None)? {
@@ -174,23 +171,22 @@ fn check_level(level: u32, knobs: &Knobs) -> Result<(), String> {
     checked.map_err(|error| error.to_string())
 }
 
-/// Changes the state in `store` to that of a new cluster, and writes the first member's data.
-fn create<R: RngCore>(
-    dirs: &Dirs,
+/// Changes the state in `store` to that of a new cluster, and writes it for the first member.
+fn begin<R: RngCore>(
+    (dirs, lock): (Dirs, DirLock),
     store: Store,
     mut new: NewCluster<'_, R>,
-) -> Result<Created, String> {
+) -> Result<Unfinished, String> {
     let describe_error = |error: base::view::Error| error.to_string();
     let cluster = ClusterId(new.rng.next_u64() | 1);
     let incarnation = Incarnation(new.rng.next_u64() | 1);
     let gaps = Gaps::new(|| new.rng.next_u64());
     let first = state::first_member_after(&store, gaps).map_err(describe_error)?;
     let data_key = match &new.data_key {
-        Some(key) => Some(share_for(dirs, first, key, &mut new.rng)?),
+        Some(key) => Some(share_for(&dirs, first, key, &mut new.rng)?),
         None => None,
     };
     let before = fleet::Fleet::load(&store).map_err(describe_error)?;
-    let lost_topics = before.streams.topics.keys().cloned().collect();
     let restart = Restart {
         cluster_id: cluster,
         gaps,
@@ -232,14 +228,7 @@ fn create<R: RngCore>(
             requires_auth: fleet.access.mode == AuthMode::Required,
         },
     };
-    let options = crate::startup::wal_options(new.knobs);
-    let name = &new.config.name;
-    // First the level: a version that does not read it must refuse the directory.
-    write_identity_file(dirs, &IdentityFile::fresh(name, incarnation))?;
-    crate::level::record(&dirs.store, level).map_err(|error| error.to_string())?;
-    persist_identity(dirs, name, options, incarnation, &identity, position)?;
-    give_to_owner(&dirs.root)?;
-    Ok(Created {
+    let created = Created {
         cluster,
         position,
         members,
@@ -247,8 +236,18 @@ fn create<R: RngCore>(
         secrets: (fleet.secrets.len(), new.data_key.is_some()),
         auth: fleet.access.mode,
         api_keys: valid.collect(),
-        lost_topics,
         from,
+    };
+    Ok(Unfinished {
+        created,
+        streams: fleet.streams.clone(),
+        former_streams: before.streams,
+        dirs,
+        identity,
+        incarnation,
+        level,
+        options: crate::startup::wal_options(new.knobs),
+        _lock: lock,
     })
 }
 
@@ -287,6 +286,17 @@ fn members(config: &Config, incarnation: Incarnation) -> Vec<Member> {
         ..member(me)
     };
     std::iter::once(first).chain(others.map(member)).collect()
+}
+
+/// Creates a cluster without topics.
+#[cfg(test)]
+pub(crate) fn from_snapshot<R: RngCore>(
+    file: &Path,
+    log: ArchivedLog<'_>,
+    new: NewCluster<'_, R>,
+) -> Result<(Created, Replayed), String> {
+    let (unfinished, replayed) = begin_from_snapshot(file, log, new)?;
+    Ok((unfinished.finish()?, replayed))
 }
 
 /// For a restore without an archived log.

@@ -46,6 +46,8 @@ pub struct Running {
     pub handle: Handle,
     /// Groups besides the control group.
     pub groups: Groups,
+    /// None without a listener for Kafka clients.
+    pub broker: Option<Arc<ClusterBroker>>,
     /// Local address of the HTTP listener.
     pub http_address: String,
     /// Local address of the peer listener.
@@ -137,7 +139,7 @@ pub async fn start(env: Env, config: Config, knobs: Knobs) -> Result<Running, St
         peer_listener,
     });
     let handle = handle.with_snapshots(snapshots);
-    let streams = kafka_listener.map(|listener| {
+    let broker = kafka_listener.map(|listener| {
         let address = advertise_kafka.unwrap_or_else(|| listener.local_address());
         let broker = Arc::new(ClusterBroker::start(
             broker::Options::new(address),
@@ -156,8 +158,9 @@ pub async fn start(env: Env, config: Config, knobs: Knobs) -> Result<Running, St
             handle.clone(),
             connections_max,
         );
-        broker as Arc<dyn kafka::Broker>
+        broker
     });
+    let streams = broker.clone().map(|one| one as Arc<dyn kafka::Broker>);
     api::serve(
         &env,
         &tasks,
@@ -193,6 +196,7 @@ pub async fn start(env: Env, config: Config, knobs: Knobs) -> Result<Running, St
     Ok(Running {
         handle,
         groups,
+        broker,
         http_address,
         peer_address,
         kafka_address,

@@ -127,8 +127,8 @@ pub fn restart(view: &dyn View, new: Restart) -> Result<Restarted, Error> {
         term,
         time_ms: new.time_ms,
     };
-    let keys = new.data_key.map(|holder| (NodeId(first), holder));
-    batch.change_fleet(|fleet| fleet.restart(restored, gaps.task, keys, at))?;
+    let manager = (NodeId(first), new.data_key);
+    batch.change_fleet(|fleet| fleet.restart(restored, gaps.task, manager, at))?;
 
     let meta = &mut batch.meta;
     meta.cluster_id = new.cluster_id.0;

@@ -214,6 +214,11 @@ impl PartitionTransactions {
         }
     }
 
+    /// Forgets which transactions have ended. No command about them may arrive any more.
+    pub(crate) fn forget_ended(&mut self) {
+        (self.ended, self.forgotten) = Default::default();
+    }
+
     /// Forgets the aborted transactions that end before `offset`: their records are gone.
     pub fn forget_aborted(&mut self, offset: i64) {
         self.aborted.drain(..self.aborted_before(offset));

@@ -9,6 +9,8 @@
 //! State of a leader, rebuilt after a change of leader:
 //! - [`group`]: the members of consumer groups, and who reads which partitions.
 //!
+//! [`backup`]: a partition in a backup, and its first state after a restore.
+//!
 //! [`topics`] has the rules for names and settings of topics, [`error`] the error codes. Which
 //! topics there are is part of the fleet (`fleet::streams`).
 //!
@@ -21,6 +23,7 @@
 //!
 //! Records are not here: the crate `stream-log` stores them.
 
+pub mod backup;
 pub mod compaction;
 pub mod error;
 pub mod group;

@@ -171,6 +171,21 @@ impl Offsets {
         self.groups.retain(|_, group| !group.offsets.is_empty());
     }
 
+    /// Moves offsets back to the ends of their partitions, and removes those without a partition.
+    /// `end_of` gets the id of a topic and the number of a partition.
+    pub(crate) fn limit(&mut self, end_of: impl Fn(u64, i32) -> Option<i64>) {
+        for group in self.groups.values_mut() {
+            group.offsets.retain(|place, one| {
+                let end = end_of(one.topic_id, place.partition);
+                if let Some(end) = end.filter(|end| *end < one.offset) {
+                    (one.offset, one.leader_epoch) = (end, -1);
+                }
+                end.is_some()
+            });
+        }
+        self.groups.retain(|_, group| !group.offsets.is_empty());
+    }
+
     pub fn get(&self, group: &str) -> Option<&BTreeMap<TopicPartition, Committed>> {
         self.groups.get(group).map(|group| &group.offsets)
     }

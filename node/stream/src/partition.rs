@@ -3,6 +3,7 @@
 //! The log of commands holds only committed entries when it gets here, so the end of the partition
 //! is its high watermark.
 
+use crate::backup::Restored;
 use crate::compaction::Compaction;
 use crate::isolation::{Begin, End, PartitionTransactions};
 use crate::{ErrorCode, UnknownOperation};
@@ -128,6 +129,9 @@ pub struct Partition {
     pub transactions: PartitionTransactions,
     #[prost(message, required, tag = "9")]
     pub compaction: Compaction,
+    /// None unless the partition comes from another cluster.
+    #[prost(message, optional, tag = "20")]
+    pub restored: Option<Restored>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -247,9 +251,17 @@ impl Partition {
     /// that one must not look like a repeated one later. The client then gets a new id.
     fn check_sequence(&self, batch: BatchInfo) -> Result<(), Outcome> {
         let refused = |code| Err(Outcome::Refused(code));
-        let Some(producer) = self.producers.get(&batch.producer_id) else {
+        let known = self.producers.get(&batch.producer_id);
+        // A restore may have lost batches that a running producer knows as written. Its first batch
+        // after that may skip them: clients give up for good if it is refused.
+        let restored = self.restored;
+        let restored = restored.filter(|one| batch.producer_id <= one.last_producer);
+        let newest = known.and_then(|producer| producer.batches.last());
+        let may_skip = restored.is_some_and(|at| newest.is_none_or(|one| one.base_offset < at.end));
+        let Some(producer) = known else {
             return match batch.first_sequence {
                 0 => Ok(()),
+                _ if may_skip => Ok(()),
                 _ => refused(ErrorCode::UnknownProducerId),
             };
         };
@@ -260,6 +272,7 @@ impl Partition {
         if epoch > producer.epoch {
             return match batch.first_sequence {
                 0 => Ok(()),
+                _ if may_skip => Ok(()),
                 _ => refused(ErrorCode::OutOfOrderSequenceNumber),
             };
         }
@@ -279,8 +292,10 @@ impl Partition {
         // Numbers continue at 0 after the greatest one, so compare their distance.
         let is_older = plus(last, -last_sequence) < i32::MAX / 2;
         match is_older {
-            true => Err(Outcome::Duplicate { base_offset: None }),
-            false => refused(ErrorCode::OutOfOrderSequenceNumber),
+            // Unless it may be one of those that were skipped.
+            true if may_skip || restored.is_none() => Err(Outcome::Duplicate { base_offset: None }),
+            false if may_skip => Ok(()),
+            _ => refused(ErrorCode::OutOfOrderSequenceNumber),
         }
     }
 
@@ -321,7 +336,7 @@ impl Partition {
         }
     }
 
-    fn lead(&mut self, lead: &Lead) -> Outcome {
+    pub(crate) fn lead(&mut self, lead: &Lead) -> Outcome {
         if lead.epoch <= self.leader_epoch {
             return Outcome::Refused(ErrorCode::FencedLeaderEpoch);
         }
@@ -342,7 +357,7 @@ impl Partition {
         Outcome::Done
     }
 
-    fn advance_start(&mut self, offset: i64) -> Outcome {
+    pub(crate) fn advance_start(&mut self, offset: i64) -> Outcome {
         self.start = self.start.max(offset.min(self.end));
         let gone = self
             .epochs

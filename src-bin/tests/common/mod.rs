@@ -210,6 +210,16 @@ pub(crate) fn whole(servers: &[Server]) {
     }
 }
 
+/// Waits until the cluster has this number of voters.
+pub(crate) fn wait_for_voters(servers: &[Server], count: usize) {
+    until(WHOLE, "all members are voters", || {
+        let cluster = servers[0].cluster()?;
+        let learner = base::types::Role::Learner;
+        let voters = cluster.members.iter().filter(|one| one.role != learner);
+        (voters.count() == count).then_some(())
+    });
+}
+
 /// The node that reports itself as the leader.
 pub(crate) fn leader(servers: &[Server]) -> usize {
     let leads = |one: &Server| {

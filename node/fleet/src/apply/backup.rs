@@ -62,24 +62,24 @@ impl Fleet {
 
     /// Makes the fleet that of a new cluster, restored from the state of another one. It skips
     /// `task_gap` task ids, which the other cluster may have used after this state. The manager
-    /// `keys.0` gets the data key; without it, the values of secrets are lost.
+    /// `first` gets all partitions, and the data key; without it, the values of secrets are lost.
     pub fn restart(
         &mut self,
         restored: RestoredFrom,
         task_gap: u64,
-        keys: Option<(NodeId, Holder)>,
+        (first, data_key): (NodeId, Option<Holder>),
         at: EntryContext,
     ) {
         self.view.next_task = TaskId(self.view.next_task.0.saturating_add(task_gap));
         if self.keyring.id != 0 {
             self.keyring = Arc::new(Keyring {
                 id: self.keyring.id,
-                managers: keys.into_iter().collect::<BTreeMap<_, _>>(),
+                managers: BTreeMap::from_iter(data_key.map(|holder| (first, holder))),
                 previous: self.keyring.previous.clone(),
             });
             self.mark_dirty(Key::Keyring);
         }
-        self.restart_streams();
+        self.restart_streams(first, at);
         self.remove_site(at);
         if self.access.requires_certificates || self.access.read_only.is_some() {
             let access = Arc::make_mut(&mut self.access);

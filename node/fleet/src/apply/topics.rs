@@ -16,6 +16,12 @@ use stream::ErrorCode;
 /// Leader epochs that a restored cluster skips: the old cluster may have used them after the
 /// backup.
 const EPOCH_MARGIN: i32 = 1_000_000;
+/// Its epochs are also above the seconds since this time, the beginning of 2025.
+const EPOCHS_SINCE_S: u64 = 1_735_689_600;
+/// A wrong clock must not use up all epochs.
+const EPOCH_SECONDS_MAX: u64 = 1_000_000_000;
+/// Ids of producers that it skips.
+const PRODUCER_MARGIN: i64 = 1_000_000;
 
 impl From<stream::topics::Refusal> for Refused {
     fn from(refusal: stream::topics::Refusal) -> Refused {
@@ -337,28 +343,44 @@ impl Fleet {
         CommandResult::ProducerIds { first }
     }
 
-    /// Forgets all topics of the cluster from whose backup this one was restored: a backup has no
-    /// records of streams.
-    pub(super) fn restart_streams(&mut self) {
-        let groups: Vec<GroupId> = self.streams.partitions.keys().copied().collect();
-        groups
-            .into_iter()
-            .for_each(|one| self.remove_partition(one));
-        let names: Vec<String> = self.streams.topics.keys().cloned().collect();
-        for name in names {
-            self.streams.topics.remove(&name);
-            self.mark_dirty(Key::Topic(name));
-        }
+    /// Gives all partitions to `first`, the only manager of a restored cluster. The restore writes
+    /// their records.
+    pub(super) fn restart_streams(&mut self, first: NodeId, at: EntryContext) {
         let nodes: Vec<NodeId> = self.streams.brokers.keys().copied().collect();
         for node in nodes {
             self.streams.brokers.remove(&node);
             self.mark_dirty(Key::Broker(node));
         }
+        // Clients may also know the numbers of another cluster that was restored from the same
+        // state. Only the clock says something about those.
+        let seconds = (at.time_ms / 1_000).saturating_sub(EPOCHS_SINCE_S);
+        let seconds = i32::try_from(seconds.min(EPOCH_SECONDS_MAX)).unwrap_or(0);
+        let restores = i32::try_from(self.backup.former.len()).unwrap_or(i32::MAX);
+        let by_clock = seconds.saturating_add(restores.saturating_mul(EPOCH_MARGIN));
+        let epochs = self.streams.partitions.values().map(|one| one.epoch);
+        let known = epochs.fold(self.streams.counters.epochs, i32::max);
+        let epoch = known.max(by_clock).saturating_add(EPOCH_MARGIN);
         let counters = &mut self.streams.counters;
-        if counters.groups > 0 {
-            counters.epochs = counters.epochs.saturating_add(EPOCH_MARGIN);
-            counters.producers = counters.producers.saturating_add(i64::from(EPOCH_MARGIN));
-            self.mark_dirty(Key::StreamCounters);
+        counters.epochs = epoch;
+        let by_clock = i64::try_from(at.time_ms).unwrap_or(0).saturating_mul(1_000);
+        let known = counters.producers.saturating_add(PRODUCER_MARGIN);
+        counters.producers = known.max(by_clock);
+        self.mark_dirty(Key::StreamCounters);
+
+        let groups: Vec<GroupId> = self.streams.partitions.keys().copied().collect();
+        for group in groups {
+            if let Some(partition) = self.streams.partitions.get_mut(&group) {
+                *partition = Partition {
+                    topic: partition.topic.clone(),
+                    number: partition.number,
+                    replicas: vec![first],
+                    voters: vec![first],
+                    founders: vec![first],
+                    epoch,
+                    ..Partition::default()
+                };
+                self.mark_dirty(Key::Partition(group));
+            }
         }
     }
 }

@@ -11,6 +11,7 @@ use std::future::ready;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use stream::ErrorCode;
+use stream::backup::Checkpoint;
 use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::{Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
@@ -130,6 +131,14 @@ impl Broker for OneTopic {
     }
 
     fn delete_records<'a>(&'a self, _: &'a TopicPartition, _: Option<i64>) -> Pending<'a, i64> {
+        unreachable!()
+    }
+
+    fn checkpoint<'a>(&'a self, _: &'a TopicPartition) -> Pending<'a, Checkpoint> {
+        unreachable!()
+    }
+
+    fn read_for_backup<'a>(&'a self, _: &'a TopicPartition, _: i64) -> Pending<'a, BackupRecords> {
         unreachable!()
     }
 

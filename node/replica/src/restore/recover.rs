@@ -5,15 +5,17 @@
 //! it: by the last entry's term, then by its index. Time stamps of files say nothing.
 
 use super::replay::{Replay, RestoreEnd, change_conf};
-use super::{Created, NewCluster, check_level, claim, create, give_to_owner};
+use super::{NewCluster, Unfinished, begin, check_level, claim, give_to_owner};
 use crate::datadir::{DirLock, Dirs, lock_dir};
+use crate::host::log_writer::from_wal;
 use crate::startup::{MemberData, RecoveredData, recover, wal_options};
 use base::knobs::Knobs;
-use base::types::{CONTROL_GROUP, ClusterId, Index, NodeId, Term};
+use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::Entry;
 use rand_core::RngCore;
 use secrets::keyfile;
 use secrets::seal::{DataKey, SealContext};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use store::{Store, snapshot};
 use wal::Wal;
@@ -28,6 +30,17 @@ pub struct Candidate {
     pub last: (Term, Index),
     /// Last entry that this member knows to be committed.
     pub committed: Index,
+}
+
+/// A replica of a group besides the control group, in one of the data directories.
+pub struct SurvivingReplica {
+    pub member: NodeId,
+    /// The directory with its files.
+    pub dir: PathBuf,
+    /// Term and index of the last entry.
+    pub last: (Term, Index),
+    /// Its log, committed or not.
+    pub entries: Vec<Entry>,
 }
 
 /// The data directories of a cluster, compared.
@@ -52,13 +65,13 @@ impl RecoverySource {
         present.count() > self.voters.len() / 2
     }
 
-    /// Creates a cluster from the best directory, which stays as it is. Uses the data key of any
+    /// Begins a cluster from the best directory, which stays as it is. Uses the data key of any
     /// of the managers.
-    pub fn create<R: RngCore>(self, mut new: NewCluster<'_, R>) -> Result<Created, String> {
+    pub fn begin<R: RngCore>(&self, mut new: NewCluster<'_, R>) -> Result<Unfinished, String> {
         let meta = state::meta(&self.best.store).map_err(|error| error.to_string())?;
         check_level(meta.map_or(1, |meta| meta.level()), new.knobs)?;
         let dirs = Dirs::new(&new.config.data_dir);
-        let _lock = claim(&dirs)?;
+        let lock = claim(&dirs)?;
         // The log is applied to a copy: the old manager must not find entries in its store that
         // another leader may still replace.
         let store = copy_state(&self.best.store, &dirs, new.knobs, new.now_ms)?;
@@ -74,8 +87,64 @@ impl RecoverySource {
                 new.data_key = new.data_key.or(own);
             }
         }
-        create(&dirs, store, new)
+        begin((dirs, lock), store, new)
     }
+
+    /// Calls `read` with the replicas of the other groups, each group's best log first. It may open
+    /// their files as their managers would. Logs that cannot be read are added to `unusable`.
+    pub fn with_replicas<T>(
+        &self,
+        knobs: &Knobs,
+        unusable: &mut Vec<String>,
+        read: impl FnOnce(&BTreeMap<GroupId, Vec<SurvivingReplica>>) -> T,
+    ) -> Result<T, String> {
+        let mut groups: BTreeMap<GroupId, Vec<SurvivingReplica>> = BTreeMap::new();
+        for one in &self.candidates {
+            match replicas_in(one, knobs) {
+                Ok(replicas) => replicas.into_iter().for_each(|(group, replica)| {
+                    groups.entry(group).or_default().push(replica);
+                }),
+                Err(why) => unusable.push(format!("{}: {why}", one.dir.display())),
+            }
+        }
+        for replicas in groups.values_mut() {
+            replicas.sort_by_key(|one| std::cmp::Reverse(one.last));
+        }
+        let result = read(&groups);
+        for one in &self.candidates {
+            give_to_owner(&one.dir)?;
+        }
+        Ok(result)
+    }
+}
+
+fn replicas_in(
+    from: &Candidate,
+    knobs: &Knobs,
+) -> Result<Vec<(GroupId, SurvivingReplica)>, String> {
+    let dirs = Dirs::new(&from.dir);
+    if !dirs.groups_log.is_dir() {
+        return Ok(Vec::new());
+    }
+    let opened = Wal::open(&dirs.groups_log, wal_options(knobs));
+    let (_, recovered) = opened.map_err(|error| format!("the log of its partitions: {error}"))?;
+    let owner = recovered.genesis.map(|one| (one.cluster_id, one.node_id));
+    if owner != Some((from.cluster, from.member)) {
+        return Err("the log of its partitions is not that of this member".to_owned());
+    }
+    let replicas = recovered.groups.into_iter().map(|(group, log)| {
+        let mark = log.snapshot.unwrap_or_default();
+        let last = log.entries.last().filter(|last| last.index > mark.index);
+        let replica = SurvivingReplica {
+            member: from.member,
+            dir: dirs.of_group(group),
+            last: last.map_or((mark.term, mark.index), |last| (last.term, last.index)),
+            entries: log.entries.into_iter().map(from_wal).collect(),
+        };
+        (group, replica)
+    });
+    // A member that was added has nothing before its first snapshot.
+    Ok(replicas.filter(|(_, one)| one.last.1 > Index(0)).collect())
 }
 
 /// Copies the state in `from` to a new store in `dirs`.

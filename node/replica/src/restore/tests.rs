@@ -195,7 +195,9 @@ async fn recovery_uses_the_whole_log_and_leaves_the_old_directory_usable() {
         (1, &empty)
     );
     let config = Config::single_node(home.path());
-    let created = source.create(new(&config, &knobs)).unwrap();
+    let unfinished = source.begin(new(&config, &knobs)).unwrap();
+    let created = unfinished.finish().unwrap();
+    drop(source);
     assert_eq!(created.keys, 3);
     let restored = leader(home.path()).await;
     assert_eq!(keys(&restored.handle).await, 3);
@@ -275,7 +277,8 @@ async fn a_version_that_does_not_read_the_feature_level_creates_no_cluster() {
     identity.feature_level = 0;
     write_identity_file(&Dirs::new(&crashed), &identity).unwrap();
     let source = compare(&[crashed], &older, &journal).unwrap();
-    let refused = source.create(new(&config, &older)).unwrap_err();
+    let refused = source.begin(new(&config, &older)).err().unwrap();
+    drop(source);
     assert!(refused.contains("has feature level"), "{refused}");
 
     let file = dir.join(taken.file);

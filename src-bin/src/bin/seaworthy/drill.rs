@@ -2,6 +2,7 @@
 //! it works, and reports recovery time and loss.
 
 use crate::restore::{env, print, restore};
+use crate::restore_topics;
 use crate::start::start;
 use base::config::Config;
 use base::knobs::Knobs;
@@ -15,7 +16,7 @@ use serde_json::json;
 use state::command::{Command, Get, Op, Put};
 use std::time::Duration;
 
-/// Maximum wait for the restored manager to accept a write.
+/// Maximum wait for the restored manager to accept a write, or to serve a partition.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(
@@ -28,13 +29,20 @@ pub(crate) async fn run(
     let began = env.clock.now();
     let local = |error: String| Error::local(error, "");
     let mut builder = tempfile::Builder::new();
-    let home = builder.prefix("seaworthy-drill-").tempdir();
+    // In the directory that the operator chose: it needs space for all topics.
+    let above = backup.snapshot.parent().expect("a file is in a directory");
+    let home = builder.prefix("seaworthy-drill-").tempdir_in(above);
     let home = home.map_err(|error| local(format!("cannot create a directory: {error}")))?;
-    let config = Config::single_node(home.path());
-    let (created, replayed) = restore(&env, &config, &backup, false).await?;
+    let mut config = Config::single_node(home.path());
+    config.listen.kafka = Some("127.0.0.1:0".to_owned());
+    let (created, partitions, replayed) = restore(&env, &config, &backup, false).await?;
     let node = start(env.clone(), config, Knobs::default());
     let node = node.await.map_err(|error| local(error.to_string()))?;
-    let check = check(&node.handle, &backup, &created).await;
+    let mut check = check(&node.handle, &backup, &created).await;
+    if check.is_ok() {
+        let broker = node.broker.as_ref().expect("it listens for Kafka clients");
+        check = broker.check_restored(&partitions, WRITE_TIMEOUT).await;
+    }
     let recovery = fetch_time + env.clock.now().since(began);
     node.handle.stop("the drill has ended").await;
     node.ended().await;
@@ -62,8 +70,12 @@ pub(crate) async fn run(
         ("loss if it happened now (RPO)", loss),
         ("keys", created.keys.to_string()),
         ("secrets", created.secrets.0.to_string()),
+        (
+            "topics",
+            restore_topics::names(&partitions).len().to_string(),
+        ),
         ("result", result),
-    ]);
+    ]) + &restore_topics::losses(&partitions, "they are not in the backup");
     let json = json!({
         "backup": manifest.object_name(),
         "recovery_ms": u64::try_from(recovery.as_millis()).unwrap_or(u64::MAX),
@@ -71,6 +83,7 @@ pub(crate) async fn run(
         "loss_entries": entries,
         "keys": created.keys,
         "secrets": created.secrets.0,
+        "partitions": restore_topics::to_json(&partitions),
         "passed": passed,
         "reason": check.err(),
     });

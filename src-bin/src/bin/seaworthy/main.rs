@@ -16,6 +16,7 @@ mod drill;
 mod init;
 mod logs;
 mod restore;
+mod restore_topics;
 mod server;
 mod start;
 mod wal;

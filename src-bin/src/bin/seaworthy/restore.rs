@@ -1,19 +1,22 @@
 //! `backup restore` and `cluster recover`: creates a cluster from a backup or from the data
 //! directories of an old one. Also the storages of backups.
 
+use crate::restore_topics;
 use backup::Storage;
 use backup::log::decode_entries;
 use base::config::Config;
 use base::knobs::Knobs;
 use base::types::{Index, Term};
+use broker::restore::{RestoredPartition, Restorer};
 use cli::args::{Output, Recover};
 use cli::backup::FetchedBackup;
 use cli::{Error, Exit, table};
 use fleet::access::AuthMode;
 use replica::restore::{
-    ArchivedLog, Created, NewCluster, RecoverySource, Replayed, RestoreEnd, compare, from_snapshot,
+    ArchivedLog, Created, NewCluster, RecoverySource, Replayed, RestoreEnd, begin_from_snapshot,
+    compare,
 };
-use rt::{Env, real};
+use rt::{Env, IoThread, real};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -53,18 +56,24 @@ pub(crate) async fn run(
     adopts_workers: bool,
     output: Output,
 ) -> Result<Exit, Error> {
-    let (created, replayed) = restore(&env()?, &config, &backup, adopts_workers).await?;
-    let log = match replayed.entries {
+    let (created, partitions, replayed) =
+        restore(&env()?, &config, &backup, adopts_workers).await?;
+    let mut log = match replayed.entries {
         0 => "The state is that of the backup.\n".to_owned(),
         count => format!(
             "{count} archived entries follow the backup. The last write is from {}.\n",
             table::time(replayed.last_ms)
         ),
     };
-    let mut json = to_json(&created);
+    if replayed.entries > 0 && !partitions.is_empty() {
+        log += "Records of topics and offsets of consumer groups are not archived: they are those of the backup.\n";
+    }
+    let missing = "they were left out, or created after the backup";
+    log += &restore_topics::losses(&partitions, missing);
+    let mut json = to_json(&created, &partitions);
     json["archived_entries"] = json!(replayed.entries);
     json["last_write_ms"] = json!(replayed.last_ms);
-    let text = summary(&created) + &log + &next_steps(&config, &created);
+    let text = summary(&created, &partitions) + &log + &next_steps(&config, &created, &partitions);
     print(output, &json, &text)?;
     Ok(Exit::Ok)
 }
@@ -75,7 +84,7 @@ pub(crate) async fn restore(
     config: &Config,
     backup: &FetchedBackup,
     adopts_workers: bool,
-) -> Result<(Created, Replayed), Error> {
+) -> Result<(Created, Vec<RestoredPartition>, Replayed), Error> {
     // The work does not hold the backup: if this command is interrupted, its copy is removed.
     let (config, snapshot) = (config.clone(), backup.snapshot.clone());
     let (files, until) = (backup.log.clone(), backup.until);
@@ -102,9 +111,14 @@ pub(crate) async fn restore(
                 time_ms: until.time_ms,
             },
         };
-        from_snapshot(&snapshot, log, new)
+        begin_from_snapshot(&snapshot, log, new)
     };
-    on_disk(env, work).await
+    let thread = env.io_threads.open("restore");
+    let (unfinished, replayed) = on_disk(&thread, work).await?;
+    let restorer = Restorer::new(unfinished, &Knobs::default());
+    let restorer = restore_topics::download(&thread, &backup.topics, restorer).await?;
+    let (created, partitions) = on_disk(&thread, move || restorer.finish()).await?;
+    Ok((created, partitions, replayed))
 }
 
 /// Compares data directories, and creates a cluster from the best one if the operator wants it.
@@ -126,7 +140,8 @@ pub(crate) async fn recover(
     }
     let env = env()?;
     let journal = env.journal.clone();
-    let compared = on_disk(&env, move || compare(&dirs, &Knobs::default(), &journal));
+    let thread = env.io_threads.open("restore");
+    let compared = on_disk(&thread, move || compare(&dirs, &Knobs::default(), &journal));
     let source = compared.await?;
     let (mut json, mut text) = (comparison_json(&source), comparison(&source));
     let refusal = match (options.yes, source.is_majority() || options.accept_loss) {
@@ -144,20 +159,29 @@ pub(crate) async fn recover(
     }
     let (rng, now_ms) = (env.rngs.stream("restore"), env.clock.wall_ms());
     let target = config.clone();
-    let created = on_disk(&env, move || {
-        source.create(NewCluster {
+    let created = on_disk(&thread, move || {
+        let knobs = &Knobs::default();
+        let unfinished = source.begin(NewCluster {
             config: &target,
-            knobs: &Knobs::default(),
+            knobs,
             now_ms,
             data_key: None,
             adopts_workers: false,
             rng,
-        })
+        })?;
+        let (mut restorer, mut unusable) = (Restorer::new(unfinished, knobs), Vec::new());
+        let unread = source.with_replicas(knobs, &mut unusable, |all| restorer.recover(all))??;
+        Ok((restorer.finish()?, [unusable, unread].concat()))
     });
-    let created = created.await?;
-    json["created"] = to_json(&created);
-    text += &summary(&created);
-    text += &next_steps(&config, &created);
+    let ((created, partitions), unusable) = created.await?;
+    json["created"] = to_json(&created, &partitions);
+    json["unusable_replicas"] = json!(unusable);
+    text += &summary(&created, &partitions);
+    for why in unusable {
+        text += &format!("not usable: {why}\n");
+    }
+    text += &restore_topics::losses(&partitions, "no usable replica is in these directories");
+    text += &next_steps(&config, &created, &partitions);
     print(output, &json, &text)?;
     Ok(Exit::Ok)
 }
@@ -190,18 +214,17 @@ fn comparison(source: &RecoverySource) -> String {
     text + &format!("\n{}\n", loss(source))
 }
 
-const TOPICS_LOST: &str =
-    "The exception: all topics, with their records and the offsets of consumer groups, are lost.";
+const TOPICS: &str = "Partitions of topics have majorities of their own. With --yes, this command lists those that may have lost records.";
 
 fn loss(source: &RecoverySource) -> String {
     let (given, voters) = (source.candidates.len(), source.voters.len());
     match source.is_majority() {
         true => format!(
-            "These are logs of a majority of the {voters} voters: no acknowledged write is lost, if they are the current disks, not older copies. {TOPICS_LOST}"
+            "These are logs of a majority of the {voters} voters: no acknowledged write is lost, if they are the current disks, not older copies. {TOPICS}"
         ),
         false => format!(
             "WARNING: {given} of {voters} voters are no majority. Writes that the missing managers acknowledged after entry {} may be lost. \
-             Look for the data directories of the other managers first. {TOPICS_LOST}",
+             Look for the data directories of the other managers first. {TOPICS}",
             source.candidates[0].last.1
         ),
     }
@@ -224,7 +247,7 @@ fn comparison_json(source: &RecoverySource) -> Value {
     })
 }
 
-fn summary(created: &Created) -> String {
+fn summary(created: &Created, partitions: &[RestoredPartition]) -> String {
     let (secrets, readable) = created.secrets;
     let secrets = match (secrets, readable) {
         (0, _) => "none".to_owned(),
@@ -244,7 +267,7 @@ fn summary(created: &Created) -> String {
         ),
         ("keys", created.keys.to_string()),
         ("secrets", secrets),
-        ("lost topics", listed(&created.lost_topics)),
+        ("topics", listed(&restore_topics::names(partitions))),
         ("first entry", (created.position.0.0 + 1).to_string()),
         ("auth", created.auth.to_string()),
         ("valid API keys", listed(&api_keys)),
@@ -265,7 +288,7 @@ fn listed(names: &[String]) -> String {
     }
 }
 
-fn next_steps(config: &Config, created: &Created) -> String {
+fn next_steps(config: &Config, created: &Created, partitions: &[RestoredPartition]) -> String {
     let mut text = format!(
         "\nStart manager {} with this configuration. Do not start managers of the old cluster.\n",
         config.name
@@ -277,6 +300,13 @@ fn next_steps(config: &Config, created: &Created) -> String {
         text += &format!(
             "Then start {names} with empty data directories: they copy the state and become voters.\n"
         );
+    }
+    if !partitions.is_empty() {
+        text += "Only this manager has the topics, until `seaworthy topic ls` shows no missing replicas.\n";
+        if config.listen.kafka.is_none() {
+            text +=
+                "WARNING: it serves them, and gives them to others, only with `listen.kafka`.\n";
+        }
     }
     if !created.from.adopts_workers {
         text += "Workers of the old cluster keep their tasks until you run: seaworthy backup adopt --yes\n";
@@ -290,7 +320,7 @@ fn next_steps(config: &Config, created: &Created) -> String {
     text
 }
 
-fn to_json(created: &Created) -> Value {
+fn to_json(created: &Created, partitions: &[RestoredPartition]) -> Value {
     json!({
         "cluster_id": created.cluster,
         "index": created.position.0,
@@ -299,7 +329,7 @@ fn to_json(created: &Created) -> Value {
         "secrets": created.secrets.0,
         "secrets_readable": created.secrets.1,
         "auth": created.auth,
-        "lost_topics": created.lost_topics,
+        "partitions": restore_topics::to_json(partitions),
         "api_keys": created.api_keys.iter().map(|(id, _)| id).collect::<Vec<_>>(),
         "restored_from": created.from,
     })
@@ -312,11 +342,11 @@ pub(crate) fn env() -> Result<Env, Error> {
 }
 
 /// Runs blocking work on an I/O thread.
-async fn on_disk<T: Send + 'static>(
-    env: &Env,
+pub(crate) async fn on_disk<T: Send + 'static>(
+    thread: &IoThread,
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, Error> {
-    let done = env.io_threads.open("restore").run(work).await;
+    let done = thread.run(work).await;
     let done = done.map_err(|closed| Error::local(closed.to_string(), ""))?;
     done.map_err(|why| Error::local(why, ""))
 }

@@ -1,0 +1,154 @@
+//! The partitions of backups.
+
+use super::*;
+use crate::topics::{PartitionWriter, StoredPartition, StoredTopics, Topics};
+use stream::backup::Checkpoint;
+use stream_log::batch;
+use stream_log::records::{ProducerStamp, Record, encode};
+
+/// A batch with two records.
+fn pair(offset: i64) -> Vec<u8> {
+    let mut pair = encode(&[Record::default(), Record::default()], ProducerStamp::NONE);
+    batch::stamp(&mut pair, offset, 1);
+    pair
+}
+
+impl World {
+    /// Stores `reads` as the offsets 11 to 20 of a partition, in small objects.
+    async fn store_partition(
+        &self,
+        backup: &str,
+        reads: &[Vec<u8>],
+    ) -> Result<StoredPartition, Error> {
+        let mut checkpoint = Checkpoint::default();
+        (checkpoint.partition.start, checkpoint.partition.end) = (11, 20);
+        let backup = (&self.storage, backup);
+        let mut writer = PartitionWriter::new(backup, ("orders", 3), checkpoint, 100);
+        for read in reads {
+            writer.add(read).await?;
+        }
+        writer.finish().await
+    }
+
+    /// Makes a backup with one partition, always at the same entry.
+    async fn back_up_topic(&self, time_ms: u64, reads: &[Vec<u8>]) -> Manifest {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, mut manifest) = snapshot_file(dir.path(), 7, 10, None);
+        (manifest.time_ms, manifest.topics) = (time_ms, Some(Topics::default()));
+        let stored = self.store_partition(&manifest.object_name(), reads).await;
+        manifest.topics.as_mut().unwrap().partitions = vec![stored.unwrap()];
+        let stored = store(&self.storage, &self.io_thread, path, &manifest).await;
+        assert_eq!(self.fetch(&stored.unwrap().name).await.unwrap(), manifest);
+        manifest
+    }
+
+    /// The batches of all partitions.
+    async fn batches(&self, manifest: &Manifest) -> Result<Vec<u8>, Error> {
+        let topics = StoredTopics::list(&self.storage, manifest).await?;
+        let mut batches = Vec::new();
+        for partition in &topics.partitions {
+            let mut reader = topics.reader(partition);
+            while let Some(part) = reader.next_part().await? {
+                batches.extend(part.batches);
+            }
+        }
+        Ok(batches)
+    }
+
+    fn partition_objects(&self) -> Vec<String> {
+        let objects = self.objects.lock().unwrap();
+        let names = objects.keys().filter(|name| name.ends_with(".partition"));
+        names.cloned().collect()
+    }
+}
+
+#[tokio::test]
+async fn a_partition_ends_at_its_checkpoint_and_merged_gaps_are_cut() {
+    let world = World::new();
+    let first = [pair(10), batch::empty(12, 1, 1)].concat();
+    let compacted_since = [batch::empty(10, 7, 1), pair(18), pair(20)].concat();
+    let manifest = world
+        .back_up_topic(5, &[first.clone(), compacted_since])
+        .await;
+    let expected = [first, batch::empty(14, 3, 1), pair(18)].concat();
+    assert_eq!(world.batches(&manifest).await.unwrap(), expected);
+}
+
+#[tokio::test]
+async fn gaps_and_damaged_batches_are_not_stored() {
+    let mut damaged = pair(12);
+    *damaged.last_mut().unwrap() ^= 1;
+    for (second, why) in [(pair(14), "offsets 14 to 15"), (damaged, "checksum")] {
+        let (world, reads) = (World::new(), [pair(10), second]);
+        let error = world.store_partition("a.backup", &reads).await.unwrap_err();
+        assert!(error.to_string().contains(why), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn any_damaged_or_missing_object_names_its_partition() {
+    let world = World::new();
+    let manifest = world
+        .back_up_topic(5, &[10, 12, 14, 16, 18].map(pair))
+        .await;
+    let names = world.partition_objects();
+    assert_eq!(names.len(), 3);
+    for (at, name) in names.iter().enumerate() {
+        let get = |name: &str| world.objects.lock().unwrap()[name].clone();
+        let intact = get(name);
+        let flipped = (0..intact.len()).map(|at| {
+            let mut bytes = intact.to_vec();
+            bytes[at] ^= 1;
+            Some(Bytes::from(bytes))
+        });
+        let cut = (0..intact.len()).map(|length| Some(intact.slice(..length)));
+        let another = Some(get(&names[(at + 1) % 3]));
+        for damaged in flipped.chain(cut).chain([another, None]) {
+            world.objects.lock().unwrap().remove(name);
+            let damaged = damaged.map(|bytes| (name.clone(), bytes));
+            world.objects.lock().unwrap().extend(damaged);
+            let error = world.batches(&manifest).await.unwrap_err().to_string();
+            let is_named = error.contains("partition 3 of topic orders") && error.contains(name);
+            assert!(is_named, "{error}");
+        }
+        world.objects.lock().unwrap().insert(name.clone(), intact);
+    }
+}
+
+#[tokio::test]
+async fn old_backups_and_leftovers_lose_their_objects_but_a_running_backup_does_not() {
+    let (world, reads) = (World::new(), [batch::empty(0, 19, 1)]);
+    let mut manifest = world.back_up_topic(9, &reads).await;
+    let newest = world.back_up_topic(10, &reads).await;
+    for time_ms in [8, 11] {
+        manifest.time_ms = time_ms;
+        let name = manifest.object_name();
+        world.store_partition(&name, &reads).await.unwrap();
+    }
+    let found = newest_of_each_cluster(list(&world.storage).await.unwrap());
+    assert_eq!(found[0].object.name, newest.object_name());
+    remove_old(&world.storage, ClusterId(7), 1).await.unwrap();
+    let left = world.partition_objects();
+    let is_right = left.len() == 2 && left[0].contains("-10.") && left[1].contains("-11.");
+    assert!(is_right, "{left:?}");
+}
+
+/// `seaworthy backup create` wrote them. Add a directory for a new format, and never change one.
+#[tokio::test]
+async fn backups_of_earlier_versions_still_read() {
+    for (fixture, records) in [("without-topics", 0), ("partition-v1", 3)] {
+        let world = World::new();
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
+        for file in std::fs::read_dir(fixtures.join(fixture)).unwrap() {
+            let file = file.unwrap();
+            let name = file.file_name().into_string().unwrap();
+            let content = std::fs::read(file.path()).unwrap().into();
+            world.objects.lock().unwrap().insert(name, content);
+        }
+        let name = list(&world.storage).await.unwrap().remove(0).object.name;
+        let manifest = world.fetch(&name).await.unwrap();
+        assert_eq!(manifest.object_name(), name);
+        let batches = world.batches(&manifest).await.unwrap();
+        assert_eq!(batch::count_records(&batches), records);
+    }
+}

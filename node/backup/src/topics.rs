@@ -1,0 +1,339 @@
+//! The partitions of a backup, each in objects of its own.
+//!
+//! ```text
+//! object = batches, checkpoint (protobuf; only in the last object of a partition), footer
+//! footer = length of the checkpoint u32, crc32c u32, "SEAPART" 0x01
+//! ```
+//!
+//! Numbers are little-endian. The checksum covers the name and all bytes before it. The objects are
+//! stored before the backup, whose manifest lists them. So an interrupted command leaves no backup.
+
+use super::manifest::{Manifest, Position, SUFFIX as BACKUP_SUFFIX, parse_name};
+use super::{Error, Storage};
+use base::format_version::refusal;
+use base::types::GroupId;
+use bytes::Bytes;
+use futures::{StreamExt, stream as streams};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use stream::backup::Checkpoint;
+use stream_log::batch::{self, Header};
+
+/// Suffix of the names of objects.
+pub const SUFFIX: &str = ".partition";
+/// The last bytes of every object; the last one is the version.
+const MAGIC: [u8; 8] = *b"SEAPART\x01";
+const FOOTER_BYTES: usize = 16;
+/// An object ends with the batch that reaches this length. A whole one is in memory.
+pub const OBJECT_BYTES: usize = 16 << 20;
+
+/// The topics in a manifest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Topics {
+    /// With the one of the committed offsets.
+    pub partitions: Vec<StoredPartition>,
+    /// Topics whose records are not in the backup.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub left_out: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredPartition {
+    pub topic: String,
+    pub partition: u32,
+    pub group: GroupId,
+    pub start_offset: i64,
+    pub end_offset: i64,
+    /// Number of its objects, at least one.
+    pub objects: u32,
+    /// Length of all of them.
+    pub bytes: u64,
+}
+
+fn object_name(backup: &str, group: GroupId, number: u32) -> String {
+    let stem = backup.strip_suffix(BACKUP_SUFFIX).unwrap_or(backup);
+    format!("{stem}.{group}-{number:06}{SUFFIX}")
+}
+
+/// The name of the backup to which an object belongs.
+fn backup_of(object: &str) -> Option<String> {
+    let (stem, _) = object.strip_suffix(SUFFIX)?.rsplit_once('.')?;
+    Some(format!("{stem}{BACKUP_SUFFIX}"))
+}
+
+fn checksum(name: &str, content: &[u8]) -> [u8; 4] {
+    crc32c::crc32c_append(crc32c::crc32c(name.as_bytes()), content).to_le_bytes()
+}
+
+impl StoredPartition {
+    fn damaged(&self, backup: &str, why: impl std::fmt::Display) -> Error {
+        let (topic, partition) = (&self.topic, self.partition);
+        Error::Damaged {
+            name: backup.to_owned(),
+            why: format!("partition {partition} of topic {topic}: {why}"),
+        }
+    }
+
+    /// Checks the first of `batches`, which must follow the offset `next`, or else contain the
+    /// start of the partition.
+    fn check_batch(&self, batches: &[u8], next: Option<i64>) -> Result<Header, String> {
+        let offset = next.unwrap_or(self.start_offset);
+        let header = Header::parse(batches)
+            .and_then(|header| batch::check(batches.get(..header.bytes).unwrap_or(batches)))
+            .map_err(|error| format!("at offset {offset}: {error}"))?;
+        let follows = match next {
+            Some(next) => header.base_offset == next,
+            None => (header.base_offset..header.next_offset()).contains(&offset),
+        };
+        match follows && header.next_offset() <= self.end_offset {
+            true => Ok(header),
+            false => Err(format!(
+                "the batch at offset {offset} has the offsets {} to {}",
+                header.base_offset,
+                header.next_offset() - 1
+            )),
+        }
+    }
+}
+
+/// Stores the records of a partition, up to its checkpoint.
+pub struct PartitionWriter<'a> {
+    storage: &'a Storage,
+    backup: &'a str,
+    stored: StoredPartition,
+    checkpoint: Checkpoint,
+    object_bytes: usize,
+    /// The offset after the last batch.
+    next: Option<i64>,
+    /// Batches that are not stored yet.
+    batches: Vec<u8>,
+}
+
+impl<'a> PartitionWriter<'a> {
+    /// Replaces what an earlier writer has stored of this partition in the backup called `backup`.
+    pub fn new(
+        (storage, backup): (&'a Storage, &'a str),
+        (topic, partition): (&str, u32),
+        checkpoint: Checkpoint,
+        object_bytes: usize,
+    ) -> Self {
+        let stored = StoredPartition {
+            topic: topic.to_owned(),
+            partition,
+            group: GroupId(checkpoint.group),
+            start_offset: checkpoint.partition.start,
+            end_offset: checkpoint.partition.end,
+            ..StoredPartition::default()
+        };
+        PartitionWriter {
+            storage,
+            backup,
+            stored,
+            checkpoint,
+            object_bytes,
+            next: None,
+            batches: Vec::new(),
+        }
+    }
+
+    /// The offset to read next; none at the end.
+    pub fn wanted(&self) -> Option<i64> {
+        let next = self.next.unwrap_or(self.stored.start_offset);
+        (next < self.stored.end_offset).then_some(next)
+    }
+
+    /// Adds batches that were read at the wanted offset. Ignores those after the checkpoint.
+    pub async fn add(&mut self, mut batches: &[u8]) -> Result<(), Error> {
+        while let Some(wanted) = self.wanted().filter(|_| !batches.is_empty()) {
+            let damaged = |why: String| self.stored.damaged(self.backup, why);
+            let read = Header::parse(batches).map_err(|error| damaged(error.to_string()))?;
+            let (mut one, rest) = batches.split_at(read.bytes.min(batches.len()));
+            // Compaction has merged this gap with one that is stored already.
+            let shortened;
+            if read.record_count == 0
+                && (read.base_offset + 1..read.next_offset()).contains(&wanted)
+                && let Ok(delta) = i32::try_from(read.next_offset() - 1 - wanted)
+            {
+                shortened = batch::empty(wanted, delta, read.leader_epoch);
+                one = &shortened;
+            }
+            let header = self.stored.check_batch(one, self.next).map_err(damaged)?;
+            self.batches.extend_from_slice(one);
+            (self.next, batches) = (Some(header.next_offset()), rest);
+            if self.batches.len() >= self.object_bytes {
+                self.store(&[]).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub async fn finish(mut self) -> Result<StoredPartition, Error> {
+        assert_eq!(self.wanted(), None, "all records were added");
+        self.store(&self.checkpoint.to_bytes()).await?;
+        Ok(self.stored)
+    }
+
+    /// Stores the next object, and reads it back.
+    async fn store(&mut self, checkpoint: &[u8]) -> Result<(), Error> {
+        let name = object_name(self.backup, self.stored.group, self.stored.objects);
+        let mut object = std::mem::take(&mut self.batches);
+        let length = u32::try_from(checkpoint.len()).expect("a response is shorter than 4 GiB");
+        object.extend_from_slice(checkpoint);
+        object.extend(length.to_le_bytes());
+        object.extend(checksum(&name, &object));
+        object.extend(MAGIC);
+        let (bytes, object) = (object.len() as u64, Bytes::from(object));
+        let content = streams::iter([Ok(object.clone())]);
+        self.storage.put(&name, content.boxed()).await?;
+        if self.storage.read(&name, 0..bytes).await? != object {
+            let why = format!("the storage returns other bytes for {name} than it was given");
+            return Err(self.stored.damaged(self.backup, why));
+        }
+        self.stored.objects += 1;
+        self.stored.bytes += bytes;
+        Ok(())
+    }
+}
+
+/// The objects of one backup in a storage.
+#[derive(Clone)]
+pub struct StoredTopics {
+    storage: Storage,
+    backup: String,
+    /// Lengths of the objects, by name.
+    objects: BTreeMap<String, u64>,
+    pub partitions: Vec<StoredPartition>,
+}
+
+/// The verified contents of an object.
+pub struct Part {
+    pub batches: Bytes,
+    /// In the last part of a partition.
+    pub checkpoint: Option<Checkpoint>,
+}
+
+impl StoredTopics {
+    pub async fn list(storage: &Storage, manifest: &Manifest) -> Result<StoredTopics, Error> {
+        let backup = manifest.object_name();
+        let objects = storage.list().await?.into_iter();
+        let own = objects.filter(|one| backup_of(&one.name).is_some_and(|of| of == backup));
+        Ok(StoredTopics {
+            storage: storage.clone(),
+            objects: own.map(|one| (one.name, one.bytes)).collect(),
+            backup,
+            partitions: manifest.topics.clone().unwrap_or_default().partitions,
+        })
+    }
+
+    /// Checks that no object is missing. Reads none of them.
+    pub fn check_complete(&self) -> Result<(), Error> {
+        for stored in &self.partitions {
+            (0..stored.objects).try_for_each(|number| self.find(stored, number).map(drop))?;
+        }
+        Ok(())
+    }
+
+    pub fn reader<'a>(&'a self, stored: &'a StoredPartition) -> PartitionReader<'a> {
+        PartitionReader {
+            topics: self,
+            stored,
+            number: 0,
+            next: None,
+        }
+    }
+
+    /// Name and length of an object.
+    fn find(&self, stored: &StoredPartition, number: u32) -> Result<(String, u64), Error> {
+        let name = object_name(&self.backup, stored.group, number);
+        match self.objects.get(&name) {
+            Some(bytes) => Ok((name, *bytes)),
+            None => Err(stored.damaged(&self.backup, format!("the object {name} is missing"))),
+        }
+    }
+}
+
+/// Downloads and verifies the objects of a partition, in order.
+pub struct PartitionReader<'a> {
+    topics: &'a StoredTopics,
+    stored: &'a StoredPartition,
+    number: u32,
+    /// The offset after the last batch.
+    next: Option<i64>,
+}
+
+impl PartitionReader<'_> {
+    pub async fn next_part(&mut self) -> Result<Option<Part>, Error> {
+        if self.number == self.stored.objects {
+            return Ok(None);
+        }
+        let (name, bytes) = self.topics.find(self.stored, self.number)?;
+        let object = match bytes {
+            0 => Bytes::new(),
+            _ => self.topics.storage.read(&name, 0..bytes).await?,
+        };
+        self.number += 1;
+        let part = self.decode(&name, &object).map_err(|why| {
+            let why = format!("the object {name}: {why}");
+            self.stored.damaged(&self.topics.backup, why)
+        });
+        part.map(Some)
+    }
+
+    fn decode(&mut self, name: &str, object: &Bytes) -> Result<Part, String> {
+        let (content, footer) = object
+            .split_last_chunk::<FOOTER_BYTES>()
+            .filter(|(_, footer)| footer[8..15] == MAGIC[..7])
+            .ok_or("it does not end like a part of a partition; it may be incomplete")?;
+        if footer[15] != MAGIC[7] {
+            return Err(refusal("it", u32::from(footer[15]), 1));
+        }
+        if footer[4..8] != checksum(name, &object[..content.len() + 4]) {
+            return Err("its checksum is wrong".to_owned());
+        }
+        let length = u32::from_le_bytes([footer[0], footer[1], footer[2], footer[3]]);
+        let at = content.len().checked_sub(length as usize);
+        let at = at.ok_or("its checkpoint is incomplete")?;
+        let mut rest = &content[..at];
+        while !rest.is_empty() {
+            let header = self.stored.check_batch(rest, self.next)?;
+            (self.next, rest) = (Some(header.next_offset()), &rest[header.bytes..]);
+        }
+        let is_last = self.number == self.stored.objects;
+        let checkpoint = is_last.then(|| self.decode_checkpoint(&content[at..]));
+        Ok(Part {
+            batches: object.slice(..at),
+            checkpoint: checkpoint.transpose()?,
+        })
+    }
+
+    fn decode_checkpoint(&self, encoded: &[u8]) -> Result<Checkpoint, String> {
+        let checkpoint = Checkpoint::from_bytes(encoded)?;
+        let (start, end) = (self.stored.start_offset, self.stored.end_offset);
+        let found = &checkpoint.partition;
+        if (checkpoint.group, found.start, found.end) != (self.stored.group.0, start, end) {
+            return Err("its checkpoint is not the one in the manifest".to_owned());
+        }
+        match self.next.unwrap_or(start) {
+            next if next == end => Ok(checkpoint),
+            next => Err(format!("the records from offset {next} on are missing")),
+        }
+    }
+}
+
+/// Removes the objects of backups that do not exist, if `is_given_up` says so: those of a backup
+/// that is being created must stay.
+pub async fn remove_unused(
+    storage: &Storage,
+    is_given_up: impl Fn(Position) -> bool,
+) -> Result<(), Error> {
+    let objects = storage.list().await?.into_iter();
+    let names: BTreeSet<String> = objects.map(|one| one.name).collect();
+    for name in &names {
+        let backup = backup_of(name).filter(|backup| !names.contains(backup));
+        let position = backup.and_then(|backup| parse_name(&backup));
+        if position.is_some_and(&is_given_up) {
+            storage.delete(name).await?;
+        }
+    }
+    Ok(())
+}

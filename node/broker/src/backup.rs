@@ -1,0 +1,86 @@
+//! Hands out partitions for backups: first a checkpoint, then the records before it, as a consumer
+//! reads them. The broker keeps nothing for a backup, so that can continue with another leader.
+
+use crate::broker::ClusterBroker;
+use crate::local::{LocalPartition, lock};
+use crate::shared::Led;
+use fleet::streams::OFFSETS;
+use kafka::Broker;
+use kafka::broker::BackupRecords;
+use rt::Instant;
+use std::sync::Arc;
+use std::time::Duration;
+use stream::ErrorCode;
+use stream::backup::{Checkpoint, CompactionBounds};
+use stream::isolation::Isolation;
+use stream::offsets::TopicPartition;
+
+/// Bytes of batches in one response. A single batch may be longer.
+const READ_BYTES_MAX: usize = 1 << 20;
+/// A leader begins no compaction for this time after a backup has read from it. The backup would
+/// have to copy the partition again.
+const COMPACTION_PAUSE: Duration = Duration::from_secs(60);
+
+impl LocalPartition {
+    pub(crate) fn is_read_by_backup(&self, now: Instant) -> bool {
+        lock(&self.backup_read).is_some_and(|at| now.since(at) < COMPACTION_PAUSE)
+    }
+}
+
+impl ClusterBroker {
+    pub(crate) async fn take_checkpoint(
+        &self,
+        place: &TopicPartition,
+    ) -> Result<Checkpoint, ErrorCode> {
+        let led = self.find_for_backup(place)?;
+        self.confirm(&led, ErrorCode::NotLeaderOrFollower).await?;
+        let state = lock(&led.local.state);
+        Ok(Checkpoint::new(
+            led.group.0,
+            &state.partition,
+            &state.progress,
+            state.offsets.save(),
+            &state.transactions,
+        ))
+    }
+
+    pub(crate) async fn read_with_bounds(
+        &self,
+        place: &TopicPartition,
+        offset: i64,
+    ) -> Result<BackupRecords, ErrorCode> {
+        let Led { group, local, .. } = self.find_for_backup(place)?;
+        let before = {
+            let state = lock(&local.state);
+            (state.generation, state.progress.done.end)
+        };
+        let reading = self.read(place, offset, READ_BYTES_MAX, Isolation::ReadUncommitted);
+        let batches = match reading.await {
+            Err(ErrorCode::OffsetOutOfRange) => Default::default(),
+            read => read?.batches,
+        };
+        let is_same = Arc::ptr_eq(&local, &self.shared.find(place)?.local);
+        let state = lock(&local.state);
+        if !is_same || state.generation != before.0 {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        Ok(BackupRecords {
+            group: group.0,
+            batches,
+            start: state.partition.start,
+            compaction: CompactionBounds {
+                done_end: before.1,
+                wanted: state.partition.compaction,
+            },
+        })
+    }
+
+    fn find_for_backup(&self, place: &TopicPartition) -> Result<Led, ErrorCode> {
+        let led = match place.topic == OFFSETS && place.partition == 0 {
+            true => self.shared.offsets()?,
+            false => self.shared.find(place)?,
+        };
+        *lock(&led.local.backup_read) = Some(self.shared.clock.now());
+        Ok(led)
+    }
+}

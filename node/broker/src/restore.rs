@@ -1,0 +1,397 @@
+//! Writes the partitions of a new cluster into the data directory of its first manager: from a
+//! backup, or from the replicas that have survived the loss of a majority.
+//!
+//! That manager is the only voter of each partition. Others get their replicas as they do when any
+//! cluster grows. [`Restorer`] blocks: use it on an I/O thread.
+
+use crate::broker::ClusterBroker;
+use crate::files;
+use crate::local::{LocalPartition, lock};
+use crate::machine::{self, Failure, Machine, Saved, Sizes};
+use base::knobs::Knobs;
+use base::types::{GroupId, NodeId};
+use fleet::streams::{OFFSETS, Partition};
+use kafka::Broker;
+use raft::eraftpb::{ConfState, EntryType};
+use replica::BOOTSTRAP_POSITION;
+use replica::restore::{Created, GROUP_POSITION, SurvivingReplica, Unfinished};
+use replica::state_machine::{Committed, NotLoaded, StateMachine};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use stream::ErrorCode;
+use stream::backup::Checkpoint;
+use stream::isolation::{Isolation, Serial};
+use stream::offsets::TopicPartition;
+use stream::partition::{Command, Op};
+use stream_log::StreamLog;
+use stream_log::batch::{self, Header};
+
+/// Bytes of batches that are copied at a time.
+const COPY_BYTES: usize = 1 << 20;
+/// Pause before a check asks a partition without a leader again.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// A partition of the new cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoredPartition {
+    /// Name of its topic, or [`OFFSETS`].
+    pub topic: String,
+    pub number: u32,
+    pub start: i64,
+    pub end: i64,
+    pub contents: Contents,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Contents {
+    /// Everything in the backup, or everything that was acknowledged.
+    Complete,
+    /// From a replica that may lack the last acknowledged records.
+    Incomplete,
+    /// There was no copy. It begins empty.
+    Missing,
+}
+
+/// Takes the partitions one after the other, the one of the committed offsets first.
+pub struct Restorer {
+    new: Unfinished,
+    options: stream_log::Options,
+    now_ms: i64,
+    /// The records of the current partition.
+    log: Option<StreamLog>,
+    /// The partition of the committed offsets. It is written last, when all ends are known.
+    coordinator: Option<(Checkpoint, Contents)>,
+    done: BTreeMap<GroupId, RestoredPartition>,
+}
+
+impl Restorer {
+    pub fn new(new: Unfinished, knobs: &Knobs) -> Restorer {
+        Restorer {
+            now_ms: i64::try_from(new.created.from.time_ms).unwrap_or(i64::MAX),
+            new,
+            options: stream_log::Options {
+                segment_bytes: knobs.stream_segment_bytes,
+            },
+            log: None,
+            coordinator: None,
+            done: BTreeMap::new(),
+        }
+    }
+
+    /// The partitions of the new cluster, in the order in which they must be written.
+    pub fn groups(&self) -> Vec<GroupId> {
+        let mut partitions: Vec<_> = self.new.streams.partitions.iter().collect();
+        partitions.sort_by_key(|(_, one)| one.topic != OFFSETS);
+        partitions.into_iter().map(|(group, _)| *group).collect()
+    }
+
+    /// Appends the next batches of a partition from a backup. Its checkpoint completes it.
+    pub fn write(
+        &mut self,
+        group: GroupId,
+        batches: &[u8],
+        checkpoint: Option<Checkpoint>,
+    ) -> Result<(), String> {
+        let written = self.append(group, batches).and_then(|()| match checkpoint {
+            Some(checkpoint) => self.complete(group, checkpoint, Contents::Complete),
+            None => Ok(()),
+        });
+        written.map_err(|failure| self.describe(group, &failure))
+    }
+
+    /// Takes each partition from the best of its `replicas` that can be read. Returns why others
+    /// could not.
+    pub fn recover(
+        &mut self,
+        replicas: &BTreeMap<GroupId, Vec<SurvivingReplica>>,
+    ) -> Result<Vec<String>, String> {
+        let mut unusable = Vec::new();
+        for group in self.groups() {
+            let replicas = replicas.get(&group).map_or(&[][..], Vec::as_slice);
+            let former = self.new.former_streams.partitions.get(&group);
+            let has_majority = former.is_some_and(|former| is_majority(former, replicas));
+            for replica in replicas {
+                let contents = match has_majority && replica.last == replicas[0].last {
+                    true => Contents::Complete,
+                    false => Contents::Incomplete,
+                };
+                let completed = match self.copy(group, replica) {
+                    Ok(checkpoint) => self.complete(group, checkpoint, contents),
+                    Err(failure @ Failure::Full(_)) => Err(failure),
+                    Err(failure) => {
+                        let (dir, why) = (replica.dir.display(), self.describe(group, &failure));
+                        unusable.push(format!("{dir}: {why}"));
+                        self.discard(group)?;
+                        continue;
+                    }
+                };
+                completed.map_err(|failure| self.describe(group, &failure))?;
+                break;
+            }
+        }
+        Ok(unusable)
+    }
+
+    /// Creates the remaining partitions without records, and makes the data directory usable.
+    pub fn finish(mut self) -> Result<(Created, Vec<RestoredPartition>), String> {
+        let offsets = self.new.streams.offsets().map(|(group, _)| group);
+        for group in self.groups() {
+            if !self.done.contains_key(&group) && Some(group) != offsets {
+                let saved = self.save(group, Checkpoint::default(), Contents::Missing);
+                saved.map_err(|failure| self.describe(group, &failure))?;
+            }
+        }
+        if let Some(group) = offsets {
+            let missing = (Checkpoint::default(), Contents::Missing);
+            let (mut checkpoint, contents) = self.coordinator.take().unwrap_or(missing);
+            let topics = self.new.streams.topics.values();
+            let topics: BTreeMap<u64, _> = topics.map(|one| (one.id, &one.partitions)).collect();
+            checkpoint.offsets = checkpoint.offsets_within(|topic, number| {
+                let group = topics.get(&topic)?.get(usize::try_from(number).ok()?)?;
+                Some(self.done.get(group)?.end)
+            });
+            let saved = self.save(group, checkpoint, contents);
+            saved.map_err(|failure| self.describe(group, &failure))?;
+        }
+        Ok((self.new.finish()?, self.done.into_values().collect()))
+    }
+
+    fn partition(&self, group: GroupId) -> &Partition {
+        let partition = self.new.streams.partitions.get(&group);
+        partition.expect("callers take their groups from `groups`")
+    }
+
+    fn describe(&self, group: GroupId, failure: &Failure) -> String {
+        let Partition { topic, number, .. } = self.partition(group);
+        format!("partition {number} of topic {topic}: {failure}")
+    }
+
+    fn dir(&self, group: GroupId) -> Result<PathBuf, String> {
+        Ok(self.new.group_dir(group)?.join(machine::DIR))
+    }
+
+    fn discard(&mut self, group: GroupId) -> Result<(), String> {
+        self.log = None;
+        let dir = self.dir(group)?;
+        files::remove(&dir).map_err(|error| format!("removing {}: {error}", dir.display()))
+    }
+
+    /// Takes the log of the current partition. A new one begins at `offset`.
+    fn take_log(&mut self, group: GroupId, offset: i64) -> Result<StreamLog, Failure> {
+        match self.log.take() {
+            Some(log) => Ok(log),
+            None => Ok(StreamLog::open(
+                &self.dir(group)?,
+                self.options,
+                offset..offset,
+            )?),
+        }
+    }
+
+    fn append(&mut self, group: GroupId, mut batches: &[u8]) -> Result<(), Failure> {
+        while !batches.is_empty() {
+            let header = Header::parse(batches).map_err(|error| error.to_string())?;
+            let (one, rest) = batches.split_at(header.bytes.min(batches.len()));
+            let log = self.take_log(group, header.base_offset)?;
+            let log = self.log.insert(log);
+            if header.base_offset != log.end() {
+                return Err(format!("the batch at offset {} is missing", log.end()).into());
+            }
+            log.append(one)?;
+            batches = rest;
+        }
+        // A segment that is not synced stays open.
+        Ok(self.log.as_mut().map_or(Ok(()), StreamLog::sync)?)
+    }
+
+    /// Takes the log of the current partition, which must have the offsets of `state`.
+    fn take_records(
+        &mut self,
+        group: GroupId,
+        state: &stream::partition::Partition,
+    ) -> Result<StreamLog, Failure> {
+        let mut log = self.take_log(group, state.start)?;
+        log.advance_start(state.start)?;
+        match (log.start(), log.end()) == (state.start, state.end) {
+            true => Ok(log),
+            false => Err("records are missing".into()),
+        }
+    }
+
+    fn complete(
+        &mut self,
+        group: GroupId,
+        checkpoint: Checkpoint,
+        contents: Contents,
+    ) -> Result<(), Failure> {
+        if self.partition(group).topic != OFFSETS {
+            return self.save(group, checkpoint, contents);
+        }
+        assert!(self.done.is_empty(), "it knows how transactions end");
+        (self.log, self.coordinator) = (None, Some((checkpoint, contents)));
+        Ok(())
+    }
+
+    /// Ends the open transactions, and makes records and state durable.
+    fn save(
+        &mut self,
+        group: GroupId,
+        checkpoint: Checkpoint,
+        contents: Contents,
+    ) -> Result<(), Failure> {
+        let mut log = self.take_records(group, &checkpoint.partition)?;
+        let new = self.partition(group).clone();
+        let coordinator = self.coordinator.as_ref();
+        let committed: &[Serial] = coordinator.map_or(&[], |(one, _)| &one.committed);
+        let last_producer = self.new.streams.counters.producers;
+        let (partition, markers) = checkpoint.restart(new.epoch, last_producer, committed);
+        for (offset, end) in markers {
+            let (time_ms, op) = (self.now_ms, Some(Op::End(end)));
+            let mut marker = machine::batch_of(Command { time_ms, op });
+            batch::stamp(&mut marker, offset, partition.leader_epoch);
+            log.append(&marker)?;
+        }
+        log.close_before(partition.compaction.end)?;
+        log.sync()?;
+        let restored = RestoredPartition {
+            topic: new.topic,
+            number: new.number,
+            start: partition.start,
+            end: partition.end,
+            contents,
+        };
+        let voters: Vec<u64> = new.founders.iter().map(|node| node.0).collect();
+        let saved = Saved {
+            index: GROUP_POSITION.0.0,
+            term: GROUP_POSITION.1.0,
+            conf: ConfState::from((voters, Vec::new())),
+            partition,
+            offsets: checkpoint.offsets,
+            progress: checkpoint.progress,
+            ..Saved::default()
+        };
+        files::save(&self.dir(group)?, &saved).map_err(Failure::io("saving its state"))?;
+        log.remove_old_segments()?;
+        self.done.insert(group, restored);
+        Ok(())
+    }
+
+    /// Copies what a replica has saved, and applies the rest of its log to the copy.
+    fn copy(&mut self, group: GroupId, replica: &SurvivingReplica) -> Result<Checkpoint, Failure> {
+        let from = replica.dir.join(machine::DIR);
+        let saved = files::load(&from).map_err(Failure::io("reading its state"))?;
+        let saved = saved.unwrap_or_else(|| Saved {
+            index: BOOTSTRAP_POSITION.0.0,
+            ..Saved::default()
+        });
+        let later = replica.entries.iter().filter(|one| one.index > saved.index);
+        if !(later.clone().map(|one| one.index)).eq(saved.index + 1..=replica.last.1.0) {
+            return Err("its log does not continue its saved state".into());
+        }
+        let (mut next, end) = (saved.partition.start, saved.partition.end);
+        if next < end {
+            // As the next start of its manager would open it.
+            let mut source = StreamLog::open(&from, self.options, next..end)?;
+            while next < end {
+                let batches = source.read(next, COPY_BYTES)?;
+                self.append(group, &batches)?;
+                (_, next) = batch::before(&batches, end).ok_or("records are missing")?;
+            }
+        }
+        self.take_records(group, &saved.partition)?.sync()?;
+        files::save(&self.dir(group)?, &saved).map_err(Failure::io("saving its state"))?;
+
+        let sizes = Sizes {
+            segment_bytes: self.options.segment_bytes,
+            unsaved_bytes_max: Arc::new(usize::MAX.into()),
+        };
+        let local = Arc::new(LocalPartition::default());
+        let mut machine = Machine::new(
+            self.new.created.cluster,
+            &self.new.group_dir(group)?,
+            sizes,
+            (BOOTSTRAP_POSITION, ConfState::default()),
+            Arc::clone(&local),
+            Arc::default(),
+        );
+        machine.load_saved(false).map_err(|error| match error {
+            NotLoaded::Shortage(why) => Failure::Full(why),
+            NotLoaded::Lost(why) => Failure::Broken(why),
+        })?;
+        // The members are replaced anyway.
+        let commands = later.filter(|one| one.get_entry_type() == EntryType::EntryNormal);
+        let commands = commands.map(|entry| Committed {
+            entry: entry.clone(),
+            conf: None,
+        });
+        if !machine.apply(commands.collect())?.rest.is_empty() {
+            return Err(Failure::Full("the disk is full".to_owned()));
+        }
+        self.log = lock(&local.log).take();
+        let state = lock(&local.state);
+        Ok(Checkpoint::new(
+            group.0,
+            &state.partition,
+            &state.progress,
+            state.offsets.save(),
+            &state.transactions,
+        ))
+    }
+}
+
+/// Whether one of these logs has every acknowledged entry. While replicas move, the voters may be
+/// others than the cluster knows.
+fn is_majority(partition: &Partition, replicas: &[SurvivingReplica]) -> bool {
+    let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<NodeId>>();
+    let is_moving =
+        set(&partition.replicas) != set(&partition.voters) || !partition.cancelled.is_empty();
+    !is_moving && partition.survives(|node| replicas.iter().all(|one| one.member != node))
+}
+
+impl ClusterBroker {
+    /// Checks that this broker serves the restored partitions up to their ends. Waits at most
+    /// `timeout` for each.
+    pub async fn check_restored(
+        &self,
+        partitions: &[RestoredPartition],
+        timeout: Duration,
+    ) -> Result<(), String> {
+        let clock = &self.shared.clock;
+        for restored in partitions {
+            let deadline = clock.now().plus(timeout);
+            while let Err(code) = self.read_ends(restored).await {
+                if clock.now() >= deadline {
+                    let RestoredPartition { topic, number, .. } = restored;
+                    return Err(format!(
+                        "it does not serve partition {number} of topic {topic}: {code:?}"
+                    ));
+                }
+                clock.sleep(RETRY_PAUSE).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the first and the last batch.
+    async fn read_ends(&self, restored: &RestoredPartition) -> Result<(), ErrorCode> {
+        if restored.topic == OFFSETS {
+            return self.confirm_coordinator().await;
+        }
+        let place = TopicPartition {
+            topic: restored.topic.clone(),
+            partition: restored.number.cast_signed(),
+        };
+        // Retention may have moved the start.
+        let position = self.position(&place)?;
+        if position.stable != restored.end {
+            return Err(ErrorCode::OffsetOutOfRange);
+        }
+        for offset in [position.start, position.start.max(position.end - 1)] {
+            let reading = self.read(&place, offset, 1, Isolation::ReadCommitted);
+            reading.await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,285 @@
+//! What a backup keeps of a partition besides its records, and what a restored cluster makes of it.
+//! `docs/decisions/topics-in-backups.md` has the reasons.
+
+use crate::compaction::{Compaction, Progress};
+use crate::isolation::{End, Serial};
+use crate::offsets::{Offsets, SavedOffsets};
+use crate::partition::{Lead, Partition};
+use crate::transactions::Transactions;
+use prost::Message;
+
+/// A partition at one moment. The backup has its records from `partition.start` to `partition.end`.
+#[derive(Clone, PartialEq, Message)]
+pub struct Checkpoint {
+    /// The Raft group of the partition. A later topic of the same name has others.
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(message, required, tag = "2")]
+    pub partition: Partition,
+    /// How far the records are compacted, at least.
+    #[prost(message, required, tag = "3")]
+    pub progress: Progress,
+    /// Empty except in the partition of the committed offsets.
+    #[prost(message, required, tag = "4")]
+    pub offsets: SavedOffsets,
+    /// Transactions that are committed, but may lack markers. In the same partition.
+    #[prost(message, repeated, tag = "5")]
+    pub committed: Vec<Serial>,
+}
+
+/// How far a replica was compacted while records were read from it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CompactionBounds {
+    /// At least up to this offset.
+    pub done_end: i64,
+    /// At most this far.
+    pub wanted: Compaction,
+}
+
+/// Where a restored partition continues.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Restored {
+    /// The offset after the restored records.
+    #[prost(int64, tag = "1")]
+    pub end: i64,
+    /// Producers up to this id are those of former clusters.
+    #[prost(int64, tag = "2")]
+    pub last_producer: i64,
+}
+
+impl Checkpoint {
+    pub fn new(
+        group: u64,
+        partition: &Partition,
+        progress: &Progress,
+        offsets: SavedOffsets,
+        transactions: &Transactions,
+    ) -> Checkpoint {
+        let open = transactions.open.values();
+        let committed = open.filter(|one| one.is_committed == Some(true));
+        let serials = committed.map(|one| Serial {
+            coordinator: group,
+            number: one.number,
+        });
+        Checkpoint {
+            group,
+            partition: portable(partition),
+            progress: progress.clone(),
+            offsets,
+            committed: serials.collect(),
+        }
+    }
+
+    pub fn to_bytes(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+
+    pub fn from_bytes(bytes: &[u8]) -> Result<Checkpoint, String> {
+        Checkpoint::decode(bytes).map_err(|error| error.to_string())
+    }
+
+    /// Whether records that were read later, within these bounds, belong to this checkpoint.
+    pub fn fits(&self, read: CompactionBounds) -> bool {
+        let done_end = self.progress.done.end;
+        // Otherwise they may be of aborted transactions that the checkpoint has forgotten.
+        let has_no_aborted = read.done_end >= done_end;
+        // Otherwise a record after the checkpoint may have superseded the last one of its key.
+        let has_all_keys = read.wanted.end <= self.partition.stable();
+        // Otherwise the backup may have a record, but not its tombstone or marker.
+        let has_tombstones = read.wanted.tombstones_end <= done_end;
+        has_no_aborted && has_all_keys && has_tombstones
+    }
+
+    /// Gives up the records before `offset`, because retention has removed them.
+    pub fn advance_start(&mut self, offset: i64) {
+        self.partition.advance_start(offset);
+    }
+
+    /// The first state of the partition in a new cluster, in the leader epoch `epoch`. Its open
+    /// transactions end: those in `committed` are committed, all others aborted. Returns them with
+    /// the offsets of their markers, which the caller must append.
+    pub fn restart(
+        &self,
+        epoch: i32,
+        last_producer: i64,
+        committed: &[Serial],
+    ) -> (Partition, Vec<(i64, End)>) {
+        let mut partition = portable(&self.partition);
+        partition.restored = Some(Restored {
+            end: partition.end,
+            last_producer,
+        });
+        // Consumers that have read more learn from this epoch where the partition differs.
+        partition.lead(&Lead {
+            epoch,
+            ..Lead::default()
+        });
+        let mut markers = Vec::new();
+        for begin in self.partition.transactions.open() {
+            let end = End {
+                serial: begin.serial,
+                producer: begin.producer,
+                commit: committed.contains(&begin.serial),
+            };
+            if partition.transactions.end(end, partition.end) {
+                markers.push((partition.end, end));
+                partition.end += 1;
+            }
+        }
+        // The new coordinator counts its transactions from the beginning.
+        partition.transactions.forget_ended();
+        assert_eq!(partition.stable(), partition.end);
+        (partition, markers)
+    }
+
+    /// The committed offsets for a new cluster. `end_of` returns the end of a partition, by the id
+    /// of its topic and its number; none if there is no such partition.
+    pub fn offsets_within(&self, end_of: impl Fn(u64, i32) -> Option<i64>) -> SavedOffsets {
+        let mut offsets = Offsets::load(&self.offsets);
+        offsets.limit(end_of);
+        offsets.save()
+    }
+}
+
+/// The fields that mean the same in another cluster. All others are left out.
+fn portable(partition: &Partition) -> Partition {
+    Partition {
+        start: partition.start,
+        end: partition.end,
+        leader_epoch: partition.leader_epoch,
+        epochs: partition.epochs.clone(),
+        producers: partition.producers.clone(),
+        transactions: partition.transactions.clone(),
+        compaction: partition.compaction,
+        ..Partition::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ErrorCode;
+    use crate::isolation::Begin;
+    use crate::offsets::{Commit, Committed};
+    use crate::partition::{Append, BatchInfo, Command, Op, Outcome};
+    use crate::transactions::{ProducerEpoch, Transaction};
+
+    fn run(partition: &mut Partition, op: Op, batch: Option<BatchInfo>) -> Outcome {
+        let (time_ms, op) = (5, Some(op));
+        let outcome = partition.apply(&Command { time_ms, op }, |_| batch);
+        outcome.unwrap()
+    }
+
+    /// Appends one record. Producers from 100 on are transactional.
+    fn append(partition: &mut Partition, producer_id: i64, first_sequence: i32) -> Outcome {
+        let batch = BatchInfo {
+            records: 1,
+            producer_id,
+            producer_epoch: 0,
+            first_sequence,
+            is_transactional: producer_id >= 100,
+        };
+        run(partition, Op::Append(Append::default()), Some(batch))
+    }
+
+    fn begin(partition: &mut Partition, id: i64, number: u64) -> Outcome {
+        let coordinator = 1;
+        let begin = Begin {
+            serial: Serial {
+                coordinator,
+                number,
+            },
+            producer: ProducerEpoch { id, epoch: 0 },
+        };
+        run(partition, Op::Begin(begin), None)
+    }
+
+    fn checkpoint(partition: Partition) -> Checkpoint {
+        Checkpoint {
+            partition,
+            ..Checkpoint::default()
+        }
+    }
+
+    #[test]
+    fn open_transactions_are_aborted_unless_their_commit_was_decided() {
+        let mut old = Partition::default();
+        let mut coordinator = Transactions::default();
+        for (id, number, is_committed) in [(101, 1, Some(true)), (102, 2, None), (103, 3, None)] {
+            begin(&mut old, id, number);
+            let mut transaction = Transaction::default();
+            (transaction.number, transaction.is_committed) = (number, is_committed);
+            coordinator.open.insert(id.to_string(), transaction);
+        }
+        append(&mut old, 101, 0);
+        append(&mut old, 102, 0);
+        let (empty, offsets) = (Checkpoint::default(), SavedOffsets::default());
+        let decided = Checkpoint::new(1, &empty.partition, &empty.progress, offsets, &coordinator);
+        let (mut new, markers) = checkpoint(old).restart(70, 200, &decided.committed);
+        let markers = markers.iter();
+        let markers = markers.map(|(offset, end)| (*offset, end.producer.id, end.commit));
+        assert!(markers.eq([(2, 101, true), (3, 102, false)]));
+        let aborted = new.transactions.aborted(0..new.end);
+        assert!(aborted.iter().map(|one| one.producer_id).eq([102]));
+        assert_eq!(new.end_of_epoch(9), Some((9, 2)), "the markers are new");
+        assert_eq!(new.leader_epoch, 70);
+        assert_eq!(begin(&mut new, 101, 1), Outcome::Done);
+    }
+
+    #[test]
+    fn a_producer_of_the_old_cluster_may_skip_its_lost_batches_once() {
+        let mut old = Partition::default();
+        append(&mut old, 7, 0);
+        let (mut new, _) = checkpoint(old).restart(70, 8, &[]);
+        let appended = |base_offset| Outcome::Appended {
+            base_offset,
+            leader_epoch: 70,
+        };
+        let base_offset = Some(0);
+        assert_eq!(append(&mut new, 7, 0), Outcome::Duplicate { base_offset });
+        assert_eq!(append(&mut new, 7, 50), appended(1));
+        assert_eq!(append(&mut new, 8, 50), appended(2), "began later");
+        let refused = Outcome::Refused(ErrorCode::OutOfOrderSequenceNumber);
+        assert_eq!(append(&mut new, 7, 60), refused);
+        assert_eq!(append(&mut new, 7, 49), refused, "it was never written");
+        let unknown = Outcome::Refused(ErrorCode::UnknownProducerId);
+        assert_eq!(append(&mut new, 9, 50), unknown, "of the new cluster");
+    }
+
+    #[test]
+    fn restored_offsets_never_exceed_the_end_of_their_partition() {
+        let commit = |partition, offset| Commit {
+            topic: "t".to_owned(),
+            partition,
+            committed: Committed {
+                offset,
+                leader_epoch: 3,
+                ..Committed::default()
+            },
+        };
+        let (mut old, mut offsets) = (Checkpoint::default(), Offsets::default());
+        offsets.insert("g", &[commit(0, 10), commit(1, 11), commit(2, 1)]);
+        offsets.insert("of a later partition", &[commit(2, 1)]);
+        old.offsets = offsets.save();
+        let new = Offsets::load(&old.offsets_within(|_, number| (number < 2).then_some(10)));
+        assert!(new.groups().eq(["g"]));
+        let kept = new.get("g").unwrap().values();
+        let kept = kept.map(|one| (one.offset, one.leader_epoch));
+        assert!(kept.eq([(10, 3), (10, -1)]));
+    }
+
+    #[test]
+    fn records_do_not_fit_if_they_are_compacted_too_little_or_too_far() {
+        let mut taken = Checkpoint::default();
+        (taken.partition.end, taken.progress.done.end) = (100, 40);
+        let fits = |done_end, end, tombstones_end| {
+            let wanted = Compaction {
+                end,
+                tombstones_end,
+            };
+            taken.fits(CompactionBounds { done_end, wanted })
+        };
+        assert!(fits(40, 40, 0) && fits(100, 100, 40));
+        assert!(!fits(39, 40, 0) && !fits(40, 101, 0) && !fits(100, 100, 41));
+    }
+}

@@ -1,0 +1,84 @@
+//! The topics of `backup restore` and `cluster recover`: writes them, and says what they lack.
+
+use crate::restore::on_disk;
+use backup::topics::StoredTopics;
+use broker::restore::{Contents, RestoredPartition, Restorer};
+use cli::Error;
+use fleet::streams::OFFSETS;
+use rt::IoThread;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Copies the partitions from the storage, one object at a time.
+pub(crate) async fn download(
+    thread: &IoThread,
+    topics: &StoredTopics,
+    mut restorer: Restorer,
+) -> Result<Restorer, Error> {
+    for group in restorer.groups() {
+        let Some(stored) = topics.partitions.iter().find(|one| one.group == group) else {
+            continue;
+        };
+        let mut reader = topics.reader(stored);
+        while let Some(part) = reader.next_part().await.map_err(|error| {
+            let hint = "no cluster was created: empty the data directory; then try again, name an older backup, or leave the topic out with --exclude-topic";
+            Error::local(error.to_string(), hint)
+        })? {
+            let write = move || {
+                restorer.write(group, &part.batches, part.checkpoint)?;
+                Ok(restorer)
+            };
+            restorer = on_disk(thread, write).await?;
+        }
+    }
+    Ok(restorer)
+}
+
+pub(crate) fn names(partitions: &[RestoredPartition]) -> Vec<String> {
+    let names = partitions.iter().map(|one| one.topic.clone());
+    let names: BTreeSet<String> = names.filter(|name| name != OFFSETS).collect();
+    names.into_iter().collect()
+}
+
+/// Lists the partitions that may lack records. `missing` says why some have none.
+pub(crate) fn losses(partitions: &[RestoredPartition], missing: &str) -> String {
+    let incomplete =
+        "may have lost their last records: no intact majority of their replicas is left";
+    let empty = format!("are empty and begin at offset 0: {missing}");
+    let mut text = String::new();
+    for (contents, what) in [
+        (Contents::Incomplete, incomplete),
+        (Contents::Missing, &*empty),
+    ] {
+        let mut topics: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for one in partitions.iter().filter(|one| one.contents == contents) {
+            let numbers = topics.entry(&one.topic).or_default();
+            numbers.push(one.number.to_string());
+        }
+        if !topics.is_empty() {
+            text += &format!("WARNING: these partitions {what}.\n");
+        }
+        for (topic, numbers) in topics {
+            text += &match topic {
+                OFFSETS => "  the offsets of consumer groups\n".to_owned(),
+                _ => format!("  topic {topic}: {}\n", numbers.join(", ")),
+            };
+        }
+    }
+    text
+}
+
+pub(crate) fn to_json(partitions: &[RestoredPartition]) -> Value {
+    let partitions = partitions.iter().map(|one| {
+        let contents = match one.contents {
+            Contents::Complete => "complete",
+            Contents::Incomplete => "incomplete",
+            Contents::Missing => "missing",
+        };
+        json!({
+            "topic": one.topic, "partition": one.number, "contents": contents,
+            "start_offset": one.start, "end_offset": one.end,
+        })
+    });
+    partitions.collect()
+}

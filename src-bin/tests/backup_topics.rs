@@ -1,0 +1,316 @@
+//! Topics with real processes: a restore after a total loss, and a recovery from one disk.
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    clippy::disallowed_macros,
+    clippy::unwrap_used,
+    reason = "real processes and files"
+)]
+
+mod common;
+
+use common::{Server, ask, free_ports, three, until, whole};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+/// Timeout for elections, and for managers to copy their replicas.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+/// Partitions of the topic `orders`.
+const PARTITIONS: usize = 3;
+
+/// Values by offset.
+type Records = BTreeMap<i64, String>;
+
+/// Runs `seaworthy LINE` against `servers`. Returns its exit code and what it prints.
+fn run(servers: &[Server], line: &str) -> (i32, String) {
+    let endpoints = servers.iter().map(|one| format!("http://{}", one.http));
+    let mut command = Command::new(common::PROGRAM);
+    command.args(line.split(' ')).env_clear();
+    command.env("SEAWORTHY_TIMEOUT", "30s");
+    let endpoints = endpoints.collect::<Vec<_>>().join(",");
+    let output = command.env("SEAWORTHY_ENDPOINTS", endpoints).output();
+    let output = output.unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat());
+    (output.status.code().unwrap(), text.unwrap())
+}
+
+/// Runs a command that must succeed. Returns what it prints.
+fn succeed(servers: &[Server], line: &str) -> String {
+    let (code, text) = run(servers, line);
+    assert_eq!(code, 0, "{line}: {text}");
+    text
+}
+
+fn json(servers: &[Server], line: &str) -> Value {
+    serde_json::from_str(&succeed(servers, &format!("{line} --output json"))).unwrap()
+}
+
+/// Three running brokers with the topic `orders`.
+fn brokers(home: &Path) -> Vec<Server> {
+    let mut servers = three(home);
+    for (server, kafka) in servers.iter_mut().zip(free_ports(3)) {
+        let file = server.home.join("node.toml");
+        let listen = format!("[listen]\nkafka = \"{kafka}\"\n");
+        let config = fs::read_to_string(&file).unwrap();
+        fs::write(file, config.replace("[listen]\n", &listen)).unwrap();
+    }
+    servers.iter_mut().for_each(Server::start);
+    whole(&servers);
+    let create = format!("topic create orders --partitions {PARTITIONS} --replicas 3");
+    succeed(&servers, &create);
+    servers
+}
+
+/// The response of the manager that leads what `path` names.
+fn ask_leader(servers: &[Server], method: &str, path: &str, body: &str) -> Value {
+    until(WAIT_TIMEOUT, path, || {
+        let mut answers = servers.iter().map(|one| ask(one.http, method, path, body));
+        answers.find_map(Result::ok)
+    })
+}
+
+/// Writes ten records. Returns them.
+fn produce(servers: &[Server], (topic, partition): (&str, usize), round: usize) -> Records {
+    let values = (0..10).map(|at| format!("{topic} {partition} {round} {at:0>999}"));
+    let records: Vec<Value> = values.clone().map(|one| json!({ "value": one })).collect();
+    let body = json!({ "partition": partition, "records": records }).to_string();
+    let path = format!("/v1/topics/{topic}/records");
+    let first = ask_leader(servers, "POST", &path, &body)["offset"].as_i64();
+    (first.unwrap()..).zip(values).collect()
+}
+
+fn consume(servers: &[Server], (topic, partition): (&str, usize)) -> Records {
+    let (mut records, mut next) = (Records::new(), "start".to_owned());
+    loop {
+        let path = format!("/v1/topics/{topic}/partitions/{partition}/records?offset={next}");
+        let read = ask_leader(servers, "GET", &path, "");
+        for one in read["records"].as_array().unwrap() {
+            let value = one["value"].as_str().unwrap().to_owned();
+            records.insert(one["offset"].as_i64().unwrap(), value);
+        }
+        if read["next_offset"] == read["end_offset"] {
+            return records;
+        }
+        next = read["next_offset"].to_string();
+    }
+}
+
+/// This field of each partition of `orders`.
+fn of_partitions(servers: &[Server], field: &str) -> Vec<Value> {
+    let topic = ask_leader(servers, "GET", "/v1/topics/orders", "");
+    let partitions = topic["partitions"].as_array().unwrap().iter();
+    partitions.map(|one| one[field].clone()).collect()
+}
+
+fn wait_for_replicas(servers: &[Server]) {
+    until(WAIT_TIMEOUT, "three replicas are in sync", || {
+        let in_sync = of_partitions(servers, "in_sync");
+        let is_whole = |nodes: &Value| nodes.as_array().unwrap().len() == 3;
+        in_sync.iter().all(is_whole).then_some(())
+    });
+}
+
+/// The committed offsets of a group.
+fn offsets(servers: &[Server], group: &str) -> Vec<i64> {
+    let group = ask_leader(servers, "GET", &format!("/v1/groups/{group}"), "");
+    let offsets = group["offsets"].as_array().unwrap().iter();
+    offsets.map(|one| one["offset"].as_i64().unwrap()).collect()
+}
+
+fn wipe(server: &mut Server) {
+    server.kill();
+    fs::remove_dir_all(server.home.join("data")).unwrap();
+}
+
+/// Damages the largest object of a partition. Nothing may take the backup for intact, or the
+/// unfinished restore for a cluster.
+fn check_damage(servers: &mut [Server], storage: &Path, restore: &str) {
+    let files = fs::read_dir(storage)
+        .unwrap()
+        .map(|one| one.unwrap().path());
+    let files = files.filter(|file| file.extension().unwrap() == "partition");
+    let file = files.max_by_key(|file| file.metadata().unwrap().len());
+    let file = file.unwrap();
+    let verify = format!("backup verify --storage {}", storage.display());
+    let check = |servers: &[Server], why: &str| {
+        for (line, expected) in [(&*verify, 7), (restore, 1)] {
+            let (code, text) = run(servers, line);
+            let is_named = text.contains("of topic orders") && text.contains(why);
+            assert!(code == expected && is_named, "{line}: {code} {text}");
+        }
+    };
+    let mut bytes = fs::read(&file).unwrap();
+    fs::remove_file(&file).unwrap();
+    check(servers, "is missing");
+    bytes[500] ^= 1;
+    fs::write(&file, &bytes).unwrap();
+    check(servers, "checksum is wrong");
+    bytes[500] ^= 1;
+    fs::write(&file, &bytes).unwrap();
+
+    let log = servers[0].home.join("log");
+    fs::remove_file(&log).unwrap();
+    servers[0].start();
+    until(WAIT_TIMEOUT, "the manager refuses its data", || {
+        let log = fs::read_to_string(&log).unwrap();
+        log.contains("there is no log").then_some(())
+    });
+    wipe(&mut servers[0]);
+}
+
+#[test]
+fn topics_are_restored_after_the_loss_of_all_machines() {
+    let home = tempfile::tempdir().unwrap();
+    let mut servers = brokers(home.path());
+    let storage = home.path().join("backups");
+    let from = format!("--storage {}", storage.display());
+    succeed(&servers, "topic create logs");
+    produce(&servers, ("logs", 0), 0);
+    succeed(&servers, "group reset-offsets tail --topic logs --to end");
+    let mut written = vec![Records::new(); PARTITIONS];
+    let mut write = |round| {
+        for (partition, records) in written.iter_mut().enumerate() {
+            records.extend(produce(&servers, ("orders", partition), round));
+        }
+    };
+    // More than one read of a backup.
+    (0..120).for_each(&mut write);
+    succeed(
+        &servers,
+        "group reset-offsets billing --topic orders --to 700",
+    );
+    let is_done = AtomicBool::new(false);
+    let create = format!("backup create {from} --keep 1 --exclude-topic logs");
+    let made = thread::scope(|scope| {
+        scope.spawn(|| {
+            let rounds = (120..).take_while(|_| !is_done.load(Ordering::Relaxed));
+            rounds.for_each(&mut write);
+        });
+        let made = [(); 2].map(|()| run(&servers, &create));
+        is_done.store(true, Ordering::Relaxed);
+        made
+    });
+    assert!(made.iter().all(|(code, _)| *code == 0), "{made:?}");
+    assert!(made[1].1.contains("not in the backup: the records of logs"));
+    let objects = fs::read_dir(&storage).unwrap().count();
+    assert_eq!(objects, PARTITIONS + 2, "the first backup is gone");
+    write(usize::MAX);
+    succeed(&servers, "group reset-offsets billing --to end");
+    succeed(&servers, "topic create later");
+    succeed(&servers, &format!("backup archive --once {from}"));
+    assert!(succeed(&servers, &format!("backup ls {from}")).contains("1 left out"));
+    let verified = json(&servers, &format!("backup verify {from}"));
+    assert_eq!(
+        json(&servers, &format!("backup drill {from}"))["passed"],
+        true
+    );
+    let old_epochs = of_partitions(&servers, "leader_epoch");
+
+    servers.iter_mut().for_each(wipe);
+    let config = servers[0].home.join("node.toml");
+    let restore = format!("backup restore {from} --config {}", config.display());
+    check_damage(&mut servers, &storage, &restore);
+    let printed = succeed(&servers, &restore);
+    let empty = "created after the backup.\n  topic later: 0\n  topic logs: 0\n";
+    assert!(printed.contains(empty), "{printed}");
+    servers.iter_mut().for_each(Server::start);
+    for (partition, records) in written.iter_mut().enumerate() {
+        let stored = &verified["topics"]["partitions"][partition + 1];
+        let end = stored["end_offset"].as_i64().unwrap();
+        assert!(end >= 1_200 && !records.split_off(&end).is_empty());
+        assert!(consume(&servers, ("orders", partition)) == *records);
+        let more = produce(&servers, ("orders", partition), 0);
+        assert_eq!(more.keys().next(), Some(&end));
+        records.extend(more);
+    }
+    assert_eq!(offsets(&servers, "billing"), [700; PARTITIONS]);
+    assert_eq!(offsets(&servers, "tail"), [0], "its topic is empty");
+    assert!(produce(&servers, ("later", 0), 0).contains_key(&0));
+    let epochs = of_partitions(&servers, "leader_epoch");
+    for (old, new) in old_epochs.iter().zip(epochs) {
+        assert!(new.as_i64() > old.as_i64());
+    }
+
+    wait_for_replicas(&servers);
+    common::wait_for_voters(&servers, 3);
+    servers[0].kill();
+    for (partition, records) in written.iter().enumerate() {
+        assert!(consume(&servers[1..], ("orders", partition)) == *records);
+    }
+}
+
+#[test]
+fn partitions_are_recovered_from_the_replicas_that_are_left() {
+    let home = tempfile::tempdir().unwrap();
+    let mut servers = brokers(home.path());
+    succeed(&servers, "topic create single --partitions 3 --replicas 1");
+    let places = ["orders", "single"].into_iter();
+    let places = places.flat_map(|topic| (0..3).map(move |partition| (topic, partition)));
+    let mut written: BTreeMap<_, _> = places.map(|place| (place, Records::new())).collect();
+    let mut write = |servers: &[Server], round, topics: &[&str]| {
+        for (place, records) in written.iter_mut().filter(|(at, _)| topics.contains(&at.0)) {
+            records.extend(produce(servers, *place, round));
+        }
+    };
+    write(&servers, 0, &["orders", "single"]);
+    // These records are in segments, the next ones only in logs.
+    until(WAIT_TIMEOUT, "the partitions are saved", || {
+        let state = |one: &Server| one.home.join("data/groups/2/partition/state");
+        servers.iter().all(|one| state(one).exists()).then_some(())
+    });
+    // Then every acknowledged write is on both other managers.
+    servers[0].kill();
+    write(&servers[1..], 1, &["orders"]);
+    ask_leader(&servers[1..], "GET", "/v1/groups", "");
+    succeed(
+        &servers,
+        "group reset-offsets billing --topic orders --to 15",
+    );
+    servers.iter_mut().for_each(Server::kill);
+    let old = [0, 1, 2].map(|at| {
+        let old = home.path().join(format!("old{at}"));
+        fs::rename(servers[at].home.join("data"), &old).unwrap();
+        old.display().to_string()
+    });
+    let config = servers[1].home.join("node.toml");
+    let recover = format!("cluster recover --yes --config {}", config.display());
+
+    // A majority, of which the first directory lags.
+    let created = json(&servers, &format!("{recover} {} {}", old[0], old[1]));
+    let partitions = created["created"]["partitions"].as_array().unwrap().iter();
+    for one in partitions.filter(|one| one["topic"] == "orders") {
+        assert!(
+            one["contents"] == "complete" && one["end_offset"] == 20,
+            "{one}"
+        );
+    }
+    wipe(&mut servers[1]);
+
+    let printed = succeed(&servers, &format!("{recover} --accept-loss {}", old[1]));
+    let (may_lack, empty) = printed.split_once("are empty").unwrap();
+    let is_listed = may_lack.contains("topic orders: 0, 1, 2") && empty.contains("topic single: ");
+    assert!(is_listed, "{printed}");
+    servers[1].start();
+    let mut lost = 0;
+    for (place, records) in &written {
+        let found = consume(&servers[1..2], *place);
+        lost += usize::from(found.is_empty());
+        assert!(found == *records || found.is_empty() && place.0 == "single");
+        let next = found.len() as i64;
+        assert_eq!(
+            produce(&servers[1..2], *place, 2).keys().next(),
+            Some(&next)
+        );
+    }
+    assert_eq!(lost, 2, "each manager had one partition of `single`");
+    assert_eq!(offsets(&servers[1..2], "billing"), [15; PARTITIONS]);
+    servers[0].start();
+    servers[2].start();
+    wait_for_replicas(&servers);
+}
