@@ -52,7 +52,7 @@ pub struct StoredPartition {
 
 fn object_name(backup: &str, group: GroupId, number: u32) -> String {
     let stem = backup.strip_suffix(BACKUP_SUFFIX).unwrap_or(backup);
-    format!("{stem}.{group}-{number:06}{SUFFIX}")
+    format!("{stem}.g{}-{number:06}{SUFFIX}", group.0)
 }
 
 /// The name of the backup to which an object belongs.
