@@ -4,21 +4,19 @@
 //! That manager is the only voter of each partition. Others get their replicas as they do when any
 //! cluster grows. [`Restorer`] blocks: use it on an I/O thread.
 
+mod survivor;
+
 use crate::broker::ClusterBroker;
 use crate::files;
-use crate::local::{LocalPartition, lock};
-use crate::machine::{self, Failure, Machine, Saved, Sizes};
+use crate::machine::{self, Failure, Saved};
 use base::knobs::Knobs;
 use base::types::{GroupId, NodeId};
 use fleet::streams::{OFFSETS, Partition};
 use kafka::Broker;
-use raft::eraftpb::{ConfState, EntryType};
-use replica::BOOTSTRAP_POSITION;
+use raft::eraftpb::ConfState;
 use replica::restore::{Created, GROUP_POSITION, SurvivingReplica, Unfinished};
-use replica::state_machine::{Committed, NotLoaded, StateMachine};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use stream::ErrorCode;
 use stream::backup::Checkpoint;
@@ -28,8 +26,6 @@ use stream::partition::{Command, Op};
 use stream_log::StreamLog;
 use stream_log::batch::{self, Header};
 
-/// Bytes of batches that are copied at a time.
-const COPY_BYTES: usize = 1 << 20;
 /// Pause before a check asks a partition without a leader again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -94,7 +90,7 @@ impl Restorer {
         batches: &[u8],
         checkpoint: Option<Checkpoint>,
     ) -> Result<(), String> {
-        let written = self.append(group, batches).and_then(|()| match checkpoint {
+        let written = self.add(group, batches).and_then(|()| match checkpoint {
             Some(checkpoint) => self.complete(group, checkpoint, Contents::Complete),
             None => Ok(()),
         });
@@ -117,8 +113,12 @@ impl Restorer {
                     true => Contents::Complete,
                     false => Contents::Incomplete,
                 };
-                let completed = match self.copy(group, replica) {
-                    Ok(checkpoint) => self.complete(group, checkpoint, contents),
+                let dir = self.new.group_dir(group)?;
+                let completed = match survivor::copy(replica, (group, &dir), self.options) {
+                    Ok((checkpoint, log)) => {
+                        self.log = log;
+                        self.complete(group, checkpoint, contents)
+                    }
                     Err(failure @ Failure::Full(_)) => Err(failure),
                     Err(failure) => {
                         let (dir, why) = (replica.dir.display(), self.describe(group, &failure));
@@ -173,51 +173,13 @@ impl Restorer {
     }
 
     fn discard(&mut self, group: GroupId) -> Result<(), String> {
-        self.log = None;
         let dir = self.dir(group)?;
         files::remove(&dir).map_err(|error| format!("removing {}: {error}", dir.display()))
     }
 
-    /// Takes the log of the current partition. A new one begins at `offset`.
-    fn take_log(&mut self, group: GroupId, offset: i64) -> Result<StreamLog, Failure> {
-        match self.log.take() {
-            Some(log) => Ok(log),
-            None => Ok(StreamLog::open(
-                &self.dir(group)?,
-                self.options,
-                offset..offset,
-            )?),
-        }
-    }
-
-    fn append(&mut self, group: GroupId, mut batches: &[u8]) -> Result<(), Failure> {
-        while !batches.is_empty() {
-            let header = Header::parse(batches).map_err(|error| error.to_string())?;
-            let (one, rest) = batches.split_at(header.bytes.min(batches.len()));
-            let log = self.take_log(group, header.base_offset)?;
-            let log = self.log.insert(log);
-            if header.base_offset != log.end() {
-                return Err(format!("the batch at offset {} is missing", log.end()).into());
-            }
-            log.append(one)?;
-            batches = rest;
-        }
-        // A segment that is not synced stays open.
-        Ok(self.log.as_mut().map_or(Ok(()), StreamLog::sync)?)
-    }
-
-    /// Takes the log of the current partition, which must have the offsets of `state`.
-    fn take_records(
-        &mut self,
-        group: GroupId,
-        state: &stream::partition::Partition,
-    ) -> Result<StreamLog, Failure> {
-        let mut log = self.take_log(group, state.start)?;
-        log.advance_start(state.start)?;
-        match (log.start(), log.end()) == (state.start, state.end) {
-            true => Ok(log),
-            false => Err("records are missing".into()),
-        }
+    fn add(&mut self, group: GroupId, batches: &[u8]) -> Result<(), Failure> {
+        let dir = self.dir(group)?;
+        append(&mut self.log, (&dir, self.options), batches)
     }
 
     fn complete(
@@ -241,7 +203,8 @@ impl Restorer {
         checkpoint: Checkpoint,
         contents: Contents,
     ) -> Result<(), Failure> {
-        let mut log = self.take_records(group, &checkpoint.partition)?;
+        let dir = self.dir(group)?;
+        let mut log = take_records(self.log.take(), (&dir, self.options), &checkpoint.partition)?;
         let new = self.partition(group).clone();
         let coordinator = self.coordinator.as_ref();
         let committed: &[Serial] = coordinator.map_or(&[], |(one, _)| &one.committed);
@@ -272,72 +235,51 @@ impl Restorer {
             progress: checkpoint.progress,
             ..Saved::default()
         };
-        files::save(&self.dir(group)?, &saved).map_err(Failure::io("saving its state"))?;
+        files::save(&dir, &saved).map_err(Failure::io("saving its state"))?;
         log.remove_old_segments()?;
         self.done.insert(group, restored);
         Ok(())
     }
+}
 
-    /// Copies what a replica has saved, and applies the rest of its log to the copy.
-    fn copy(&mut self, group: GroupId, replica: &SurvivingReplica) -> Result<Checkpoint, Failure> {
-        let from = replica.dir.join(machine::DIR);
-        let saved = files::load(&from).map_err(Failure::io("reading its state"))?;
-        let saved = saved.unwrap_or_else(|| Saved {
-            index: BOOTSTRAP_POSITION.0.0,
-            ..Saved::default()
-        });
-        let later = replica.entries.iter().filter(|one| one.index > saved.index);
-        if !(later.clone().map(|one| one.index)).eq(saved.index + 1..=replica.last.1.0) {
-            return Err("its log does not continue its saved state".into());
-        }
-        let (mut next, end) = (saved.partition.start, saved.partition.end);
-        if next < end {
-            // As the next start of its manager would open it.
-            let mut source = StreamLog::open(&from, self.options, next..end)?;
-            while next < end {
-                let batches = source.read(next, COPY_BYTES)?;
-                self.append(group, &batches)?;
-                (_, next) = batch::before(&batches, end).ok_or("records are missing")?;
-            }
-        }
-        self.take_records(group, &saved.partition)?.sync()?;
-        files::save(&self.dir(group)?, &saved).map_err(Failure::io("saving its state"))?;
-
-        let sizes = Sizes {
-            segment_bytes: self.options.segment_bytes,
-            unsaved_bytes_max: Arc::new(usize::MAX.into()),
+/// Appends batches to `log`, durably. The first batch creates it in `dir`.
+fn append(
+    log: &mut Option<StreamLog>,
+    (dir, options): (&Path, stream_log::Options),
+    mut batches: &[u8],
+) -> Result<(), Failure> {
+    while !batches.is_empty() {
+        let header = Header::parse(batches).map_err(|error| error.to_string())?;
+        let (one, rest) = batches.split_at(header.bytes.min(batches.len()));
+        let offset = header.base_offset;
+        let log = match log {
+            Some(log) => log,
+            None => log.insert(StreamLog::open(dir, options, offset..offset)?),
         };
-        let local = Arc::new(LocalPartition::default());
-        let mut machine = Machine::new(
-            self.new.created.cluster,
-            &self.new.group_dir(group)?,
-            sizes,
-            (BOOTSTRAP_POSITION, ConfState::default()),
-            Arc::clone(&local),
-            Arc::default(),
-        );
-        machine.load_saved(false).map_err(|error| match error {
-            NotLoaded::Shortage(why) => Failure::Full(why),
-            NotLoaded::Lost(why) => Failure::Broken(why),
-        })?;
-        // The members are replaced anyway.
-        let commands = later.filter(|one| one.get_entry_type() == EntryType::EntryNormal);
-        let commands = commands.map(|entry| Committed {
-            entry: entry.clone(),
-            conf: None,
-        });
-        if !machine.apply(commands.collect())?.rest.is_empty() {
-            return Err(Failure::Full("the disk is full".to_owned()));
+        if offset != log.end() {
+            return Err(format!("the batch at offset {} is missing", log.end()).into());
         }
-        self.log = lock(&local.log).take();
-        let state = lock(&local.state);
-        Ok(Checkpoint::new(
-            group.0,
-            &state.partition,
-            &state.progress,
-            state.offsets.save(),
-            &state.transactions,
-        ))
+        log.append(one)?;
+        batches = rest;
+    }
+    // A segment that is not synced stays open.
+    Ok(log.as_mut().map_or(Ok(()), StreamLog::sync)?)
+}
+
+/// `log`, or an empty one in `dir`. It must have the offsets of `state`.
+fn take_records(
+    log: Option<StreamLog>,
+    (dir, options): (&Path, stream_log::Options),
+    state: &stream::partition::Partition,
+) -> Result<StreamLog, Failure> {
+    let mut log = match log {
+        Some(log) => log,
+        None => StreamLog::open(dir, options, state.start..state.start)?,
+    };
+    log.advance_start(state.start)?;
+    match (log.start(), log.end()) == (state.start, state.end) {
+        true => Ok(log),
+        false => Err("records are missing".into()),
     }
 }
 

@@ -35,8 +35,9 @@ pub struct Candidate {
 /// A replica of a group besides the control group, in one of the data directories.
 pub struct SurvivingReplica {
     pub member: NodeId,
-    /// The directory with its files.
+    /// The directories with its files, and with its snapshots.
     pub dir: PathBuf,
+    pub snapshots: PathBuf,
     /// Term and index of the last entry.
     pub last: (Term, Index),
     /// Its log, committed or not.
@@ -138,6 +139,7 @@ fn replicas_in(
         let replica = SurvivingReplica {
             member: from.member,
             dir: dirs.of_group(group),
+            snapshots: dirs.snapshots_of(group),
             last: last.map_or((mark.term, mark.index), |last| (last.term, last.index)),
             entries: log.entries.into_iter().map(from_wal).collect(),
         };
