@@ -63,6 +63,7 @@ pub struct Join {
     pub client_id: String,
     pub client_host: String,
     pub session_ms: u64,
+    /// 0 for the time of the session.
     pub rebalance_ms: u64,
     pub protocol_type: String,
     /// Ways to assign partitions, best first, with metadata for the group's leader.
@@ -187,7 +188,10 @@ impl Groups {
     }
 
     /// A member joins, or joins again.
-    pub fn join(&mut self, join: Join, ticket: Ticket, now: u64) -> Answers {
+    pub fn join(&mut self, mut join: Join, ticket: Ticket, now: u64) -> Answers {
+        if join.rebalance_ms == 0 {
+            join.rebalance_ms = join.session_ms;
+        }
         let mut answers = Vec::new();
         if let Err(reason) = self.try_join(join, ticket, now, &mut answers) {
             let answer = match reason {

@@ -24,7 +24,6 @@ pub(crate) async fn join(
         };
     }
     let positive = |number: i32| u64::try_from(number).unwrap_or(0);
-    let session_ms = positive(request.session_timeout_ms);
     let protocols = request.protocols.into_iter();
     let answer = context.broker.join_group(Join {
         group: request.group_id,
@@ -32,11 +31,8 @@ pub(crate) async fn join(
         instance_id: request.group_instance_id,
         client_id: header.envelope.client_id.clone(),
         client_host: format!("/{}", host(&header.session.peer)),
-        session_ms,
-        rebalance_ms: match request.rebalance_timeout_ms {
-            -1 => session_ms,
-            time => positive(time),
-        },
+        session_ms: positive(request.session_timeout_ms),
+        rebalance_ms: positive(request.rebalance_timeout_ms),
         protocol_type: request.protocol_type,
         protocols: protocols
             .map(|one| (one.name, copy(&one.metadata)))

@@ -278,3 +278,19 @@ fn the_memory_of_members_is_limited() {
     groups.tick(1_000_000);
     assert!(groups.join(with(5, 9_000), 1, 1_000_000).is_empty());
 }
+
+#[test]
+fn a_member_without_a_rebalance_timeout_has_time_for_its_assignment() {
+    let mut groups = groups();
+    let request = Join {
+        rebalance_ms: 0,
+        ..join("", None)
+    };
+    let mut answers = groups.join(request, 1, 0);
+    answers.extend(groups.tick(1_000));
+    let id = joined(&answers, 1).member_id;
+    groups.tick(2_000);
+    let plan = vec![(id.clone(), Bytes::from_static(b"0"))];
+    let answers = groups.sync(&sender(&id, None, 1), plan, 2, 2_000);
+    assert_eq!(assignment(&answers, 2), "0");
+}
