@@ -185,13 +185,17 @@ def idempotent():
 def topics():
     """Topics: create, describe, add partitions, change settings, delete"""
     topic, client = name("admin"), admin()
-    create(topic, 2, **{"retention.ms": "5000000"})
+    create(topic, 2, **{"retention.ms": "5000000", "min.insync.replicas": "2"})
     client.create_partitions([NewPartitions(topic, 5)])[topic].result(20)
-    assert len(client.list_topics(topic, 10).topics[topic].partitions) == 5
+    # As in Kafka, the other brokers learn of a change a moment later.
+    partitions = lambda: client.list_topics(topic, 10).topics[topic].partitions
+    wait_for(lambda: len(partitions()) == 5, 5, "five partitions")
     resource = ConfigResource(ConfigResource.Type.TOPIC, topic)
     settings = lambda: list(client.describe_configs([resource]).values())[0].result(20)
     assert settings()["retention.ms"].value == "5000000"
-    changed = ConfigResource(ConfigResource.Type.TOPIC, topic, {"retention.bytes": "9000"})
+    assert settings()["min.insync.replicas"].value == "2"
+    wanted = {"retention.bytes": "9000", "compression.type": "producer"}
+    changed = ConfigResource(ConfigResource.Type.TOPIC, topic, wanted)
     list(client.alter_configs([changed]).values())[0].result(20)
     assert settings()["retention.bytes"].value == "9000"
     assert settings()["retention.ms"].value == "604800000"

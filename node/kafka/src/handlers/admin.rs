@@ -1,6 +1,6 @@
 //! Administration of topics.
 
-use super::{distinct, place};
+use super::{distinct, fixed_settings, place};
 use crate::broker::{Setting, Shape};
 use crate::messages::admin::*;
 use crate::request::Header;
@@ -39,7 +39,23 @@ fn may_change(header: &Header, topic: &str) -> Result<(), Refusal> {
 
 fn settings(context: &Context, header: &Header, topic: &str) -> Result<Vec<Setting>, Refusal> {
     header.caller.check(Role::Read, Kind::Topic, topic)?;
-    context.broker.settings(topic)
+    all_settings(context, topic)
+}
+
+fn all_settings(context: &Context, topic: &str) -> Result<Vec<Setting>, Refusal> {
+    let mut settings = context.broker.settings(topic)?;
+    settings.extend(
+        replicas(context, topic)
+            .into_iter()
+            .flat_map(fixed_settings::all),
+    );
+    settings.sort_by_key(|setting| setting.name);
+    Ok(settings)
+}
+
+fn replicas(context: &Context, topic: &str) -> Option<usize> {
+    let found = context.broker.topics(Some(&[topic.to_owned()]));
+    found.first().map(fixed_settings::replicas)
 }
 
 /// Code and message of a result.
@@ -110,14 +126,21 @@ async fn create_topic(
             "a partition needs at least one replica",
         )?,
     };
-    let settings = settings_of(topic.configs);
+    let mut settings = settings_of(topic.configs);
+    let fixed = fixed_settings::take(&mut settings);
+    if !fixed.is_empty() {
+        // Only the broker knows the default number of replicas.
+        let broker = &context.broker;
+        let planned = broker.create_topic(&topic.name, shape, BTreeMap::new(), true);
+        fixed_settings::check(&fixed, fixed_settings::replicas(&planned.await?))?;
+    }
     let creating = context
         .broker
         .create_topic(&topic.name, shape, settings, check_only);
     let info = creating.await?;
     let settings = match check_only {
         true => Vec::new(),
-        false => context.broker.settings(&topic.name)?,
+        false => all_settings(context, &topic.name)?,
     };
     let replicas = info.partitions.first().map_or(0, |one| one.replicas.len());
     Ok((info.partitions.len(), replicas, settings))
@@ -311,7 +334,7 @@ async fn alter(
     header: &Header,
     resource_type: i8,
     name: &str,
-    settings: BTreeMap<String, String>,
+    mut settings: BTreeMap<String, String>,
     check_only: bool,
 ) -> Result<(), Refusal> {
     if resource_type != TOPIC {
@@ -321,6 +344,13 @@ async fn alter(
         );
     }
     may_change(header, name)?;
+    let fixed = fixed_settings::take(&mut settings);
+    if !fixed.is_empty() {
+        let Some(replicas) = replicas(context, name) else {
+            return refuse(ErrorCode::UnknownTopicOrPartition, "there is no such topic");
+        };
+        fixed_settings::check(&fixed, replicas)?;
+    }
     context
         .broker
         .set_settings(name, settings, check_only)

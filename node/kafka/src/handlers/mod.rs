@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod cluster;
+mod fixed_settings;
 pub(crate) mod groups;
 pub(crate) mod produce;
 pub(crate) mod read;
