@@ -571,6 +571,18 @@ operations! {
     RunbookShowRaft: GET "/raft/state" -> Json<RaftState>,
         Node, Read, [], [];
 
+    /// Alias of `/raft/state`.
+    RunbookShowRaftStatus: GET "/admin/raft/status" -> Json<RaftState>,
+        Node, Read, [], [];
+    /// Alias of `/v1/admin/snapshot`.
+    RunbookTakeRaftSnapshot: POST "/admin/raft/snapshot" -> Json<SnapshotAnswer>,
+        Node, Admin, [], [Timeout, Conflict, ReadOnly, ShuttingDown, Poisoned];
+    /// Alias of `/v1/cluster`.
+    RunbookListMembers: GET "/admin/cluster/members" -> Json<ClusterAnswer>,
+        Node, Read, [], [NoLeader];
+    /// Lists the partitions with a replica on a manager. There are none after its removal.
+    RunbookListPartitionsOf: GET "/admin/brokers/{id}/partitions" -> Json<RunbookPartitions>,
+        Node, Read, [MEMBER], [Conflict];
     /// Alias of `/v1/topics`.
     RunbookListTopics: GET "/admin/topics" -> Json<TopicsAnswer>,
         Read, Read(Topic), [LIMIT, CONTINUE, NAME_PREFIX], [Conflict];

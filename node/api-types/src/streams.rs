@@ -432,9 +432,10 @@ pub struct RemovedAnswer {
     pub name: String,
 }
 
-/// All partitions, in the format of the runbooks.
+/// Partitions, in the format of the runbooks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RunbookPartitions {
+    pub count: u32,
     pub partitions: Vec<RunbookPartition>,
 }
 

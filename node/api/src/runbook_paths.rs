@@ -14,8 +14,6 @@ const PATHS: &[(&str, &str)] = &[
         "/replication/status",
         "use GET /v1/cluster: `members` have their lag",
     ),
-    ("/admin/raft/status", "use GET /raft/state"),
-    ("/admin/raft/snapshot", "use POST /admin/snapshot"),
     (
         "/admin/partitions/rebalance",
         "nothing has to be done: partitions and their leaders are spread by themselves; see GET /admin/partitions",
@@ -24,14 +22,13 @@ const PATHS: &[(&str, &str)] = &[
         "/admin/partitions/rebalance-status",
         "use GET /admin/partitions/health",
     ),
-    ("/admin/cluster/members", "use GET /v1/cluster"),
     (
         "/admin/cluster/leave",
         "use DELETE /v1/cluster/members/{id}, which first moves its partitions",
     ),
     (
         "/admin/brokers",
-        "use DELETE /v1/cluster/members/{id} to move its partitions and remove it; GET /admin/partitions shows where they are",
+        "use DELETE /v1/cluster/members/{id} to move its partitions and remove it; GET /admin/brokers/{id}/partitions counts them",
     ),
     (
         "/admin/storage/compact",
@@ -45,6 +42,7 @@ const PATHS: &[(&str, &str)] = &[
         "/admin/readonly",
         "use PUT /v1/cluster/read-only, which can end by itself",
     ),
+    ("/admin/quotas", "use PUT /v1/quotas"),
     ("/admin/metadata/export", "use `seaworthy backup create`"),
     (
         "/debug/pprof",

@@ -250,6 +250,13 @@ async fn partition_of_another_manager_names_it() {
     }
     let all = get(&world, "/admin/partitions").await;
     assert_eq!(all["partitions"][2]["leader"], "n2");
+    for (id, name) in [(1, "n1"), (2, "n2"), (9, "none")] {
+        let mut expected = all["partitions"].as_array().unwrap().clone();
+        expected.retain(|one| one["replicas"].as_array().unwrap().contains(&json!(name)));
+        let found = get(&world, &format!("/admin/brokers/{id}/partitions")).await;
+        assert_eq!(found["count"], expected.len());
+        assert_eq!(found["partitions"], json!(expected));
+    }
     let health = get(&world, "/admin/partitions/health").await;
     assert_eq!(health, json!({"healthy": 3, "unhealthy": []}));
     // What other managers do not say is left out.

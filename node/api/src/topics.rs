@@ -8,7 +8,7 @@ use super::services::read;
 use super::streams::{broker, find_topic, manager, partition_error, place, refused, within};
 use api_types::Call;
 use api_types::operations::ShowPartition;
-use api_types::params::{AT_TIME, NAME_PREFIX, PARTITION, TOPIC};
+use api_types::params::{AT_TIME, MEMBER, NAME_PREFIX, PARTITION, TOPIC};
 use api_types::streams::{
     PartitionAnswer, PartitionInfo, PartitionsRequest, RemovedAnswer, RunbookPartition,
     RunbookPartitionHealth, RunbookPartitions, SettingInfo, SettingsAnswer, SettingsRequest,
@@ -198,7 +198,21 @@ pub(super) async fn runbook_partitions(
     call: ApiRequest,
 ) -> Result<Reply<RunbookPartitions>, Error> {
     let partitions = all_partitions(&call)?;
-    reply(RunbookPartitions { partitions })
+    let count = partitions.len() as u32;
+    reply(RunbookPartitions { count, partitions })
+}
+
+pub(super) async fn runbook_partitions_of(
+    call: ApiRequest,
+) -> Result<Reply<RunbookPartitions>, Error> {
+    let id = call.required(&MEMBER).0;
+    let member = i32::try_from(id).ok().and_then(|id| manager(&call, id));
+    // A replica on a removed manager has its id as its name.
+    let name = member.map_or_else(|| id.to_string(), |one| one.name);
+    let mut partitions = all_partitions(&call)?;
+    partitions.retain(|one| one.replicas.contains(&name));
+    let count = partitions.len() as u32;
+    reply(RunbookPartitions { count, partitions })
 }
 
 pub(super) async fn runbook_health(

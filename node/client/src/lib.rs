@@ -217,7 +217,7 @@ impl ClientRequest {
     fn needs_patience(&self) -> bool {
         matches!(
             self.parts.route.id,
-            Id::TakeSnapshot | Id::RunbookTakeSnapshot
+            Id::TakeSnapshot | Id::RunbookTakeSnapshot | Id::RunbookTakeRaftSnapshot
         )
     }
 }
