@@ -1,4 +1,4 @@
-"""Helper of ci/bench-fleet and ci/bench-scale: a cluster of real processes, and the table of results."""
+"""Helper of ci/bench-fleet, bench-scale and bench-streams: a cluster of real processes, and the table of results."""
 
 import argparse
 import http.client
@@ -11,7 +11,7 @@ import sys
 import tempfile
 import time
 
-from compare_etcd import machine, show
+from compare_etcd import cpu_seconds, machine, show
 
 NAME = os.path.basename(sys.argv[0])
 HTTP, PEER, WORKER, KAFKA = 24791, 24801, 24811, 24821  # first port of each kind
@@ -158,6 +158,29 @@ def ask(port, method, path, body=None):
 
 
 lines = {}
+
+
+def attempt(number, method, path, body=None):
+    """The answer of a manager; empty after an error."""
+    try:
+        return ask(HTTP + number, method, path, body)
+    except (OSError, http.client.HTTPException, ValueError):
+        return {}
+
+
+def cpu(cluster):
+    return sum(cpu_seconds(process.pid) for process in cluster.managers.values())
+
+
+def leaders(number):
+    """The leaders of the partitions, as a manager knows them. None stands for a missing one."""
+    partitions = attempt(number, "GET", "/v1/topics/t").get("partitions", [{}])
+    return {one.get("leader", {}).get("name") for one in partitions}
+
+
+def create_topic(cluster, partitions):
+    cluster.ask("POST", "/v1/topics", {"name": "t", "partitions": partitions, "replicas": 3})
+    cluster.until("all partitions have a leader", lambda: None not in leaders(0), 0.1)
 
 
 def table():
