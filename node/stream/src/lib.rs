@@ -13,7 +13,8 @@
 //! topics there are is part of the fleet (`fleet::streams`).
 //!
 //! Invariants:
-//! - A refused command changes nothing, and is an ordinary outcome, the same on every replica.
+//! - A refused command changes nothing but [`unknown_producers`]. It is an ordinary outcome, the
+//!   same on every replica.
 //! - Time is an argument: in a command it is the leader's, for groups it is monotonic.
 //! - Commands and states are prost messages. Unknown fields are ignored; an unknown operation is an
 //!   error, because a replica that skipped it would differ from the others.
@@ -29,6 +30,7 @@ pub mod offsets;
 pub mod partition;
 pub mod topics;
 pub mod transactions;
+pub mod unknown_producers;
 
 pub use error::ErrorCode;
 

@@ -5,6 +5,7 @@
 
 use crate::compaction::Compaction;
 use crate::isolation::{Begin, End, PartitionTransactions};
+use crate::unknown_producers::UnknownProducers;
 use crate::{ErrorCode, UnknownOperation};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -117,6 +118,8 @@ pub struct Partition {
     /// By id.
     #[prost(btree_map = "int64, message", tag = "5")]
     pub producers: BTreeMap<i64, Producer>,
+    #[prost(message, required, tag = "30")]
+    pub unknown_producers: UnknownProducers,
     /// Id of the node that leads in this epoch.
     #[prost(uint64, tag = "6")]
     pub leader: u64,
@@ -149,6 +152,9 @@ pub struct Producer {
     /// Its last batches, oldest first, at least one.
     #[prost(message, repeated, tag = "3")]
     pub batches: Vec<ProducedBatch>,
+    /// True if its first batches were not written to this partition.
+    #[prost(bool, tag = "4")]
+    pub is_continued: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -226,11 +232,30 @@ impl Partition {
         if batch.producer_id >= 0 {
             match self.check_sequence(batch) {
                 Ok(()) => self.remember(batch, base_offset, time_ms),
+                Err(Outcome::Refused(ErrorCode::UnknownProducerId)) if self.may_continue(batch) => {
+                    if !self.unknown_producers.admit(batch) {
+                        return Outcome::Refused(ErrorCode::NotEnoughReplicas);
+                    }
+                    self.remember(batch, base_offset, time_ms);
+                    let producer = self.producers.entry(batch.producer_id);
+                    producer.and_modify(|one| one.is_continued = true);
+                }
+                Err(Outcome::Duplicate { base_offset: None })
+                    if self.producers[&batch.producer_id].is_continued =>
+                {
+                    return Outcome::Refused(ErrorCode::OutOfOrderSequenceNumber);
+                }
                 Err(outcome) => return outcome,
             }
         }
         self.transactions.on_append(batch.producer_id, base_offset);
         self.take_offsets(batch.records)
+    }
+
+    /// Whether an unknown producer may begin with any sequence number. Not if producers may have
+    /// been forgotten: the batch could be here already. Transactions abort and get a new epoch.
+    fn may_continue(&self, batch: BatchInfo) -> bool {
+        !batch.is_transactional && self.producers.len() < PRODUCERS_MAX - PRODUCERS_MAX / 10
     }
 
     fn take_offsets(&mut self, count: i32) -> Outcome {
@@ -244,7 +269,7 @@ impl Partition {
 
     /// Checks that the batch is the next one of its producer. A producer that is not known begins
     /// with 0. If it continues, the partition has forgotten it, or an earlier batch was refused:
-    /// that one must not look like a repeated one later. The client then gets a new id.
+    /// that one must not look like a repeated one later. See [`UnknownProducers`].
     fn check_sequence(&self, batch: BatchInfo) -> Result<(), Outcome> {
         let refused = |code| Err(Outcome::Refused(code));
         let Some(producer) = self.producers.get(&batch.producer_id) else {
@@ -287,6 +312,7 @@ impl Partition {
     fn remember(&mut self, batch: BatchInfo, base_offset: i64, time_ms: i64) {
         if !self.producers.contains_key(&batch.producer_id) {
             self.forget_producers();
+            self.unknown_producers.forget(batch.producer_id);
         }
         let producer = self.producers.entry(batch.producer_id).or_default();
         let epoch = i32::from(batch.producer_epoch);
@@ -449,7 +475,7 @@ mod tests {
     fn an_older_producer_epoch_is_fenced() {
         let mut one = Partition::default();
         let skips = append(&mut one, from_producer(1, 3, 1));
-        assert_eq!(skips, Outcome::Refused(ErrorCode::UnknownProducerId));
+        assert_eq!(skips, Outcome::Refused(ErrorCode::NotEnoughReplicas));
         append(&mut one, from_producer(1, 0, 1));
         let old = append(&mut one, from_producer(0, 1, 1));
         assert_eq!(old, Outcome::Refused(ErrorCode::InvalidProducerEpoch));
