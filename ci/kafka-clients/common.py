@@ -1,5 +1,6 @@
 """What the checks of all clients share: three managers, names, and the report."""
 
+import contextlib
 import itertools
 import os
 import signal
@@ -23,15 +24,15 @@ def pid_file(node):
     return os.path.join(DIR, f"n{node}.pid")
 
 
-def start(node):
+def start(node, host="127.0.0.1", advertised="localhost"):
     """Starts a manager, and waits until it listens."""
     http = lambda one: f"127.0.0.1:{PORT + 100 + one}"
     peer = lambda one: f"127.0.0.1:{PORT + 200 + one}"
     command = [PROGRAM, "server", "--name", f"n{node}", "--http", http(node), "--peer", peer(node)]
     command += ["--data-dir", os.path.join(DIR, f"n{node}")]
-    command += ["--kafka", f"127.0.0.1:{PORT + node}"]
+    command += ["--kafka", f"{host}:{PORT + node}"]
     # Another host than that of HTTP: the certificate must name it, too.
-    settings = os.environ | {"SEAWORTHY_LISTEN__ADVERTISE_KAFKA": f"localhost:{PORT + node}"}
+    settings = os.environ | {"SEAWORTHY_LISTEN__ADVERTISE_KAFKA": f"{advertised}:{PORT + node}"}
     for one in NODES:
         command += ["--member", f"n{one}={peer(one)}/{http(one)}"]
     with open(os.path.join(DIR, f"n{node}.log"), "a") as log:
@@ -50,12 +51,12 @@ def start(node):
     raise AssertionError(f"manager n{node} does not listen")
 
 
-def kill(node):
-    """Ends a manager with SIGKILL."""
+def kill(node, how=signal.SIGKILL):
+    """Sends a signal to a manager, and waits until it has ended."""
     with open(pid_file(node)) as file:
         pid = int(file.read())
     try:
-        os.kill(pid, signal.SIGKILL)
+        os.kill(pid, how)
     except ProcessLookupError:
         return
     while os.path.exists(f"/proc/{pid}"):
@@ -63,10 +64,14 @@ def kill(node):
             os.waitpid(pid, os.WNOHANG)
         except ChildProcessError:
             # The parent is another process; a zombie does not use the port.
-            with open(f"/proc/{pid}/stat") as file:
+            with contextlib.suppress(OSError), open(f"/proc/{pid}/stat") as file:
                 if file.read().rsplit(")", 1)[1].split()[0] == "Z":
                     return
         time.sleep(0.01)
+
+
+def stop(node):
+    kill(node, signal.SIGTERM)
 
 
 def start_all():
@@ -123,8 +128,9 @@ def report(checks):
         title = check.__doc__.splitlines()[0]
         begin = time.time()
         try:
-            check()
-            print(f"ok\t{title}\t{time.time() - begin:.1f}", flush=True)
+            numbers = check()
+            more = f" ({numbers})" if numbers else ""
+            print(f"ok\t{title}\t{time.time() - begin:.1f}{more}", flush=True)
         except Exception as error:
             failed = True
             traceback.print_exc()

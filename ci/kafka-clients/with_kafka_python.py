@@ -26,6 +26,12 @@ def producer(**more):
     return KafkaProducer(bootstrap_servers=ADDRESS.split(","), linger_ms=5, **more)
 
 
+def reliable_producer():
+    in_order = {"retries": 1000, "max_in_flight_requests_per_connection": 1}
+    more = {"enable_idempotence": True} if IS_NEW else in_order
+    return producer(acks="all", retry_backoff_ms=50, **more)
+
+
 def consumer(group, *topics, **more):
     config = {
         "bootstrap_servers": ADDRESS.split(","),
@@ -125,8 +131,7 @@ def idempotent():
     """Idempotent producer: managers are killed in turn, nothing lost, doubled or reordered"""
     topic = name("once")
     create(topic)
-    more = {"enable_idempotence": True} if IS_NEW else {"retries": 1000, "max_in_flight_requests_per_connection": 1}
-    client = producer(acks="all", retry_backoff_ms=50, **more)
+    client = reliable_producer()
     futures = []
     for round in range(KILLS):
         until = time.time() + 1

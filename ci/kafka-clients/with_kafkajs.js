@@ -1,4 +1,5 @@
 // Checks with kafkajs. Prints a line for each: result, tab, title.
+// With arguments it is the producer or the consumer of with_failures.py.
 const { Kafka, logLevel, CompressionTypes } = require("kafkajs");
 
 const kafka = new Kafka({
@@ -93,7 +94,30 @@ const checks = {
   },
 };
 
+const pipes = {
+  produce: async (topic) => {
+    const producer = kafka.producer({ idempotent: true, maxInFlightRequests: 1 });
+    await producer.connect();
+    let rest = "";
+    for await (const chunk of process.stdin) {
+      const lines = (rest + chunk).split("\n");
+      rest = lines.pop();
+      await producer.send({ topic, messages: lines.map((value) => ({ value })) });
+    }
+    await producer.disconnect();
+  },
+  consume: async (topic, groupId) => {
+    const times = { sessionTimeout: 6000, heartbeatInterval: 500, maxWaitTimeInMs: 500 };
+    const consumer = kafka.consumer({ groupId, ...times });
+    await consumer.connect();
+    await consumer.subscribe({ topics: [topic], fromBeginning: true });
+    await consumer.run({ eachMessage: async ({ message }) => console.log(`${message.value}`) });
+  },
+};
+
 (async () => {
+  const [action, ...names] = process.argv.slice(2);
+  if (action) return pipes[action](...names);
   let failed = 0;
   for (const [title, check] of Object.entries(checks)) {
     const begin = Date.now();
