@@ -190,11 +190,6 @@ impl Reconciler {
             return Ok(CHECK_INTERVAL);
         }
         self.remove_groups(streams, me).await?;
-        if let Some(broker) = known.filter(|broker| !broker.removing.is_empty()) {
-            let groups = broker.removing.iter().map(|one| one.group).collect();
-            let command = Command::ReplicasRemoved { node: me, groups };
-            self.shared.handle.command(&command, None).await?;
-        }
         if let Some(full) = self.full.changed(streams) {
             // It fails only if the node stops.
             self.shared.groups.set_full(full).await?;
@@ -223,6 +218,12 @@ impl Reconciler {
         self.coordinator.set_term(coordinates);
         has_reported |= self.report_lost_leaders(streams, status).await?;
         let pause = self.return_leaderships(streams, status).await;
+        // Last, because it fails while the control group has no leader.
+        if let Some(broker) = known.filter(|broker| !broker.removing.is_empty()) {
+            let groups = broker.removing.iter().map(|one| one.group).collect();
+            let command = Command::ReplicasRemoved { node: me, groups };
+            self.shared.handle.command(&command, None).await?;
+        }
         let is_busy = has_reported || self.is_beginning || is_moving;
         if are_connected && !is_busy && self.closed.is_empty() && self.returns.is_empty() {
             self.settled.streams = Some(streams.clone());

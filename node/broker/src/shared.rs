@@ -44,8 +44,12 @@ pub(crate) struct Led {
 }
 
 impl Shared {
-    /// Refuses changes while an operator keeps the cluster read-only, or on a standby site.
+    /// Refuses changes while an operator keeps the cluster read-only, or on a standby site. A
+    /// removed manager refuses them, too: it does not learn any more which topics were deleted.
     pub(crate) fn check_writable(&self) -> Result<(), ErrorCode> {
+        if self.handle.removed_error().is_some() {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
         let access = &self.handle.fleet().access;
         match access.is_read_only(self.handle.log_time_ms()) || self.handle.not_primary().is_some()
         {

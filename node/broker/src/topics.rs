@@ -30,6 +30,8 @@ impl ClusterBroker {
                 message: format!("there is no topic {name}"),
             });
         }
+        // Without waiting: other topics of the same request would wait, too. The client asks again.
+        self.shared.handle.fleet().streams.check_removed(name)?;
         let creating = self.create(name, Shape::default(), BTreeMap::new(), false);
         match creating.await {
             Err(refusal) if refusal.code == ErrorCode::TopicAlreadyExists => {
@@ -224,6 +226,7 @@ fn refusal(error: Error) -> Refusal {
         _ if error.outcome_unknown => ErrorCode::RequestTimedOut,
         Code::NotFound => ErrorCode::UnknownTopicOrPartition,
         Code::Conflict => ErrorCode::TopicAlreadyExists,
+        Code::PreconditionFailed => ErrorCode::LeaderNotAvailable,
         Code::InvalidArgument => ErrorCode::InvalidRequest,
         _ => ErrorCode::RequestTimedOut,
     };

@@ -232,11 +232,11 @@ impl Streams {
             return Ok(());
         }
         let message = format!(
-            "topic {name} is still being removed: these managers have not confirmed that, and could acknowledge records for it: {}. Try again when they are back or removed, or use another name",
+            "topic {name} is still being removed: these managers have not confirmed that, and could acknowledge records for it: {}. Bring them back with their Kafka listeners, or stop and remove them, or use another name",
             late.join(", ")
         );
-        // Clients take `TopicAlreadyExists` for success.
-        refuse(ErrorCode::RequestTimedOut, message)
+        // Clients retry this error. They would take `TopicAlreadyExists` for success.
+        refuse(ErrorCode::LeaderNotAvailable, message)
     }
 
     /// Whether the topic could get `total` partitions.
@@ -270,7 +270,7 @@ impl Streams {
             let message = format!(
                 "manager {node} has not confirmed the removal of {count} partitions: start it, or remove it from the cluster"
             );
-            return refuse(ErrorCode::RequestTimedOut, message);
+            return refuse(ErrorCode::LeaderNotAvailable, message);
         }
         if more == 0 || self.partitions.len() + more as usize > PARTITIONS_MAX {
             let message = format!(

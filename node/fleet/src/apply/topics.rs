@@ -22,7 +22,7 @@ impl From<stream::topics::Refusal> for Refused {
         let why = match refusal.code {
             ErrorCode::UnknownTopicOrPartition => Refusal::NotFound,
             ErrorCode::TopicAlreadyExists => Refusal::Conflict,
-            ErrorCode::RequestTimedOut => Refusal::Precondition,
+            ErrorCode::LeaderNotAvailable => Refusal::Precondition,
             _ => Refusal::Invalid,
         };
         Refused {
