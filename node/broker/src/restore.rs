@@ -208,8 +208,7 @@ impl Restorer {
         let new = self.partition(group).clone();
         let coordinator = self.coordinator.as_ref();
         let committed: &[Serial] = coordinator.map_or(&[], |(one, _)| &one.committed);
-        let last_producer = self.new.streams.counters.producers;
-        let (partition, markers) = checkpoint.restart(new.epoch, last_producer, committed);
+        let (partition, markers) = checkpoint.restart(new.epoch, committed);
         for (offset, end) in markers {
             let (time_ms, op) = (self.now_ms, Some(Op::End(end)));
             let mut marker = machine::batch_of(Command { time_ms, op });

@@ -36,17 +36,6 @@ pub struct CompactionBounds {
     pub wanted: Compaction,
 }
 
-/// Where a restored partition continues.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Restored {
-    /// The offset after the restored records.
-    #[prost(int64, tag = "1")]
-    pub end: i64,
-    /// Producers up to this id are those of former clusters.
-    #[prost(int64, tag = "2")]
-    pub last_producer: i64,
-}
-
 impl Checkpoint {
     pub fn new(
         group: u64,
@@ -98,17 +87,9 @@ impl Checkpoint {
     /// The first state of the partition in a new cluster, in the leader epoch `epoch`. Its open
     /// transactions end: those in `committed` are committed, all others aborted. Returns them with
     /// the offsets of their markers, which the caller must append.
-    pub fn restart(
-        &self,
-        epoch: i32,
-        last_producer: i64,
-        committed: &[Serial],
-    ) -> (Partition, Vec<(i64, End)>) {
+    pub fn restart(&self, epoch: i32, committed: &[Serial]) -> (Partition, Vec<(i64, End)>) {
         let mut partition = portable(&self.partition);
-        partition.restored = Some(Restored {
-            end: partition.end,
-            last_producer,
-        });
+        partition.restored_end = partition.end;
         // Consumers that have read more learn from this epoch where the partition differs.
         partition.lead(&Lead {
             epoch,
@@ -215,7 +196,7 @@ mod tests {
         append(&mut old, 102, 0);
         let (empty, offsets) = (Checkpoint::default(), SavedOffsets::default());
         let decided = Checkpoint::new(1, &empty.partition, &empty.progress, offsets, &coordinator);
-        let (mut new, markers) = checkpoint(old).restart(70, 200, &decided.committed);
+        let (mut new, markers) = checkpoint(old).restart(70, &decided.committed);
         let markers = markers.iter();
         let markers = markers.map(|(offset, end)| (*offset, end.producer.id, end.commit));
         assert!(markers.eq([(2, 101, true), (3, 102, false)]));
@@ -230,20 +211,19 @@ mod tests {
     fn a_producer_of_the_old_cluster_may_skip_its_lost_batches_once() {
         let mut old = Partition::default();
         append(&mut old, 7, 0);
-        let (mut new, _) = checkpoint(old).restart(70, 8, &[]);
+        let (mut new, _) = checkpoint(old).restart(70, &[]);
         let appended = |base_offset| Outcome::Appended {
             base_offset,
             leader_epoch: 70,
         };
         let base_offset = Some(0);
         assert_eq!(append(&mut new, 7, 0), Outcome::Duplicate { base_offset });
+        let retry = Outcome::Refused(ErrorCode::NotEnoughReplicas);
+        assert_eq!(append(&mut new, 7, 50), retry);
         assert_eq!(append(&mut new, 7, 50), appended(1));
-        assert_eq!(append(&mut new, 8, 50), appended(2), "began later");
         let refused = Outcome::Refused(ErrorCode::OutOfOrderSequenceNumber);
         assert_eq!(append(&mut new, 7, 60), refused);
         assert_eq!(append(&mut new, 7, 49), refused, "it was never written");
-        let unknown = Outcome::Refused(ErrorCode::UnknownProducerId);
-        assert_eq!(append(&mut new, 9, 50), unknown, "of the new cluster");
     }
 
     #[test]

@@ -3,9 +3,9 @@
 //! The log of commands holds only committed entries when it gets here, so the end of the partition
 //! is its high watermark.
 
-use crate::backup::Restored;
 use crate::compaction::Compaction;
 use crate::isolation::{Begin, End, PartitionTransactions};
+use crate::unknown_producers::UnknownProducers;
 use crate::{ErrorCode, UnknownOperation};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -118,6 +118,8 @@ pub struct Partition {
     /// By id.
     #[prost(btree_map = "int64, message", tag = "5")]
     pub producers: BTreeMap<i64, Producer>,
+    #[prost(message, required, tag = "30")]
+    pub unknown_producers: UnknownProducers,
     /// Id of the node that leads in this epoch.
     #[prost(uint64, tag = "6")]
     pub leader: u64,
@@ -129,9 +131,9 @@ pub struct Partition {
     pub transactions: PartitionTransactions,
     #[prost(message, required, tag = "9")]
     pub compaction: Compaction,
-    /// None unless the partition comes from another cluster.
-    #[prost(message, optional, tag = "20")]
-    pub restored: Option<Restored>,
+    /// The records before this offset come from another cluster, by a restore.
+    #[prost(int64, tag = "20")]
+    pub restored_end: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -153,6 +155,9 @@ pub struct Producer {
     /// Its last batches, oldest first, at least one.
     #[prost(message, repeated, tag = "3")]
     pub batches: Vec<ProducedBatch>,
+    /// True if its first batches were not written to this partition.
+    #[prost(bool, tag = "4")]
+    pub is_continued: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -230,11 +235,31 @@ impl Partition {
         if batch.producer_id >= 0 {
             match self.check_sequence(batch) {
                 Ok(()) => self.remember(batch, base_offset, time_ms),
+                Err(Outcome::Refused(ErrorCode::UnknownProducerId)) if self.may_continue(batch) => {
+                    if !self.unknown_producers.admit(batch) {
+                        return Outcome::Refused(ErrorCode::NotEnoughReplicas);
+                    }
+                    self.remember(batch, base_offset, time_ms);
+                    let producer = self.producers.entry(batch.producer_id);
+                    producer.and_modify(|one| one.is_continued = true);
+                }
+                Err(Outcome::Duplicate { base_offset: None })
+                    if self.producers[&batch.producer_id].is_continued =>
+                {
+                    return Outcome::Refused(ErrorCode::OutOfOrderSequenceNumber);
+                }
                 Err(outcome) => return outcome,
             }
         }
         self.transactions.on_append(batch.producer_id, base_offset);
         self.take_offsets(batch.records)
+    }
+
+    /// Whether an unknown producer may begin with any sequence number. Not if producers may have
+    /// been forgotten: the batch could be here already. Transactions abort and get a new epoch.
+    fn may_continue(&self, batch: BatchInfo) -> bool {
+        let knows_all = self.producers.len() < PRODUCERS_MAX - PRODUCERS_MAX / 10;
+        !batch.is_transactional && (knows_all || self.producers.contains_key(&batch.producer_id))
     }
 
     fn take_offsets(&mut self, count: i32) -> Outcome {
@@ -248,22 +273,21 @@ impl Partition {
 
     /// Checks that the batch is the next one of its producer. A producer that is not known begins
     /// with 0. If it continues, the partition has forgotten it, or an earlier batch was refused:
-    /// that one must not look like a repeated one later. The client then gets a new id.
+    /// that one must not look like a repeated one later. See [`UnknownProducers`].
     fn check_sequence(&self, batch: BatchInfo) -> Result<(), Outcome> {
         let refused = |code| Err(Outcome::Refused(code));
-        let known = self.producers.get(&batch.producer_id);
-        // A restore may have lost batches that a running producer knows as written. Its first batch
-        // after that may skip them: clients give up for good if it is refused.
-        let restored = self.restored;
-        let restored = restored.filter(|one| batch.producer_id <= one.last_producer);
-        let newest = known.and_then(|producer| producer.batches.last());
-        let may_skip = restored.is_some_and(|at| newest.is_none_or(|one| one.base_offset < at.end));
-        let Some(producer) = known else {
+        let Some(producer) = self.producers.get(&batch.producer_id) else {
             return match batch.first_sequence {
                 0 => Ok(()),
-                _ if may_skip => Ok(()),
                 _ => refused(ErrorCode::UnknownProducerId),
             };
+        };
+        // A restore may have lost batches that a running producer knows as written. Until its first
+        // batch after that, a gap says as little as that of an unknown producer.
+        let newest = producer.batches.last();
+        let gap = match newest.is_some_and(|one| one.base_offset < self.restored_end) {
+            true => ErrorCode::UnknownProducerId,
+            false => ErrorCode::OutOfOrderSequenceNumber,
         };
         let epoch = i32::from(batch.producer_epoch);
         if epoch < producer.epoch {
@@ -272,8 +296,7 @@ impl Partition {
         if epoch > producer.epoch {
             return match batch.first_sequence {
                 0 => Ok(()),
-                _ if may_skip => Ok(()),
-                _ => refused(ErrorCode::OutOfOrderSequenceNumber),
+                _ => refused(gap),
             };
         }
         let last = producer.batches.last().map_or(-1, |one| one.last_sequence);
@@ -292,16 +315,15 @@ impl Partition {
         // Numbers continue at 0 after the greatest one, so compare their distance.
         let is_older = plus(last, -last_sequence) < i32::MAX / 2;
         match is_older {
-            // Unless it may be one of those that were skipped.
-            true if may_skip || restored.is_none() => Err(Outcome::Duplicate { base_offset: None }),
-            false if may_skip => Ok(()),
-            _ => refused(ErrorCode::OutOfOrderSequenceNumber),
+            true => Err(Outcome::Duplicate { base_offset: None }),
+            false => refused(gap),
         }
     }
 
     fn remember(&mut self, batch: BatchInfo, base_offset: i64, time_ms: i64) {
         if !self.producers.contains_key(&batch.producer_id) {
             self.forget_producers();
+            self.unknown_producers.forget(batch.producer_id);
         }
         let producer = self.producers.entry(batch.producer_id).or_default();
         let epoch = i32::from(batch.producer_epoch);
@@ -464,7 +486,7 @@ mod tests {
     fn an_older_producer_epoch_is_fenced() {
         let mut one = Partition::default();
         let skips = append(&mut one, from_producer(1, 3, 1));
-        assert_eq!(skips, Outcome::Refused(ErrorCode::UnknownProducerId));
+        assert_eq!(skips, Outcome::Refused(ErrorCode::NotEnoughReplicas));
         append(&mut one, from_producer(1, 0, 1));
         let old = append(&mut one, from_producer(0, 1, 1));
         assert_eq!(old, Outcome::Refused(ErrorCode::InvalidProducerEpoch));
