@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 const POLL: Duration = Duration::from_millis(100);
 
 fn main() -> Outcome {
@@ -76,9 +76,9 @@ fn groups() -> Outcome {
     };
     let begin = Instant::now();
     while members.each_ref().map(share) != [2, 2] {
-        ensure(begin.elapsed() < PATIENCE, "the partitions are not shared")?;
+        ensure(begin.elapsed() < TIMEOUT, "the partitions are not shared")?;
     }
-    let listed = admin.inner().fetch_group_list(Some(&group), PATIENCE)?;
+    let listed = admin.inner().fetch_group_list(Some(&group), TIMEOUT)?;
     let sizes = listed.groups().iter().map(|one| one.members().len());
     ensure(sizes.eq([2]), "the group is not listed")?;
     drop(members);
@@ -97,7 +97,7 @@ fn topics() -> Outcome {
     let (topic, options) = (name("admin"), AdminOptions::new());
     let admin = create(&topic, 2)?;
     let partitions = || -> Outcome<Option<usize>> {
-        let known = admin.inner().fetch_metadata(None, PATIENCE)?;
+        let known = admin.inner().fetch_metadata(None, TIMEOUT)?;
         let found = known.topics().iter().find(|one| one.name() == topic);
         Ok(found.map(|one| one.partitions().len()))
     };
@@ -170,7 +170,7 @@ fn poll(consumer: &BaseConsumer) -> Option<String> {
 fn read(consumer: &BaseConsumer, count: usize) -> Outcome<Vec<String>> {
     let (begin, mut values) = (Instant::now(), Vec::new());
     while values.len() < count {
-        ensure(begin.elapsed() < PATIENCE, "records are missing")?;
+        ensure(begin.elapsed() < TIMEOUT, "records are missing")?;
         values.extend(poll(consumer));
     }
     Ok(values)
