@@ -226,17 +226,9 @@ impl Cluster {
                         drop(madsim::task::spawn(owner));
                     }
                 };
-                run_manager(
-                    env,
-                    recorder,
-                    place.clone(),
-                    config,
-                    knobs,
-                    handle,
-                    exited,
-                    tell,
-                )
-                .await;
+                let objects = world.objects.open(&recorder);
+                let starting = server::start_with_remote(env, config, knobs, |_| Ok(objects));
+                run_manager(starting, recorder, place.clone(), handle, exited, tell).await;
                 // madsim ends a node when its `init` returns; here the supervisor decides that.
                 std::future::pending::<()>().await;
             }
@@ -700,22 +692,16 @@ pub(crate) fn set_shared<T>(place: &Mutex<Option<T>>, value: Option<T>) {
         .unwrap_or_else(std::sync::PoisonError::into_inner) = value;
 }
 
-#[expect(
-    clippy::too_many_arguments,
-    reason = "each part of a process's environment is passed once"
-)]
 /// Runs a manager's process once, started as the program starts it.
 async fn run_manager(
-    env: rt::Env,
+    starting: impl Future<Output = Result<server::Running, server::StartError>>,
     recorder: Recorder,
     name: String,
-    config: Config,
-    knobs: base::knobs::Knobs,
     handle: Arc<Mutex<Option<handle::Handle>>>,
     exited: Arc<Mutex<Option<replica::Ended>>>,
     tell: impl FnOnce(&server::Running),
 ) {
-    match server::start(env, config, knobs).await {
+    match starting.await {
         Ok(running) => {
             tell(&running);
             set_shared(&handle, Some(running.handle.clone()));

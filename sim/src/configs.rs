@@ -38,7 +38,10 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
             ..ClusterConfig::default()
         },
         limits: Limits::default(),
-        storage: Storage::default(),
+        storage: Storage {
+            remote: plan.streams.then(|| "simulated".to_owned()),
+            ..Storage::default()
+        },
         workers: Workers {
             down_after_ms: plan.scenario.cluster.down_after_ms,
         },

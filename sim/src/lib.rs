@@ -49,6 +49,7 @@ pub mod monitoring;
 pub mod mutants;
 pub mod nemesis;
 pub mod net;
+pub mod objects;
 pub mod operator;
 pub mod oracle;
 pub mod plan;

@@ -30,7 +30,7 @@ use workloads::streams::client::Client;
 use workloads::streams::committed::CommittedReader;
 use workloads::streams::fetch::Fetcher;
 use workloads::streams::finish;
-use workloads::streams::history::{RecordId, StreamRecorder, TopicPartition};
+use workloads::streams::history::{RecordId, StreamRecorder, TIERED, TopicPartition};
 use workloads::streams::member::Member;
 use workloads::streams::producer::Producer;
 use workloads::streams::transactional::{PARTITIONS, TOPIC, TransactionalProducer};
@@ -374,6 +374,11 @@ impl StreamClients {
         left.count() * 2 > voters.len()
     }
 
+    fn is_tiered(&self, group: GroupId) -> bool {
+        let tiered = self.group_of(&TopicPartition::new(TIERED, 0));
+        tiered.is_some_and(|(one, _)| one == group)
+    }
+
     /// Waits until the segment files of all replicas have the same records from `start` on.
     async fn compare_copies(
         &self,
@@ -386,7 +391,10 @@ impl StreamClients {
         let began = self.cluster.recorder.now();
         loop {
             let copies = names.iter().map(|name| batches_on_disk(name, group, start));
-            let copies: Vec<BTreeMap<i64, Vec<u8>>> = copies.collect();
+            let mut copies: Vec<BTreeMap<i64, Vec<u8>>> = copies.collect();
+            if self.is_tiered(group) {
+                keep_local_part(&mut copies);
+            }
             if copies.windows(2).all(|pair| pair[0] == pair[1]) {
                 return Ok(());
             }
@@ -395,6 +403,16 @@ impl StreamClients {
             }
             time::sleep(LOOK_PAUSE).await;
         }
+    }
+}
+
+/// Leaves out the batches that a copy has given to remote storage. Copies remove whole segments,
+/// and those begin at different offsets. The last reader has checked these batches.
+fn keep_local_part(copies: &mut [BTreeMap<i64, Vec<u8>>]) {
+    let firsts = copies.iter().filter_map(|copy| copy.keys().next());
+    let first = firsts.max().copied().unwrap_or_default();
+    for copy in copies {
+        *copy = copy.split_off(&first);
     }
 }
 

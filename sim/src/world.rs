@@ -14,6 +14,7 @@
 use crate::clock::Clocks;
 use crate::io_thread::{SimIoThreads, TakeDiskCost};
 use crate::net::{NetConfig, NetTrace, Network};
+use crate::objects::SimObjects;
 use rand_core::RngCore;
 use rt::journal::JournalSink;
 use rt::{Clock, Env, IoThreads, Journal, Net, Processes, ResourceUsage, Rngs, Spawner};
@@ -25,6 +26,7 @@ use std::sync::{Arc, Mutex};
 pub struct SimWorld {
     pub network: Network,
     pub clocks: Clocks,
+    pub objects: SimObjects,
     /// Random streams of the seed.
     rngs: Rngs,
     /// Cost of disk work.
@@ -46,6 +48,7 @@ impl SimWorld {
         SimWorld {
             network: Network::new(config, &rngs, trace),
             clocks: Clocks::new(),
+            objects: SimObjects::new(&rngs),
             rngs,
             take_debt,
             boots: Arc::default(),

@@ -134,6 +134,21 @@ pub struct PartitionInfo {
     /// Size of the records on the disk of one manager.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
+    /// Absent unless the topic has remote storage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote: Option<RemoteInfo>,
+}
+
+/// The remote storage of a partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RemoteInfo {
+    /// Size of the records in remote storage.
+    pub bytes: u64,
+    /// Offset of the first record on the disks. Earlier ones are read from remote storage.
+    pub local_start_offset: i64,
+    /// Why uploads or reads fail; absent while they do not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
 }
 
 /// Response with one partition.

@@ -144,6 +144,9 @@ fn reason(code: ErrorCode) -> String {
         ErrorCode::KafkaStorageError => {
             "its storage has failed or is full, or the cluster is read-only"
         }
+        ErrorCode::ReplicaNotAvailable => {
+            "the records are in remote storage, which is slow or fails; see `topic inspect`"
+        }
         ErrorCode::RequestTimedOut => "no majority has confirmed the request in time",
         ErrorCode::CoordinatorNotAvailable | ErrorCode::NotCoordinator => {
             "no manager coordinates it at the moment"
@@ -181,7 +184,7 @@ fn api_code(code: ErrorCode) -> Code {
         ErrorCode::LeaderNotAvailable
         | ErrorCode::CoordinatorNotAvailable
         | ErrorCode::NotCoordinator => Code::NoLeader,
-        ErrorCode::RequestTimedOut => Code::Timeout,
+        ErrorCode::RequestTimedOut | ErrorCode::ReplicaNotAvailable => Code::Timeout,
         ErrorCode::KafkaStorageError => Code::Poisoned,
         _ => Code::Internal,
     }

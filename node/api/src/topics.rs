@@ -10,7 +10,7 @@ use api_types::Call;
 use api_types::operations::ShowPartition;
 use api_types::params::{AT_TIME, NAME_PREFIX, PARTITION, TOPIC};
 use api_types::streams::{
-    PartitionAnswer, PartitionInfo, PartitionsRequest, RemovedAnswer, RunbookPartition,
+    PartitionAnswer, PartitionInfo, PartitionsRequest, RemoteInfo, RemovedAnswer, RunbookPartition,
     RunbookPartitionHealth, RunbookPartitions, SettingInfo, SettingsAnswer, SettingsRequest,
     TopicAnswer, TopicInfo, TopicRequest, TopicsAnswer,
 };
@@ -182,6 +182,7 @@ async fn show_here(
         start: position.start,
         end: position.end,
         bytes: broker.bytes(place),
+        remote: remote_info(broker, place),
     };
     Ok(PartitionAnswer {
         partition: partition_info(
@@ -232,12 +233,21 @@ fn all_partitions(call: &ApiRequest) -> Result<Vec<RunbookPartition>, Error> {
 }
 
 /// The records that a partition has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Extent {
     start: i64,
     /// Offset after the last committed record.
     pub(super) end: i64,
     bytes: Option<u64>,
+    remote: Option<RemoteInfo>,
+}
+
+fn remote_info(broker: &dyn Broker, place: &TopicPartition) -> Option<RemoteInfo> {
+    broker.remote(place).map(|remote| RemoteInfo {
+        bytes: remote.bytes,
+        local_start_offset: remote.local_start,
+        problem: remote.problem,
+    })
 }
 
 /// The extents of partitions, as far as this manager or their leaders say them in time.
@@ -255,7 +265,12 @@ pub(super) async fn extents(
                     start: position.start,
                     end: position.end,
                     bytes: broker.bytes(&place),
+                    remote: remote_info(broker, &place),
                 };
+                // Only the leader knows the problems of remote storage.
+                if extent.remote.is_some() && broker.position(&place).is_err() {
+                    unknown.push(place.clone());
+                }
                 found.insert(place, extent);
             }
             None => unknown.push(place),
@@ -276,6 +291,7 @@ pub(super) async fn extents(
                 start: partition.start_offset?,
                 end: partition.end_offset?,
                 bytes: partition.bytes,
+                remote: partition.remote,
             })
         });
         let known = places.iter().zip(answers);
@@ -315,9 +331,10 @@ fn partition_info(
         leader_epoch: info.leader_epoch,
         replicas: info.replicas.iter().map(name).collect(),
         in_sync: info.in_sync.iter().map(name).collect(),
-        start_offset: extent.map(|extent| extent.start),
-        end_offset: extent.map(|extent| extent.end),
-        bytes: extent.and_then(|extent| extent.bytes),
+        start_offset: extent.as_ref().map(|extent| extent.start),
+        end_offset: extent.as_ref().map(|extent| extent.end),
+        bytes: extent.as_ref().and_then(|extent| extent.bytes),
+        remote: extent.and_then(|extent| extent.remote),
     }
 }
 

@@ -266,6 +266,8 @@ pub struct Storage {
     pub snapshot_entries: Option<u64>,
     /// Free disk space below which the node refuses writes, bytes; 256 MiB if unset.
     pub disk_low_bytes: Option<u64>,
+    /// Remote storage of topics: `s3://BUCKET/PREFIX`, or a directory that all managers share.
+    pub remote: Option<String>,
 }
 
 /// Detection of failed workers. The leader's settings apply, so all managers should have the same.

@@ -8,11 +8,12 @@ use crate::key_check::KeyCheck;
 use crate::local::lock;
 use crate::machine::Sizes;
 use crate::markers::{self, Markers};
+use crate::reads::Reads;
 use crate::reconcile::Reconciler;
 use crate::scrub::Scrubber;
 use crate::shared::{Led, Shared, broker_id, find_group, leader_of, settings_of};
 use crate::topics::info;
-use crate::{retention, space};
+use crate::{remote, retention, space};
 use base::knobs::Knobs;
 use bytes::Bytes;
 use fleet::Command;
@@ -23,7 +24,8 @@ use kafka::broker::*;
 use rand_core::RngCore;
 use replica::Groups;
 use rt::net::BoxFuture;
-use rt::{Env, IoThread, TaskGroup};
+use rt::objects::Objects;
+use rt::{Env, TaskGroup};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -40,7 +42,7 @@ use tokio::sync::watch;
 /// Ids of idempotent producers that a broker reserves at once.
 const PRODUCER_IDS: u32 = 1_000;
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Options {
     /// The address that clients are told to use, `host:port`.
     pub address: String,
@@ -49,15 +51,18 @@ pub struct Options {
     /// Whether a client that asks for an unknown topic creates it.
     pub create_on_demand: bool,
     pub groups: stream::group::Options,
+    /// The remote storage of topics.
+    pub remote: Option<Objects>,
 }
 
 impl Options {
-    pub fn new(address: String) -> Self {
+    pub fn new(address: String, remote: Option<Objects>) -> Self {
         Options {
             address,
             partitions: 1,
             create_on_demand: true,
             groups: stream::group::Options::default(),
+            remote,
         }
     }
 }
@@ -67,7 +72,7 @@ pub struct ClusterBroker {
     pub(crate) options: Options,
     pub(crate) shared: Arc<Shared>,
     metrics: Metrics,
-    reads: IoThread,
+    pub(crate) reads: Reads,
     keys: KeyCheck,
     pub(crate) coordinator: Coordinator,
     pub(crate) markers: Arc<Markers>,
@@ -152,6 +157,20 @@ impl ClusterBroker {
             Arc::clone(&markers),
             tasks.clone(),
         ));
+        let remote = options.remote.clone().map(|objects| {
+            let store = remote::Store {
+                objects,
+                shared: Arc::clone(&shared),
+                metrics: metrics.clone(),
+            };
+            store.start(env, tasks, knobs.stream_segment_bytes)
+        });
+        let reads = Reads {
+            shared: Arc::clone(&shared),
+            metrics: metrics.clone(),
+            thread: reads,
+            remote,
+        };
         ClusterBroker {
             keys: KeyCheck::default(),
             options,
@@ -162,32 +181,6 @@ impl ClusterBroker {
             markers,
             producers: tokio::sync::Mutex::new(0..0),
         }
-    }
-
-    /// Runs a job with the records of a partition on the thread for reads.
-    async fn with_log<T: Send + 'static>(
-        &self,
-        place: &TopicPartition,
-        job: impl FnOnce(&mut stream_log::StreamLog) -> Result<T, stream_log::Error> + Send + 'static,
-    ) -> Result<T, ErrorCode> {
-        let Led { group, local, .. } = self.shared.find(place)?;
-        let job = move || lock(&local.log).as_mut().map(job);
-        let result = self.reads.run(job).await;
-        let result = result.ok().flatten().ok_or(ErrorCode::KafkaStorageError)?;
-        match result {
-            Ok(result) => return Ok(result),
-            Err(stream_log::Error::OutOfRange { .. }) => return Err(ErrorCode::OffsetOutOfRange),
-            Err(error @ stream_log::Error::Full(_)) => {
-                let TopicPartition { topic, partition } = place;
-                tracing::error!("reading partition {partition} of topic {topic}: {error}");
-            }
-            Err(error) => {
-                self.shared
-                    .report_damage(group, &error, &self.metrics)
-                    .await
-            }
-        }
-        Err(ErrorCode::KafkaStorageError)
     }
 
     /// Gives offsets their time and the id of their topic.
@@ -279,6 +272,10 @@ impl Broker for ClusterBroker {
         log.as_ref().map(stream_log::StreamLog::bytes)
     }
 
+    fn remote(&self, place: &TopicPartition) -> Option<RemoteInfo> {
+        self.reads.describe_remote(place)
+    }
+
     fn produce(
         &self,
         place: &TopicPartition,
@@ -354,8 +351,7 @@ impl Broker for ClusterBroker {
             }
             let fetched = loop {
                 let compacted = lock(&led.local.state).progress.done.end;
-                let reading = self.with_log(place, move |log| log.read(offset, bytes_max));
-                let batches = reading.await?;
+                let batches = self.reads.read(place, offset, bytes_max).await?;
                 // The topic may have been created again, or the replica opened again.
                 if !Arc::ptr_eq(&led.local, &self.shared.find(place)?.local) {
                     return Err(ErrorCode::NotLeaderOrFollower);
@@ -415,14 +411,8 @@ impl Broker for ClusterBroker {
                 At::Start => Some((position.start, -1)),
                 At::End => Some((position.end, -1)),
                 At::Stable => Some((position.stable, -1)),
-                At::Time(time) => self.with_log(place, move |log| log.find_time(time)).await?,
-                At::LatestTime => {
-                    let latest = |log: &mut stream_log::StreamLog| match log.latest_time() {
-                        Some(time) => log.find_time(time),
-                        None => Ok(None),
-                    };
-                    self.with_log(place, latest).await?
-                }
+                At::Time(time) => self.reads.find_time(place, time).await?,
+                At::LatestTime => self.reads.find_latest(place).await?,
             };
             let led = self.shared.find(place)?;
             let state = lock(&led.local.state);

@@ -12,8 +12,9 @@
 //!
 //! Reading order: `command`, the entries of a group; `local`, a partition on this node; `machine`
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
-//! `scrub` and `space`, the disk; `coordinator`, consumer groups; `broker`, the implementation of
-//! the trait, with `topics` and `key_check`; `transactions` with `markers`.
+//! `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator`, consumer groups;
+//! `broker`, the implementation of the trait, with `reads`, `topics` and `key_check`;
+//! `transactions` with `markers`.
 //!
 //! # Safety
 //!
@@ -33,7 +34,9 @@ mod local;
 mod machine;
 mod markers;
 mod moves;
+mod reads;
 mod reconcile;
+mod remote;
 mod retention;
 mod scrub;
 mod shared;

@@ -1,8 +1,9 @@
 //! A partition on this node, as its state machine and the requests share it.
 
+use crate::remote::Problems;
 use bytes::Bytes;
 use kafka::broker::{Fetched, Position};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use stream::ErrorCode;
 use stream::compaction::{Compaction, Progress};
@@ -27,6 +28,9 @@ pub(crate) struct LocalPartition {
     pub(crate) handover: Mutex<Option<Handover>>,
     /// Each snapshot that is being written has a clone.
     pub(crate) readers: Arc<()>,
+    /// How often this node has proposed to add a remote segment.
+    pub(crate) remote_attempts: AtomicU32,
+    pub(crate) problems: Mutex<Problems>,
 }
 
 impl LocalPartition {

@@ -145,7 +145,7 @@ impl Machine {
         let log = records.as_mut().ok_or("the partition is not open")?;
         let written = match &unwritten.batch {
             Some(batch) => log.append(batch),
-            None => log.advance_start(lock(&self.local.state).partition.start),
+            None => log.advance_start(lock(&self.local.state).partition.local_start()),
         };
         match written {
             Ok(()) => {
@@ -398,7 +398,7 @@ impl StateMachine for Machine {
         let saved: Option<Saved> =
             files::load(&self.dir).map_err(|error| broken(Failure::io(reading)(error)))?;
         let durable = match &saved {
-            Some(saved) => saved.partition.start..saved.partition.end,
+            Some(saved) => saved.partition.local_start()..saved.partition.end,
             None if is_log_whole => 0..0,
             None => {
                 let dir = self.dir.display();

@@ -7,6 +7,7 @@
 use crate::command::{Op, Topics};
 use crate::coordinator::Coordinator;
 use crate::local::lock;
+use crate::remote;
 use crate::shared::Shared;
 use base::types::{GroupId, Term};
 use rt::{Instant, IoThread};
@@ -132,10 +133,8 @@ fn expired(shared: &Shared, now_ms: i64) -> Vec<(GroupId, i64)> {
                 continue;
             };
             let log = lock(&led.local.log);
-            let start = log.as_ref().map(|log| {
-                let start = log.retained_from(retention, now_ms);
-                (start > log.start()).then_some(start)
-            });
+            let retained_from = |log| remote::retained_from(&led.local, log, retention, now_ms);
+            let start = log.as_ref().map(retained_from);
             expired.extend(start.flatten().map(|start| (*group, start)));
         }
     }

@@ -1,5 +1,5 @@
-//! Snapshots for replicas that are far behind: the state and all records of a partition, in the
-//! format of snapshot files.
+//! Snapshots for replicas that are far behind: the state and the local records of a partition, in
+//! the format of snapshot files.
 
 use crate::local::{LocalPartition, lock};
 use crate::machine::{Failure, Saved};
@@ -85,7 +85,7 @@ impl View for Frozen {
             return Box::new(std::iter::empty());
         };
         let first = (Bytes::from_static(STATE), state.encode_to_vec().into());
-        let (mut next, end) = (state.partition.start, state.partition.end);
+        let (mut next, end) = (state.partition.local_start(), state.partition.end);
         let parts = std::iter::from_fn(move || {
             if next >= end {
                 return None;
@@ -119,7 +119,7 @@ pub(crate) fn read(
         return Err(failure);
     }
     let saved = unpacked.saved.ok_or("the snapshot has no state")?;
-    let (start, end) = (saved.partition.start, saved.partition.end);
+    let (start, end) = (saved.partition.local_start(), saved.partition.end);
     let mut log = match unpacked.log {
         Some(log) => log,
         None => StreamLog::open(dir, options, start..start)?,

@@ -1,6 +1,7 @@
 //! Administration of topics: commands for the control group, and answers from its state.
 
 use crate::ClusterBroker;
+use crate::remote::NOT_CONFIGURED;
 use crate::shared::{Shared, broker_id, leader_of};
 use base::error::{Code, Error};
 use base::types::{GroupId, NodeId};
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use stream::ErrorCode;
-use stream::topics::Refusal;
+use stream::topics::{Refusal, is_remote};
 
 /// A new topic is returned after this time, even if not all of its partitions have a leader yet.
 const LEADERS_WAIT: Duration = Duration::from_secs(5);
@@ -57,6 +58,7 @@ impl ClusterBroker {
         let replicas = replicas.unwrap_or_else(|| fleet.streams.default_replicas());
         let streams = &fleet.streams;
         streams.check_create(name, partitions, replicas, &settings)?;
+        self.check_remote(&settings)?;
         if check_only {
             // Nobody knows yet where the replicas would be.
             let partition = PartitionInfo {
@@ -114,12 +116,26 @@ impl ClusterBroker {
     ) -> Result<(), Refusal> {
         let fleet = self.current_fleet().await?;
         fleet.streams.check_set(topic, &settings)?;
+        if !is_remote(&fleet.streams.topic(topic)?.settings) {
+            self.check_remote(&settings)?;
+        }
         if check_only {
             return Ok(());
         }
         let name = topic.to_owned();
         self.administrate(Command::TopicSet { name, settings })
             .await
+    }
+
+    /// Refuses to turn remote storage on if this manager has none.
+    fn check_remote(&self, settings: &BTreeMap<String, String>) -> Result<(), Refusal> {
+        match is_remote(settings) && !self.reads.has_remote() {
+            true => Err(Refusal {
+                code: ErrorCode::InvalidConfig,
+                message: format!("this manager has no remote storage: {NOT_CONFIGURED}"),
+            }),
+            false => Ok(()),
+        }
     }
 
     /// Executes a command about topics, and waits until this node has applied it.

@@ -171,14 +171,16 @@ fn details(topic: &TopicAnswer) -> String {
     let bytes: Option<u64> = partitions.iter().map(|one| one.bytes).sum();
     let behind = number(&|one| one.in_sync.len() < one.replicas.len().max(topic.replicas as usize));
     let lost = number(&|one| one.leader.is_none());
-    let text = table::pairs(&[
+    let mut pairs = vec![
         ("name", topic.name.clone()),
         ("partitions", partitions.len().to_string()),
         ("replicas", topic.replicas.to_string()),
         ("records", or_dash(records)),
         ("size", bytes.map_or_else(|| "-".to_owned(), table::size)),
         ("health", health(partitions.len() as u32, behind, lost)),
-    ]);
+    ];
+    pairs.extend(remote_storage(partitions).map(|text| ("remote storage", text)));
+    let text = table::pairs(&pairs);
     let settings = topic.settings.iter().map(|one| {
         let source = if one.is_default { "default" } else { "topic" };
         vec![one.name.clone(), one.value.clone(), source.to_owned()]
@@ -209,6 +211,21 @@ fn details(topic: &TopicAnswer) -> String {
         table::table(&["setting", "value", "set by"], settings),
         table::table(&heading, rows)
     )
+}
+
+/// The size in remote storage, and the first problem with it.
+fn remote_storage(partitions: &[PartitionInfo]) -> Option<String> {
+    let remote = partitions.iter().filter_map(|one| one.remote.as_ref());
+    let size = table::size(remote.map(|one| one.bytes).reduce(|all, one| all + one)?);
+    let mut problems = partitions.iter().filter_map(|one| {
+        let problem = one.remote.as_ref()?.problem.as_ref()?;
+        Some(format!("partition {}: {problem}", one.partition))
+    });
+    Some(match (problems.next(), problems.count()) {
+        (None, _) => format!("{size}, ok"),
+        (Some(first), 0) => format!("{size}; {first}"),
+        (Some(first), more) => format!("{size}; {first}; and {more} more"),
+    })
 }
 
 /// A value; `-` if it is unknown.

@@ -211,8 +211,8 @@ impl Streams {
         name: &str,
         settings: &BTreeMap<String, String>,
     ) -> Result<(), Refusal> {
-        self.topic(name)?;
-        Settings::read(settings).map(drop)
+        let before = &self.topic(name)?.settings;
+        Settings::read(settings)?.check_change(before)
     }
 
     fn check_count(&self, more: u32) -> Result<(), Refusal> {

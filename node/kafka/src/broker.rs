@@ -78,6 +78,16 @@ impl Position {
     }
 }
 
+/// The remote storage of a partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RemoteInfo {
+    pub bytes: u64,
+    /// Records before this offset are only remote.
+    pub local_start: i64,
+    /// Why uploads or reads fail, for people. Only the leader knows it.
+    pub problem: Option<String>,
+}
+
 /// Records of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fetched {
@@ -163,6 +173,10 @@ pub trait Broker: Send + Sync {
     fn bytes(&self, _place: &TopicPartition) -> Option<u64> {
         None
     }
+    /// `None` if the topic has no remote storage, or this node no replica.
+    fn remote(&self, _place: &TopicPartition) -> Option<RemoteInfo> {
+        None
+    }
     /// Appends a batch that [`stream_log::batch::check_new`] has accepted. The order of the calls
     /// is the order of the batches. `InvalidRecord` means that the topic needs keys.
     fn produce(
@@ -171,7 +185,8 @@ pub trait Broker: Send + Sync {
         batch: Bytes,
     ) -> BoxFuture<'static, Result<Produced, ErrorCode>>;
     /// Whole batches from the one that contains `offset`: at least one, and more while they fit
-    /// into `bytes_max`. Nothing at the end.
+    /// into `bytes_max`. Nothing at the end. `ReplicaNotAvailable` means that remote storage is slow
+    /// or fails: ask again.
     fn read<'a>(
         &'a self,
         place: &'a TopicPartition,

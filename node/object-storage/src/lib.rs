@@ -1,9 +1,13 @@
 //! Storage of backups in directories and in object stores with the S3 protocol: the production
-//! implementation of [`backup::storage`], with the crate `object_store`.
+//! implementation of [`backup::storage`], with the crate `object_store`. [`open_remote`]
+//! opens the same places as the remote storage of topics.
 //!
 //! A separate crate, so that the simulator links no other HTTP client.
 
+mod remote;
 mod unfinished;
+
+pub use remote::open_remote;
 
 use backup::storage::{Content, Error, Object, Storage, StorageDriver};
 use bytes::Bytes;
@@ -11,7 +15,7 @@ use futures::StreamExt;
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, WriteMultipart};
+use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig, WriteMultipart};
 use rt::net::BoxFuture;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -50,8 +54,17 @@ pub fn open(
     variables: &BTreeMap<String, String>,
     access: Access,
 ) -> Result<Storage, String> {
+    open_with(location, variables, access, RetryConfig::default()).map(Storage::new)
+}
+
+fn open_with(
+    location: &str,
+    variables: &BTreeMap<String, String>,
+    access: Access,
+    retry: RetryConfig,
+) -> Result<Opened, String> {
     let opened = match location.strip_prefix(S3) {
-        Some(place) => open_s3(place, variables)?,
+        Some(place) => open_s3(place, variables, retry)?,
         None if location.contains("://") => {
             return Err(format!(
                 "unknown kind of storage {location}: use a directory or {S3}BUCKET/PREFIX"
@@ -59,7 +72,7 @@ pub fn open(
         }
         None => open_dir(PathBuf::from(location), access)?,
     };
-    Ok(Storage::new(opened))
+    Ok(opened)
 }
 
 fn open_dir(dir: PathBuf, access: Access) -> Result<Opened, String> {
@@ -78,14 +91,20 @@ fn open_dir(dir: PathBuf, access: Access) -> Result<Opened, String> {
     })
 }
 
-fn open_s3(place: &str, variables: &BTreeMap<String, String>) -> Result<Opened, String> {
+fn open_s3(
+    place: &str,
+    variables: &BTreeMap<String, String>,
+    retry: RetryConfig,
+) -> Result<Opened, String> {
     // An error means that another part of this program has chosen a provider; any is fine.
     drop(rustls::crypto::ring::default_provider().install_default());
     let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
     if bucket.is_empty() {
         return Err(format!("{S3}{place} has no bucket: use {S3}BUCKET/PREFIX"));
     }
-    let mut builder = AmazonS3Builder::new().with_bucket_name(bucket);
+    let mut builder = AmazonS3Builder::new()
+        .with_bucket_name(bucket)
+        .with_retry(retry);
     let mut is_loopback = false;
     for (name, value) in variables {
         let known = name.starts_with("AWS_").then(|| name.to_ascii_lowercase());

@@ -7,8 +7,9 @@
 //! files, but only inside [`IoThread::run`].) Nothing here has a `cfg` for the simulator.
 //!
 //! Reading order: [`clock`], [`net`], [`io_thread`], [`rng`], [`journal`], [`tasks`], [`process`],
-//! [`processes`], [`images`]; then [`real`], and `real_processes` with the other `real_` modules.
-//! [`connection`] and `http` are for HTTP/1.1 over [`net`], [`backoff`] for all reconnects.
+//! [`processes`], [`images`], [`objects`]; then [`real`], and `real_processes` with the other
+//! `real_` modules. [`connection`] and `http` are for HTTP/1.1 over [`net`], [`backoff`] for all
+//! reconnects.
 
 pub mod backoff;
 pub mod clock;
@@ -18,6 +19,7 @@ pub mod images;
 pub mod io_thread;
 pub mod journal;
 pub mod net;
+pub mod objects;
 pub mod process;
 pub mod processes;
 pub mod real;

@@ -19,6 +19,7 @@ use kafka::server::{Context, Limits};
 pub use replica::Ended;
 use replica::{Groups, Prepared, Setup};
 use rt::net::Listener;
+use rt::objects::Objects;
 use rt::{Env, TaskGroup};
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,6 +72,17 @@ impl Running {
 /// Starts a node: opens its listeners, then its data, then takes part in the cluster. The listeners
 /// respond from the start (`/health` shows what the node waits for). Returns when they are open.
 pub async fn start(env: Env, config: Config, knobs: Knobs) -> Result<Running, StartError> {
+    let refuse = |_: &str| Err("this program has no remote storage".to_owned());
+    start_with_remote(env, config, knobs, refuse).await
+}
+
+/// As [`start`]. `open_remote` opens the location in `storage.remote`, if that is set.
+pub async fn start_with_remote(
+    env: Env,
+    config: Config,
+    knobs: Knobs,
+    open_remote: impl FnOnce(&str) -> Result<Objects, String>,
+) -> Result<Running, StartError> {
     let wrong = config
         .validate()
         .into_iter()
@@ -79,6 +91,13 @@ pub async fn start(env: Env, config: Config, knobs: Knobs) -> Result<Running, St
     if !wrong.is_empty() {
         return Err(StartError::Config(wrong.join("; ")));
     }
+    let remote = config
+        .storage
+        .remote
+        .as_deref()
+        .map(open_remote)
+        .transpose();
+    let remote = remote.map_err(|why| StartError::Config(format!("storage.remote: {why}")))?;
     let knobs = apply_config(knobs, &config);
     let listen = async |what, address: &str| {
         env.net
@@ -140,7 +159,7 @@ pub async fn start(env: Env, config: Config, knobs: Knobs) -> Result<Running, St
     let streams = kafka_listener.map(|listener| {
         let address = advertise_kafka.unwrap_or_else(|| listener.local_address());
         let broker = Arc::new(ClusterBroker::start(
-            broker::Options::new(address),
+            broker::Options::new(address, remote),
             &env,
             &tasks,
             handle.clone(),

@@ -23,17 +23,14 @@
 //! # Reading order
 //!
 //! `batch` and `records` (the format of clients) with `compression`, `index`, `segment`, `disk`,
-//! this file, `scrub`, `compaction` with `replacement`.
-//!
-//! # What is left out
-//!
-//! Segments in object storage.
+//! this file, `scrub`, `compaction` with `replacement`, `object` (a segment in remote storage).
 
 pub mod batch;
 pub mod compaction;
 mod compression;
 mod disk;
 mod index;
+pub mod object;
 pub mod records;
 mod replacement;
 mod scrub;

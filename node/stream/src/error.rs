@@ -32,6 +32,8 @@ codes! {
     LeaderNotAvailable = 5,
     NotLeaderOrFollower = 6,
     RequestTimedOut = 7,
+    /// The records are in remote storage, and cannot be read now.
+    ReplicaNotAvailable = 9,
     MessageTooLarge = 10,
     OffsetMetadataTooLarge = 12,
     NetworkException = 13,

@@ -2,7 +2,7 @@
 //!
 //! Replicated state, changed only by commands in a log:
 //! - [`partition`]: offsets, leader epochs and producers of one partition, and how far it is
-//!   compacted ([`compaction`]);
+//!   compacted ([`compaction`]) and in remote storage ([`remote`]);
 //! - [`offsets`]: the offsets that consumer groups have committed;
 //! - [`transactions`]: the transaction coordinator; [`isolation`]: transactions in a partition.
 //!
@@ -27,6 +27,7 @@ pub mod group;
 pub mod isolation;
 pub mod offsets;
 pub mod partition;
+pub mod remote;
 pub mod topics;
 pub mod transactions;
 

@@ -5,6 +5,7 @@
 
 use crate::compaction::Compaction;
 use crate::isolation::{Begin, End, PartitionTransactions};
+use crate::remote::{ObjectId, Remote, RemoteSegment};
 use crate::{ErrorCode, UnknownOperation};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ pub struct Command {
     /// The leader's wall clock, milliseconds since the Unix epoch.
     #[prost(int64, tag = "1")]
     pub time_ms: i64,
-    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14, 15, 16, 17")]
     pub op: Option<Op>,
 }
 
@@ -42,6 +43,12 @@ pub enum Op {
     /// Lets the replicas remove records.
     #[prost(message, tag = "15")]
     Compact(Compaction),
+    /// Records a verified upload.
+    #[prost(message, tag = "16")]
+    AddRemote(RemoteSegment),
+    /// Lets the replicas remove records that are in remote storage.
+    #[prost(message, tag = "17")]
+    AdvanceLocalStart(AdvanceStart),
 }
 
 /// Appends a batch. The leader has checked its format.
@@ -128,6 +135,8 @@ pub struct Partition {
     pub transactions: PartitionTransactions,
     #[prost(message, required, tag = "9")]
     pub compaction: Compaction,
+    #[prost(message, required, tag = "10")]
+    pub remote: Remote,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -177,6 +186,11 @@ impl Partition {
             Op::Lead(lead) => self.lead(lead),
             Op::AdvanceStart(advance) => self.advance_start(advance.offset),
             Op::Compact(wanted) => self.compact(*wanted),
+            Op::AddRemote(segment) => self.add_remote(*segment),
+            Op::AdvanceLocalStart(advance) => {
+                self.remote.advance_local_start(advance.offset, self.start);
+                Outcome::Done
+            }
             Op::Begin(begin) => match self.transactions.begin(*begin, self.compaction.end) {
                 Ok(()) => Outcome::Done,
                 Err(code) => Outcome::Refused(code),
@@ -189,7 +203,24 @@ impl Partition {
         let after = (self.start, self.end, self.leader_epoch);
         assert!(before.0 <= after.0 && before.1 <= after.1 && before.2 <= after.2);
         assert!(self.start <= self.end);
+        assert!(self.local_start() <= self.remote.end(self.start));
         Ok(outcome)
+    }
+
+    /// The first offset that replicas keep. Those from the start to here are only remote.
+    pub fn local_start(&self) -> i64 {
+        self.remote.local_start(self.start)
+    }
+
+    /// See [`Remote::is_garbage`].
+    pub fn is_garbage(&self, id: ObjectId) -> bool {
+        self.remote.is_garbage(id, self.start, self.leader_epoch)
+    }
+
+    /// Such records cannot be remote: replicas differ in them, and in the aborted transactions that
+    /// they know.
+    pub fn has_compacted_records(&self) -> bool {
+        self.compaction.end > self.start
     }
 
     /// The last stable offset: no record before it is in an open transaction.
@@ -350,10 +381,24 @@ impl Partition {
             .saturating_sub(1);
         self.epochs.drain(..gone);
         self.transactions.forget_aborted(self.start);
+        self.remote.forget(self.start);
         Outcome::Done
     }
 
+    fn add_remote(&mut self, segment: RemoteSegment) -> Outcome {
+        let added = match segment.id {
+            id if id.leader_epoch != self.leader_epoch => Err(ErrorCode::FencedLeaderEpoch),
+            id if id.next > self.end => Err(ErrorCode::OffsetOutOfRange),
+            _ if self.has_compacted_records() => Err(ErrorCode::PolicyViolation),
+            _ => self.remote.add(segment, self.start),
+        };
+        added.map_or_else(Outcome::Refused, |()| Outcome::Done)
+    }
+
     fn compact(&mut self, wanted: Compaction) -> Outcome {
+        if !self.remote.segments().is_empty() {
+            return Outcome::Refused(ErrorCode::PolicyViolation);
+        }
         // A record of an open transaction must not supersede another one.
         let end = self.compaction.end.max(wanted.end.min(self.stable()));
         let before = self.compaction.tombstones_end;

@@ -57,6 +57,12 @@ pub struct Settings {
     pub retention_ms: Option<i64>,
     /// Bytes of a partition that are kept; `None` for all.
     pub retention_bytes: Option<u64>,
+    /// True if closed segments are copied to remote storage.
+    pub is_remote: bool,
+    /// Replicas keep remote records for this long, milliseconds; `None` until retention.
+    pub local_retention_ms: Option<i64>,
+    /// Bytes that each replica keeps although they are remote; `None` for all.
+    pub local_retention_bytes: Option<u64>,
     /// Longest batch, bytes.
     pub message_bytes_max: usize,
     /// True if the broker's time replaces the producer's.
@@ -74,6 +80,8 @@ pub struct SettingInfo {
 
 /// The only setting whose value is a list, with commas.
 pub const CLEANUP_POLICY: &str = "cleanup.policy";
+
+pub const REMOTE_STORAGE: &str = "remote.storage.enable";
 
 /// All settings.
 pub const SETTINGS: &[SettingInfo] = &[
@@ -102,6 +110,28 @@ pub const SETTINGS: &[SettingInfo] = &[
                 are gone, milliseconds.",
         read: |settings, value| {
             settings.delete_retention_ms = limit(value)??;
+            Some(())
+        },
+    },
+    SettingInfo {
+        name: "local.retention.bytes",
+        default: "-2",
+        is_number: true,
+        about: "Bytes of each partition that stay on the disks after they are in remote storage; \
+                -2 for all that retention keeps.",
+        read: |settings, value| {
+            settings.local_retention_bytes = local_limit(value)?.map(i64::cast_unsigned);
+            Some(())
+        },
+    },
+    SettingInfo {
+        name: "local.retention.ms",
+        default: "-2",
+        is_number: true,
+        about: "Age up to which records stay on the disks after they are in remote storage, \
+                milliseconds; -2 for all that retention keeps.",
+        read: |settings, value| {
+            settings.local_retention_ms = local_limit(value)?;
             Some(())
         },
     },
@@ -156,6 +186,16 @@ pub const SETTINGS: &[SettingInfo] = &[
         },
     },
     SettingInfo {
+        name: REMOTE_STORAGE,
+        default: "false",
+        is_number: false,
+        about: "Whether closed segments are copied to remote storage: true or false.",
+        read: |settings, value| {
+            settings.is_remote = value.parse().ok()?;
+            Some(())
+        },
+    },
+    SettingInfo {
         name: "retention.bytes",
         default: "-1",
         is_number: true,
@@ -189,6 +229,11 @@ fn limit(value: &str) -> Option<Option<i64>> {
     }
 }
 
+/// As [`limit`]. Kafka's -2 stands for the limit of the whole partition, which applies anyway.
+fn local_limit(value: &str) -> Option<Option<i64>> {
+    limit(if value == "-2" { "-1" } else { value })
+}
+
 impl Settings {
     /// The defaults, changed by `settings`.
     pub fn read(settings: &BTreeMap<String, String>) -> Result<Settings, Refusal> {
@@ -207,8 +252,34 @@ impl Settings {
                 format!("there is no setting {name}"),
             );
         }
+        if read.is_remote && read.is_compacted {
+            let message = format!("a compacted topic cannot have {REMOTE_STORAGE}=true");
+            return refuse(ErrorCode::InvalidConfig, message);
+        }
+        let has_limit = read.local_retention_ms.is_some() || read.local_retention_bytes.is_some();
+        if has_limit && !read.is_remote {
+            let message = format!("a local retention needs {REMOTE_STORAGE}=true");
+            return refuse(ErrorCode::InvalidConfig, message);
+        }
         Ok(read)
     }
+
+    /// Checks that a topic with the settings `before` may get these.
+    pub fn check_change(&self, before: &BTreeMap<String, String>) -> Result<(), Refusal> {
+        if !self.is_remote && is_remote(before) {
+            let message = format!(
+                "{REMOTE_STORAGE} cannot be turned off: records may be only in remote storage. \
+                 To keep new ones on the disks, remove the local retention"
+            );
+            return refuse(ErrorCode::InvalidConfig, message);
+        }
+        Ok(())
+    }
+}
+
+/// Whether a topic with these settings has remote storage.
+pub fn is_remote(settings: &BTreeMap<String, String>) -> bool {
+    settings.get(REMOTE_STORAGE).is_some_and(|on| on == "true")
 }
 
 #[cfg(test)]
@@ -235,6 +306,23 @@ mod tests {
         assert_eq!(read.retention_bytes, Some(5000));
         assert_eq!(read.retention_ms, Some(7 * 86_400_000));
         assert_eq!(read.message_bytes_max, 1_048_588);
+    }
+
+    #[test]
+    fn remote_storage_excludes_compaction_and_stays_on() {
+        let on = settings(REMOTE_STORAGE, "true");
+        let with = |name, value| {
+            let all = on.clone().into_iter().chain(settings(name, value));
+            Settings::read(&all.collect())
+        };
+        let read = with("local.retention.ms", "0").unwrap();
+        assert_eq!(read.local_retention_ms, Some(0));
+        assert_eq!(read.check_change(&on), Ok(()));
+        assert!(with("local.retention.bytes", "-3").is_err());
+        assert!(with(CLEANUP_POLICY, "compact,delete").is_err());
+        assert!(Settings::read(&settings("local.retention.bytes", "5")).is_err());
+        let off = with(REMOTE_STORAGE, "false").unwrap();
+        assert!(off.check_change(&on).is_err());
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Creates topics, and removes and creates one of them again and again.
 
 use super::client::{Client, error};
-use super::history::{COMPACTED, StreamRecorder, Topic};
+use super::history::{COMPACTED, StreamRecorder, TIERED, Topic};
 use kafka::apis::{CREATE_TOPICS, DELETE_TOPICS, METADATA};
 use kafka::messages::admin::{
     ConfigValue, CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest,
@@ -21,6 +21,10 @@ const REPLACED: &str = "replaced";
 const COMPACTION: [(&str, &str); 2] = [
     ("cleanup.policy", "compact"),
     ("delete.retention.ms", "6000"),
+];
+const REMOTE_STORAGE: [(&str, &str); 2] = [
+    ("remote.storage.enable", "true"),
+    ("local.retention.bytes", "0"),
 ];
 
 pub struct Admin {
@@ -43,6 +47,7 @@ impl Admin {
             (REPLACED, 1, self.replicas, None),
             ("short", 1, self.replicas, Some(retention)),
             (COMPACTED, 1, self.replicas, None),
+            (TIERED, 1, self.replicas, None),
         ];
         for (name, partitions, replicas, retention) in topics {
             self.create((name, partitions, replicas), retention, &is_done)
@@ -75,6 +80,7 @@ impl Admin {
         let configs = match retention_bytes {
             Some(bytes) => vec![config(("retention.bytes", &bytes.to_string()))],
             None if name == COMPACTED => COMPACTION.map(config).into(),
+            None if name == TIERED => REMOTE_STORAGE.map(config).into(),
             None => Vec::new(),
         };
         let request = CreateTopicsRequest {

@@ -8,6 +8,8 @@ use stream_log::records::Record;
 
 /// Name of the topic that keeps only the last record of each key.
 pub const COMPACTED: &str = "compacted";
+/// Name of the topic whose closed segments are only in remote storage.
+pub const TIERED: &str = "tiered";
 
 /// A partition of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

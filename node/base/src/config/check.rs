@@ -370,6 +370,13 @@ impl Config {
     }
 
     fn check_storage(&self, found: &mut Vec<Finding>) {
+        if self.storage.remote.is_some() && self.listen.kafka.is_none() {
+            found.push(Finding::error(
+                "storage.remote",
+                "it is for topics, and this manager has none",
+                "set listen.kafka, or remove it",
+            ));
+        }
         if self.storage.snapshot_entries == Some(0) {
             found.push(Finding::error(
                 "storage.snapshot_entries",

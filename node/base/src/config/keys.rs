@@ -83,6 +83,7 @@ keys! {
     "limits.slow_client_ms" Kind::Number, false, "timeout for slow clients, milliseconds";
     "storage.snapshot_entries" Kind::Number, false, "log entries between snapshots";
     "storage.disk_low_bytes" Kind::Number, false, "free disk space, besides a copy of the data, below which writes are refused, bytes";
+    "storage.remote" Kind::Text, false, "remote storage of topics, the same on all managers: s3://BUCKET/PREFIX or a shared directory";
     "workers.down_after_ms" Kind::Number, false, "time without contact until a worker is marked down, milliseconds";
     "log.format" Kind::Word(&["text", "json"]), false, "format of log lines";
     "log.filter" Kind::Text, false, "log level or filter: info, info,node=debug";

@@ -178,6 +178,14 @@ unlabelled! {
     stream_damage: Counter "seaworthy_stream_damage_found_total";
     /// Records that compaction has removed from the replicas on this manager.
     stream_compacted: Counter "seaworthy_stream_compacted_records_total";
+    /// Bytes of records that this manager has uploaded to remote storage, and verified.
+    stream_remote_uploaded: Counter "seaworthy_stream_remote_uploaded_bytes_total";
+    /// Bytes that this manager has loaded from remote storage for consumers.
+    stream_remote_read: Counter "seaworthy_stream_remote_read_bytes_total";
+    /// Requests to remote storage that have failed or got no answer.
+    stream_remote_errors: Counter "seaworthy_stream_remote_errors_total";
+    /// How often a read has found an object in remote storage damaged or missing.
+    stream_remote_damage: Counter "seaworthy_stream_remote_damage_found_total";
     /// Partitions of topics that this manager leads.
     partitions_led: Gauge "seaworthy_stream_partitions_led";
     /// Partitions that this manager leads, and whose replicas are missing or behind.

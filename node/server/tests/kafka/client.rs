@@ -8,6 +8,7 @@ use kafka::apis::{API_VERSIONS, Api};
 use kafka::messages::records::*;
 use kafka::wire::{Reader, Wire, Writer};
 use rt::net::Listener;
+use rt::objects::Objects;
 use rt::{Env, Stream};
 use server::Running;
 use std::path::Path;
@@ -47,11 +48,22 @@ impl Node {
     }
 
     /// Starts a manager. It serves clients when it runs.
-    pub(crate) async fn start_with(mut config: Config, knobs: Knobs) -> Node {
+    pub(crate) async fn start_with(config: Config, knobs: Knobs) -> Node {
+        Node::start_with_remote(config, knobs, None).await
+    }
+
+    pub(crate) async fn start_with_remote(
+        mut config: Config,
+        knobs: Knobs,
+        remote: Option<Objects>,
+    ) -> Node {
+        config.storage.remote = remote.as_ref().map(|_| "memory".to_owned());
         let env = rt::real::env(&config.name).unwrap();
         let any = || Some("127.0.0.1:0".to_owned());
         config.listen.kafka = config.listen.kafka.or_else(any);
-        let running = server::start(env.clone(), config, knobs).await.unwrap();
+        let starting =
+            server::start_with_remote(env.clone(), config, knobs, |_| Ok(remote.unwrap()));
+        let running = starting.await.unwrap();
         let address = running.kafka_address.clone().unwrap();
         Node {
             env,

@@ -1,6 +1,7 @@
 //! Streams on three managers.
 
 mod members;
+mod remote;
 
 use crate::client::*;
 use api_types::Call;
@@ -17,6 +18,7 @@ use kafka::messages::cluster::*;
 use kafka::messages::groups::*;
 use kafka::messages::records::*;
 use rt::TaskGroup;
+use rt::objects::Objects;
 use std::path::Path;
 use std::time::Duration;
 use stream::ErrorCode;
@@ -28,12 +30,17 @@ pub(crate) struct Cluster<'h> {
     home: &'h Path,
     pub(crate) members: Vec<MemberConfig>,
     knobs: Knobs,
+    remote: Option<Objects>,
     /// None while a manager is down.
     nodes: Vec<Option<Node>>,
 }
 
 impl<'h> Cluster<'h> {
     pub(crate) async fn start(home: &'h Path, knobs: Knobs) -> Cluster<'h> {
+        Cluster::start_with_remote(home, knobs, None).await
+    }
+
+    async fn start_with_remote(home: &'h Path, knobs: Knobs, remote: Option<Objects>) -> Self {
         // Other tests may have done it.
         drop(tracing_subscriber::fmt().with_test_writer().try_init());
         let env = rt::real::env("free").unwrap();
@@ -52,6 +59,7 @@ impl<'h> Cluster<'h> {
             home,
             members: members.collect(),
             knobs,
+            remote,
             nodes: Vec::new(),
         };
         for at in 0..3 {
@@ -72,7 +80,7 @@ impl<'h> Cluster<'h> {
         config.listen.peer = own.peer.clone();
         config.listen.http = own.http.clone();
         config.cluster.members = self.members.clone();
-        Node::start_with(config, self.knobs.clone()).await
+        Node::start_with_remote(config, self.knobs.clone(), self.remote.clone()).await
     }
 
     pub(crate) async fn stop(&mut self, at: usize) {

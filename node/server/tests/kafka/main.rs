@@ -11,6 +11,7 @@ mod cluster;
 mod compaction;
 mod disk;
 mod http;
+mod store;
 mod transactions;
 
 use crate::client::*;

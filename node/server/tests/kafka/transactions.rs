@@ -147,3 +147,54 @@ async fn an_open_transaction_survives_a_restart_and_a_late_request() {
     clock.timeout(WAIT_TIMEOUT, timed_out).await.unwrap();
     node.stop().await;
 }
+
+#[tokio::test]
+async fn aborted_records_are_skipped_in_remote_storage() {
+    use api_types::operations::{CreateTopic, ShowTopic};
+    let dir = tempfile::tempdir().unwrap();
+    let knobs = base::knobs::Knobs {
+        stream_segment_bytes: 2_000,
+        ..Default::default()
+    };
+    let config = base::config::Config::single_node(dir.path());
+    let store = std::sync::Arc::new(crate::store::MemoryStore::default());
+    let node = Node::start_with_remote(config, knobs, Some(store)).await;
+    node.wait_for_brokers(1).await;
+    let tasks = rt::TaskGroup::default();
+    let http = ::client::Client::new(&node.env, &tasks, vec![node.running.http_address.clone()]);
+    let settings = [
+        ("remote.storage.enable", "true"),
+        ("local.retention.bytes", "0"),
+    ];
+    let topic = api_types::streams::TopicRequest {
+        name: "a".to_owned(),
+        settings: settings.map(|(k, v)| (k.to_owned(), v.to_owned())).into(),
+        ..Default::default()
+    };
+    let create = Call::<CreateTopic>::new().body(&topic);
+    http.call(create).await.unwrap();
+    let mut client = node.connect().await;
+    wait_for_coordinator(&mut client).await;
+    let mut producer = init(&mut client, 600_000).await;
+    for (text, commit) in [("aborted", false), ("committed", true)] {
+        write(&mut client, &mut producer, text).await;
+        assert_eq!(end(&mut client, producer, commit).await, None);
+    }
+    // It begins the next segment.
+    write(&mut client, &mut producer, &"open".repeat(500)).await;
+    let uploaded = async {
+        loop {
+            let show = Call::<ShowTopic>::new().with(&TOPIC, "a");
+            let remote = http.call(show).await.unwrap().partitions.remove(0).remote;
+            if remote.unwrap().local_start_offset == 4 {
+                return;
+            }
+            let pause = std::time::Duration::from_millis(100);
+            node.env.clock.sleep(pause).await;
+        }
+    };
+    let uploaded = node.env.clock.timeout(WAIT_TIMEOUT, uploaded).await;
+    uploaded.unwrap();
+    assert_eq!(read(&node).await, (vec!["committed".to_owned()], 4));
+    node.stop().await;
+}

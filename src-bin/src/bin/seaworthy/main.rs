@@ -71,7 +71,7 @@ fn run(args: Vec<String>) -> io::Result<u8> {
         Box::new(io::stdout()),
         Box::new(io::stderr()),
     )
-    .variables(std::env::vars_os().filter_map(text).collect())
+    .variables(variables())
     .input(Box::new(io::stdin()))
     .reader(Box::new(read))
     .inspector(inspect)
@@ -135,6 +135,10 @@ fn has_command(args: &[String], commands: &[&str]) -> bool {
         }
     }
     false
+}
+
+fn variables() -> std::collections::BTreeMap<String, String> {
+    std::env::vars_os().filter_map(text).collect()
 }
 
 /// A variable in UTF-8. Ours always are.

@@ -6,7 +6,20 @@ use anyhow::Result;
 use base::config::Config;
 use base::knobs::Knobs;
 use rt::Env;
+use rt::objects::Objects;
 
 pub(crate) async fn start(env: Env, config: Config, knobs: Knobs) -> Result<Running> {
-    Ok(server::start(env, config, knobs).await?)
+    Ok(server::start_with_remote(env, config, knobs, open_remote).await?)
+}
+
+/// Opens the remote storage of topics, with credentials from the environment.
+#[cfg(not(madsim))]
+fn open_remote(location: &str) -> Result<Objects, String> {
+    object_storage::open_remote(location, &crate::variables())
+}
+
+/// The simulator links no object storage.
+#[cfg(madsim)]
+fn open_remote(_: &str) -> Result<Objects, String> {
+    Err("this program was built for simulation".to_owned())
 }

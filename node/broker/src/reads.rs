@@ -1,0 +1,141 @@
+//! Reads the records of a partition that this node leads, from its disk or from remote storage.
+//!
+//! The local start rises in the state first, and then in the log. So a read that the log refuses
+//! looks at the state again.
+
+use crate::local::lock;
+use crate::remote::{NOT_CONFIGURED, Reader};
+use crate::shared::{Led, Shared};
+use bytes::Bytes;
+use handle::metrics::Metrics;
+use kafka::broker::RemoteInfo;
+use rt::IoThread;
+use std::ops::Range;
+use std::sync::Arc;
+use stream::ErrorCode;
+use stream::offsets::TopicPartition;
+use stream::topics::is_remote;
+use stream_log::StreamLog;
+
+/// Offset and timestamp of a record, if there is one.
+type Found = Result<Option<(i64, i64)>, ErrorCode>;
+
+pub(crate) struct Reads {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) metrics: Metrics,
+    pub(crate) thread: IoThread,
+    /// None if this manager has no remote storage.
+    pub(crate) remote: Option<Reader>,
+}
+
+impl Reads {
+    /// Whole batches from the one that contains `offset`.
+    pub(crate) async fn read(
+        &self,
+        place: &TopicPartition,
+        offset: i64,
+        bytes_max: usize,
+    ) -> Result<Bytes, ErrorCode> {
+        let led = self.shared.find(place)?;
+        if !only_remote(&led).contains(&offset) {
+            let reading = self.with_log(place, move |log| log.read(offset, bytes_max));
+            match reading.await {
+                Err(ErrorCode::OffsetOutOfRange) if only_remote(&led).contains(&offset) => {}
+                read => return read,
+            }
+        }
+        self.reader()?.read(&led, offset, bytes_max).await
+    }
+
+    /// The first record that is not older than `time_ms`.
+    pub(crate) async fn find_time(&self, place: &TopicPartition, time_ms: i64) -> Found {
+        let led = self.shared.find(place)?;
+        loop {
+            let remote = only_remote(&led);
+            if !remote.is_empty() {
+                let finding = self.reader()?.find_time(&led, remote.clone(), time_ms);
+                if let Some(found) = finding.await? {
+                    return Ok(Some(found));
+                }
+            }
+            let found = self.with_log(place, move |log| log.find_time(time_ms));
+            let (found, now) = (found.await?, only_remote(&led));
+            // Otherwise neither search has seen the records in between.
+            if now.is_empty() || now.end == remote.end {
+                return Ok(found);
+            }
+        }
+    }
+
+    /// The record with the latest timestamp.
+    pub(crate) async fn find_latest(&self, place: &TopicPartition) -> Found {
+        let led = self.shared.find(place)?;
+        let local = self.with_log(place, |log| Ok(log.latest_time())).await?;
+        let remote = {
+            let state = lock(&led.local.state);
+            let segments = state.partition.remote.segments().iter();
+            segments.map(|one| one.max_time).max()
+        };
+        match local.max(remote) {
+            Some(time_ms) => self.find_time(place, time_ms).await,
+            None => Ok(None),
+        }
+    }
+
+    pub(crate) fn has_remote(&self) -> bool {
+        self.remote.is_some()
+    }
+
+    pub(crate) fn describe_remote(&self, place: &TopicPartition) -> Option<RemoteInfo> {
+        let fleet = self.shared.handle.fleet();
+        let topic = fleet.streams.topics.get(&place.topic);
+        topic.filter(|topic| is_remote(&topic.settings))?;
+        let (local, leads) = (self.shared.copy_of(place)?, self.shared.find(place).is_ok());
+        let partition = &lock(&local.state).partition;
+        let problem = match self.remote {
+            Some(_) => lock(&local.problems).describe(partition),
+            None => Some(format!("its leader has none: {NOT_CONFIGURED}")),
+        };
+        Some(RemoteInfo {
+            bytes: partition.remote.bytes(),
+            local_start: partition.local_start(),
+            problem: problem.filter(|_| leads),
+        })
+    }
+
+    fn reader(&self) -> Result<&Reader, ErrorCode> {
+        self.remote.as_ref().ok_or(ErrorCode::ReplicaNotAvailable)
+    }
+
+    /// Runs a job with the local records of a partition on the thread for reads.
+    async fn with_log<T: Send + 'static>(
+        &self,
+        place: &TopicPartition,
+        job: impl FnOnce(&mut StreamLog) -> Result<T, stream_log::Error> + Send + 'static,
+    ) -> Result<T, ErrorCode> {
+        let Led { group, local, .. } = self.shared.find(place)?;
+        let job = move || lock(&local.log).as_mut().map(job);
+        let result = self.thread.run(job).await;
+        let result = result.ok().flatten().ok_or(ErrorCode::KafkaStorageError)?;
+        match result {
+            Ok(result) => return Ok(result),
+            Err(stream_log::Error::OutOfRange { .. }) => return Err(ErrorCode::OffsetOutOfRange),
+            Err(error @ stream_log::Error::Full(_)) => {
+                let TopicPartition { topic, partition } = place;
+                tracing::error!("reading partition {partition} of topic {topic}: {error}");
+            }
+            Err(error) => {
+                self.shared
+                    .report_damage(group, &error, &self.metrics)
+                    .await
+            }
+        }
+        Err(ErrorCode::KafkaStorageError)
+    }
+}
+
+/// The offsets that no replica has any more.
+fn only_remote(led: &Led) -> Range<i64> {
+    let partition = &lock(&led.local.state).partition;
+    partition.start..partition.local_start()
+}

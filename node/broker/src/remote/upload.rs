@@ -1,0 +1,255 @@
+//! The leader of a partition uploads its closed segments, reads them back, and adds them through
+//! the log. Later it advances the local start, also through the log. No step must be remembered: an
+//! object that was not added is garbage, and the next leader uploads its own.
+
+use super::{INTERVAL, Store};
+use crate::local::lock;
+use crate::shared::Led;
+use base::types::{GroupId, NodeId};
+use bytes::Bytes;
+use handle::{Condition, Status};
+use rt::objects::Error;
+use rt::{Instant, IoThread};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use stream::partition::{AdvanceStart, Op};
+use stream::remote::{ObjectId, RemoteSegment, SEGMENTS_MAX};
+use stream::topics::Settings;
+use stream_log::Retention;
+use stream_log::object::Object;
+
+/// Readers load a block at a time. Most clients ask for this much.
+const BLOCK_BYTES_MAX: u64 = 1 << 20;
+/// Bytes of one read while an upload is verified.
+const VERIFIED_BYTES: usize = 4 << 20;
+/// The pause after a failure grows up to so many intervals.
+const PAUSES_MAX: u32 = 10;
+
+pub(crate) struct Uploader {
+    store: Store,
+    thread: IoThread,
+    block_bytes: u64,
+    /// The managers that have written to this store.
+    managers: BTreeSet<NodeId>,
+    /// Failures in a row, and the time of the next attempt.
+    failed: BTreeMap<GroupId, (u32, Instant)>,
+}
+
+impl Uploader {
+    pub(crate) fn new(store: Store, thread: IoThread, segment_bytes: u64) -> Self {
+        Uploader {
+            store,
+            thread,
+            block_bytes: BLOCK_BYTES_MAX.min(segment_bytes / 4),
+            managers: BTreeSet::new(),
+            failed: BTreeMap::new(),
+        }
+    }
+
+    /// Runs as long as the broker. Uploads one segment at a time, the partitions in turn.
+    pub(crate) async fn run(mut self) {
+        let shared = Arc::clone(&self.store.shared);
+        let mut status = shared.handle.subscribe_status();
+        // Before that, it may know neither its id nor that of the cluster.
+        let is_running = |status: &Status| status.condition == Condition::Running;
+        if status.wait_for(is_running).await.is_err() {
+            return;
+        }
+        loop {
+            let registered = self.register().await;
+            let (led, mut has_uploaded) = (self.store.led(), false);
+            let groups: BTreeSet<GroupId> = led.iter().map(|(group, _)| *group).collect();
+            self.failed.retain(|group, _| groups.contains(group));
+            for (group, settings) in led {
+                let now = shared.clock.now();
+                let is_due = self.failed.get(&group).is_none_or(|(_, at)| *at <= now);
+                let Some(led) = shared.led(group).ok().filter(|_| is_due) else {
+                    continue;
+                };
+                let result = match &registered {
+                    Ok(()) => self.step(&led, &settings).await,
+                    Err(reason) => Err(reason.clone()),
+                };
+                has_uploaded |= result == Ok(true);
+                self.report(&led, result.err());
+            }
+            if !has_uploaded {
+                shared.clock.sleep(INTERVAL).await;
+            }
+        }
+    }
+
+    fn report(&mut self, led: &Led, failure: Option<String>) {
+        let group = led.group;
+        let failures = self.failed.remove(&group).map_or(0, |(count, _)| count);
+        if let Some(reason) = &failure {
+            if failures == 0 {
+                tracing::warn!(%group, "a partition keeps its records local for now: {reason}");
+            }
+            let count = (failures + 1).min(PAUSES_MAX);
+            let at = self.store.shared.clock.now().plus(INTERVAL * (count - 1));
+            self.failed.insert(group, (count, at));
+        }
+        let problem = failure.map(|reason| format!("records stay local: {reason}"));
+        lock(&led.local.problems).upload = problem;
+    }
+
+    fn managers_dir(&self) -> String {
+        format!("{}/managers", self.store.cluster_dir())
+    }
+
+    /// Shows the other managers that this one uses the same store.
+    async fn register(&mut self) -> Result<(), String> {
+        let status = self.store.shared.handle.status();
+        if !self.managers.contains(&status.id) {
+            let name = format!("{}/{}", self.managers_dir(), status.id.0);
+            let written = self.store.put(&name, Bytes::new()).await;
+            written.map_err(|error| format!("cannot write {name}: {error}"))?;
+            self.managers.insert(status.id);
+        }
+        Ok(())
+    }
+
+    /// Checks that all replicas use this store. If each had a directory on its own disk, records
+    /// would have only one copy.
+    async fn check_replicas(&mut self, group: GroupId) -> Result<(), String> {
+        let fleet = self.store.shared.handle.fleet();
+        let partition = fleet.streams.partitions.get(&group);
+        let replicas = partition.map_or(&[][..], |one| &one.replicas);
+        if replicas.iter().all(|node| self.managers.contains(node)) {
+            return Ok(());
+        }
+        let dir = self.managers_dir();
+        let names = self.store.list(&dir).await;
+        let names = names.map_err(|error| format!("cannot list {dir}: {error}"))?;
+        let ids = names.iter().filter_map(|name| name.parse().ok());
+        self.managers.extend(ids.map(NodeId));
+        match replicas.iter().find(|node| !self.managers.contains(node)) {
+            None => Ok(()),
+            Some(node) => Err(format!(
+                "the manager with id {node} has not written to this storage; all managers need \
+                 the same `storage.remote`"
+            )),
+        }
+    }
+
+    /// Returns whether a segment was added.
+    async fn step(&mut self, led: &Led, settings: &Settings) -> Result<bool, String> {
+        self.check_replicas(led.group).await?;
+        let uploaded = self.upload(led).await;
+        self.advance_local_start(led, settings).await;
+        uploaded
+    }
+
+    async fn upload(&self, led: &Led) -> Result<bool, String> {
+        let (offset, epoch) = {
+            let partition = &lock(&led.local.state).partition;
+            if partition.has_compacted_records() {
+                return Err("the partition still has records that were compacted".to_owned());
+            }
+            if partition.remote.segments().len() >= SEGMENTS_MAX {
+                return Err(format!("the partition has {SEGMENTS_MAX} remote segments"));
+            }
+            // The epoch must be this node's: it names the object.
+            if partition.leader_term != led.term.0 {
+                return Ok(false);
+            }
+            let offset = partition.remote.end(partition.start);
+            (offset, partition.leader_epoch)
+        };
+        let Some(object) = self.read_segment(led, offset).await? else {
+            return Ok(false);
+        };
+        let attempts = &led.local.remote_attempts;
+        let segment = describe(&object, epoch, attempts.load(Ordering::Relaxed));
+        let name = self.store.name(led.group, segment.id);
+        let written = self.write(&name, object.content).await;
+        written.map_err(|error| format!("cannot upload {name}: {error}"))?;
+        let metrics = &self.store.metrics;
+        metrics.stream_remote_uploaded.increment(object.bytes);
+        attempts.fetch_add(1, Ordering::Relaxed);
+        let shared = &self.store.shared;
+        let added = shared.propose_to(led.group, Op::AddRemote(segment)).await;
+        added.map_err(|code| format!("{name} was uploaded, but not added: {code:?}"))?;
+        Ok(true)
+    }
+
+    /// The closed segment with `offset`, if there is one.
+    async fn read_segment(&self, led: &Led, offset: i64) -> Result<Option<Object>, String> {
+        let (local, block_bytes) = (Arc::clone(&led.local), self.block_bytes);
+        let job = move || {
+            // Appends do not wait while the segment is read.
+            let closed = lock(&local.log).as_ref().map(|log| log.open_closed(offset));
+            let closed = closed.transpose()?.flatten();
+            let object = closed.map(|closed| closed.into_object(offset, block_bytes));
+            object.transpose()
+        };
+        let (read, shared) = (self.thread.run(job).await, &self.store.shared);
+        match read.unwrap_or(Ok(None)) {
+            Ok(object) => Ok(object),
+            // The replica may have been opened again, which cuts its files.
+            Err(_) if shared.leads(led.group) != Some(led.term) => Ok(None),
+            Err(error) => {
+                if let stream_log::Error::Damaged { .. } = error {
+                    let metrics = &self.store.metrics;
+                    shared.report_damage(led.group, &error, metrics).await;
+                }
+                Err(error.to_string())
+            }
+        }
+    }
+
+    /// Writes an object, and compares all its bytes.
+    async fn write(&self, name: &str, content: Bytes) -> Result<(), Error> {
+        self.store.put(name, content.clone()).await?;
+        let mut position = 0;
+        for piece in content.chunks(VERIFIED_BYTES) {
+            let range = position..position + piece.len() as u64;
+            position = range.end;
+            if self.store.read(name, range).await? != piece {
+                self.store.metrics.stream_remote_damage.increment(1);
+                return Err(Error::Failed("the storage returns other bytes".to_owned()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the replicas remove the records that are remote, and older than the local retention.
+    async fn advance_local_start(&self, led: &Led, settings: &Settings) {
+        let retention = Retention {
+            age_ms: settings.local_retention_ms,
+            bytes: settings.local_retention_bytes,
+        };
+        let (local, shared) = (Arc::clone(&led.local), &self.store.shared);
+        let now_ms = shared.wall_ms();
+        let job = move || {
+            let from = lock(&local.log).as_ref()?.retained_from(retention, now_ms);
+            let partition = &lock(&local.state).partition;
+            let offset = from.min(partition.remote.end(partition.start));
+            (offset > partition.local_start()).then_some(offset)
+        };
+        let Ok(Some(offset)) = self.thread.run(job).await else {
+            return;
+        };
+        let op = Op::AdvanceLocalStart(AdvanceStart { offset });
+        if let Err(code) = shared.propose_to(led.group, op).await {
+            tracing::debug!(group = %led.group, ?code, "local records remain for now");
+        }
+    }
+}
+
+pub(super) fn describe(object: &Object, leader_epoch: i32, attempt: u32) -> RemoteSegment {
+    RemoteSegment {
+        id: ObjectId {
+            base: object.offsets.start,
+            next: object.offsets.end,
+            leader_epoch,
+            attempt,
+        },
+        bytes: object.bytes,
+        max_time: object.max_time,
+        index_bytes: object.content.len() as u64 - object.bytes,
+        index_checksum: object.index_checksum,
+    }
+}

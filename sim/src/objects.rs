@@ -1,0 +1,137 @@
+//! The remote storage of topics: an object store in memory, shared by the managers of a run.
+//!
+//! Each call takes a random time. Some fail, before or after they have had their effect, and some
+//! reads return a wrong bit. In half of the runs, all calls fail for a few seconds.
+
+use crate::trace::Recorder;
+use bytes::Bytes;
+use madsim::time;
+use rand::Rng;
+use rand_chacha::ChaCha8Rng;
+use rt::Rngs;
+use rt::objects::{Error, ObjectStore, Objects, Pending};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// Share of the calls that fail before their effect, and after it; also of the wrong reads.
+const FAILURES: f64 = 0.02;
+/// Share of the calls that take longer than a consumer's request waits.
+const SLOW: f64 = 0.02;
+
+#[derive(Clone)]
+pub struct SimObjects(Arc<Mutex<Content>>);
+
+struct Content {
+    objects: BTreeMap<String, Bytes>,
+    rng: ChaCha8Rng,
+    /// When all calls fail, on the clock of the run.
+    outage: Range<Duration>,
+}
+
+impl SimObjects {
+    pub fn new(rngs: &Rngs) -> Self {
+        let mut rng = rngs.stream("world.objects");
+        let begin = Duration::from_secs(rng.random_range(5..25));
+        let length = Duration::from_secs(rng.random_range(0..2) * rng.random_range(1..8));
+        SimObjects(Arc::new(Mutex::new(Content {
+            objects: BTreeMap::new(),
+            rng,
+            outage: begin..begin + length,
+        })))
+    }
+
+    /// The store as a manager uses it.
+    pub fn open(&self, recorder: &Recorder) -> Objects {
+        Arc::new(Connection {
+            store: self.clone(),
+            recorder: recorder.clone(),
+        })
+    }
+
+    fn content(&self) -> MutexGuard<'_, Content> {
+        self.0.lock().expect("no panic under this lock")
+    }
+}
+
+struct Connection {
+    store: SimObjects,
+    recorder: Recorder,
+}
+
+impl Connection {
+    fn call<T: Send + 'static>(
+        &self,
+        effect: impl FnOnce(&mut Content, &Recorder) -> Result<T, Error> + Send + 'static,
+    ) -> Pending<T> {
+        let (store, recorder) = (self.store.clone(), self.recorder.clone());
+        let [request, answer] = [(); 2].map(|()| {
+            let Content { rng, outage, .. } = &mut *store.content();
+            let longest_ms = if rng.random_bool(SLOW) { 2_500 } else { 30 };
+            let delay = Duration::from_millis(rng.random_range(1..longest_ms));
+            let fails = rng.random_bool(FAILURES) || outage.contains(&recorder.now());
+            async move {
+                time::sleep(delay).await;
+                match fails {
+                    true => Err(Error::Failed("the connection was reset".to_owned())),
+                    false => Ok(()),
+                }
+            }
+        });
+        Box::pin(async move {
+            request.await?;
+            let result = effect(&mut store.content(), &recorder);
+            answer.await.and(result)
+        })
+    }
+}
+
+impl ObjectStore for Connection {
+    fn put(&self, name: &str, bytes: Bytes) -> Pending<()> {
+        let name = name.to_owned();
+        self.call(move |content, _| {
+            content.objects.insert(name, bytes);
+            Ok(())
+        })
+    }
+
+    fn read(&self, name: &str, range: Range<u64>) -> Pending<Bytes> {
+        let name = name.to_owned();
+        self.call(move |content, recorder| {
+            let object = content.objects.get(&name).ok_or(Error::NotFound)?;
+            let within = |position: u64| object.len().min(position as usize);
+            let mut bytes = object[within(range.start)..within(range.end)].to_vec();
+            // An object of a run is so small that its upload is verified with one read.
+            if bytes.len() < object.len() {
+                recorder.sometimes("records were read from remote storage");
+            }
+            if !bytes.is_empty() && content.rng.random_bool(FAILURES) {
+                let at = content.rng.random_range(0..bytes.len());
+                bytes[at] ^= 1;
+                recorder.sometimes("remote storage returned a wrong bit");
+            }
+            Ok(bytes.into())
+        })
+    }
+
+    fn list(&self, dir: &str) -> Pending<Vec<String>> {
+        let dir = format!("{dir}/");
+        self.call(move |content, _| {
+            let names = content.objects.keys();
+            let names = names.filter_map(|name| name.strip_prefix(&dir)?.split('/').next());
+            let names: BTreeSet<String> = names.map(str::to_owned).collect();
+            Ok(names.into_iter().collect())
+        })
+    }
+
+    fn delete(&self, name: &str) -> Pending<()> {
+        let name = name.to_owned();
+        self.call(move |content, recorder| {
+            if content.objects.remove(&name).is_some() {
+                recorder.sometimes("an unused object was deleted from remote storage");
+            }
+            Ok(())
+        })
+    }
+}
