@@ -218,6 +218,12 @@ impl Reconciler {
         self.coordinator.set_term(coordinates);
         has_reported |= self.report_lost_leaders(streams, status).await?;
         let pause = self.return_leaderships(streams, status).await;
+        // Last, because it fails while the control group has no leader.
+        if let Some(broker) = known.filter(|broker| !broker.removing.is_empty()) {
+            let groups = broker.removing.iter().map(|one| one.group).collect();
+            let command = Command::ReplicasRemoved { node: me, groups };
+            self.shared.handle.command(&command, None).await?;
+        }
         let is_busy = has_reported || self.is_beginning || is_moving;
         if are_connected && !is_busy && self.closed.is_empty() && self.returns.is_empty() {
             self.settled.streams = Some(streams.clone());
