@@ -12,9 +12,9 @@
 //!
 //! Reading order: `command`, the entries of a group; `local`, a partition on this node; `machine`
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
-//! `scrub` and `space`, the disk; `coordinator`, consumer groups; `broker`, the implementation of
-//! the trait, with `topics` and `key_check`; `transactions` with `markers`; `backup` and
-//! [`restore`].
+//! `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator`, consumer groups;
+//! `broker`, the implementation of the trait, with `reads`, `topics` and `key_check`;
+//! `transactions` with `markers`; `backup` and [`restore`].
 //!
 //! # Safety
 //!
@@ -35,7 +35,9 @@ mod local;
 mod machine;
 mod markers;
 mod moves;
+mod reads;
 mod reconcile;
+mod remote;
 pub mod restore;
 mod retention;
 mod scrub;
