@@ -38,6 +38,8 @@ pub struct RestoredPartition {
     pub start: i64,
     pub end: i64,
     pub contents: Contents,
+    /// Whether it needs the objects that the old cluster has in remote storage.
+    pub has_remote_segments: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -223,6 +225,7 @@ impl Restorer {
             start: partition.start,
             end: partition.end,
             contents,
+            has_remote_segments: !partition.remote.segments().is_empty(),
         };
         let voters: Vec<u64> = new.founders.iter().map(|node| node.0).collect();
         let saved = Saved {
@@ -265,18 +268,19 @@ fn append(
     Ok(log.as_mut().map_or(Ok(()), StreamLog::sync)?)
 }
 
-/// `log`, or an empty one in `dir`. It must have the offsets of `state`.
+/// `log`, or an empty one in `dir`. It must have the local offsets of `state`.
 fn take_records(
     log: Option<StreamLog>,
     (dir, options): (&Path, stream_log::Options),
     state: &stream::partition::Partition,
 ) -> Result<StreamLog, Failure> {
+    let start = state.local_start();
     let mut log = match log {
         Some(log) => log,
-        None => StreamLog::open(dir, options, state.start..state.start)?,
+        None => StreamLog::open(dir, options, start..start)?,
     };
-    log.advance_start(state.start)?;
-    match (log.start(), log.end()) == (state.start, state.end) {
+    log.advance_start(start)?;
+    match (log.start(), log.end()) == (start, state.end) {
         true => Ok(log),
         false => Err("records are missing".into()),
     }

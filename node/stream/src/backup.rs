@@ -89,6 +89,7 @@ impl Checkpoint {
     /// the offsets of their markers, which the caller must append.
     pub fn restart(&self, epoch: i32, committed: &[Serial]) -> (Partition, Vec<(i64, End)>) {
         let mut partition = portable(&self.partition);
+        partition.remote = self.partition.remote.clone();
         partition.restored_end = partition.end;
         // Consumers that have read more learn from this epoch where the partition differs.
         partition.lead(&Lead {

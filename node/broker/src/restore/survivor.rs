@@ -61,13 +61,15 @@ pub(super) fn copy(
     }
     let log = lock(&local.log).take();
     let state = lock(&local.state);
-    let checkpoint = Checkpoint::new(
+    let mut checkpoint = Checkpoint::new(
         group.0,
         &state.partition,
         &state.progress,
         state.offsets.save(),
         &state.transactions,
     );
+    // Unlike a backup, a replica lacks the records that are only in remote storage.
+    checkpoint.partition.remote = state.partition.remote.clone();
     Ok((checkpoint, log))
 }
 
@@ -96,7 +98,7 @@ fn copy_saved<'a>(
     });
     let entries = entries_after(replica, saved.index, saved.term);
     let entries = entries.ok_or("its log does not continue its saved state")?;
-    let (mut next, end, mut log) = (saved.partition.start, saved.partition.end, None);
+    let (mut next, end, mut log) = (saved.partition.local_start(), saved.partition.end, None);
     if next < end {
         // As the next start of its manager would open it.
         let mut source = StreamLog::open(&from, options, next..end)?;
@@ -141,14 +143,48 @@ mod tests {
 
     fn entry(index: u64) -> Entry {
         let batch = encode(&[Record::default()], ProducerStamp::NONE).into();
-        let op = Some(partition::Op::Append(Append { batch }));
-        let command = partition::Command { time_ms: 5, op };
+        entry_with(index, partition::Op::Append(Append { batch }))
+    }
+
+    fn entry_with(index: u64, op: partition::Op) -> Entry {
+        let (time_ms, op) = (5, Some(op));
+        let command = partition::Command { time_ms, op };
         Entry {
             index,
             term: 1,
             data: Op::Partition(command).into_command().into(),
             ..Entry::default()
         }
+    }
+
+    #[test]
+    fn a_recovered_partition_keeps_its_remote_segments() {
+        let [from, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let mut segment = stream::remote::RemoteSegment::default();
+        segment.id.next = 3;
+        let advance = partition::AdvanceStart { offset: 3 };
+        let saved = (2..=5).map(entry).chain([
+            entry_with(6, partition::Op::AddRemote(segment)),
+            entry_with(7, partition::Op::AdvanceLocalStart(advance)),
+        ]);
+        let saved = saved.map(|entry| Committed { entry, conf: None });
+        let (mut machine, _) = open(from.path());
+        machine.apply(saved.collect()).unwrap();
+        machine.answer(()).unwrap();
+        let replica = SurvivingReplica {
+            member: NodeId(1),
+            dir: from.path().to_owned(),
+            snapshots: from.path().join("snapshots"),
+            last: (Term(1), Index(8)),
+            entries: vec![entry(8)],
+        };
+        let segment_bytes = 1_000;
+        let copied = copy(&replica, (GroupId(5), to.path()), Options { segment_bytes });
+        let (checkpoint, log) = copied.map_err(|failure| failure.to_string()).unwrap();
+        assert_eq!(log.map(|log| (log.start(), log.end())), Some((3, 5)));
+        let (partition, _) = checkpoint.restart(9, &[]);
+        assert_eq!((partition.start, partition.local_start()), (0, 3));
+        assert_eq!(partition.remote.segments(), [segment]);
     }
 
     #[test]

@@ -177,6 +177,7 @@ pub(crate) async fn recover(
     json["created"] = to_json(&created, &partitions);
     json["unusable_replicas"] = json!(unusable);
     text += &summary(&created, &partitions);
+    text += &restore_topics::remote_storage(&partitions, &created);
     for why in unusable {
         text += &format!("not usable: {why}\n");
     }

@@ -5,6 +5,7 @@ use backup::topics::StoredTopics;
 use broker::restore::{Contents, RestoredPartition, Restorer};
 use cli::Error;
 use fleet::streams::OFFSETS;
+use replica::restore::Created;
 use rt::IoThread;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,6 +69,19 @@ pub(crate) fn losses(partitions: &[RestoredPartition], missing: &str) -> String 
     text
 }
 
+/// What the operator must do for recovered partitions that have records in remote storage.
+pub(crate) fn remote_storage(partitions: &[RestoredPartition], created: &Created) -> String {
+    let remote = partitions.iter().filter(|one| one.has_remote_segments);
+    let topics = names(&remote.cloned().collect::<Vec<_>>()).join(", ");
+    let (old, new) = (&created.from.cluster, created.cluster);
+    match topics.is_empty() {
+        true => String::new(),
+        false => format!(
+            "WARNING: these topics have records in remote storage: {topics}.\n  Copy the directory {old}/ there to {new}/. Until then, consumers cannot read them.\n"
+        ),
+    }
+}
+
 pub(crate) fn to_json(partitions: &[RestoredPartition]) -> Value {
     let partitions = partitions.iter().map(|one| {
         let contents = match one.contents {
@@ -78,6 +92,7 @@ pub(crate) fn to_json(partitions: &[RestoredPartition]) -> Value {
         json!({
             "topic": one.topic, "partition": one.number, "contents": contents,
             "start_offset": one.start, "end_offset": one.end,
+            "has_remote_segments": one.has_remote_segments,
         })
     });
     partitions.collect()
