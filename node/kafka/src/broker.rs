@@ -185,8 +185,8 @@ pub trait Broker: Send + Sync {
         batch: Bytes,
     ) -> BoxFuture<'static, Result<Produced, ErrorCode>>;
     /// Whole batches from the one that contains `offset`: at least one, and more while they fit
-    /// into `bytes_max`. Nothing at the end. `ReplicaNotAvailable` means that remote storage is slow
-    /// or fails: ask again.
+    /// into `bytes_max`. Nothing at the end. `ReplicaNotAvailable` means that remote storage is
+    /// slow or fails: ask again.
     fn read<'a>(
         &'a self,
         place: &'a TopicPartition,
