@@ -360,6 +360,12 @@ impl Broker for ClusterBroker {
                 if !Arc::ptr_eq(&led.local, &self.shared.find(place)?.local) {
                     return Err(ErrorCode::NotLeaderOrFollower);
                 }
+                let checked = crate::epochs::check(&lock(&led.local.state).partition, &batches);
+                if let Err(damage) = checked {
+                    let metrics = &self.metrics;
+                    self.shared.report_damage(led.group, &damage, metrics).await;
+                    return Err(ErrorCode::KafkaStorageError);
+                }
                 if isolation == Isolation::ReadUncommitted {
                     let aborted = Vec::new();
                     break Fetched { batches, aborted };

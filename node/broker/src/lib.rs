@@ -13,7 +13,7 @@
 //! Reading order: `command`, the entries of a group; `local`, a partition on this node; `machine`
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
 //! `scrub` and `space`, the disk; `coordinator`, consumer groups; `broker`, the implementation of
-//! the trait, with `topics` and `key_check`; `transactions` with `markers`.
+//! the trait, with `topics`, `key_check` and `epochs`; `transactions` with `markers`.
 //!
 //! # Safety
 //!
@@ -27,6 +27,7 @@ mod broker;
 mod command;
 mod compaction;
 mod coordinator;
+mod epochs;
 mod files;
 mod key_check;
 mod local;

@@ -114,7 +114,7 @@ impl Shared {
     pub(crate) async fn report_damage(
         &self,
         group: GroupId,
-        error: &stream_log::Error,
+        error: &(impl std::fmt::Display + Sync),
         metrics: &Metrics,
     ) {
         let fleet = self.handle.fleet();

@@ -70,6 +70,9 @@ impl Frozen {
             next = header.next_offset();
         }
         bytes.truncate(length);
+        if let Some(state) = &self.state {
+            crate::epochs::check(&state.partition, &bytes).map_err(unreadable)?;
+        }
         Ok((bytes, next))
     }
 }

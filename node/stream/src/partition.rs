@@ -218,6 +218,18 @@ impl Partition {
             .map_or(self.leader_epoch, |at| self.epochs[at].epoch)
     }
 
+    /// False if it is known that the record at `offset` was not written in `epoch`.
+    pub fn may_have_epoch(&self, offset: i64, epoch: i32) -> bool {
+        match self.epochs.partition_point(|one| one.offset <= offset) {
+            0 => true,
+            // Later epochs may have been merged into the first one.
+            1 if self.epochs.len() == EPOCHS_MAX => {
+                (self.epochs[0].epoch..=self.epochs[1].epoch).contains(&epoch)
+            }
+            after => self.epochs[after - 1].epoch == epoch,
+        }
+    }
+
     fn append(&mut self, batch: BatchInfo, time_ms: i64) -> Outcome {
         if let Err(code) = self.transactions.check(batch) {
             return Outcome::Refused(code);
@@ -561,6 +573,11 @@ mod tests {
             append(&mut one, plain(1));
         }
         assert_eq!(one.epochs.len(), EPOCHS_MAX);
+        for epoch in 1..2 * EPOCHS_MAX as i32 {
+            let offset = 2 * PRODUCERS_MAX as i64 + i64::from(epoch) - 1;
+            assert!(one.may_have_epoch(offset, epoch), "{epoch}");
+            assert!(!one.may_have_epoch(offset, epoch + 1_024), "{epoch}");
+        }
     }
 
     #[test]
