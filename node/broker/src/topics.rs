@@ -183,14 +183,15 @@ pub(crate) fn info(
         // A new replica does not vote before it has caught up.
         let is_current = |node: &NodeId| one.voters.contains(node) && !one.behind.contains(node);
         let is_in_sync = |node: &&NodeId| live.contains(node) && is_current(node);
-        let in_sync = one.replicas.iter().filter(is_in_sync);
+        let replicas = one.current_replicas(|node| live.contains(node));
+        let in_sync = replicas.iter().filter(is_in_sync);
         let is_ready = one.leader != me || shared.led(*group).is_ok();
         let votes = one.voters.iter().filter(|node| live.contains(node)).count();
         let has_majority = votes * 2 > one.voters.len();
         PartitionInfo {
             leader: leader_of(one).filter(|_| is_ready && has_majority),
             leader_epoch: one.epoch,
-            replicas: one.replicas.iter().copied().map(broker_id).collect(),
+            replicas: replicas.iter().copied().map(broker_id).collect(),
             in_sync: in_sync.copied().map(broker_id).collect(),
             wanted: streams.wanted_replicas(one) as usize,
         }

@@ -111,6 +111,18 @@ impl Partition {
         self.replicas.contains(&node) || self.may_vote(node)
     }
 
+    /// The replicas as clients and operators see them. While one moves, its source stands for its
+    /// target until that votes, if the source `is_live`: no copy is missing meanwhile.
+    pub fn current_replicas(&self, is_live: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
+        let sources = self.voters.iter();
+        let mut sources = sources.filter(|node| !self.replicas.contains(node) && is_live(node));
+        let current = |node| match self.voters.contains(node) {
+            true => *node,
+            false => *sources.next().unwrap_or(node),
+        };
+        self.replicas.iter().map(current).collect()
+    }
+
     fn may_vote(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.cancelled.contains(&node)
     }
@@ -470,6 +482,22 @@ mod tests {
             assert!(!partition.replicas.contains(&NodeId(2)), "{partition:?}");
             assert_eq!(partition.replicas.len(), 3, "{partition:?}");
         }
+    }
+
+    #[test]
+    fn the_source_of_a_move_counts_as_a_replica_until_its_target_votes() {
+        let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+        let current = |voters: &[u64], dead: u64| {
+            let partition = crate::streams::Partition {
+                replicas: nodes(&[4, 1, 2]),
+                voters: nodes(voters),
+                ..Default::default()
+            };
+            partition.current_replicas(|node| node.0 != dead)
+        };
+        assert_eq!(current(&[1, 2, 3], 0), nodes(&[3, 1, 2]));
+        assert_eq!(current(&[1, 2, 3], 3), nodes(&[4, 1, 2]));
+        assert_eq!(current(&[1, 2, 3, 4], 0), nodes(&[4, 1, 2]));
     }
 
     #[test]
