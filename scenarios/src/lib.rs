@@ -12,12 +12,14 @@ mod live;
 mod registry;
 mod sites;
 mod step;
+mod streams;
 
 pub use error::Error;
 pub use live::{LiveMeasure, LiveRecord, LiveRun};
 pub use registry::{all, find, with_handbook_page};
 pub use sites::{Incident, Sites};
 pub use step::{Action, Crash, CutDirection, CutShape, Step, Target, TokenKind, Trigger};
+pub use streams::{Replica, Streams, Topic};
 
 use defaults::{client_timeout, half, is_none, is_nothing, is_one, is_yes, one, yes, zero};
 use serde::{Deserialize, Serialize};
@@ -112,6 +114,9 @@ pub struct Scenario {
     /// What the clients do during the run.
     #[serde(default)]
     pub workload: Workload,
+    /// Further topics and Kafka clients.
+    #[serde(default, skip_serializing_if = "Streams::is_empty")]
+    pub streams: Streams,
     /// If set, each seed draws its own steps, cluster and workload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub random: Option<Random>,
@@ -162,7 +167,7 @@ impl Alerts {
 
 /// Settings of a scenario without a script. Each seed draws the fault families, the time and kind
 /// of each fault, the cluster size, the membership changes and the clients. `cluster` and
-/// `workload` of the file are ignored.
+/// `workload` of the file are ignored, except for `workload.streams`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Random {
@@ -371,6 +376,16 @@ impl Scenario {
             return wrong(
                 "sites have incidents: remove step, random, workload and workers".to_owned(),
             );
+        }
+        let mut actions = self.step.iter().map(|step| &step.action);
+        let needs_streams = !self.streams.is_empty() || actions.any(Action::needs_streams);
+        if needs_streams && !self.workload.streams {
+            return wrong("topics need Kafka clients: set workload.streams".to_owned());
+        }
+        let churns = |step: &Step| matches!(step.action, Action::GroupChurn { .. });
+        let has_group = self.streams.members > 0 || self.step.iter().any(churns);
+        if has_group && self.streams.partitions == 0 {
+            return wrong("a consumer group needs a topic: set streams.partitions".to_owned());
         }
         if self.one_in == 0 {
             return wrong("one_in must be at least 1".to_owned());

@@ -3,7 +3,7 @@
 use super::Scenario;
 
 /// The files, in the order of the handbook.
-const FILES: [(&str, &str); 56] = [
+const FILES: [(&str, &str); 68] = [
     ("leader-crash", include_str!("../files/leader-crash.toml")),
     (
         "follower-crash",
@@ -128,6 +128,48 @@ const FILES: [(&str, &str); 56] = [
     (
         "streams-disk-full",
         include_str!("../files/streams-disk-full.toml"),
+    ),
+    (
+        "streams-disk-rot",
+        include_str!("../files/streams-disk-rot.toml"),
+    ),
+    (
+        "streams-deleted-partition",
+        include_str!("../files/streams-deleted-partition.toml"),
+    ),
+    (
+        "streams-deleted-segments",
+        include_str!("../files/streams-deleted-segments.toml"),
+    ),
+    (
+        "streams-copied-data",
+        include_str!("../files/streams-copied-data.toml"),
+    ),
+    (
+        "streams-broker-lost",
+        include_str!("../files/streams-broker-lost.toml"),
+    ),
+    ("streams-drain", include_str!("../files/streams-drain.toml")),
+    ("streams-moves", include_str!("../files/streams-moves.toml")),
+    (
+        "streams-retention",
+        include_str!("../files/streams-retention.toml"),
+    ),
+    (
+        "streams-rebalance",
+        include_str!("../files/streams-rebalance.toml"),
+    ),
+    (
+        "streams-slow-disk",
+        include_str!("../files/streams-slow-disk.toml"),
+    ),
+    (
+        "streams-rolling-restart",
+        include_str!("../files/streams-rolling-restart.toml"),
+    ),
+    (
+        "streams-many-partitions",
+        include_str!("../files/streams-many-partitions.toml"),
     ),
 ];
 

@@ -1,7 +1,7 @@
 //! The steps of a scenario: time, target and action.
 
-use super::Span;
 use super::error::unknown_variant;
+use super::{Replica, Span, Topic};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -203,6 +203,52 @@ pub enum Action {
         /// Time without power, seconds.
         down_s: Span,
     },
+    /// A bit of a segment flips, or one of its sectors becomes unreadable, while the manager runs.
+    /// The step ends when the replica is repaired.
+    SegmentRot {
+        /// Topics; a seed chooses one, and the step takes its first partition.
+        topic: Vec<Topic>,
+        /// Replicas; a seed chooses one.
+        replica: Vec<Replica>,
+    },
+    /// An operator deletes segments of the topic `replicated` while the manager runs. The step ends
+    /// when the replica is repaired.
+    DeleteSegments { replica: Vec<Replica> },
+    /// An operator stops a manager, deletes the directory of a partition of the topic `replicated`,
+    /// and starts it. The step ends when the replica is repaired.
+    DeletePartition { replica: Vec<Replica> },
+    /// A manager runs without the directory of the topic `single`, which has no other replica. Then
+    /// an operator puts it back.
+    HideOnlyReplica {
+        /// Duration, seconds.
+        for_s: Span,
+    },
+    /// An operator stops all managers, and starts them with the data directory of one. The others
+    /// must refuse it. Then they get their own directories back.
+    CopyDataDir {
+        /// Duration, seconds.
+        for_s: Span,
+    },
+    /// Members join the consumer group `steady` all the time, and leave it or die.
+    GroupChurn {
+        /// Duration, seconds.
+        for_s: Span,
+    },
+}
+
+impl Action {
+    /// Whether the managers must serve Kafka clients.
+    pub fn needs_streams(&self) -> bool {
+        matches!(
+            self,
+            Action::SegmentRot { .. }
+                | Action::DeleteSegments { .. }
+                | Action::DeletePartition { .. }
+                | Action::HideOnlyReplica { .. }
+                | Action::CopyDataDir { .. }
+                | Action::GroupChurn { .. }
+        )
+    }
 }
 
 impl std::fmt::Display for Action {
@@ -241,6 +287,11 @@ pub enum Target {
     All,
     /// The manager that joined last with a token; none if no manager did.
     Newest,
+    /// The leader of the first partition of the topic `replicated`, on which pauses are measured;
+    /// any manager if there is none: `the partition leader`.
+    PartitionLeader,
+    /// The coordinator of consumer groups; any manager if there is none: `the coordinator`.
+    Coordinator,
     /// The worker with this number: `worker w2`.
     Worker(u32),
     AnyWorker,
@@ -264,7 +315,7 @@ pub enum Target {
 }
 
 /// Texts for [`Target`]. Capitals stand for a number or a name.
-const TARGETS: [&str; 17] = [
+const TARGETS: [&str; 19] = [
     "leader",
     "follower",
     "any",
@@ -272,6 +323,8 @@ const TARGETS: [&str; 17] = [
     "majority",
     "all",
     "newest",
+    "the partition leader",
+    "the coordinator",
     "worker wN",
     "any worker",
     "some workers",
@@ -297,6 +350,8 @@ impl TryFrom<String> for Target {
             "majority" => Target::Majority,
             "all" => Target::All,
             "newest" => Target::Newest,
+            "the partition leader" => Target::PartitionLeader,
+            "the coordinator" => Target::Coordinator,
             "any worker" => Target::AnyWorker,
             "some workers" => Target::SomeWorkers,
             "all workers" => Target::AllWorkers,
@@ -326,6 +381,8 @@ impl From<Target> for String {
             Target::Majority => "majority".to_owned(),
             Target::All => "all".to_owned(),
             Target::Newest => "newest".to_owned(),
+            Target::PartitionLeader => "the partition leader".to_owned(),
+            Target::Coordinator => "the coordinator".to_owned(),
             Target::Worker(number) => format!("worker w{number}"),
             Target::AnyWorker => "any worker".to_owned(),
             Target::SomeWorkers => "some workers".to_owned(),

@@ -17,6 +17,7 @@ use workloads::history::{Entry, Event, EventKind, Key};
 pub use workloads::measure::MEASURES;
 use workloads::measure::{self, RunObservations};
 use workloads::nemesis::FaultLog;
+use workloads::streams::measures::MEASURES as STREAM_MEASURES;
 use workloads::verdict;
 pub use workloads::verdict::CheckInput;
 
@@ -237,6 +238,8 @@ pub fn check_expectations(
                 measure if service_measures::MEASURES.contains(&measure) => {
                     evidence.compute(measure, of, span)
                 }
+                // The observer of streams has taken those that this run has.
+                measure if STREAM_MEASURES.contains(&measure) => None,
                 measure => compute(measure, span, history, recorder),
             };
             let Some(value) = taken else {
@@ -256,6 +259,7 @@ pub fn all_measures() -> Vec<&'static str> {
     let of_nodes = MEASURES.into_iter().chain(COMMAND_MEASURES);
     let of_nodes = of_nodes
         .chain(LEADER_MEASURES)
+        .chain(STREAM_MEASURES)
         .chain(crate::sites::MEASURES);
     of_nodes.chain(service_measures::MEASURES).collect()
 }

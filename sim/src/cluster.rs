@@ -302,9 +302,7 @@ impl Cluster {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, NodeProcess>> {
-        self.nodes
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
+        locked(&self.nodes)
     }
 
     /// Writes all members into the configuration of `name` if it lists only one, as an operator
@@ -597,6 +595,11 @@ impl Cluster {
         }
     }
 
+    /// Why the process of `name` has exited by itself, if it has.
+    pub fn exit_reason(&self, name: &str) -> Option<String> {
+        get_shared(&self.lock().get(name)?.exited).map(|ended| ended.reason)
+    }
+
     /// Number of starts of `name`.
     pub fn start_count(&self, name: &str) -> u64 {
         self.lock().get(name).map_or(0, |slot| slot.start_count)
@@ -688,16 +691,11 @@ fn locked<T>(place: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// A copy of a shared value.
 pub(crate) fn get_shared<T: Clone>(place: &Mutex<Option<T>>) -> Option<T> {
-    place
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
-        .clone()
+    locked(place).clone()
 }
 
 pub(crate) fn set_shared<T>(place: &Mutex<Option<T>>, value: Option<T>) {
-    *place
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner) = value;
+    *locked(place) = value;
 }
 
 #[expect(

@@ -6,12 +6,13 @@ mod disks;
 use crate::cluster::Cluster;
 use crate::join;
 use crate::plan::{PlannedStep, seconds};
+use crate::streams::StreamObserver;
 use crate::timeline::FaultKind;
 use crate::trace::Level;
-use rand::Rng;
 use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use scenarios::{Action, Crash, CutDirection, CutShape, Target, Trigger};
+use scenarios::{Action, Crash, CutDirection, CutShape, Target, Topic, Trigger};
 use simdisk::{CrashMode, Fault, OpKind, Rule, Stall, disk};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -43,6 +44,8 @@ pub struct Faults {
     commands: Arc<Mutex<Vec<CommandRun>>>,
     /// Random choices inside steps.
     rng: Arc<Mutex<ChaCha8Rng>>,
+    /// None unless the managers serve Kafka clients.
+    streams: Option<StreamObserver>,
 }
 
 impl Host for Faults {
@@ -81,6 +84,14 @@ impl Host for Faults {
         };
         let text = format!("— {text}");
         self.cluster.recorder.log("storm", Level::Story, text);
+        let is_fault = matches!(
+            planned.step.action,
+            Action::Crash { .. } | Action::Partition { .. } | Action::Pause { .. }
+        );
+        if is_fault && self.streams.as_ref().is_some_and(StreamObserver::is_moving) {
+            let probe = "a fault began while replicas moved";
+            self.cluster.recorder.sometimes(probe);
+        }
     }
 
     async fn execute(&self, planned: &PlannedStep) {
@@ -95,13 +106,14 @@ impl Host for Faults {
 }
 
 impl Faults {
-    pub fn new(cluster: Cluster, start: Duration) -> Self {
+    pub fn new(cluster: Cluster, start: Duration, streams: Option<StreamObserver>) -> Self {
         let rng = cluster.world.rngs().stream("storm");
         Faults {
             cluster,
             start,
             commands: Arc::default(),
             rng: Arc::new(Mutex::new(rng)),
+            streams,
         }
     }
 
@@ -244,7 +256,46 @@ impl Faults {
             }
             Action::Transfer => self.run_command("cluster transfer", None).await,
             Action::Command { line, exit } => self.run_command(line, *exit).await,
+            Action::SegmentRot { topic, replica } => {
+                let (topic, replica) = (*planned.pick(topic, 0), *planned.pick(replica, 1));
+                self.streams()
+                    .rot_segment(topic, replica, self.fork_rng())
+                    .await;
+            }
+            Action::DeleteSegments { replica } => {
+                let replica = *planned.pick(replica, 0);
+                self.streams()
+                    .delete_segments(replica, self.fork_rng())
+                    .await;
+            }
+            Action::DeletePartition { replica } => {
+                let replica = *planned.pick(replica, 0);
+                self.streams()
+                    .delete_partition(replica, self.fork_rng())
+                    .await;
+            }
+            Action::HideOnlyReplica { for_s } => {
+                let span = span(for_s, 0);
+                self.streams()
+                    .hide_only_replica(span, self.fork_rng())
+                    .await;
+            }
+            Action::CopyDataDir { for_s } => self.streams().copy_data_dir(span(for_s, 0)).await,
+            Action::GroupChurn { for_s } => {
+                let span = span(for_s, 0);
+                self.streams().churn_members(span, self.fork_rng()).await;
+            }
         }
+    }
+
+    fn streams(&self) -> &StreamObserver {
+        let streams = self.streams.as_ref();
+        streams.expect("scenario and plan have streams if a step needs them")
+    }
+
+    /// Random numbers for a step that draws them while it waits.
+    fn fork_rng(&self) -> ChaCha8Rng {
+        self.with_rng(ChaCha8Rng::from_rng)
     }
 
     fn log(&self, name: &str, what: String) {
@@ -273,7 +324,10 @@ impl Faults {
         removed_managers.retain(|name| cluster.joined.was_removed(name));
         let runs = cluster.process_log.runs().into_iter();
         let running = runs.filter(|run| run.ended.is_none());
+        let leader_of = |topic| self.streams.as_ref()?.leader_of(topic);
         Nodes {
+            partition_leader: leader_of(Topic::Replicated.name()),
+            coordinator: leader_of(fleet::streams::OFFSETS),
             running_managers: cluster.running_managers(),
             removed_managers,
             leader: cluster.leader(),

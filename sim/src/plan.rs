@@ -148,6 +148,10 @@ impl Plan {
                 self.steps.iter().all(sound),
                 "each step needs four shares, from 0 to below 1",
             ),
+            (
+                self.streams || !self.steps.iter().any(|it| it.step.action.needs_streams()),
+                "a step needs streams",
+            ),
         ];
         match rules.iter().find(|(holds, _)| !holds) {
             Some((_, rule)) => Err((*rule).to_owned()),

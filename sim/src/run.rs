@@ -94,7 +94,8 @@ pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) 
 /// and must stay stable.
 fn extra_time(plan: &Plan) -> Duration {
     if plan.workers == 0 {
-        return plan.duration;
+        // Each partition is checked by itself.
+        return plan.duration + Duration::from_secs(2) * plan.scenario.streams.partitions;
     }
     plan.duration + 3 * workers::SERVICES_CONVERGE_MAX + workers::STABLE_TIME
 }
@@ -272,11 +273,13 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         let managers = client_endpoint_names(cluster);
         StreamClients::start(cluster, &managers, &done)
     });
+    let observer = streams.as_mut().map(|streams| streams.observe(&done));
     let upgrade = plan.two_versions.then(|| {
         let raise = levels::raise_repeatedly(cluster.clone(), Arc::clone(&done));
         madsim::task::spawn(raise)
     });
-    let nemesis = Nemesis::new(Faults::new(cluster.clone(), start), plan.nodes);
+    let faults = Faults::new(cluster.clone(), start, observer.clone());
+    let nemesis = Nemesis::new(faults, plan.nodes);
     nemesis.run(&plan.steps, start, plan.duration).await;
     nemesis.host.heal();
     let calm = recorder.now();
@@ -326,6 +329,9 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
             checks::converge(cluster).await;
         }
     }
+    if let Some(observer) = &observer {
+        observer.finish(calm).await;
+    }
     if let Some(streams) = streams.as_mut().filter(|_| converged.is_some()) {
         streams.check(report).await;
         checks::converge(cluster).await;
@@ -364,6 +370,9 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         }
     }
     let happened = nemesis.fault_log();
+    if let Some(observer) = &observer {
+        observer.measure(&happened, (start, calm), report);
+    }
     report.commands = nemesis.host.commands();
     let workers = workers::evidence(cluster, (start, calm));
     if plan.workers > 0 {

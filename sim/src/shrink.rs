@@ -197,6 +197,7 @@ fn length_of(action: &mut Action) -> Option<&mut Span> {
         | Action::DiskFalseSyncs { for_s, .. }
         | Action::ClockFreeze { for_s, .. }
         | Action::ConnectionTableFull { for_s, .. }
+        | Action::GroupChurn { for_s }
         | Action::ExecutorFails { for_s, .. } => Some(for_s),
         _ => None,
     }

@@ -6,6 +6,15 @@
 //!
 //! A partition is not judged if most of its replicas were lost with their managers, before others
 //! had copies.
+//!
+//! Scenarios about streams add clients (`further`), faults of files (`files`) and measures
+//! (`observer`).
+
+mod files;
+mod further;
+mod observer;
+
+pub use observer::StreamObserver;
 
 use crate::cluster::Cluster;
 use crate::operator::NoJournal;
@@ -420,7 +429,7 @@ fn describe_difference(names: &[&String], copies: &[BTreeMap<i64, Vec<u8>>]) -> 
 /// ones do not count: they depend on where the segments of a replica begin.
 fn batches_on_disk(name: &str, group: GroupId, start: i64) -> BTreeMap<i64, Vec<u8>> {
     let disk = simdisk::disk(name);
-    let dir = format!("/groups/{group}/partition/");
+    let dir = format!("/groups/{}/partition/", group.0);
     let mut batches = BTreeMap::new();
     for (path, _) in disk.list_files() {
         if !path.contains(&dir) || !path.ends_with(".log") {

@@ -46,7 +46,10 @@ pub fn draw(scenario: &Scenario, rng: &mut ChaCha8Rng) -> Option<Scenario> {
                 .then(|| Span::one(rng.random_range(1_000..6_000).into())),
             ..Cluster::default()
         },
-        workload: workload(load, rng),
+        workload: Workload {
+            streams: scenario.workload.streams,
+            ..workload(load, rng)
+        },
         step,
         ..scenario.clone()
     })

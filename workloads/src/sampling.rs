@@ -129,6 +129,10 @@ impl PlannedStep {
                 | Action::BitRot { .. }
                 | Action::RemoveManager { .. }
                 | Action::DiskFalseSyncs { .. }
+                | Action::SegmentRot { .. }
+                | Action::DeleteSegments { .. }
+                | Action::DeletePartition { .. }
+                | Action::HideOnlyReplica { .. }
         )
     }
 

@@ -19,6 +19,9 @@ pub struct Nodes {
     pub leader: Option<String>,
     /// The manager that joined last with a token.
     pub newest_manager: Option<String>,
+    /// See [`Target::PartitionLeader`] and [`Target::Coordinator`].
+    pub partition_leader: Option<String>,
+    pub coordinator: Option<String>,
     pub workers: Vec<String>,
     /// Service and worker of each running task.
     pub tasks: Vec<(String, String)>,
@@ -29,6 +32,14 @@ impl Nodes {
     pub fn resolve(&self, target: &Target, rng: &mut ChaCha8Rng) -> Vec<String> {
         match target {
             Target::Leader => vec![self.leader.clone().unwrap_or_else(|| self.any(rng))],
+            Target::PartitionLeader => {
+                vec![
+                    self.partition_leader
+                        .clone()
+                        .unwrap_or_else(|| self.any(rng)),
+                ]
+            }
+            Target::Coordinator => vec![self.coordinator.clone().unwrap_or_else(|| self.any(rng))],
             Target::Any => vec![self.any(rng)],
             Target::Follower => {
                 let mut others = self.candidates().to_vec();

@@ -361,6 +361,12 @@ fn unsupported_reason(planned: &PlannedStep) -> Option<&'static str> {
             return Some("all processes share this machine's clock");
         }
         Action::AddManager { .. } | Action::RemoveManager { .. } => return Some(MACHINES),
+        Action::SegmentRot { .. }
+        | Action::DeleteSegments { .. }
+        | Action::DeletePartition { .. }
+        | Action::HideOnlyReplica { .. }
+        | Action::CopyDataDir { .. }
+        | Action::GroupChurn { .. } => return Some("live runs have no Kafka clients"),
         Action::ExecutorFails { .. } => {
             return Some("the operating system cannot be made to refuse a process");
         }

@@ -9,6 +9,7 @@ use crate::runner::Job;
 use crate::schedule::seeds_for;
 use anyhow::{Result, ensure};
 use clap::Args;
+use scenarios::Scenario;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -21,6 +22,14 @@ pub struct HandbookArgs {
     /// Folder of the handbook
     #[arg(long, default_value = "docs/handbook")]
     out: PathBuf,
+    /// Only the pages of these scenarios, as a preview in another folder
+    #[arg(
+        long = "scenario",
+        value_name = "NAME",
+        requires = "out",
+        conflicts_with = "check"
+    )]
+    scenarios: Vec<String>,
     /// Write nothing; list the files that differ from what the runs give, exit code 1 if there are
     /// any
     #[arg(long)]
@@ -34,9 +43,12 @@ pub struct HandbookArgs {
 pub fn handbook(args: &HandbookArgs, at_once: usize) -> Result<bool> {
     ensure!(args.seeds > 0, "--seeds must be at least 1");
     let at_once = if args.jobs > 0 { args.jobs } else { at_once };
-    let mut runs = run_all_seeds(args.seeds, at_once);
+    let mut all = crate::cli::scenarios_named(&args.scenarios)?;
+    all.retain(|one| one.handbook);
+    ensure!(!all.is_empty(), "these scenarios have no pages");
+    let mut runs = run_all_seeds(&all, args.seeds, at_once);
     let (mut models, mut wrong) = (Vec::new(), Vec::new());
-    for scenario in scenarios::with_handbook_page() {
+    for scenario in all {
         match summarise(&scenario, runs.remove(&scenario.name).unwrap_or_default()) {
             Ok(mut model) => {
                 model.live = live::read(&args.out, &scenario)?;
@@ -60,13 +72,12 @@ pub fn handbook(args: &HandbookArgs, at_once: usize) -> Result<bool> {
 }
 
 /// Runs all seeds of all scenarios, and records their events.
-fn run_all_seeds(seeds: u64, at_once: usize) -> BTreeMap<String, Vec<Report>> {
-    let all = scenarios::with_handbook_page();
+fn run_all_seeds(all: &[Scenario], seeds: u64, at_once: usize) -> BTreeMap<String, Vec<Report>> {
     let mut jobs = Vec::new();
-    for scenario in &all {
+    for scenario in all {
         let keep = Some(run_cache::LEVEL);
         jobs.extend(
-            (1..=seeds_for(scenario, &all, seeds)).map(|seed| Job::new(scenario, seed, keep)),
+            (1..=seeds_for(scenario, all, seeds)).map(|seed| Job::new(scenario, seed, keep)),
         );
     }
     // Long runs first, so that no core waits for them at the end.

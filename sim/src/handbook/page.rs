@@ -21,6 +21,15 @@ const CHECKS: [&str; 10] = [
     "After the faults had ended, all nodes followed one leader and had the same state.",
 ];
 
+/// Further checks of every run of a scenario about streams.
+const STREAM_CHECKS: [&str; 5] = [
+    "Every acknowledged record was at its offset, once, unless retention or compaction had removed it, or most of its replicas were lost for good.",
+    "Consumers read only records that producers had written and that stayed, without gaps.",
+    "Committed offsets of consumer groups never went back, and no group skipped a record.",
+    "Transactions were complete or invisible.",
+    "After the faults had ended, each partition accepted records, and its replicas had equal segments.",
+];
+
 pub fn write(model: &PageData) -> String {
     let scenario = &model.scenario;
     let run = model.shown_run();
@@ -35,10 +44,10 @@ pub fn write(model: &PageData) -> String {
     page.section("Measurements", &measured(model));
     page.section("Live runs", &live::section(model.live.as_ref()));
     page.section("Commands and their output", &commands(run));
-    page.section(
-        "Checked in every run",
-        &CHECKS.map(|fact| format!("- {fact}")).join("\n"),
-    );
+    let of_streams = STREAM_CHECKS.iter().filter(|_| scenario.workload.streams);
+    let checks = CHECKS.iter().chain(of_streams);
+    let checks: Vec<String> = checks.map(|fact| format!("- {fact}")).collect();
+    page.section("Checked in every run", &checks.join("\n"));
     page.section("Prevention", &scenario.prevention);
     page.section("Evidence", &evidence(model, run));
     page.section("Requirements", &covers(&scenario.covers));

@@ -110,10 +110,16 @@ pub enum Checker {
     GroupOffsets,
     /// Each answer to a Kafka client is right by itself.
     BrokerAnswers,
+    /// After the faults, each partition can be written and read.
+    Partitions,
+    /// The replicas of a partition have equal segments.
+    Copies,
+    /// A consumer group settles in time.
+    GroupSettles,
 }
 
 /// The words by which failures of each checker are recognised.
-const PATTERNS: [(Checker, &str); 63] = [
+const PATTERNS: [(Checker, &str); 66] = [
     (Checker::OneLeader, "two leaders in term"),
     (Checker::OnePrimary, "two_primaries: "),
     (Checker::SiteLoss, "site_loss_hidden: "),
@@ -177,6 +183,9 @@ const PATTERNS: [(Checker, &str); 63] = [
     (Checker::Retention, "retention_too_much: "),
     (Checker::GroupOffsets, "group_offsets_wrong: "),
     (Checker::BrokerAnswers, "wrong_answers: "),
+    (Checker::Partitions, "partition_unavailable: "),
+    (Checker::Copies, "copies_differ: "),
+    (Checker::GroupSettles, "S-F1 (From the end of the storm"),
 ];
 
 impl Checker {
@@ -248,6 +257,9 @@ impl Checker {
             Checker::Retention => "retention",
             Checker::GroupOffsets => "offsets of consumer groups",
             Checker::BrokerAnswers => "answers of brokers",
+            Checker::Partitions => "available partitions",
+            Checker::Copies => "equal copies",
+            Checker::GroupSettles => "groups settle",
         }
     }
 }

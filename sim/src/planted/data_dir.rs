@@ -44,7 +44,7 @@ impl NodeDataDir {
     }
 
     /// The same sizes as the node's.
-    fn options(&self) -> wal::Options {
+    pub(super) fn options(&self) -> wal::Options {
         wal::Options::new((self.knobs.segment_bytes / 512 * 512).max(8 << 10))
     }
 

@@ -7,7 +7,7 @@ use super::executor::{ExecutorBug, FaultyExecutor, SharedExecutor};
 use super::kafka_proxy::BrokerProxy;
 use super::peer_proxy::{PeerProxy, PeerProxyState};
 use super::worker_proxy::{WorkerProxy, WorkerProxyState};
-use super::{Injection, PlantedBug};
+use super::{Injection, PlantedBug, partition_files};
 use crate::clock::Clocks;
 use crate::trace::{Level, Recorder};
 use base::knobs::Knobs;
@@ -214,6 +214,9 @@ impl BugInjector {
             (Injection::AppliedAgain, Crash::Stop) => data_dir.apply_again(),
             (Injection::SkippedEntries, _) => data_dir.skip_entries(),
             (Injection::OtherHistory, _) => data_dir.change_history(),
+            (Injection::Partition(bug), _) => {
+                partition_files::inject(bug, name, data_dir.options())
+            }
             (Injection::ReturnedGroup, _) => data_dir.return_group(),
             (Injection::UncheckedEntry, _) => {
                 let draw = self.draw();

@@ -2,7 +2,7 @@
 
 use super::{BrokerBug, Bug, Checker, Injection};
 
-pub(super) static KAFKA_BUGS: [Bug; 10] = [
+pub(super) static KAFKA_BUGS: [Bug; 11] = [
     Bug {
         name: "answer-before-majority",
         description: "a producer gets its answer before a majority has the records",
@@ -55,6 +55,15 @@ pub(super) static KAFKA_BUGS: [Bug; 10] = [
         injection: Injection::Broker(BrokerBug::EarlyCommit),
         scenarios: &["streams-leader-crash"],
         checkers: &[Checker::GroupOffsets],
+        crash_mode: None,
+    },
+    Bug {
+        name: "endless-rebalance",
+        description: "the coordinator begins a rebalance although no member has come or gone",
+        injected_how: "proxy of Kafka clients: one heartbeat in twenty is answered with error 27",
+        injection: Injection::Broker(BrokerBug::EndlessRebalance),
+        scenarios: &["streams-rebalance"],
+        checkers: &[Checker::GroupSettles],
         crash_mode: None,
     },
     Bug {

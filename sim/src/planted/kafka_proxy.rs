@@ -4,10 +4,11 @@
 
 use bytes::{Bytes, BytesMut};
 use kafka::apis::{
-    API_VERSIONS, Api, CREATE_TOPICS, END_TXN, FETCH, OFFSET_COMMIT, PRODUCE, TXN_OFFSET_COMMIT,
+    API_VERSIONS, Api, CREATE_TOPICS, END_TXN, FETCH, HEARTBEAT, OFFSET_COMMIT, PRODUCE,
+    TXN_OFFSET_COMMIT,
 };
 use kafka::messages::admin::CreateTopicsRequest;
-use kafka::messages::groups::OffsetCommitResponse;
+use kafka::messages::groups::{HeartbeatResponse, OffsetCommitResponse};
 use kafka::messages::records::{FetchRequest, FetchResponse, ProduceRequest, ProduceResponse};
 use kafka::messages::transactions::{EndTxnRequest, TxnOffsetCommitRequest};
 use kafka::wire::{Reader, Wire, Writer};
@@ -23,6 +24,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 const PIPE_BYTES: usize = 64 << 10;
 /// One in this many reads is shifted.
 const SHIFTED_ONE_IN: u32 = 20;
+/// One in this many heartbeats begins a rebalance.
+const REBALANCED_ONE_IN: u32 = 20;
+/// Kafka's error code for that.
+const REBALANCE_IN_PROGRESS: i16 = 27;
 /// Position of the leader epoch in a batch.
 const EPOCH_AT: usize = 12;
 
@@ -40,6 +45,8 @@ pub(super) enum BrokerBug {
     WholeBatches,
     /// Offsets that were refused are acknowledged.
     EarlyCommit,
+    /// Some heartbeats are told that the group rebalances.
+    EndlessRebalance,
     /// Records have the leader epoch that counts down.
     FallingEpoch,
     /// The isolation level is ignored.
@@ -91,6 +98,7 @@ impl Listener for ProxyListener {
             bug: self.bug,
             asked: VecDeque::new(),
             reads: 0,
+            heartbeats: 0,
             next_offset: 0,
         };
         let accepted = self.listener.accept();
@@ -154,6 +162,7 @@ struct ConnectionEditor {
     asked: VecDeque<(i16, i16)>,
     /// Number of reads so far.
     reads: u32,
+    heartbeats: u32,
     /// The offset after the last acknowledged record.
     next_offset: i64,
 }
@@ -206,6 +215,14 @@ impl ConnectionEditor {
                 })
             }
             (BrokerBug::EarlyCommit, OFFSET_COMMIT) => edit(&answer, 4, asked, accept_offsets),
+            (BrokerBug::EndlessRebalance, HEARTBEAT) => {
+                self.heartbeats += 1;
+                edit(&answer, 4, asked, |answer: &mut HeartbeatResponse| {
+                    if self.heartbeats.is_multiple_of(REBALANCED_ONE_IN) {
+                        answer.error_code = REBALANCE_IN_PROGRESS;
+                    }
+                })
+            }
             (BrokerBug::WholeBatches, FETCH) => edit(&answer, 4, asked, empty_compacted),
             (BrokerBug::FallingEpoch, FETCH) => edit(&answer, 4, asked, count_down),
             _ => answer,

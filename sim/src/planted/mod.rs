@@ -6,12 +6,12 @@
 //! a process, connections to peers and clients; for workers, the executor and the connections to
 //! managers).
 //!
-//! [`Bug`] is data (`worker_bugs`: bugs of workers, `kafka_bugs`: of streams). `injector` injects a
-//! bug into a run; it acts on files (`data_dir`), peer connections (`peer_proxy`), client
-//! connections (`client_proxy`, `kafka_proxy`), the executor (`executor`) or a worker's connections
-//! (`worker_proxy`). [`checker`] tells which
-//! checker reported a failure. [`search`] runs seeds until the right checker reports one, and then
-//! the same seed without the bug, which must pass. [`command`] prints the results.
+//! [`Bug`] is data (`worker_bugs`: bugs of workers, `kafka_bugs` and `partition_bugs`: of streams).
+//! `injector` injects a bug into a run; it acts on files (`data_dir`, `partition_files`), peer
+//! connections (`peer_proxy`), client connections (`client_proxy`, `kafka_proxy`), the executor
+//! (`executor`) or a worker's connections (`worker_proxy`). [`checker`] tells which checker
+//! reported a failure. [`search`] runs seeds until the right checker reports one, and then the same
+//! seed without the bug, which must pass. [`command`] prints the results.
 //!
 //! Left out: bugs inside a pure state machine that have no effect at these interfaces (property
 //! tests and fuzzers cover them).
@@ -25,6 +25,8 @@ mod executor;
 mod injector;
 mod kafka_bugs;
 mod kafka_proxy;
+mod partition_bugs;
+mod partition_files;
 mod peer_proxy;
 pub mod search;
 mod site_bugs;
@@ -84,6 +86,8 @@ enum Injection {
     ClientApi(ClientApiBug),
     /// Requests or answers on connections of Kafka clients are changed.
     Broker(BrokerBug),
+    /// The files of partitions are changed, or not synced.
+    Partition(partition_files::PartitionBug),
     /// The executor of a worker's tasks makes mistakes.
     Executor(ExecutorBug),
     /// Messages between workers and managers are changed.
@@ -165,6 +169,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
         .chain(&WORKER_BUGS)
         .chain(&site_bugs::SITE_BUGS)
         .chain(&KAFKA_BUGS)
+        .chain(&partition_bugs::PARTITION_BUGS)
 }
 
 /// Bugs of managers: log, store, and connections to peers and clients.
@@ -463,7 +468,7 @@ pub fn find(name: &str) -> Option<&'static Bug> {
 }
 
 /// Scenarios for planted bugs that are rare in other scenarios.
-const SCENARIOS: [&str; 13] = [
+const SCENARIOS: [&str; 16] = [
     include_str!("faults/clean-restarts.toml"),
     include_str!("faults/lost-disk.toml"),
     include_str!("faults/rival-candidates.toml"),
@@ -477,6 +482,9 @@ const SCENARIOS: [&str; 13] = [
     include_str!("faults/short-power-loss.toml"),
     include_str!("faults/quick-restarts.toml"),
     include_str!("faults/trimmed-logs.toml"),
+    include_str!("faults/stalled-brokers.toml"),
+    include_str!("faults/unsaved-partitions.toml"),
+    include_str!("faults/saved-partitions.toml"),
 ];
 
 /// The scenario called `name`, from these or from the registry.

@@ -42,6 +42,8 @@ const CORRUPTED_ONE_IN: u64 = 40;
 pub(super) enum PeerProtocolBug {
     /// A follower acknowledges entries on arrival.
     EarlyAck,
+    /// The same, but not for the control group.
+    EarlyPartitionAck,
     /// A node that came back as a learner also acknowledges with its old id as a voter.
     OldIdentity,
     /// A voter also grants its vote to a second candidate of the term.
@@ -384,6 +386,11 @@ impl PeerProxyConnection {
                 return close(Kind::Raft, &message);
             }
             PeerProtocolBug::EarlyAck if message.kind == APPEND => {
+                self.acknowledge_early(&message, message.entries.last().map(|last| last.index));
+            }
+            PeerProtocolBug::EarlyPartitionAck
+                if message.kind == APPEND && message.group != CONTROL_GROUP.0 =>
+            {
                 self.acknowledge_early(&message, message.entries.last().map(|last| last.index));
             }
             PeerProtocolBug::EarlySnapshot if message.kind == SNAPSHOT => {

@@ -62,7 +62,7 @@ impl Admin {
     }
 
     /// Creates a topic, unless `is_done` before that is possible.
-    async fn create(
+    pub async fn create(
         &mut self,
         (name, partitions, replicas): (&str, i32, i16),
         retention_bytes: Option<u64>,

@@ -139,6 +139,17 @@ pub struct GroupOffset {
     pub time: Range<Duration>,
 }
 
+/// The partitions that a member with one topic has got from its group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Assignment {
+    /// Name of the client.
+    pub member: String,
+    pub generation: i32,
+    pub partitions: Vec<i32>,
+    /// When it could begin to read them.
+    pub at: Duration,
+}
+
 /// An answer that says that records are gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loss {
@@ -207,6 +218,7 @@ pub struct StreamHistory {
     pub commits: Vec<GroupOffset>,
     /// Committed offsets that were read.
     pub committed: Vec<GroupOffset>,
+    pub assignments: Vec<Assignment>,
     pub losses: Vec<Loss>,
     pub transactions: BTreeMap<RecordId, Transaction>,
     /// The offset that a producer found stored before this transaction.

@@ -2,7 +2,8 @@
 
 use super::client::{NoAnswer, error};
 use super::fetch::{Fetcher, Position};
-use super::history::{GroupOffset, TopicPartition};
+use super::history::{Assignment, GroupOffset, TopicPartition};
+use super::load::wait_for_topic;
 use bytes::Bytes;
 use kafka::apis::{
     FIND_COORDINATOR, HEARTBEAT, JOIN_GROUP, LEAVE_GROUP, OFFSET_COMMIT, OFFSET_FETCH, SYNC_GROUP,
@@ -31,6 +32,8 @@ pub struct Member {
     session_ms: i32,
     id: String,
     generation: i32,
+    /// The only topic of a member that stays in its group; none for all topics.
+    topic: Option<String>,
 }
 
 impl Member {
@@ -42,6 +45,7 @@ impl Member {
             session_ms,
             id: String::new(),
             generation: -1,
+            topic: None,
         }
     }
 
@@ -64,6 +68,36 @@ impl Member {
                 clock.sleep(pause).await;
             }
         }
+    }
+
+    /// Reads only `topic`, and joins again only when it must. Leaves when `is_done`.
+    pub async fn stay(&mut self, topic: &str, is_done: impl Fn() -> bool) {
+        self.topic = Some(topic.to_owned());
+        let clock = self.fetcher.client.clock.clone();
+        wait_for_topic(&self.fetcher.recorder, &clock, topic, &is_done).await;
+        while !is_done() {
+            if self.stay_one_generation(&is_done).await.is_none() {
+                clock.sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    async fn stay_one_generation(&mut self, is_done: &impl Fn() -> bool) -> Option<()> {
+        let coordinator = self.find_coordinator().await?;
+        self.join(&coordinator).await?;
+        let places = self.fetcher.positions.keys();
+        let assignment = Assignment {
+            member: self.fetcher.client.name.clone(),
+            generation: self.generation,
+            partitions: places.map(|place| place.partition).collect(),
+            at: self.fetcher.recorder.now(),
+        };
+        self.fetcher.recorder.edit().assignments.push(assignment);
+        self.consume(&coordinator, is_done).await;
+        if is_done() {
+            self.leave(&coordinator).await;
+        }
+        Some(())
     }
 
     async fn find_coordinator(&mut self) -> Option<String> {
@@ -158,7 +192,8 @@ impl Member {
 
     /// The assignment by the group's leader: partitions to members in turn.
     fn assign(&self, members: &[JoinGroupMember]) -> Vec<SyncGroupAssignment> {
-        let topics = self.fetcher.recorder.topics();
+        let mut topics = self.fetcher.recorder.topics();
+        topics.retain(|one| self.topic.as_ref().is_none_or(|only| *only == one.name));
         let places = topics.iter().flat_map(|topic| {
             (0..topic.partitions).map(move |partition| (topic.name.clone(), partition))
         });
@@ -241,7 +276,10 @@ impl Member {
 
     /// Reads and commits until the group changes, or for a while.
     async fn consume(&mut self, coordinator: &str, is_done: &impl Fn() -> bool) {
-        let rounds = self.rng.random_range(5..60);
+        let rounds = match self.topic {
+            Some(_) => i32::MAX,
+            None => self.rng.random_range(5..60),
+        };
         for _ in 0..rounds {
             if is_done() {
                 return;

@@ -1,0 +1,62 @@
+//! Planted bugs of the replicas of partitions: their log, their segments and their peers.
+
+use super::partition_files::PartitionBug;
+use super::{Bug, Checker, Injection, PeerProtocolBug};
+use simdisk::CrashMode;
+
+pub(super) static PARTITION_BUGS: [Bug; 6] = [
+    Bug {
+        name: "watermark-ahead-of-majority",
+        description: "the high watermark counts followers that have not written the records yet",
+        injected_how: "peer proxy: each append to a partition is acknowledged on arrival",
+        injection: Injection::PeerProtocol(PeerProtocolBug::EarlyPartitionAck),
+        scenarios: &["stalled-brokers"],
+        checkers: &[Checker::Records],
+        crash_mode: Some(CrashMode::LoseAll),
+    },
+    Bug {
+        name: "records-in-page-cache",
+        description: "records are acknowledged before the log of the partitions is synced",
+        injected_how: "disk: after the first restart, syncs of all files of partitions do nothing",
+        injection: Injection::Partition(PartitionBug::UnsyncedLog),
+        scenarios: &["unsaved-partitions"],
+        checkers: &[Checker::Records],
+        crash_mode: Some(CrashMode::LoseAll),
+    },
+    Bug {
+        name: "truncate-to-watermark",
+        description: "a replica that starts cuts its log at its high watermark, not by leader epochs",
+        injected_how: "files: after each crash, the log of the partitions is rewritten without the entries after their commit indexes",
+        injection: Injection::Partition(PartitionBug::CutAtCommit),
+        scenarios: &["unsaved-partitions"],
+        checkers: &[Checker::Records],
+        crash_mode: Some(CrashMode::LoseAll),
+    },
+    Bug {
+        name: "trim-before-segment-sync",
+        description: "the log gives up entries whose records are not synced in their segments",
+        injected_how: "disk: after the first restart, syncs of the segments of one partition do nothing",
+        injection: Injection::Partition(PartitionBug::UnsyncedSegments),
+        scenarios: &["saved-partitions"],
+        checkers: &[Checker::Partitions, Checker::Records],
+        crash_mode: Some(CrashMode::LoseAll),
+    },
+    Bug {
+        name: "ignore-segment-checksum",
+        description: "the checksums of segments are not verified, and a byte is corrupted",
+        injected_how: "files: after each crash, the first record of each partition gets a changed byte and valid checksums",
+        injection: Injection::Partition(PartitionBug::UncheckedRecord),
+        scenarios: &["saved-partitions"],
+        checkers: &[Checker::BrokerAnswers],
+        crash_mode: Some(CrashMode::LoseAll),
+    },
+    Bug {
+        name: "diverging-copies",
+        description: "each replica writes something of its own into the batches that it stores",
+        injected_how: "files: after each crash, the first batch of each partition gets a time that depends on the manager",
+        injection: Injection::Partition(PartitionBug::OwnTime),
+        scenarios: &["saved-partitions"],
+        checkers: &[Checker::Copies],
+        crash_mode: Some(CrashMode::LoseAll),
+    },
+];

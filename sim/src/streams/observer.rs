@@ -1,0 +1,244 @@
+//! Takes the measures of streams that a scenario expects. Only runs that need them have the clients
+//! for that: a producer that probes one partition, and a client that asks for the replicas.
+
+use super::{StreamClients, address};
+use crate::cluster::Cluster;
+use crate::operator::NoJournal;
+use crate::report::Report;
+use base::types::{GroupId, NodeId};
+use fleet::streams::Partition;
+use kafka::apis::METADATA;
+use kafka::messages::cluster::{MetadataRequest, MetadataResponse};
+use madsim::runtime::Handle;
+use madsim::task::JoinHandle;
+use madsim::time;
+use rand_chacha::ChaCha8Rng;
+use scenarios::Topic;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use workloads::nemesis::{FaultLog, Period};
+use workloads::streams::client::Client;
+use workloads::streams::history::{StreamRecorder, TopicPartition};
+use workloads::streams::load;
+use workloads::streams::measures::{MEASURES, Observations, ReplicaSample};
+use workloads::streams::producer::Producer;
+
+/// Pause between two records of the probing producer, and between two samples.
+const PAUSE: Duration = Duration::from_millis(200);
+/// How long these clients wait for an answer. Their timeouts are part of what is measured.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest wait after the faults for what a measure is about. Above all bounds.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// Number of the probing producer.
+const PROBER: u32 = 20;
+
+/// The streams of a run, as faults and measures see them. A clone is the same observer.
+#[derive(Clone)]
+pub struct StreamObserver {
+    pub(super) cluster: Cluster,
+    pub(super) recorder: StreamRecorder,
+    seeds: Vec<String>,
+    seen: Arc<Mutex<Observations>>,
+    is_finished: Arc<AtomicBool>,
+}
+
+impl StreamClients {
+    /// Starts the clients that only this scenario has. Those that write stop after `done`.
+    pub fn observe(&mut self, done: &Arc<AtomicBool>) -> StreamObserver {
+        let observer = StreamObserver {
+            cluster: self.cluster.clone(),
+            recorder: self.recorder.clone(),
+            seeds: self.seeds.clone(),
+            seen: Arc::default(),
+            is_finished: Arc::default(),
+        };
+        self.start_further(&observer, done);
+        if observer.expects(&["record_pause_ms", "record_resumed_ms"]) {
+            self.spawn("prober", observer.clone().probe(Arc::clone(done)));
+        }
+        if observer.expects(&["under_replicated", "stray_replicas", "replicas_restored_ms"]) {
+            drop(spawn_on("monitor", observer.clone().sample_repeatedly()));
+        }
+        observer
+    }
+}
+
+impl StreamObserver {
+    /// The manager that leads the first partition of `topic`, as the managers know it.
+    pub fn leader_of(&self, topic: &str) -> Option<String> {
+        self.name_of(self.partition(topic)?.1.leader)
+    }
+
+    /// Whether a partition has other voters than it should have.
+    pub fn is_moving(&self) -> bool {
+        let fleet = self.control_leader().map(|handle| handle.fleet());
+        fleet.is_some_and(|fleet| fleet.streams.partitions.values().any(is_moving))
+    }
+
+    /// Waits for what the scenario expects after the faults, which ended at `calm`.
+    pub async fn finish(&self, calm: Duration) {
+        self.seen().calm = calm;
+        let is_late = || self.recorder.now() > calm + WAIT_MAX;
+        if self.expects(&["space_freed_ms"]) {
+            while !self.is_space_freed() && !is_late() {
+                time::sleep(PAUSE).await;
+            }
+            self.seen().space_freed = Some(self.recorder.now() - calm);
+        }
+        let is_restored =
+            |one: &ReplicaSample| one.at >= calm && one.under_replicated + one.moving == 0;
+        if self.expects(&["stray_replicas", "replicas_restored_ms"]) {
+            while !self.seen().replicas.last().is_some_and(is_restored) && !is_late() {
+                time::sleep(PAUSE).await;
+            }
+        }
+        self.is_finished.store(true, Ordering::Relaxed);
+    }
+
+    /// Adds the expected measures to `report`. `faults` is the time with faults.
+    pub fn measure(&self, happened: &FaultLog, faults: Period, report: &mut Report) {
+        let scenario = &self.cluster.plan.scenario;
+        let mut assignments = self.recorder.edit().assignments.clone();
+        assignments.retain(|one| one.member.starts_with(super::further::STEADY));
+        let seen = Observations {
+            assignments,
+            members: scenario.streams.members as usize,
+            partitions: scenario.streams.partitions.cast_signed(),
+            ..self.seen().clone()
+        };
+        let expected = scenario.expect.iter();
+        for one in expected.filter(|one| MEASURES.contains(&one.measure.as_str())) {
+            let period = match &one.after {
+                Some(label) => happened.labels.get(label).copied(),
+                None => Some(faults),
+            };
+            let value = period.and_then(|period| seen.compute(&one.measure, period));
+            report
+                .measures
+                .extend(value.map(|value| (one.key(), value)));
+        }
+    }
+
+    pub(super) fn seen(&self) -> MutexGuard<'_, Observations> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A client on a new host, with random numbers for what it does.
+    pub(super) fn client(&self, host: &str, timeout: Duration) -> (Client, ChaCha8Rng) {
+        self.cluster.world.network.add_host(host);
+        let env = self.cluster.world.env(host, NoJournal);
+        let client = Client::new(&env, host.to_owned(), self.seeds.clone(), timeout);
+        (client, env.rngs.stream("actions"))
+    }
+
+    /// The first partition of `topic`.
+    pub(super) fn partition(&self, topic: &str) -> Option<(GroupId, Partition)> {
+        let fleet = self.control_leader()?.fleet();
+        let mut partitions = fleet.streams.partitions.iter();
+        let found = partitions.find(|(_, one)| one.topic == topic && one.number == 0);
+        found.map(|(group, one)| (*group, one.clone()))
+    }
+
+    /// The name of a manager that runs.
+    pub(super) fn name_of(&self, node: NodeId) -> Option<String> {
+        let mut statuses = self.cluster.statuses().into_iter();
+        let found = statuses.find(|(_, status)| status.id == node);
+        found.map(|(name, _)| name)
+    }
+
+    fn control_leader(&self) -> Option<handle::Handle> {
+        self.cluster.handle(&self.cluster.leader()?)
+    }
+
+    fn expects(&self, measures: &[&str]) -> bool {
+        let mut expected = self.cluster.plan.scenario.expect.iter();
+        expected.any(|one| measures.contains(&one.measure.as_str()))
+    }
+
+    async fn probe(self, done: Arc<AtomicBool>) {
+        let (client, rng) = self.client("prober", TIMEOUT);
+        let mut producer = Producer::new(client, self.recorder.clone(), rng, (PROBER, false), 0);
+        let place = TopicPartition::new(Topic::Replicated.name(), 0);
+        let on_written = || self.seen().acknowledged.push(self.recorder.now());
+        let is_done = || done.load(Ordering::Relaxed);
+        load::write_steadily(&mut producer, (&place, PAUSE), on_written, is_done).await;
+    }
+
+    async fn sample_repeatedly(self) {
+        let (mut client, _) = self.client("monitor", TIMEOUT);
+        while !self.is_finished.load(Ordering::Relaxed) {
+            let sample = self.sample(&mut client).await;
+            self.seen().replicas.extend(sample);
+            time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Asks the leader of the managers: others may know an older state.
+    async fn sample(&self, client: &mut Client) -> Option<ReplicaSample> {
+        let (at, leader) = (self.recorder.now(), self.cluster.leader()?);
+        let request = MetadataRequest {
+            topics: None,
+            allow_auto_topic_creation: false,
+            ..MetadataRequest::default()
+        };
+        let answer = client.call(&address(&leader), METADATA, &request).await;
+        let answer: MetadataResponse = answer.ok()?;
+        let handle = self.cluster.handle(&leader)?;
+        let (fleet, members) = (handle.fleet(), handle.status().members);
+        let is_gone = |node: NodeId| members.iter().all(|one| one.member.id != node.0);
+        let mut sample = ReplicaSample {
+            at,
+            ..ReplicaSample::default()
+        };
+        for partition in fleet.streams.partitions.values() {
+            sample.stray += usize::from(partition.voters.iter().any(|node| is_gone(*node)));
+            let wanted = fleet.streams.wanted_replicas(partition) as usize;
+            // Nothing can restore the only replica.
+            if wanted == 1 && !partition.survives(is_gone) {
+                continue;
+            }
+            let topic = answer.topics.iter().find(|one| one.name == partition.topic);
+            let told = topic.and_then(|topic| topic.partitions.get(partition.number as usize));
+            let is_short = told.is_some_and(|told| told.isr_nodes.len() < wanted);
+            sample.under_replicated += usize::from(is_short);
+            sample.moving += usize::from(is_moving(partition));
+        }
+        Some(sample)
+    }
+
+    /// Whether no replica of the topic with a size limit has more than one segment beyond that.
+    fn is_space_freed(&self) -> bool {
+        let name = Topic::Short.name();
+        let topic = self
+            .recorder
+            .topics()
+            .into_iter()
+            .find(|one| one.name == name);
+        let kept = topic.and_then(|topic| topic.retention_bytes);
+        let Some(((group, _), kept)) = self.partition(name).zip(kept) else {
+            return false;
+        };
+        self.cluster.member_names().iter().all(|name| {
+            let segments = super::files::segments(name, group).into_iter();
+            let bytes: u64 = segments.map(|(_, bytes)| bytes).sum();
+            bytes <= kept + self.cluster.plan.knobs.stream_segment_bytes
+        })
+    }
+}
+
+fn is_moving(partition: &Partition) -> bool {
+    BTreeSet::from_iter(&partition.replicas) != BTreeSet::from_iter(&partition.voters)
+}
+
+pub(super) fn spawn_on(
+    host: &str,
+    work: impl Future<Output = ()> + Send + 'static,
+) -> JoinHandle<()> {
+    Handle::current()
+        .create_node()
+        .name(host)
+        .build()
+        .spawn(work)
+}
