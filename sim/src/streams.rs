@@ -6,6 +6,15 @@
 //!
 //! A partition is not judged if most of its replicas were lost with their managers, before others
 //! had copies.
+//!
+//! Scenarios about streams add clients (`further`), faults of files (`files`) and measures
+//! (`observer`).
+
+mod files;
+mod further;
+mod observer;
+
+pub use observer::StreamObserver;
 
 use crate::cluster::Cluster;
 use crate::operator::NoJournal;

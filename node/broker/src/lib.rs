@@ -13,7 +13,7 @@
 //! Reading order: `command`, the entries of a group; `local`, a partition on this node; `machine`
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
 //! `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator`, consumer groups;
-//! `broker`, the implementation of the trait, with `reads`, `topics` and `key_check`;
+//! `broker`, the implementation of the trait, with `reads`, `topics`, `key_check` and `epochs`;
 //! `transactions` with `markers`; `backup` and [`restore`].
 //!
 //! # Safety
@@ -29,6 +29,7 @@ mod broker;
 mod command;
 mod compaction;
 mod coordinator;
+mod epochs;
 mod files;
 mod key_check;
 mod local;
