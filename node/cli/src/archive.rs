@@ -120,7 +120,19 @@ async fn back_up(
     options: &Options,
     context: &Context,
 ) -> Result<(), Error> {
-    let created = new_backup(remote, place, options, context).await?;
+    let created = match new_backup(remote, place, options, context).await {
+        // One partition without a leader must not stop the archive of keys and services.
+        Err(error) if !options.topics.without_topics && !options.once => {
+            context.err(&format!("WARNING: {error}\ntrying again without topics\n"));
+            let topics = TopicChoice {
+                topics: Vec::new(),
+                excluded: Vec::new(),
+                without_topics: true,
+            };
+            new_backup(remote, place, &Options { topics, ..*options }, context).await?
+        }
+        created => created?,
+    };
     context.err(&created.text);
     Ok(())
 }

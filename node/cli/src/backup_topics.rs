@@ -171,8 +171,12 @@ impl Source<'_> {
             let Some(read) = self.read(offset).await? else {
                 return Ok(None);
             };
-            if !checkpoint.fits(bounds(&read)) {
-                let why = "compaction changes it while it is copied";
+            let is_overtaken = read.start_offset >= checkpoint.partition.end;
+            if is_overtaken || !checkpoint.fits(bounds(&read)) {
+                let why = match is_overtaken {
+                    true => "retention removes its records faster than they are copied",
+                    false => "compaction changes it while it is copied",
+                };
                 self.pause(&mut retries, why).await?;
                 let Some(newer) = self.checkpoint().await? else {
                     return Ok(None);

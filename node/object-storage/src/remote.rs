@@ -23,8 +23,26 @@ use tokio::sync::Semaphore;
 const UPLOADS_MAX: usize = 1;
 const CALLS_MAX: usize = 16;
 
+#[derive(Clone)]
+enum Location {
+    Bucket(Opened),
+    /// Opened for each call: a manager must start while the file system fails or hangs.
+    Dir(PathBuf),
+}
+
+impl Location {
+    async fn open(self) -> Result<Opened, Error> {
+        match self {
+            Location::Bucket(opened) => Ok(opened),
+            Location::Dir(dir) => {
+                blocking(|| crate::open_dir(dir, Access::Write).map_err(io::Error::other)).await
+            }
+        }
+    }
+}
+
 struct Remote {
-    opened: Opened,
+    location: Location,
     /// None only while it is dropped.
     runtime: Option<Runtime>,
     handle: Handle,
@@ -32,7 +50,7 @@ struct Remote {
     calls: Arc<Semaphore>,
 }
 
-/// Opens the storage at `location`, as [`crate::open`] does. Sends no request.
+/// Opens the storage at `location`, as [`crate::open`] does. Sends no request, and touches no file.
 pub fn open_remote(
     location: &str,
     variables: &BTreeMap<String, String>,
@@ -43,13 +61,16 @@ pub fn open_remote(
         retry_timeout: Duration::from_secs(10),
         ..RetryConfig::default()
     };
-    let opened = crate::open_with(location, variables, Access::Write, retry)?;
+    let location = match location.contains("://") {
+        true => Location::Bucket(crate::open_with(location, variables, Access::Write, retry)?),
+        false => Location::Dir(location.into()),
+    };
     let mut builder = Builder::new_multi_thread();
     let builder = builder.worker_threads(1).thread_name("remote-storage");
     let runtime = builder.enable_all().build();
     let runtime = runtime.map_err(|error| format!("cannot start a thread: {error}"))?;
     Ok(Arc::new(Remote {
-        opened,
+        location,
         handle: runtime.handle().clone(),
         runtime: Some(runtime),
         uploads: Arc::new(Semaphore::new(UPLOADS_MAX)),
@@ -86,16 +107,20 @@ impl Drop for Remote {
 impl ObjectStore for Remote {
     /// One request, so that S3 keeps no parts of an interrupted upload.
     fn put(&self, name: &str, content: Bytes) -> Pending<()> {
-        let (store, path) = (Arc::clone(&self.opened.store), self.opened.path(name));
+        let (location, name) = (self.location.clone(), name.to_owned());
         self.run(&self.uploads, async move {
+            let opened = location.open().await?;
+            let (store, path) = (&opened.store, opened.path(&name));
             let put = store.put(&path.map_err(failed)?, content.into()).await;
             put.map(drop).map_err(failed)
         })
     }
 
     fn read(&self, name: &str, range: Range<u64>) -> Pending<Bytes> {
-        let (store, path) = (Arc::clone(&self.opened.store), self.opened.path(name));
+        let (location, name) = (self.location.clone(), name.to_owned());
         self.run(&self.calls, async move {
+            let opened = location.open().await?;
+            let (store, path) = (&opened.store, opened.path(&name));
             match store.get_range(&path.map_err(failed)?, range).await {
                 Err(object_store::Error::NotFound { .. }) => Err(Error::NotFound),
                 read => read.map_err(failed),
@@ -105,12 +130,14 @@ impl ObjectStore for Remote {
 
     fn list(&self, dir: &str) -> Pending<Vec<String>> {
         // `object_store` hides the files of interrupted uploads.
-        if let Some(root) = &self.opened.dir {
+        if let Location::Dir(root) = &self.location {
             let dir = root.join(dir);
             return self.run(&self.calls, blocking(move || list_files(dir)));
         }
-        let (store, path) = (Arc::clone(&self.opened.store), self.opened.path(dir));
+        let (location, dir) = (self.location.clone(), dir.to_owned());
         self.run(&self.calls, async move {
+            let opened = location.open().await?;
+            let (store, path) = (&opened.store, opened.path(&dir));
             let path = path.map_err(failed)?;
             let found = store.list_with_delimiter(Some(&path)).await;
             let found = found.map_err(failed)?;
@@ -122,12 +149,14 @@ impl ObjectStore for Remote {
     }
 
     fn delete(&self, name: &str) -> Pending<()> {
-        if let Some(root) = &self.opened.dir {
+        if let Location::Dir(root) = &self.location {
             let file = root.join(name);
             return self.run(&self.calls, blocking(move || delete_file(file)));
         }
-        let (store, path) = (Arc::clone(&self.opened.store), self.opened.path(name));
+        let (location, name) = (self.location.clone(), name.to_owned());
         self.run(&self.calls, async move {
+            let opened = location.open().await?;
+            let (store, path) = (&opened.store, opened.path(&name));
             match store.delete(&path.map_err(failed)?).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(()),
                 deleted => deleted.map_err(failed),
@@ -172,6 +201,17 @@ fn failed(error: impl ToString) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_directory_that_fails_at_the_start_is_used_when_it_works() {
+        let dir = tempfile::tempdir().unwrap();
+        let mount = dir.path().join("mount");
+        fs::write(&mount, "").unwrap();
+        let store = open_remote(mount.join("a").to_str().unwrap(), &BTreeMap::new()).unwrap();
+        assert!(store.put("x", Bytes::new()).await.is_err());
+        fs::remove_file(&mount).unwrap();
+        store.put("x", Bytes::new()).await.unwrap();
+    }
 
     #[tokio::test]
     async fn a_directory_shows_and_deletes_interrupted_uploads() {

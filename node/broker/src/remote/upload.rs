@@ -111,21 +111,21 @@ impl Uploader {
         Ok(())
     }
 
-    /// Checks that all replicas use this store. If each had a directory on its own disk, records
-    /// would have only one copy.
-    async fn check_replicas(&mut self, group: GroupId) -> Result<(), String> {
-        let fleet = self.store.shared.handle.fleet();
-        let partition = fleet.streams.partitions.get(&group);
-        let replicas = partition.map_or(&[][..], |one| &one.replicas);
-        if replicas.iter().all(|node| self.managers.contains(node)) {
-            return Ok(());
-        }
+    /// The managers that have written to this store.
+    async fn list_managers(&self) -> Result<BTreeSet<NodeId>, String> {
         let dir = self.managers_dir();
         let names = self.store.list(&dir).await;
         let names = names.map_err(|error| format!("cannot list {dir}: {error}"))?;
         let ids = names.iter().filter_map(|name| name.parse().ok());
-        self.managers.extend(ids.map(NodeId));
-        match replicas.iter().find(|node| !self.managers.contains(node)) {
+        Ok(ids.map(NodeId).collect())
+    }
+
+    /// Checks that all brokers are among `managers`: a replica can move to any of them. If each had
+    /// a directory on its own disk, records would have only one copy.
+    fn check_brokers(&self, managers: &BTreeSet<NodeId>) -> Result<(), String> {
+        let fleet = self.store.shared.handle.fleet();
+        let mut brokers = fleet.streams.brokers.keys();
+        match brokers.find(|node| !managers.contains(node)) {
             None => Ok(()),
             Some(node) => Err(format!(
                 "the manager with id {node} has not written to this storage; all managers need \
@@ -136,7 +136,11 @@ impl Uploader {
 
     /// Returns whether a segment was added.
     async fn step(&mut self, led: &Led, settings: &Settings) -> Result<bool, String> {
-        self.check_replicas(led.group).await?;
+        if self.check_brokers(&self.managers).is_err() {
+            let listed = self.list_managers().await?;
+            self.managers.extend(listed);
+            self.check_brokers(&self.managers)?;
+        }
         let uploaded = self.upload(led).await;
         self.advance_local_start(led, settings).await;
         uploaded
@@ -166,6 +170,8 @@ impl Uploader {
         let name = self.store.name(led.group, segment.id);
         let written = self.write(&name, object.content).await;
         written.map_err(|error| format!("cannot upload {name}: {error}"))?;
+        // A shared directory may have been unmounted. Then the object is on this machine's disk.
+        self.check_brokers(&self.list_managers().await?)?;
         let metrics = &self.store.metrics;
         metrics.stream_remote_uploaded.increment(object.bytes);
         attempts.fetch_add(1, Ordering::Relaxed);
