@@ -81,14 +81,14 @@ impl StreamObserver {
     /// word.
     pub async fn churn_members(&self, span: Duration, mut rng: impl Rng) {
         let end = self.recorder.now() + span;
-        let mut lives = Vec::new();
+        let mut guests = Vec::new();
         while self.recorder.now() < end {
             let now = self.recorder.now();
             let name = format!("guest{}", now.as_micros());
             let life = Duration::from_millis(rng.random_range(50..3_000)).min(end - now);
             let (mut member, recorder) = (self.member(&name), self.recorder.clone());
             let leaves_at = now + life.mul_f64(rng.random_range(0.3..1.7));
-            lives.push(spawn_on(&name, async move {
+            guests.push(spawn_on(&name, async move {
                 let staying = member.stay(WIDE, || recorder.now() >= leaves_at);
                 recorder.sometimes(match time::timeout(life, staying).await {
                     Ok(()) => "a member left its group",
@@ -98,8 +98,8 @@ impl StreamObserver {
             let pause = Duration::from_millis(rng.random_range(20..900));
             time::sleep(pause.min(end - now)).await;
         }
-        for life in lives {
-            life.await.ok();
+        for guest in guests {
+            guest.await.ok();
         }
     }
 

@@ -200,8 +200,8 @@ impl StreamObserver {
                 continue;
             }
             let topic = answer.topics.iter().find(|one| one.name == partition.topic);
-            let told = topic.and_then(|topic| topic.partitions.get(partition.number as usize));
-            let is_short = told.is_some_and(|told| told.isr_nodes.len() < wanted);
+            let listed = topic.and_then(|topic| topic.partitions.get(partition.number as usize));
+            let is_short = listed.is_some_and(|listed| listed.isr_nodes.len() < wanted);
             sample.under_replicated += usize::from(is_short);
             sample.moving += usize::from(is_moving(partition));
         }
