@@ -35,7 +35,7 @@ pub(super) static PARTITION_BUGS: [Bug; 6] = [
     Bug {
         name: "trim-before-segment-sync",
         description: "the log gives up entries whose records are not synced in their segments",
-        injected_how: "disk: after the first restart, syncs of the segments of one partition do nothing",
+        injected_how: "disk: after the first restart, syncs of segments and their indexes do nothing",
         injection: Injection::Partition(PartitionBug::UnsyncedSegments),
         scenarios: &["saved-partitions"],
         checkers: &[Checker::Partitions, Checker::Records],

@@ -31,7 +31,7 @@ pub(super) enum PartitionBug {
 pub(super) fn inject(bug: PartitionBug, name: &str, options: wal::Options) -> Option<String> {
     match bug {
         PartitionBug::UnsyncedLog => skip_syncs(name, "/groups/"),
-        PartitionBug::UnsyncedSegments => skip_syncs(name, "/groups/3/partition/0"),
+        PartitionBug::UnsyncedSegments => skip_syncs(name, "/partition/0"),
         PartitionBug::CutAtCommit => cut_at_commit(name, options),
         PartitionBug::UncheckedRecord => edit_first_batches(name, change_value),
         PartitionBug::OwnTime => edit_first_batches(name, |_, bytes| {
