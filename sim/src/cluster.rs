@@ -226,17 +226,9 @@ impl Cluster {
                         drop(madsim::task::spawn(owner));
                     }
                 };
-                run_manager(
-                    env,
-                    recorder,
-                    place.clone(),
-                    config,
-                    knobs,
-                    handle,
-                    exited,
-                    tell,
-                )
-                .await;
+                let objects = world.objects.open(&recorder);
+                let starting = server::start_with_remote(env, config, knobs, |_| Ok(objects));
+                run_manager(starting, recorder, place.clone(), handle, exited, tell).await;
                 // madsim ends a node when its `init` returns; here the supervisor decides that.
                 std::future::pending::<()>().await;
             }
@@ -302,9 +294,7 @@ impl Cluster {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, NodeProcess>> {
-        self.nodes
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
+        locked(&self.nodes)
     }
 
     /// Writes all members into the configuration of `name` if it lists only one, as an operator
@@ -597,6 +587,11 @@ impl Cluster {
         }
     }
 
+    /// Why the process of `name` has exited by itself, if it has.
+    pub fn exit_reason(&self, name: &str) -> Option<String> {
+        get_shared(&self.lock().get(name)?.exited).map(|ended| ended.reason)
+    }
+
     /// Number of starts of `name`.
     pub fn start_count(&self, name: &str) -> u64 {
         self.lock().get(name).map_or(0, |slot| slot.start_count)
@@ -688,34 +683,23 @@ fn locked<T>(place: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// A copy of a shared value.
 pub(crate) fn get_shared<T: Clone>(place: &Mutex<Option<T>>) -> Option<T> {
-    place
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
-        .clone()
+    locked(place).clone()
 }
 
 pub(crate) fn set_shared<T>(place: &Mutex<Option<T>>, value: Option<T>) {
-    *place
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner) = value;
+    *locked(place) = value;
 }
 
-#[expect(
-    clippy::too_many_arguments,
-    reason = "each part of a process's environment is passed once"
-)]
 /// Runs a manager's process once, started as the program starts it.
 async fn run_manager(
-    env: rt::Env,
+    starting: impl Future<Output = Result<server::Running, server::StartError>>,
     recorder: Recorder,
     name: String,
-    config: Config,
-    knobs: base::knobs::Knobs,
     handle: Arc<Mutex<Option<handle::Handle>>>,
     exited: Arc<Mutex<Option<replica::Ended>>>,
     tell: impl FnOnce(&server::Running),
 ) {
-    match server::start(env, config, knobs).await {
+    match starting.await {
         Ok(running) => {
             tell(&running);
             set_shared(&handle, Some(running.handle.clone()));

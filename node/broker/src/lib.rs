@@ -12,8 +12,9 @@
 //!
 //! Reading order: `command`, the entries of a group; `local`, a partition on this node; `machine`
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
-//! `scrub` and `space`, the disk; `coordinator`, consumer groups; `broker`, the implementation of
-//! the trait, with `topics` and `key_check`; `transactions` with `markers`.
+//! `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator`, consumer groups;
+//! `broker`, the implementation of the trait, with `reads`, `topics`, `key_check` and `epochs`;
+//! `transactions` with `markers`; `backup` and [`restore`].
 //!
 //! # Safety
 //!
@@ -23,17 +24,22 @@
 //! - A partition whose files are damaged stops on this node, and gets a new copy from its leader.
 //!   Its other replicas and all other groups, with the control group, go on.
 
+mod backup;
 mod broker;
 mod command;
 mod compaction;
 mod coordinator;
+mod epochs;
 mod files;
 mod key_check;
 mod local;
 mod machine;
 mod markers;
 mod moves;
+mod reads;
 mod reconcile;
+mod remote;
+pub mod restore;
 mod retention;
 mod scrub;
 mod shared;

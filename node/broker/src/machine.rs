@@ -32,7 +32,7 @@ use tokio::sync::watch;
 use xxhash_rust::xxh3;
 
 /// Name of the directory with the segments and the saved state.
-const DIR: &str = "partition";
+pub(crate) const DIR: &str = "partition";
 
 /// The state without the records, as it is saved and sent to other replicas.
 #[derive(Clone, PartialEq, Message)]
@@ -145,7 +145,7 @@ impl Machine {
         let log = records.as_mut().ok_or("the partition is not open")?;
         let written = match &unwritten.batch {
             Some(batch) => log.append(batch),
-            None => log.advance_start(lock(&self.local.state).partition.start),
+            None => log.advance_start(lock(&self.local.state).partition.local_start()),
         };
         match written {
             Ok(()) => {
@@ -398,7 +398,7 @@ impl StateMachine for Machine {
         let saved: Option<Saved> =
             files::load(&self.dir).map_err(|error| broken(Failure::io(reading)(error)))?;
         let durable = match &saved {
-            Some(saved) => saved.partition.start..saved.partition.end,
+            Some(saved) => saved.partition.local_start()..saved.partition.end,
             None if is_log_whole => 0..0,
             None => {
                 let dir = self.dir.display();
@@ -535,7 +535,7 @@ impl From<&str> for Failure {
 }
 
 /// The batch of a command that has got an offset.
-fn batch_of(command: partition::Command) -> Vec<u8> {
+pub(crate) fn batch_of(command: partition::Command) -> Vec<u8> {
     match command.op {
         Some(partition::Op::Append(append)) => append.batch.to_vec(),
         Some(partition::Op::End(end)) => {

@@ -1,5 +1,5 @@
-//! Snapshots for replicas that are far behind: the state and all records of a partition, in the
-//! format of snapshot files.
+//! Snapshots for replicas that are far behind: the state and the local records of a partition, in
+//! the format of snapshot files.
 
 use crate::local::{LocalPartition, lock};
 use crate::machine::{Failure, Saved};
@@ -70,6 +70,9 @@ impl Frozen {
             next = header.next_offset();
         }
         bytes.truncate(length);
+        if let Some(state) = &self.state {
+            crate::epochs::check(&state.partition, &bytes).map_err(unreadable)?;
+        }
         Ok((bytes, next))
     }
 }
@@ -85,7 +88,7 @@ impl View for Frozen {
             return Box::new(std::iter::empty());
         };
         let first = (Bytes::from_static(STATE), state.encode_to_vec().into());
-        let (mut next, end) = (state.partition.start, state.partition.end);
+        let (mut next, end) = (state.partition.local_start(), state.partition.end);
         let parts = std::iter::from_fn(move || {
             if next >= end {
                 return None;
@@ -119,7 +122,7 @@ pub(crate) fn read(
         return Err(failure);
     }
     let saved = unpacked.saved.ok_or("the snapshot has no state")?;
-    let (start, end) = (saved.partition.start, saved.partition.end);
+    let (start, end) = (saved.partition.local_start(), saved.partition.end);
     let mut log = match unpacked.log {
         Some(log) => log,
         None => StreamLog::open(dir, options, start..start)?,

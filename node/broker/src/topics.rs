@@ -1,6 +1,7 @@
 //! Administration of topics: commands for the control group, and answers from its state.
 
 use crate::ClusterBroker;
+use crate::remote::NOT_CONFIGURED;
 use crate::shared::{Shared, broker_id, leader_of};
 use base::error::{Code, Error};
 use base::types::{GroupId, NodeId};
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use stream::ErrorCode;
-use stream::topics::Refusal;
+use stream::topics::{Refusal, is_remote};
 
 /// A new topic is returned after this time, even if not all of its partitions have a leader yet.
 const LEADERS_WAIT: Duration = Duration::from_secs(5);
@@ -30,6 +31,8 @@ impl ClusterBroker {
                 message: format!("there is no topic {name}"),
             });
         }
+        // Without waiting: other topics of the same request would wait, too. The client asks again.
+        self.shared.handle.fleet().streams.check_removed(name)?;
         let creating = self.create(name, Shape::default(), BTreeMap::new(), false);
         match creating.await {
             Err(refusal) if refusal.code == ErrorCode::TopicAlreadyExists => {
@@ -63,6 +66,7 @@ impl ClusterBroker {
         let replicas = replicas.unwrap_or_else(|| fleet.streams.default_replicas());
         let streams = &fleet.streams;
         streams.check_create(name, partitions, replicas, &settings)?;
+        self.check_remote(&settings)?;
         if check_only {
             // Nobody knows yet where the replicas would be.
             let partition = PartitionInfo {
@@ -120,12 +124,26 @@ impl ClusterBroker {
     ) -> Result<(), Refusal> {
         let fleet = self.current_fleet().await?;
         fleet.streams.check_set(topic, &settings)?;
+        if !is_remote(&fleet.streams.topic(topic)?.settings) {
+            self.check_remote(&settings)?;
+        }
         if check_only {
             return Ok(());
         }
         let name = topic.to_owned();
         self.administrate(Command::TopicSet { name, settings })
             .await
+    }
+
+    /// Refuses to turn remote storage on if this manager has none.
+    fn check_remote(&self, settings: &BTreeMap<String, String>) -> Result<(), Refusal> {
+        match is_remote(settings) && !self.reads.has_remote() {
+            true => Err(Refusal {
+                code: ErrorCode::InvalidConfig,
+                message: format!("this manager has no remote storage: {NOT_CONFIGURED}"),
+            }),
+            false => Ok(()),
+        }
     }
 
     /// Executes a command about topics, and waits until this node has applied it.
@@ -197,14 +215,15 @@ pub(crate) fn info(
         // A new replica does not vote before it has caught up.
         let is_current = |node: &NodeId| one.voters.contains(node) && !one.behind.contains(node);
         let is_in_sync = |node: &&NodeId| live.contains(node) && is_current(node);
-        let in_sync = one.replicas.iter().filter(is_in_sync);
+        let replicas = one.current_replicas(|node| live.contains(node));
+        let in_sync = replicas.iter().filter(is_in_sync);
         let is_ready = one.leader != me || shared.led(*group).is_ok();
         let votes = one.voters.iter().filter(|node| live.contains(node)).count();
         let has_majority = votes * 2 > one.voters.len();
         PartitionInfo {
             leader: leader_of(one).filter(|_| is_ready && has_majority),
             leader_epoch: one.epoch,
-            replicas: one.replicas.iter().copied().map(broker_id).collect(),
+            replicas: replicas.iter().copied().map(broker_id).collect(),
             in_sync: in_sync.copied().map(broker_id).collect(),
             wanted: streams.wanted_replicas(one) as usize,
         }
@@ -224,6 +243,7 @@ fn refusal(error: Error) -> Refusal {
         _ if error.outcome_unknown => ErrorCode::RequestTimedOut,
         Code::NotFound => ErrorCode::UnknownTopicOrPartition,
         Code::Conflict => ErrorCode::TopicAlreadyExists,
+        Code::PreconditionFailed => ErrorCode::LeaderNotAvailable,
         Code::InvalidArgument => ErrorCode::InvalidRequest,
         _ => ErrorCode::RequestTimedOut,
     };

@@ -140,6 +140,18 @@ impl Partition {
         }
     }
 
+    /// The replicas as clients and operators see them. While one moves, its source stands for its
+    /// target until that votes, if the source `is_live`: no copy is missing meanwhile.
+    pub fn current_replicas(&self, is_live: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
+        let sources = self.voters.iter();
+        let mut sources = sources.filter(|node| !self.replicas.contains(node) && is_live(node));
+        let current = |node| match self.voters.contains(node) {
+            true => *node,
+            false => *sources.next().unwrap_or(node),
+        };
+        self.replicas.iter().map(current).collect()
+    }
+
     fn may_vote(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.cancelled.contains(&node)
     }
@@ -232,11 +244,11 @@ impl Streams {
             return Ok(());
         }
         let message = format!(
-            "topic {name} is still being removed: these managers have not confirmed that, and could acknowledge records for it: {}. Try again when they are back or removed, or use another name",
+            "topic {name} is still being removed: these managers have not confirmed that, and could acknowledge records for it: {}. Bring them back with their Kafka listeners, or stop and remove them, or use another name",
             late.join(", ")
         );
-        // Clients take `TopicAlreadyExists` for success.
-        refuse(ErrorCode::RequestTimedOut, message)
+        // Clients retry this error. They would take `TopicAlreadyExists` for success.
+        refuse(ErrorCode::LeaderNotAvailable, message)
     }
 
     /// Whether the topic could get `total` partitions.
@@ -257,8 +269,8 @@ impl Streams {
         name: &str,
         settings: &BTreeMap<String, String>,
     ) -> Result<(), Refusal> {
-        self.topic(name)?;
-        Settings::read(settings).map(drop)
+        let before = &self.topic(name)?.settings;
+        Settings::read(settings)?.check_change(before)
     }
 
     fn check_count(&self, more: u32) -> Result<(), Refusal> {
@@ -270,7 +282,7 @@ impl Streams {
             let message = format!(
                 "manager {node} has not confirmed the removal of {count} partitions: start it, or remove it from the cluster"
             );
-            return refuse(ErrorCode::RequestTimedOut, message);
+            return refuse(ErrorCode::LeaderNotAvailable, message);
         }
         if more == 0 || self.partitions.len() + more as usize > PARTITIONS_MAX {
             let message = format!(
@@ -560,6 +572,22 @@ mod tests {
     }
 
     #[test]
+    fn the_source_of_a_move_counts_as_a_replica_until_its_target_votes() {
+        let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+        let current = |voters: &[u64], dead: u64| {
+            let partition = crate::streams::Partition {
+                replicas: nodes(&[4, 1, 2]),
+                voters: nodes(voters),
+                ..Default::default()
+            };
+            partition.current_replicas(|node| node.0 != dead)
+        };
+        assert_eq!(current(&[1, 2, 3], 0), nodes(&[3, 1, 2]));
+        assert_eq!(current(&[1, 2, 3], 3), nodes(&[4, 1, 2]));
+        assert_eq!(current(&[1, 2, 3, 4], 0), nodes(&[4, 1, 2]));
+    }
+
+    #[test]
     fn the_target_of_a_cancelled_move_keeps_its_replica_until_the_leader_reports() {
         let mut fleet = with_brokers(3);
         run(&mut fleet, &create("a", 1, 1)).unwrap();
@@ -676,6 +704,49 @@ mod tests {
         run(&mut fleet, &report(7)).unwrap();
         assert_eq!(partition(&fleet).former, [NodeId(3)]);
         assert!(!partition(&fleet).voters.contains(&NodeId(3)));
+    }
+
+    fn restored(mut fleet: Fleet, time_ms: u64) -> Fleet {
+        let from = crate::backup::RestoredFrom {
+            cluster: base::types::ClusterId(time_ms),
+            index: base::types::Index(9),
+            time_ms,
+            adopts_workers: false,
+        };
+        let at = EntryContext {
+            time_ms,
+            ..EntryContext::default()
+        };
+        fleet.restart(from, 1, (NodeId(50), None), at);
+        fleet
+    }
+
+    #[test]
+    fn each_restore_continues_above_the_epochs_and_producers_before_it() {
+        const NOW_MS: u64 = 1_800_000_000_000;
+        let mut old = with_brokers(3);
+        run(&mut old, &create("a", 1, 3)).unwrap();
+        run(&mut old, &lead(GroupId(2), 1, 5)).unwrap();
+        let first = restored(old.clone(), NOW_MS);
+        let in_order = [
+            old.clone(),
+            restored(old.clone(), 0), // Without a clock.
+            first.clone(),
+            restored(old, NOW_MS + 60_000),
+            restored(first.clone(), NOW_MS + 3_600_000),
+            restored(first.clone(), NOW_MS + 3_660_000),
+        ];
+        let numbers = in_order.map(|fleet| {
+            let epoch = fleet.streams.partitions.get(&GroupId(2)).unwrap().epoch;
+            (epoch, fleet.streams.counters.producers)
+        });
+        for pair in numbers.windows(2) {
+            let is_above = pair[1].0 >= pair[0].0 + 60 && pair[1].1 >= pair[0].1 + 1_000_000;
+            assert!(is_above, "{numbers:?}");
+        }
+        let partition = first.streams.partitions.get(&GroupId(2)).unwrap();
+        assert_eq!(partition.voters, [NodeId(50)]);
+        assert_eq!(first.streams.counters.epochs, partition.epoch);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use rt::net::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
+use stream::backup::{Checkpoint, CompactionBounds};
 use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::{Aborted, Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
@@ -78,12 +79,33 @@ impl Position {
     }
 }
 
+/// The remote storage of a partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RemoteInfo {
+    pub bytes: u64,
+    /// Records before this offset are only remote.
+    pub local_start: i64,
+    /// Why uploads or reads fail, for people. Only the leader knows it.
+    pub problem: Option<String>,
+}
+
 /// Records of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fetched {
     pub batches: Bytes,
     /// The transactions among them that a reader of committed records must skip.
     pub aborted: Vec<Aborted>,
+}
+
+/// Records of a partition, for a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupRecords {
+    /// See [`Checkpoint::group`].
+    pub group: u64,
+    /// Empty if the partition does not have the offset.
+    pub batches: Bytes,
+    pub start: i64,
+    pub compaction: CompactionBounds,
 }
 
 /// An appended batch. It is durable on a majority.
@@ -163,6 +185,10 @@ pub trait Broker: Send + Sync {
     fn bytes(&self, _place: &TopicPartition) -> Option<u64> {
         None
     }
+    /// `None` if the topic has no remote storage, or this node no replica.
+    fn remote(&self, _place: &TopicPartition) -> Option<RemoteInfo> {
+        None
+    }
     /// Appends a batch that [`stream_log::batch::check_new`] has accepted. The order of the calls
     /// is the order of the batches. `InvalidRecord` means that the topic needs keys.
     fn produce(
@@ -171,7 +197,8 @@ pub trait Broker: Send + Sync {
         batch: Bytes,
     ) -> BoxFuture<'static, Result<Produced, ErrorCode>>;
     /// Whole batches from the one that contains `offset`: at least one, and more while they fit
-    /// into `bytes_max`. Nothing at the end.
+    /// into `bytes_max`. Nothing at the end. `ReplicaNotAvailable` means that remote storage is
+    /// slow or fails: ask again.
     fn read<'a>(
         &'a self,
         place: &'a TopicPartition,
@@ -201,6 +228,16 @@ pub trait Broker: Send + Sync {
         offset: Option<i64>,
     ) -> Pending<'a, i64>;
     fn new_producer_id(&self) -> Pending<'_, i64>;
+
+    /// The state of a partition, or of the one of the committed offsets, with everything that was
+    /// acknowledged before the call.
+    fn checkpoint<'a>(&'a self, place: &'a TopicPartition) -> Pending<'a, Checkpoint>;
+    /// As [`Broker::read`], with the records of all transactions.
+    fn read_for_backup<'a>(
+        &'a self,
+        place: &'a TopicPartition,
+        offset: i64,
+    ) -> Pending<'a, BackupRecords>;
 
     /// The broker that coordinates a group.
     fn coordinator(&self, group: &str) -> Result<i32, ErrorCode>;

@@ -2,18 +2,21 @@
 //!
 //! Replicated state, changed only by commands in a log:
 //! - [`partition`]: offsets, leader epochs and producers of one partition, and how far it is
-//!   compacted ([`compaction`]);
+//!   compacted ([`compaction`]) and in remote storage ([`remote`]);
 //! - [`offsets`]: the offsets that consumer groups have committed;
 //! - [`transactions`]: the transaction coordinator; [`isolation`]: transactions in a partition.
 //!
 //! State of a leader, rebuilt after a change of leader:
 //! - [`group`]: the members of consumer groups, and who reads which partitions.
 //!
+//! [`backup`]: a partition in a backup, and its first state after a restore.
+//!
 //! [`topics`] has the rules for names and settings of topics, [`error`] the error codes. Which
 //! topics there are is part of the fleet (`fleet::streams`).
 //!
 //! Invariants:
-//! - A refused command changes nothing, and is an ordinary outcome, the same on every replica.
+//! - A refused command changes nothing but [`unknown_producers`]. It is an ordinary outcome, the
+//!   same on every replica.
 //! - Time is an argument: in a command it is the leader's, for groups it is monotonic.
 //! - Commands and states are prost messages. Unknown fields are ignored; an unknown operation is an
 //!   error, because a replica that skipped it would differ from the others.
@@ -21,14 +24,17 @@
 //!
 //! Records are not here: the crate `stream-log` stores them.
 
+pub mod backup;
 pub mod compaction;
 pub mod error;
 pub mod group;
 pub mod isolation;
 pub mod offsets;
 pub mod partition;
+pub mod remote;
 pub mod topics;
 pub mod transactions;
+pub mod unknown_producers;
 
 pub use error::ErrorCode;
 

@@ -5,6 +5,8 @@
 
 use crate::compaction::Compaction;
 use crate::isolation::{Begin, End, PartitionTransactions};
+use crate::remote::{ObjectId, Remote, RemoteSegment};
+use crate::unknown_producers::UnknownProducers;
 use crate::{ErrorCode, UnknownOperation};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -23,7 +25,7 @@ pub struct Command {
     /// The leader's wall clock, milliseconds since the Unix epoch.
     #[prost(int64, tag = "1")]
     pub time_ms: i64,
-    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14, 15, 16, 17")]
     pub op: Option<Op>,
 }
 
@@ -42,6 +44,12 @@ pub enum Op {
     /// Lets the replicas remove records.
     #[prost(message, tag = "15")]
     Compact(Compaction),
+    /// Records a verified upload.
+    #[prost(message, tag = "16")]
+    AddRemote(RemoteSegment),
+    /// Lets the replicas remove records that are in remote storage.
+    #[prost(message, tag = "17")]
+    AdvanceLocalStart(AdvanceStart),
 }
 
 /// Appends a batch. The leader has checked its format.
@@ -117,6 +125,8 @@ pub struct Partition {
     /// By id.
     #[prost(btree_map = "int64, message", tag = "5")]
     pub producers: BTreeMap<i64, Producer>,
+    #[prost(message, required, tag = "30")]
+    pub unknown_producers: UnknownProducers,
     /// Id of the node that leads in this epoch.
     #[prost(uint64, tag = "6")]
     pub leader: u64,
@@ -128,6 +138,11 @@ pub struct Partition {
     pub transactions: PartitionTransactions,
     #[prost(message, required, tag = "9")]
     pub compaction: Compaction,
+    #[prost(message, required, tag = "10")]
+    pub remote: Remote,
+    /// The records before this offset come from another cluster, by a restore.
+    #[prost(int64, tag = "20")]
+    pub restored_end: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -149,6 +164,9 @@ pub struct Producer {
     /// Its last batches, oldest first, at least one.
     #[prost(message, repeated, tag = "3")]
     pub batches: Vec<ProducedBatch>,
+    /// True if its first batches were not written to this partition.
+    #[prost(bool, tag = "4")]
+    pub is_continued: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -177,6 +195,11 @@ impl Partition {
             Op::Lead(lead) => self.lead(lead),
             Op::AdvanceStart(advance) => self.advance_start(advance.offset),
             Op::Compact(wanted) => self.compact(*wanted),
+            Op::AddRemote(segment) => self.add_remote(*segment),
+            Op::AdvanceLocalStart(advance) => {
+                self.remote.advance_local_start(advance.offset, self.start);
+                Outcome::Done
+            }
             Op::Begin(begin) => match self.transactions.begin(*begin, self.compaction.end) {
                 Ok(()) => Outcome::Done,
                 Err(code) => Outcome::Refused(code),
@@ -189,7 +212,24 @@ impl Partition {
         let after = (self.start, self.end, self.leader_epoch);
         assert!(before.0 <= after.0 && before.1 <= after.1 && before.2 <= after.2);
         assert!(self.start <= self.end);
+        assert!(self.local_start() <= self.remote.end(self.start));
         Ok(outcome)
+    }
+
+    /// The first offset that replicas keep. Those from the start to here are only remote.
+    pub fn local_start(&self) -> i64 {
+        self.remote.local_start(self.start)
+    }
+
+    /// See [`Remote::is_garbage`].
+    pub fn is_garbage(&self, id: ObjectId) -> bool {
+        self.remote.is_garbage(id, self.start, self.leader_epoch)
+    }
+
+    /// Such records cannot be remote: replicas differ in them, and in the aborted transactions that
+    /// they know.
+    pub fn has_compacted_records(&self) -> bool {
+        self.compaction.end > self.start
     }
 
     /// The last stable offset: no record before it is in an open transaction.
@@ -218,6 +258,18 @@ impl Partition {
             .map_or(self.leader_epoch, |at| self.epochs[at].epoch)
     }
 
+    /// False if it is known that the record at `offset` was not written in `epoch`.
+    pub fn may_have_epoch(&self, offset: i64, epoch: i32) -> bool {
+        match self.epochs.partition_point(|one| one.offset <= offset) {
+            0 => true,
+            // Later epochs may have been merged into the first one.
+            1 if self.epochs.len() == EPOCHS_MAX => {
+                (self.epochs[0].epoch..=self.epochs[1].epoch).contains(&epoch)
+            }
+            after => self.epochs[after - 1].epoch == epoch,
+        }
+    }
+
     fn append(&mut self, batch: BatchInfo, time_ms: i64) -> Outcome {
         if let Err(code) = self.transactions.check(batch) {
             return Outcome::Refused(code);
@@ -226,11 +278,31 @@ impl Partition {
         if batch.producer_id >= 0 {
             match self.check_sequence(batch) {
                 Ok(()) => self.remember(batch, base_offset, time_ms),
+                Err(Outcome::Refused(ErrorCode::UnknownProducerId)) if self.may_continue(batch) => {
+                    if !self.unknown_producers.admit(batch) {
+                        return Outcome::Refused(ErrorCode::NotEnoughReplicas);
+                    }
+                    self.remember(batch, base_offset, time_ms);
+                    let producer = self.producers.entry(batch.producer_id);
+                    producer.and_modify(|one| one.is_continued = true);
+                }
+                Err(Outcome::Duplicate { base_offset: None })
+                    if self.producers[&batch.producer_id].is_continued =>
+                {
+                    return Outcome::Refused(ErrorCode::OutOfOrderSequenceNumber);
+                }
                 Err(outcome) => return outcome,
             }
         }
         self.transactions.on_append(batch.producer_id, base_offset);
         self.take_offsets(batch.records)
+    }
+
+    /// Whether an unknown producer may begin with any sequence number. Not if producers may have
+    /// been forgotten: the batch could be here already. Transactions abort and get a new epoch.
+    fn may_continue(&self, batch: BatchInfo) -> bool {
+        let knows_all = self.producers.len() < PRODUCERS_MAX - PRODUCERS_MAX / 10;
+        !batch.is_transactional && (knows_all || self.producers.contains_key(&batch.producer_id))
     }
 
     fn take_offsets(&mut self, count: i32) -> Outcome {
@@ -244,7 +316,7 @@ impl Partition {
 
     /// Checks that the batch is the next one of its producer. A producer that is not known begins
     /// with 0. If it continues, the partition has forgotten it, or an earlier batch was refused:
-    /// that one must not look like a repeated one later. The client then gets a new id.
+    /// that one must not look like a repeated one later. See [`UnknownProducers`].
     fn check_sequence(&self, batch: BatchInfo) -> Result<(), Outcome> {
         let refused = |code| Err(Outcome::Refused(code));
         let Some(producer) = self.producers.get(&batch.producer_id) else {
@@ -253,6 +325,13 @@ impl Partition {
                 _ => refused(ErrorCode::UnknownProducerId),
             };
         };
+        // A restore may have lost batches that a running producer knows as written. Until its first
+        // batch after that, a gap says as little as that of an unknown producer.
+        let newest = producer.batches.last();
+        let gap = match newest.is_some_and(|one| one.base_offset < self.restored_end) {
+            true => ErrorCode::UnknownProducerId,
+            false => ErrorCode::OutOfOrderSequenceNumber,
+        };
         let epoch = i32::from(batch.producer_epoch);
         if epoch < producer.epoch {
             return refused(ErrorCode::InvalidProducerEpoch);
@@ -260,7 +339,7 @@ impl Partition {
         if epoch > producer.epoch {
             return match batch.first_sequence {
                 0 => Ok(()),
-                _ => refused(ErrorCode::OutOfOrderSequenceNumber),
+                _ => refused(gap),
             };
         }
         let last = producer.batches.last().map_or(-1, |one| one.last_sequence);
@@ -280,13 +359,14 @@ impl Partition {
         let is_older = plus(last, -last_sequence) < i32::MAX / 2;
         match is_older {
             true => Err(Outcome::Duplicate { base_offset: None }),
-            false => refused(ErrorCode::OutOfOrderSequenceNumber),
+            false => refused(gap),
         }
     }
 
     fn remember(&mut self, batch: BatchInfo, base_offset: i64, time_ms: i64) {
         if !self.producers.contains_key(&batch.producer_id) {
             self.forget_producers();
+            self.unknown_producers.forget(batch.producer_id);
         }
         let producer = self.producers.entry(batch.producer_id).or_default();
         let epoch = i32::from(batch.producer_epoch);
@@ -321,7 +401,7 @@ impl Partition {
         }
     }
 
-    fn lead(&mut self, lead: &Lead) -> Outcome {
+    pub(crate) fn lead(&mut self, lead: &Lead) -> Outcome {
         if lead.epoch <= self.leader_epoch {
             return Outcome::Refused(ErrorCode::FencedLeaderEpoch);
         }
@@ -342,7 +422,7 @@ impl Partition {
         Outcome::Done
     }
 
-    fn advance_start(&mut self, offset: i64) -> Outcome {
+    pub(crate) fn advance_start(&mut self, offset: i64) -> Outcome {
         self.start = self.start.max(offset.min(self.end));
         let gone = self
             .epochs
@@ -350,10 +430,24 @@ impl Partition {
             .saturating_sub(1);
         self.epochs.drain(..gone);
         self.transactions.forget_aborted(self.start);
+        self.remote.forget(self.start);
         Outcome::Done
     }
 
+    fn add_remote(&mut self, segment: RemoteSegment) -> Outcome {
+        let added = match segment.id {
+            id if id.leader_epoch != self.leader_epoch => Err(ErrorCode::FencedLeaderEpoch),
+            id if id.next > self.end => Err(ErrorCode::OffsetOutOfRange),
+            _ if self.has_compacted_records() => Err(ErrorCode::PolicyViolation),
+            _ => self.remote.add(segment, self.start),
+        };
+        added.map_or_else(Outcome::Refused, |()| Outcome::Done)
+    }
+
     fn compact(&mut self, wanted: Compaction) -> Outcome {
+        if !self.remote.segments().is_empty() {
+            return Outcome::Refused(ErrorCode::PolicyViolation);
+        }
         // A record of an open transaction must not supersede another one.
         let end = self.compaction.end.max(wanted.end.min(self.stable()));
         let before = self.compaction.tombstones_end;
@@ -449,7 +543,7 @@ mod tests {
     fn an_older_producer_epoch_is_fenced() {
         let mut one = Partition::default();
         let skips = append(&mut one, from_producer(1, 3, 1));
-        assert_eq!(skips, Outcome::Refused(ErrorCode::UnknownProducerId));
+        assert_eq!(skips, Outcome::Refused(ErrorCode::NotEnoughReplicas));
         append(&mut one, from_producer(1, 0, 1));
         let old = append(&mut one, from_producer(0, 1, 1));
         assert_eq!(old, Outcome::Refused(ErrorCode::InvalidProducerEpoch));
@@ -561,6 +655,11 @@ mod tests {
             append(&mut one, plain(1));
         }
         assert_eq!(one.epochs.len(), EPOCHS_MAX);
+        for epoch in 1..2 * EPOCHS_MAX as i32 {
+            let offset = 2 * PRODUCERS_MAX as i64 + i64::from(epoch) - 1;
+            assert!(one.may_have_epoch(offset, epoch), "{epoch}");
+            assert!(!one.may_have_epoch(offset, epoch + 1_024), "{epoch}");
+        }
     }
 
     #[test]

@@ -8,6 +8,8 @@ use stream_log::records::Record;
 
 /// Name of the topic that keeps only the last record of each key.
 pub const COMPACTED: &str = "compacted";
+/// Name of the topic whose closed segments are only in remote storage.
+pub const TIERED: &str = "tiered";
 
 /// A partition of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -139,6 +141,17 @@ pub struct GroupOffset {
     pub time: Range<Duration>,
 }
 
+/// The partitions that a member with one topic has got from its group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Assignment {
+    /// Name of the client.
+    pub member: String,
+    pub generation: i32,
+    pub partitions: Vec<i32>,
+    /// When it could begin to read them.
+    pub at: Duration,
+}
+
 /// An answer that says that records are gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loss {
@@ -207,6 +220,7 @@ pub struct StreamHistory {
     pub commits: Vec<GroupOffset>,
     /// Committed offsets that were read.
     pub committed: Vec<GroupOffset>,
+    pub assignments: Vec<Assignment>,
     pub losses: Vec<Loss>,
     pub transactions: BTreeMap<RecordId, Transaction>,
     /// The offset that a producer found stored before this transaction.
