@@ -186,6 +186,26 @@ async fn wait_for_state(node: &Running, group: GroupId, timeout: Duration) {
     assert!(restored.await.is_ok(), "the state is still lost");
 }
 
+/// Regression of `streams-deleted-segments`, seed 6: each missing segment doubled the pause.
+#[tokio::test]
+async fn several_reports_about_one_damaged_state_do_not_delay_its_repair() {
+    let home = tempfile::tempdir().unwrap();
+    let nodes = start_three_with(home.path(), &Knobs::default()).await;
+    let follower = &nodes[2];
+    open(&nodes[0], GROUP).await;
+    open(&nodes[1], GROUP).await;
+    propose(&nodes, GROUP, "a=1").await;
+    open(follower, GROUP).await;
+    wait_for_state(follower, GROUP, WAIT_TIMEOUT).await;
+    let report = || follower.groups.report_damage(GROUP, "a test".to_owned());
+    let reported = tokio::join!(report(), report(), report());
+    assert_eq!(reported, (Ok(()), Ok(()), Ok(())));
+    wait_for_state(follower, GROUP, Duration::from_secs(8)).await;
+    for node in nodes {
+        stop(node).await;
+    }
+}
+
 #[tokio::test]
 async fn a_member_without_state_ends_its_pause_when_the_shared_memory_is_full() {
     const LARGE: GroupId = GroupId(1);

@@ -42,6 +42,10 @@ impl<M: StateMachine> Group<M> {
     /// Handles damage that was found in the state. Returns whether this member stops because of it.
     /// If nobody else has the state, a damaged one is better than none.
     pub(super) fn on_damage(&mut self, host: &mut Host, found: &str) -> bool {
+        // More damage in a lost state is not another loss, which would double the pause.
+        if self.files.is_state_lost() {
+            return false;
+        }
         let is_control = self.id == CONTROL_GROUP;
         let stops = is_control || self.replica.has_other_copy(host.now());
         if is_control {

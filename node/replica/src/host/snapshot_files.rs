@@ -52,6 +52,8 @@ pub(crate) struct SnapshotFiles {
     taken_from: u64,
     /// True if the current state was found damaged.
     is_state_damaged: bool,
+    /// True from the loss of the state until a snapshot has replaced it.
+    is_state_lost: bool,
     /// Why the last snapshot could not be written or fetched, and the time.
     last_error: Option<(String, Instant)>,
 }
@@ -65,6 +67,7 @@ impl SnapshotFiles {
             replaced: (0, 0),
             taken_from: 0,
             is_state_damaged: false,
+            is_state_lost: false,
             last_error: None,
         }
     }
@@ -129,6 +132,7 @@ impl SnapshotFiles {
     /// The snapshot at `index` has replaced the state.
     pub(super) fn installed(&mut self, index: Index) {
         self.replaced.1 += 1;
+        self.is_state_lost = false;
         self.fetched.retain(|at, _| *at > index);
     }
 
@@ -138,6 +142,12 @@ impl SnapshotFiles {
         self.replaced.1 = self.replaced.0;
         self.fetched.clear();
         self.is_state_damaged = false;
+        self.is_state_lost = true;
+    }
+
+    /// Whether the state was given up, and no snapshot has replaced it yet.
+    pub(super) fn is_state_lost(&self) -> bool {
+        self.is_state_lost
     }
 
     /// Writes a frozen view to a file, in parallel with everything else.
