@@ -53,6 +53,34 @@ pub async fn converge(cluster: &Cluster) -> Option<Duration> {
     }
 }
 
+/// As [`converge`], but the run fails if the members do not agree `after` something.
+pub async fn expect_convergence(cluster: &Cluster, after: &str) {
+    if converge(cluster).await.is_none() {
+        fail_convergence(cluster, after);
+    }
+}
+
+pub fn fail_convergence(cluster: &Cluster, after: &str) {
+    cluster.recorder.fail(format!(
+        "the cluster did not converge within {:?} after {after}: {}",
+        converge_max(cluster),
+        describe_disagreement(cluster)
+    ));
+}
+
+/// Compares what the members have in memory. The hash of the state covers only what is stored.
+pub fn compare_fleets(cluster: &Cluster) {
+    let names = cluster.member_names();
+    let fleet_of = |name: &String| Some((name.clone(), cluster.handle(name)?.fleet()));
+    let fleets: Vec<_> = names.iter().filter_map(fleet_of).collect();
+    for pair in fleets.windows(2) {
+        let [one, other] = [&pair[0], &pair[1]].map(|(name, fleet)| (name.as_str(), &**fleet));
+        if let Some(difference) = crate::oracle::fleet::compare(one, other) {
+            cluster.recorder.fail(difference);
+        }
+    }
+}
+
 /// Whether all members run, know one leader, are voters, and have applied the same entry.
 fn agree(statuses: &[(String, Status)], nodes: usize) -> bool {
     let Some((_, first)) = statuses.first() else {

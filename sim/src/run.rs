@@ -315,18 +315,14 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
                 .measures
                 .insert("converged_ms".to_owned(), took.as_secs_f64() * 1_000.0);
         }
-        None => recorder.fail(format!(
-            "the cluster did not converge within {:?} after the faults: {}",
-            checks::converge_max(cluster),
-            checks::describe_disagreement(cluster)
-        )),
+        None => checks::fail_convergence(cluster, "the faults"),
     }
     join::check_members(cluster);
     if let Some(groups) = cluster.groups.as_ref().filter(|_| converged.is_some()) {
         groups.check(cluster).await;
         if plan.workers == 0 {
             groups.check_quick_restart(cluster).await;
-            checks::converge(cluster).await;
+            checks::expect_convergence(cluster, "a quick restart").await;
         }
     }
     if let Some(observer) = &observer {
@@ -334,7 +330,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     }
     if let Some(streams) = streams.as_mut().filter(|_| converged.is_some()) {
         streams.check(report).await;
-        checks::converge(cluster).await;
+        checks::expect_convergence(cluster, "the checks of streams").await;
     }
     if plan.workers > 0 && converged.is_some() {
         if let Some(took) = workers::wait_converged(cluster, "after the faults").await {
@@ -351,7 +347,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
                 recorder.fail(format!("services_as_wanted: {wrong}"));
             }
         }
-        checks::converge(cluster).await;
+        checks::expect_convergence(cluster, "the checks of services").await;
     }
     // Gives watchers time to receive the last events.
     madsim::time::sleep(Duration::from_millis(300)).await;
@@ -454,6 +450,7 @@ async fn check_final_state(
     for hashes in hashes.values().filter(|hashes| hashes.len() > 1) {
         recorder.fail(format!("the nodes' final states differ: {hashes:?}"));
     }
+    checks::compare_fleets(cluster);
     Ok(())
 }
 

@@ -264,8 +264,12 @@ impl StreamClients {
                     ));
                     continue;
                 };
-                if let Err(why) = self.compare_copies(group, &replicas, read.start).await {
-                    self.fail(format!("copies_differ: {place}: {why}"));
+                match self.compare_copies(group, &replicas, read.start).await {
+                    Ok(0) if !read.records.is_empty() && !self.is_tiered(group) => {
+                        self.fail(format!("copies_differ: {place}: no disk has its records"));
+                    }
+                    Ok(_) => {}
+                    Err(why) => self.fail(format!("copies_differ: {place}: {why}")),
                 }
                 partitions.push(read);
             }
@@ -388,13 +392,14 @@ impl StreamClients {
         tiered.is_some_and(|(one, _)| one == group)
     }
 
-    /// Waits until the segment files of all replicas have the same records from `start` on.
+    /// Waits until the segment files of all replicas have the same records from `start` on. Returns
+    /// the number of batches.
     async fn compare_copies(
         &self,
         group: GroupId,
         replicas: &[NodeId],
         start: i64,
-    ) -> Result<(), String> {
+    ) -> Result<usize, String> {
         let members = self.members();
         let names: Vec<&String> = replicas.iter().filter_map(|id| members.get(id)).collect();
         let began = self.cluster.recorder.now();
@@ -405,7 +410,7 @@ impl StreamClients {
                 keep_local_part(&mut copies);
             }
             if copies.windows(2).all(|pair| pair[0] == pair[1]) {
-                return Ok(());
+                return Ok(copies.first().map_or(0, BTreeMap::len));
             }
             if self.cluster.recorder.now() - began > EQUAL_MAX {
                 return Err(describe_difference(&names, &copies));

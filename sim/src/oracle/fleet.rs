@@ -82,12 +82,8 @@ impl FleetObserver {
         let mut lines = Vec::new();
         let mut seen = self.lock();
         for (other, theirs) in &seen.last_by_manager {
-            if other != manager && theirs.index == fleet.index && !is_equal(theirs, &fleet) {
-                violations.push(format!(
-                    "fleets_differ: {manager} and {other} differ at entry {}: {}",
-                    fleet.index,
-                    difference(theirs, &fleet)
-                ));
+            if other != manager {
+                violations.extend(compare((manager, &fleet), (other, theirs)));
             }
         }
         // Each state is checked once, for the first manager that publishes it.
@@ -125,19 +121,48 @@ impl FleetObserver {
     }
 }
 
-/// Whether two states of the same entry are equal, apart from values that are not committed yet.
-fn is_equal(one: &Fleet, other: &Fleet) -> bool {
-    one.view == other.view
-        && one.task_details == other.task_details
-        && one.worker_details == other.worker_details
-        && one.service_times == other.service_times
-        && one.specs == other.specs
-        && one.tokens == other.tokens
-        && one.events == other.events
+/// Describes how the states of two managers differ, if they are of the same entry. Values that are
+/// not committed yet do not count.
+pub fn compare((name, one): (&str, &Fleet), (other_name, other): (&str, &Fleet)) -> Option<String> {
+    if one.index != other.index {
+        return None;
+    }
+    macro_rules! first_different {
+        ($($field:ident),*) => {
+            None$(.or_else(|| (one.$field != other.$field).then_some(stringify!($field))))*
+        };
+    }
+    let field = first_different!(
+        view,
+        task_details,
+        worker_details,
+        service_times,
+        specs,
+        tokens,
+        secrets,
+        keyring,
+        access,
+        users,
+        api_keys,
+        revocations,
+        backup,
+        site,
+        is_sole_site,
+        streams,
+        events
+    )?;
+    let what = match field {
+        "view" => view_difference(one, other),
+        field => field.to_owned(),
+    };
+    let index = one.index;
+    Some(format!(
+        "fleets_differ: {name} and {other_name} differ at entry {index}: {what}"
+    ))
 }
 
-/// Describes the first difference.
-fn difference(one: &Fleet, other: &Fleet) -> String {
+/// Describes the first difference in what the scheduler sees.
+fn view_difference(one: &Fleet, other: &Fleet) -> String {
     let tasks: BTreeSet<TaskId> = one
         .view
         .tasks
@@ -157,15 +182,5 @@ fn difference(one: &Fleet, other: &Fleet) -> String {
             one.view.workers, other.view.workers
         );
     }
-    if one.view.services != other.view.services {
-        return "services".to_owned();
-    }
-    if one.events != other.events {
-        return format!(
-            "{} events here and {} there",
-            one.events.len(),
-            other.events.len()
-        );
-    }
-    "status records, specifications or tokens".to_owned()
+    "services".to_owned()
 }
