@@ -44,6 +44,7 @@ pub mod lease;
 mod logs;
 mod man;
 pub mod node;
+mod private_dir;
 mod produce;
 mod quota;
 pub mod remote;

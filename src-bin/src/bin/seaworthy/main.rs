@@ -80,10 +80,15 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     .with_host(Box::new(|command| Box::pin(host(command))));
     let has_private_copies = has_command(&args, &["backup"]);
     let code = runtime.block_on(async {
+        if !has_private_copies {
+            return Ok(cli::run(args, &world).await);
+        }
+        // Before the command runs: its first step may already create files.
+        let interrupted = catch_interrupt()?;
         tokio::select! {
             biased; // A command that has ended was not interrupted.
             code = cli::run(args, &world) => Ok(code),
-            code = interrupted(), if has_private_copies => code,
+            code = interrupted => Ok(code),
         }
     });
     // Remaining tasks belong to the command that has ended.
@@ -94,16 +99,18 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     code
 }
 
-/// Waits for INT or TERM. Returns the exit code, as shells define it. A command that is dropped
-/// then removes its temporary files, such as a copy of all keys.
-async fn interrupted() -> io::Result<u8> {
+/// Catches INT and TERM from now on. The future returns the exit code, as shells define it. A
+/// command that is dropped then removes its temporary files, such as a copy of all keys.
+fn catch_interrupt() -> io::Result<impl Future<Output = u8>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    tokio::select! {
-        biased; // Any order: the command ends.
-        _ = terminate.recv() => Ok(128 + 15),
-        _ = interrupt.recv() => Ok(128 + 2),
-    }
+    Ok(async move {
+        tokio::select! {
+            biased; // Any order: the command ends.
+            _ = terminate.recv() => 128 + 15,
+            _ = interrupt.recv() => 128 + 2,
+        }
+    })
 }
 
 /// Up to this number of cores, one thread serves all connections of a node. The I/O threads of the
