@@ -340,6 +340,17 @@ fn archived_log_restores_any_moment_after_a_backup() {
         message.contains("the archived log ends with entry"),
         "{message}"
     );
+    let suffix = format!("-{:020}.", second["last_entry"].as_u64().unwrap());
+    let mut objects = fs::read_dir(&storage)
+        .unwrap()
+        .map(|one| one.unwrap().path());
+    let middle = objects.find(|path| text(path).contains(&suffix)).unwrap();
+    let aside = home.path().join("aside");
+    fs::rename(&middle, &aside).unwrap();
+    let (_, message) = refused(&[], &restore);
+    let hint = format!("--to-entry {}", first["last_entry"]);
+    assert!(message.contains(&hint), "{message}");
+    fs::rename(&aside, &middle).unwrap();
     let restored = json(&[], &[&restore[..], &["--to-entry", &entry]].concat());
     assert_eq!(restored["restored_from"]["index"], second["last_entry"]);
     servers[0].start();

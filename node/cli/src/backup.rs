@@ -9,6 +9,7 @@ use super::args_backup::{Backup, KeySource, StorageArgs, TopicChoice};
 use super::backup_topics;
 use super::context::{CommandOutput, Context, HostCommand};
 use super::exit::{Error, Exit};
+use super::private_dir::PrivateDir;
 use super::remote::Remote;
 use super::table;
 use api_types::Call;
@@ -33,12 +34,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tempfile::TempDir;
 
 /// The variable with the default storage.
 const STORAGE_VARIABLE: &str = "SEAWORTHY_BACKUP_STORAGE";
@@ -61,7 +59,7 @@ pub struct FetchedBackup {
     /// The data key of the secrets; none if the backup has none or the operator gave it up.
     pub data_key: Option<DataKey>,
     /// Holds the file.
-    _dir: Arc<TempDir>,
+    _dir: Arc<PrivateDir>,
 }
 
 /// Where a restore ends; by default after the last archived entry.
@@ -383,13 +381,10 @@ pub(super) fn open(place: &StorageArgs, writes: bool, context: &Context) -> Resu
 }
 
 /// A new directory for a copy of the backup, which only this user can read.
-fn temp_dir(place: &StorageArgs, context: &Context) -> Result<TempDir, Error> {
+fn temp_dir(place: &StorageArgs, context: &Context) -> Result<PrivateDir, Error> {
     let around = context.variables.get("TMPDIR").map(String::as_str);
     let above = place.temp_dir.as_deref().or(around).unwrap_or("/tmp");
-    let mut builder = tempfile::Builder::new();
-    let builder = builder.permissions(Permissions::from_mode(0o700));
-    let made = builder.prefix("seaworthy-backup-").tempdir_in(above);
-    made.map_err(|error| {
+    PrivateDir::create(above).map_err(|error| {
         let message = format!("cannot create a temporary directory in {above}: {error}");
         Error::local(message, "choose another one with --temp-dir")
     })
@@ -441,6 +436,7 @@ async fn fetch(
     context: &Context,
 ) -> Result<FetchedBackup, Error> {
     let storage = open(place, false, context)?;
+    let wants_newest = name.is_none() && until == Until::default();
     let found = find(&storage, name, until).await?;
     // The key first: a wrong one must not cost a download.
     let manifest = found.manifest.map_err(|error| {
@@ -448,6 +444,9 @@ async fn fetch(
         Error::local(error.to_string(), hint)
     })?;
     let data_key = data_key(&manifest, key, context)?;
+    if wants_newest {
+        refuse_gap(&storage, &manifest).await?;
+    }
     let topics = Arc::new(backup_topics::find(&storage, &manifest, choice).await?);
     let dir = temp_dir(place, context)?;
     let snapshot = dir.path().join("snapshot");
@@ -464,6 +463,21 @@ async fn fetch(
         data_key,
         _dir: Arc::new(dir),
     })
+}
+
+/// Fails if the archive has entries that a restore cannot reach: it would lose them in silence.
+async fn refuse_gap(storage: &Storage, manifest: &Manifest) -> Result<(), Error> {
+    let parts = list_log(storage).await.map_err(local)?;
+    let chain = after(&parts, manifest.cluster, manifest.index);
+    let end = chain.last().map_or(manifest.index, |part| part.last);
+    let is_beyond = |part: &&LogPart| part.cluster == manifest.cluster && part.last > end;
+    let Some(next) = parts.iter().find(is_beyond) else {
+        return Ok(());
+    };
+    let (first, last) = (end.0 + 1, next.first.0 - 1);
+    let message = format!("the archived log lacks the entries {first} to {last}");
+    let hint = format!("put the missing objects back, or restore with --to-entry {end}");
+    Err(Error::local(message, hint))
 }
 
 /// Downloads and verifies the archived log after a backup.
