@@ -70,7 +70,7 @@ pub async fn read(
             }
         }
         if let Some((_, end)) = ends {
-            fetcher.fetch(Duration::ZERO).await;
+            let count = fetcher.fetch(Duration::ZERO).await;
             let at = fetcher.positions.get(place).map(|position| position.offset);
             if at.is_some_and(|at| at >= end) {
                 // Retention may have removed records while they were read.
@@ -90,6 +90,9 @@ pub async fn read(
                     bytes: fetcher.bytes as u64,
                     records: records.collect(),
                 });
+            }
+            if count > 0 {
+                continue;
             }
         }
         fetcher.client.clock.sleep(RETRY_PAUSE).await;

@@ -2,7 +2,8 @@
 //!
 //! Blocks and indexes are loaded in the background, checked, and kept in a small cache. A request
 //! waits only for a moment, because it may also ask for local records. Then it gets an error that
-//! clients retry, and the next one finds the block in the cache.
+//! clients retry, and the next one finds the block in the cache. Each read also starts to load what
+//! a consumer needs next.
 
 use super::{FailedRead, Store};
 use crate::local::{LocalPartition, lock};
@@ -24,6 +25,8 @@ use tokio::sync::watch;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Loads at the same time.
 const LOADS_MAX: usize = 16;
+/// Blocks that are loaded before a consumer asks for them.
+const BLOCKS_AHEAD: usize = 2;
 /// Bytes and number of the parts that are kept or being loaded.
 const CACHE_BYTES_MAX: u64 = 64 << 20;
 const CACHE_PARTS_MAX: usize = 1_024;
@@ -61,6 +64,11 @@ type Loaded = watch::Receiver<Option<Bytes>>;
 struct Cache(VecDeque<(Part, Loaded)>);
 
 impl Cache {
+    fn loads(&self) -> usize {
+        let all = self.0.iter();
+        all.filter(|(_, loaded)| loaded.borrow().is_none()).count()
+    }
+
     fn get(&mut self, part: &Part) -> Option<Loaded> {
         let at = self.0.iter().position(|(one, _)| one == part)?;
         let (part, loaded) = self.0.remove(at)?;
@@ -71,7 +79,7 @@ impl Cache {
     /// Makes room for a load. `None` if too many are running.
     fn begin(&mut self, part: &Part) -> Option<watch::Sender<Option<Bytes>>> {
         let is_done = |(_, loaded): &(Part, Loaded)| loaded.borrow().is_some();
-        if self.0.iter().filter(|one| !is_done(one)).count() >= LOADS_MAX {
+        if self.loads() >= LOADS_MAX {
             return None;
         }
         let mut bytes = part.len() + self.0.iter().map(|(one, _)| one.len()).sum::<u64>();
@@ -106,15 +114,27 @@ impl Reader {
         offset: i64,
         bytes_max: usize,
     ) -> Result<Bytes, ErrorCode> {
-        let segment = {
+        let (segment, next) = {
             let partition = &lock(&led.local.state).partition;
-            let segment = partition.remote.after(offset).first().copied();
-            segment.filter(|_| offset >= partition.start)
+            let mut later = partition.remote.after(offset).iter().copied();
+            let segment = later.next().filter(|_| offset >= partition.start);
+            let next = later.next();
+            let is_needed = |next: &RemoteSegment| next.id.base < partition.local_start();
+            (segment, next.filter(is_needed))
         };
         let segment = segment.ok_or(ErrorCode::OffsetOutOfRange)?;
-        let mut blocks = self.index(led, &segment).await?.into_iter();
-        let block = blocks.find(|block| block.next > offset);
-        let block = self.block(led, &segment, block.ok_or(UNAVAILABLE)?).await?;
+        let blocks = self.index(led, &segment).await?.into_iter();
+        let mut blocks = blocks.skip_while(|block| block.next <= offset);
+        let block = blocks.next().ok_or(UNAVAILABLE)?;
+        let block = self.block(led, &segment, block).await?;
+        let blocks = blocks.map(|block| (segment.id, self.block_part(led, &segment, block)));
+        let index = next.map(|next| (next.id, self.index_part(led, &next)));
+        for (id, part) in blocks.chain(index).take(BLOCKS_AHEAD) {
+            // Half of the loads stay free for requests that wait.
+            if lock(&self.cache).loads() < LOADS_MAX / 2 {
+                self.begin_load(led, id, part);
+            }
+        }
         Ok(object::read_block(&block, offset, bytes_max))
     }
 
@@ -148,12 +168,24 @@ impl Reader {
         }
     }
 
-    async fn index(&self, led: &Led, segment: &RemoteSegment) -> Result<Vec<Block>, ErrorCode> {
-        let part = Part {
+    fn index_part(&self, led: &Led, segment: &RemoteSegment) -> Part {
+        Part {
             name: self.store.name(led.group, segment.id),
             bytes: segment.bytes..segment.bytes + segment.index_bytes,
             checksum: segment.index_checksum,
-        };
+        }
+    }
+
+    fn block_part(&self, led: &Led, segment: &RemoteSegment, block: Block) -> Part {
+        Part {
+            name: self.store.name(led.group, segment.id),
+            bytes: block.bytes,
+            checksum: block.checksum,
+        }
+    }
+
+    async fn index(&self, led: &Led, segment: &RemoteSegment) -> Result<Vec<Block>, ErrorCode> {
+        let part = self.index_part(led, segment);
         object::decode_index(&self.get(led, segment.id, part).await?).ok_or(UNAVAILABLE)
     }
 
@@ -163,27 +195,23 @@ impl Reader {
         segment: &RemoteSegment,
         block: Block,
     ) -> Result<Bytes, ErrorCode> {
-        let part = Part {
-            name: self.store.name(led.group, segment.id),
-            bytes: block.bytes,
-            checksum: block.checksum,
-        };
+        let part = self.block_part(led, segment, block);
         self.get(led, segment.id, part).await
     }
 
+    /// Starts to load a part, unless the cache has it. `None` if there is no room for it.
+    fn begin_load(&self, led: &Led, id: ObjectId, part: Part) -> Option<Loaded> {
+        let mut cache = lock(&self.cache);
+        cache.get(&part).or_else(|| {
+            let sender = cache.begin(&part)?;
+            let (loaded, local) = (sender.subscribe(), Arc::clone(&led.local));
+            self.tasks.spawn(self.clone().load(local, id, part, sender));
+            Some(loaded)
+        })
+    }
+
     async fn get(&self, led: &Led, id: ObjectId, part: Part) -> Result<Bytes, ErrorCode> {
-        let mut loaded = {
-            let mut cache = lock(&self.cache);
-            match cache.get(&part) {
-                Some(loaded) => loaded,
-                None => {
-                    let sender = cache.begin(&part).ok_or(UNAVAILABLE)?;
-                    let (loaded, local) = (sender.subscribe(), Arc::clone(&led.local));
-                    self.tasks.spawn(self.clone().load(local, id, part, sender));
-                    loaded
-                }
-            }
-        };
+        let mut loaded = self.begin_load(led, id, part).ok_or(UNAVAILABLE)?;
         if !self.is_slow.load(Ordering::Relaxed) {
             let (clock, ended) = (&self.store.shared.clock, loaded.wait_for(Option::is_some));
             if clock

@@ -213,7 +213,7 @@ async fn a_failing_store_loses_nothing_and_serves_no_damage() {
     store.edit().mode = Mode::Unreachable;
     cluster.write_offsets(30..50).await;
     assert_eq!(cluster.fetch_at(10).await.0, UNAVAILABLE);
-    cluster.wait_for_problem("cannot upload").await;
+    cluster.wait_for_problem("records stay local").await;
     store.edit().mode = Mode::Corrupting;
     cluster.wait_for_problem("returns other bytes").await;
     assert_eq!(cluster.remote_info().await.local_start_offset, 27);
