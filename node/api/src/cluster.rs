@@ -107,9 +107,13 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
             is_leaving = true;
         }
         fleet = handle.fleet();
-        if fleet.streams.with_voter(id).next().is_none() {
+        // A manager cancels its leaving when it starts, and then gets new partitions again.
+        let broker = fleet.streams.brokers.get(&id);
+        let stays = broker.is_some_and(|broker| !broker.is_leaving);
+        if !stays && fleet.streams.with_voter(id).next().is_none() {
             return Ok(());
         }
+        is_leaving &= !stays;
         let is_late = !is_leaving && now.plus(MOVE_CHECK_PAUSE) >= deadline;
         if !lost.is_empty() && (is_late || now.since(unreachable_since) >= UNREACHABLE_MAX) {
             let message = format!(
