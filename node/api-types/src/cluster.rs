@@ -163,6 +163,9 @@ pub struct HealthAnswer {
     pub disk: Option<DiskSpace>,
 }
 
+/// The message in the health response of a manager that knows of its removal.
+pub const REMOVED: &str = "removed from the cluster";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskSpace {
     pub free_bytes: u64,

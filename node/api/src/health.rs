@@ -8,7 +8,7 @@ use super::reply::{Reply, content_response, json_response, reply};
 use super::request::ApiRequest;
 use api_types::cluster::{
     Component, Components, DiskSpace, HealthAnswer, HealthStatus, HttpStats, LiveAnswer,
-    ProcessStats, ReadyAnswer, StatsAnswer, StoreStats, WalStats,
+    ProcessStats, REMOVED, ReadyAnswer, StatsAnswer, StoreStats, WalStats,
 };
 use axum::response::Response;
 use base::error::{Code, Error};
@@ -168,7 +168,7 @@ fn raft(status: &Status) -> Component {
         Condition::Contested { reason } => {
             component(HealthStatus::Unhealthy, format!("refuses writes: {reason}"))
         }
-        Condition::Removed => component(HealthStatus::Unhealthy, "removed from the cluster"),
+        Condition::Removed => component(HealthStatus::Unhealthy, REMOVED),
         Condition::Poisoned { reason } => component(HealthStatus::Unhealthy, reason.clone()),
         Condition::Stopping => component(HealthStatus::Unhealthy, "stopping"),
         Condition::Running if status.leader.0 == 0 => {

@@ -11,6 +11,7 @@ use super::exit::{Error, Exit};
 use super::remote::Remote;
 use super::table;
 use api_types::Call;
+use api_types::cluster::REMOVED;
 use api_types::header::ConsistencyName;
 use api_types::nodes::NodeInfo;
 use api_types::operations::{ListNodes, ListServices, ListTopics, ShowHealth};
@@ -71,6 +72,23 @@ struct Fleet {
 /// Checks every member, or every endpoint if the members cannot be listed. The exit code is about
 /// managers only: services may miss tasks during every update.
 pub(super) async fn run(remote: &Remote, output: Output, context: &Context) -> Result<Exit, Error> {
+    let mut found = check_all(remote).await;
+    // It may have been removed after the members were listed.
+    if found.has_removed_member {
+        found = check_all(remote).await;
+    }
+    context.print(output, &found.page)?;
+    Ok(found.exit)
+}
+
+struct Findings {
+    page: CommandOutput,
+    exit: Exit,
+    /// Whether a listed member says that it was removed.
+    has_removed_member: bool,
+}
+
+async fn check_all(remote: &Remote) -> Findings {
     let mut patient = remote.clone();
     // Half of the timeout to list the members, half to check them, so that the sum keeps to it.
     patient.timeout = remote.timeout / 2;
@@ -98,8 +116,12 @@ pub(super) async fn run(remote: &Remote, output: Output, context: &Context) -> R
     let leader = leader_of(&cluster, &members).map(|leader| table::field(&leader, "name"));
     let is_led = leader.is_some() || refusal.is_some();
     let well = is_led && checked.iter().all(|one| one.status == "healthy");
-    context.print(output, &report(&checked, &fleet, (leader, refusal), well))?;
-    Ok(if well { Exit::Ok } else { Exit::CheckFailed })
+    let is_removed = |one: &MemberHealth| !one.member.is_null() && one.detail.contains(REMOVED);
+    Findings {
+        page: report(&checked, &fleet, (leader, refusal), well),
+        exit: if well { Exit::Ok } else { Exit::CheckFailed },
+        has_removed_member: checked.iter().any(is_removed),
+    }
 }
 
 async fn check_member(remote: &Remote, http: String, member: Value) -> MemberHealth {
