@@ -20,12 +20,19 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rt::Instant;
 use serde_json::json;
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How often the log is read. Managers remove entries soon after a snapshot.
 const READ_INTERVAL: Duration = Duration::from_millis(500);
 /// A part is stored when it has this size, even before the interval is over, bytes.
 const PART_BYTES: usize = 16 << 20;
+/// Longest pause between attempts to create a backup with topics. Each takes a snapshot.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
+
+const NO_TOPICS: &str = "WARNING: a restore of the newest backup would lose the records of topics";
 
 /// How `backup archive` runs.
 pub(super) struct Options {
@@ -42,6 +49,8 @@ struct Archiver<'a> {
     cluster: ClusterId,
     /// The last entry in the newest backup.
     backup: Index,
+    /// The topics whose records are not in that backup.
+    left_out: BTreeSet<String>,
     /// The next entry to store.
     next: Index,
     /// Encoded entries that are not stored yet, and the next one to read.
@@ -58,13 +67,52 @@ pub(super) async fn run(
     options: Options,
     context: &Context,
 ) -> Result<CommandOutput, Error> {
+    let lacks_topics = AtomicBool::new(false);
+    let archiving = Box::pin(archive(remote, place, &options, &lacks_topics, context));
+    if options.once {
+        return archiving.await;
+    }
+    // At the same time: an attempt may wait long for a partition, and the log must not.
+    let retrying = Box::pin(retry_with_topics(
+        remote,
+        place,
+        &options,
+        &lacks_topics,
+        context,
+    ));
+    tokio::select! {
+        biased; // The order does not matter: only one of them ends.
+        result = archiving => result,
+        never = retrying => match never {},
+    }
+}
+
+/// Sets `lacks_topics` when the newest backup lacks chosen topics.
+async fn archive(
+    remote: &Remote,
+    place: &StorageArgs,
+    options: &Options,
+    lacks_topics: &AtomicBool,
+    context: &Context,
+) -> Result<CommandOutput, Error> {
     let storage = open(place, true, context)?;
+    let check_topics = |archiver: &Archiver<'_>| {
+        let lacks = archiver
+            .left_out
+            .iter()
+            .any(|name| options.topics.includes(name));
+        if lacks {
+            context.err(&format!("{NO_TOPICS}\n"));
+        }
+        lacks_topics.store(lacks, Ordering::Relaxed);
+    };
     let mut archiver = loop {
         match Archiver::begin(remote, &storage).await? {
             Some(archiver) => break archiver,
-            None => back_up(remote, place, &options, context).await?,
+            None => back_up(remote, place, options, context).await?,
         }
     };
+    check_topics(&archiver);
     let mut failed = false;
     loop {
         let now = context.env.clock.now();
@@ -92,9 +140,10 @@ pub(super) async fn run(
                     "entry {} is no longer in the log: creating a new backup\n",
                     archiver.next
                 ));
-                back_up(remote, place, &options, context).await?;
+                back_up(remote, place, options, context).await?;
                 let again = Archiver::begin(remote, &storage).await?;
                 archiver = again.ok_or_else(|| local("the new backup is not in the storage"))?;
+                check_topics(&archiver);
                 continue;
             }
             Err(error) if options.once => return Err(error),
@@ -122,8 +171,10 @@ async fn back_up(
 ) -> Result<(), Error> {
     let created = match new_backup(remote, place, options, context).await {
         // One partition without a leader must not stop the archive of keys and services.
-        Err(error) if !options.topics.without_topics && !options.once => {
-            context.err(&format!("WARNING: {error}\ntrying again without topics\n"));
+        Err(error @ Error::Partition { .. }) if !options.once => {
+            context.err(&format!(
+                "{error}\ncreating a backup without topics for now\n"
+            ));
             let topics = TopicChoice {
                 topics: Vec::new(),
                 excluded: Vec::new(),
@@ -137,6 +188,36 @@ async fn back_up(
     Ok(())
 }
 
+/// Creates a backup with topics whenever `lacks_topics` is set.
+async fn retry_with_topics(
+    remote: &Remote,
+    place: &StorageArgs,
+    options: &Options,
+    lacks_topics: &AtomicBool,
+    context: &Context,
+) -> Infallible {
+    let first_pause = options.interval.min(RETRY_PAUSE_MAX);
+    let mut pause = first_pause;
+    loop {
+        context.env.clock.sleep(pause).await;
+        // Before the attempt: a newer backup without topics may be created meanwhile.
+        if !lacks_topics.swap(false, Ordering::Relaxed) {
+            pause = first_pause;
+            continue;
+        }
+        match new_backup(remote, place, options, context).await {
+            Ok(created) => context.err(&format!("{}topics are backed up again\n", created.text)),
+            Err(error) => {
+                lacks_topics.store(true, Ordering::Relaxed);
+                pause = RETRY_PAUSE_MAX.min(pause * 2);
+                context.err(&format!(
+                    "{error}\n{NO_TOPICS}; next attempt in {pause:?}\n"
+                ));
+            }
+        }
+    }
+}
+
 impl<'a> Archiver<'a> {
     /// Continues the log after the newest backup of the cluster. None if it has no backup.
     async fn begin(remote: &'a Remote, storage: &Storage) -> Result<Option<Self>, Error> {
@@ -147,20 +228,22 @@ impl<'a> Archiver<'a> {
         let backups = list(storage).await.map_err(local)?;
         let own = backups.iter().filter_map(|one| one.manifest.as_ref().ok());
         let own = own.filter(|manifest| manifest.cluster == cluster);
-        let Some(newest) = own.map(|manifest| manifest.index).max() else {
+        let Some(newest) = own.max_by_key(|manifest| manifest.position()) else {
             return Ok(None);
         };
         let parts = list_log(storage).await.map_err(local)?;
         // After the last archived entry, even if a newer backup exists: then a restore can end at
         // any entry between them.
         let own = parts.iter().filter(|part| part.cluster == cluster);
-        let last = own.map(|part| part.last).max().unwrap_or(newest);
+        let last = own.map(|part| part.last).max().unwrap_or(newest.index);
+        let left_out = newest.topics.as_ref().map(|topics| topics.left_out.clone());
         let next = Index(last.0 + 1);
         Ok(Some(Archiver {
             remote,
             storage: storage.clone(),
             cluster,
-            backup: newest,
+            backup: newest.index,
+            left_out: left_out.unwrap_or_default(),
             next,
             waiting: (Vec::new(), next),
             stored_at: Instant::default(),

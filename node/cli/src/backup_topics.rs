@@ -210,10 +210,12 @@ impl Source<'_> {
 
     fn failed(&self, why: impl std::fmt::Display) -> Error {
         let (topic, number) = (&self.partition.topic, self.partition.partition);
-        Error::local(
-            format!("no backup was created: partition {number} of topic {topic}: {why}"),
-            format!("for a backup without it, use --exclude-topic {topic} or --without-topics"),
-        )
+        Error::Partition {
+            message: format!("no backup was created: partition {number} of topic {topic}: {why}"),
+            hint: format!(
+                "for a backup without it, use --exclude-topic {topic} or --without-topics"
+            ),
+        }
     }
 }
 

@@ -51,6 +51,8 @@ pub enum Error {
     Usage { message: String, hint: String },
     /// An error on this machine.
     Local { message: String, hint: String },
+    /// A backup cannot get a partition from the cluster.
+    Partition { message: String, hint: String },
     /// The output was closed (`| head`).
     OutputClosed,
 }
@@ -76,7 +78,7 @@ impl Error {
     pub fn exit(&self) -> Exit {
         match self {
             Error::Usage { .. } => Exit::Usage,
-            Error::Local { .. } => Exit::Failed,
+            Error::Local { .. } | Error::Partition { .. } => Exit::Failed,
             // A closed pipe is not a failure: the reader had enough.
             Error::OutputClosed => Exit::Ok,
             Error::Remote(error) if error.outcome_unknown => Exit::Unknown,
@@ -88,7 +90,9 @@ impl Error {
         match self {
             Error::Remote(error) => serde_json::json!({ "error": error }),
             Error::Usage { message, hint } => local_json("invalid_argument", message, hint),
-            Error::Local { message, hint } => local_json("local", message, hint),
+            Error::Local { message, hint } | Error::Partition { message, hint } => {
+                local_json("local", message, hint)
+            }
             Error::OutputClosed => local_json("local", "the output was closed", ""),
         }
     }
@@ -113,7 +117,9 @@ impl fmt::Display for Error {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (message, hint) = match self {
             Error::Remote(error) => (&error.message, error.hint.as_deref().unwrap_or("")),
-            Error::Usage { message, hint } | Error::Local { message, hint } => (message, &**hint),
+            Error::Usage { message, hint }
+            | Error::Local { message, hint }
+            | Error::Partition { message, hint } => (message, &**hint),
             Error::OutputClosed => return out.write_str("error: the output was closed"),
         };
         write!(out, "error: {message}")?;

@@ -69,6 +69,8 @@ pub mod watch;
 pub mod worker;
 
 #[cfg(test)]
+mod archive_tests;
+#[cfg(test)]
 mod fleet_tests;
 #[cfg(test)]
 mod http_tests;

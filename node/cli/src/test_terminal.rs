@@ -178,14 +178,14 @@ fn line(request: &Request<Incoming>) -> String {
 
 /// A captured output stream.
 #[derive(Clone, Default)]
-struct CapturedOutput(Arc<Mutex<Vec<u8>>>);
+pub(crate) struct CapturedOutput(Arc<Mutex<Vec<u8>>>);
 
 impl CapturedOutput {
-    fn sink(&self) -> OutputStream {
+    pub(crate) fn sink(&self) -> OutputStream {
         Box::new(self.clone())
     }
 
-    fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
     }
 }
