@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::store::{MemoryStore, Mode};
-use api_types::operations::{CreateTopic, DeleteTopic, SetTopic, ShowTopic};
-use api_types::params::TOPIC;
+use api_types::operations::{CreateTopic, DeleteTopic, ReadBackupRecords, SetTopic, ShowTopic};
+use api_types::params::{BACKUP_OFFSET, PARTITION, TOPIC};
 use api_types::streams::{RemoteInfo, SettingsRequest, TopicRequest};
 use std::sync::Arc;
 use stream_log::records::{Record, encode};
@@ -253,5 +253,32 @@ async fn nothing_is_uploaded_unless_all_replicas_share_the_store() {
     cluster.write_offsets(0..20).await;
     cluster.wait_for_problem("has not written").await;
     assert!(stores.iter().all(|store| store.segments().is_empty()));
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_backup_waits_for_remote_storage() {
+    let home = tempfile::tempdir().unwrap();
+    let (cluster, store) = Cluster::with_store(home.path()).await;
+    cluster.write_offsets(0..10).await;
+    cluster.wait_for_local_start(9).await;
+    store.edit().mode = Mode::Unreachable;
+    let (node, tasks) = (cluster.any(), TaskGroup::default());
+    // As in `backup create`.
+    let options = client::Options {
+        retry: client::Retry::while_responding(),
+        timeout: WAIT_TIMEOUT,
+        ..client::Options::default()
+    };
+    let endpoints = vec![node.running.http_address.clone()];
+    let http = HttpClient::with_options(&node.env, &tasks, endpoints, options);
+    let call = Call::<ReadBackupRecords>::new().with(&TOPIC, "a");
+    let call = call.with(&PARTITION, 0_u64).with(&BACKUP_OFFSET, 0_u64);
+    let repairing = async {
+        cluster.wait_for_problem("cannot read").await;
+        store.edit().mode = Mode::Healthy;
+    };
+    let (read, ()) = tokio::join!(http.call(call), repairing);
+    assert!(!read.unwrap().data.is_empty());
     cluster.stop_all().await;
 }
