@@ -14,7 +14,7 @@
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
 //! `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator`, consumer groups;
 //! `broker`, the implementation of the trait, with `reads`, `topics`, `key_check` and `epochs`;
-//! `transactions` with `markers`; `backup` and [`restore`].
+//! `transactions` with `markers`; `backup` and [`restore`]; `no_listener`, a former broker.
 //!
 //! # Safety
 //!
@@ -36,6 +36,7 @@ mod local;
 mod machine;
 mod markers;
 mod moves;
+mod no_listener;
 mod reads;
 mod reconcile;
 mod remote;
@@ -49,3 +50,4 @@ mod topics;
 mod transactions;
 
 pub use broker::{ClusterBroker, Options};
+pub use no_listener::run_without_listener;

@@ -179,6 +179,9 @@ pub async fn start_with_remote(
         );
         broker
     });
+    if broker.is_none() {
+        tasks.spawn(broker::run_without_listener(handle.clone()));
+    }
     let streams = broker.clone().map(|one| one as Arc<dyn kafka::Broker>);
     api::serve(
         &env,

@@ -350,3 +350,33 @@ async fn everything_survives_a_trimmed_log() {
     let lengths = log.map(|file| file.unwrap().metadata().unwrap().len());
     assert!(lengths.sum::<u64>() < 400_000, "the log is trimmed");
 }
+
+#[tokio::test]
+async fn a_manager_without_its_listener_does_not_block_the_name_of_a_topic() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start(dir.path()).await;
+    create(&mut node.connect().await, "a").await;
+    node.stop().await;
+    let (env, config) = (
+        rt::real::env("n1").unwrap(),
+        Config::single_node(dir.path()),
+    );
+    let running = server::start(env.clone(), config, Knobs::default())
+        .await
+        .unwrap();
+    let mut status = running.handle.subscribe_status();
+    status
+        .wait_for(|status| status.leader.0 != 0)
+        .await
+        .unwrap();
+    let remove = fleet::Command::TopicRemove { name: "a".into() };
+    running.handle.command(&remove, None).await.unwrap();
+    let mut fleets = running.handle.subscribe_fleet();
+    let is_free =
+        fleets.wait_for(|fleet| fleet.streams.check_create("a", 1, 1, &[].into()).is_ok());
+    env.clock
+        .timeout(WAIT_TIMEOUT, is_free)
+        .await
+        .unwrap()
+        .unwrap();
+}
