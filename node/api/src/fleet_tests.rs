@@ -118,6 +118,16 @@ async fn secret_values_are_never_returned() {
             "base64",
         ),
         ("PUT", "/v1/secrets/key", r#"{"value":""}"#, 400, "0 bytes"),
+        // Arrays with the right fields in the right order.
+        ("POST", "/v1/secrets", r#"["b","aGk="]"#, 400, "JSON"),
+        ("PUT", "/v1/secrets/key", r#"["aGk="]"#, 400, "JSON"),
+        (
+            "POST",
+            "/v1/secrets/key/compare",
+            r#"["aGk="]"#,
+            400,
+            "JSON",
+        ),
         (
             "PUT",
             "/v1/secrets/key",

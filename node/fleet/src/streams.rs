@@ -476,6 +476,21 @@ mod tests {
     }
 
     #[test]
+    fn no_partition_is_added_while_a_broker_has_too_many_unconfirmed_replicas() {
+        let mut fleet = with_brokers(1);
+        for round in 0..=super::PARTITIONS_MAX / 100 {
+            let name = round.to_string();
+            run(&mut fleet, &create(&name, 100, 1)).unwrap();
+            run(&mut fleet, &Command::TopicRemove { name }).unwrap();
+        }
+        let refused = run(&mut fleet, &create("a", 1, 1)).unwrap_err();
+        assert!(refused.contains("removal of 2100 partitions"), "{refused}");
+        let groups: Vec<GroupId> = (2..102).map(GroupId).collect();
+        run(&mut fleet, &confirm(1, &groups)).unwrap();
+        run(&mut fleet, &create("a", 1, 1)).unwrap();
+    }
+
+    #[test]
     fn replicas_and_leaders_are_spread() {
         let mut fleet = with_brokers(5);
         run(&mut fleet, &create("a", 14, 3)).unwrap();
