@@ -74,15 +74,9 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         let error = Error::new(Code::Conflict, format!("member {id} is the leader"));
         return Err(error.hint("transfer leadership first: seaworthy cluster transfer"));
     }
-    let responding = || -> BTreeSet<NodeId> {
-        let status = handle.status();
-        let connected = status.members.iter().filter(|one| one.release.is_some());
-        let connected = connected.map(|one| NodeId(one.member.id));
-        connected.chain([status.id]).collect()
-    };
     let topics = |streams: &Streams, is_lost: bool| -> String {
-        let responding = responding();
-        let is_gone = |node: NodeId| node == id || !responding.contains(&node);
+        let status = handle.status();
+        let is_gone = |node: NodeId| node == id || !status.is_connected(node);
         let concerned = streams.with_voter(id);
         let concerned = concerned.filter(|one| !is_lost || !one.survives(is_gone));
         let names: BTreeSet<&str> = concerned.map(|one| one.topic.as_str()).collect();
@@ -92,7 +86,7 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
     let mut is_leaving = false;
     loop {
         let now = handle.clock().now();
-        let responds = responding().contains(&id);
+        let responds = handle.status().is_connected(id);
         if responds {
             unreachable_since = now;
         }

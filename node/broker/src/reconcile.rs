@@ -184,8 +184,7 @@ impl Reconciler {
         if status.role == Role::Leader {
             self.remove_former_brokers(streams, status).await?;
         }
-        let is_present = |node: &NodeId| *node == me || is_connected(status, *node);
-        let are_connected = streams.brokers.keys().all(is_present);
+        let are_connected = streams.brokers.keys().all(|id| status.is_connected(*id));
         if self.settled.skips(streams, are_connected) {
             return Ok(CHECK_INTERVAL);
         }
@@ -241,7 +240,7 @@ impl Reconciler {
         for (group, partition) in streams.partitions.iter() {
             let leader = partition.leader;
             let has_replica = partition.has_replica(status.id);
-            if has_replica && leader != status.id && !is_connected(status, leader) {
+            if has_replica && !status.is_connected(leader) {
                 self.shared.groups.report_lost(*group, leader).await?;
                 has_reported = true;
             }
@@ -406,7 +405,7 @@ impl Reconciler {
             let first = partition.replicas.first().copied().unwrap_or_default();
             let term = self.shared.leads(*group);
             let term = term.filter(|_| partition.topic != OFFSETS);
-            let Some(term) = term.filter(|_| first != status.id && is_connected(status, first))
+            let Some(term) = term.filter(|_| first != status.id && status.is_connected(first))
             else {
                 self.returns.remove(group);
                 continue;
@@ -433,12 +432,6 @@ fn is_removed(streams: &Streams, group: GroupId, me: NodeId) -> bool {
     let partition = streams.partitions.get(&group);
     let was_known = (1..=streams.counters.groups).contains(&group.0);
     was_known && !partition.is_some_and(|one| one.has_replica(me))
-}
-
-/// Whether this node is connected to the manager `node`.
-fn is_connected(status: &Status, node: NodeId) -> bool {
-    let member = status.members.iter().find(|one| one.member.id == node.0);
-    member.is_some_and(|one| one.release.is_some())
 }
 
 #[cfg(test)]

@@ -57,7 +57,8 @@ impl ClusterBroker {
         }
         let mut fleet = self.current_fleet().await?;
         if fleet.streams.check_removed(name).is_err() {
-            self.wait_for_removal(name).await;
+            let is_free = |fleet: &Fleet| fleet.streams.check_removed(name).is_ok();
+            self.wait_for(REMOVAL_WAIT, is_free).await;
             fleet = self.current_fleet().await?;
         }
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
@@ -150,10 +151,8 @@ impl ClusterBroker {
     pub(crate) async fn administrate(&self, command: Command) -> Result<(), Refusal> {
         let done = self.shared.handle.command(&command, None).await;
         let (_, outcome) = done.map_err(refusal)?;
-        let mut fleets = self.shared.handle.subscribe_fleet();
-        let is_applied = |fleet: &Arc<Fleet>| fleet.index >= outcome.index;
-        let applied = async { drop(fleets.wait_for(is_applied).await) };
-        _ = self.shared.clock.timeout(LEADERS_WAIT, applied).await;
+        self.wait_for(LEADERS_WAIT, |fleet| fleet.index >= outcome.index)
+            .await;
         Ok(())
     }
 
@@ -170,25 +169,16 @@ impl ClusterBroker {
     /// Waits until the cluster has as many brokers as managers, or for a while.
     pub(crate) async fn wait_for_brokers(&self) {
         let managers = self.shared.handle.status().members.len();
-        let mut fleets = self.shared.handle.subscribe_fleet();
-        let is_complete = |fleet: &Arc<Fleet>| fleet.streams.brokers.len() >= managers;
-        let complete = async { drop(fleets.wait_for(is_complete).await) };
         // Managers without a listener for Kafka never register.
-        _ = self.shared.clock.timeout(BROKERS_WAIT, complete).await;
-    }
-
-    /// Waits until the brokers have stopped an earlier topic of this name, or for a while.
-    async fn wait_for_removal(&self, name: &str) {
-        let mut fleets = self.shared.handle.subscribe_fleet();
-        let is_free = |fleet: &Arc<Fleet>| fleet.streams.check_removed(name).is_ok();
-        let free = async { drop(fleets.wait_for(is_free).await) };
-        _ = self.shared.clock.timeout(REMOVAL_WAIT, free).await;
+        self.wait_for(BROKERS_WAIT, |fleet| {
+            fleet.streams.brokers.len() >= managers
+        })
+        .await;
     }
 
     /// Waits until this node knows the topic and the leaders of its partitions, or for a while.
     async fn wait_for_leaders(&self, name: &str) {
-        let mut fleets = self.shared.handle.subscribe_fleet();
-        let is_complete = |fleet: &Arc<Fleet>| {
+        let is_complete = |fleet: &Fleet| {
             let streams = &fleet.streams;
             let has_leader = |group| {
                 let partition = streams.partitions.get(group);
@@ -197,8 +187,14 @@ impl ClusterBroker {
             let topic = streams.topics.get(name);
             topic.is_some_and(|topic| topic.partitions.iter().all(has_leader))
         };
-        let complete = async { drop(fleets.wait_for(is_complete).await) };
-        _ = self.shared.clock.timeout(LEADERS_WAIT, complete).await;
+        self.wait_for(LEADERS_WAIT, is_complete).await;
+    }
+
+    /// Waits until the fleet `is_ready`, at most for `timeout`.
+    async fn wait_for(&self, timeout: Duration, is_ready: impl Fn(&Fleet) -> bool) {
+        let mut fleets = self.shared.handle.subscribe_fleet();
+        let ready = async { drop(fleets.wait_for(|fleet| is_ready(fleet)).await) };
+        _ = self.shared.clock.timeout(timeout, ready).await;
     }
 }
 

@@ -182,6 +182,12 @@ impl Status {
         })
     }
 
+    /// Whether `node` is this manager, or one to which it is connected.
+    pub fn is_connected(&self, node: NodeId) -> bool {
+        let member = self.members.iter().find(|one| one.member.id == node.0);
+        node == self.id || member.is_some_and(|one| one.release.is_some())
+    }
+
     /// The error for requests to a manager that was removed from the cluster; none for a member.
     pub fn removed_error(&self) -> Option<Error> {
         if self.condition != Condition::Removed {
