@@ -10,6 +10,7 @@ use crate::local::lock;
 use crate::remote;
 use crate::shared::Shared;
 use base::types::{GroupId, Term};
+use fleet::backup::RestoredFrom;
 use rt::{Instant, IoThread};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -124,10 +125,7 @@ fn expired(shared: &Shared, now_ms: i64) -> Vec<(GroupId, i64)> {
         if !settings.has_retention {
             continue;
         }
-        let retention = Retention {
-            age_ms: settings.retention_ms,
-            bytes: settings.retention_bytes,
-        };
+        let retention = retention_of(topic.id, &settings, fleet.backup.restored, now_ms);
         for group in &topic.partitions {
             let Ok(led) = shared.led(*group) else {
                 continue;
@@ -139,6 +137,24 @@ fn expired(shared: &Shared, now_ms: i64) -> Vec<(GroupId, i64)> {
         }
     }
     expired
+}
+
+/// The age of records in a restored topic counts from the restore. Otherwise those of an old backup
+/// would be removed before anybody can read them.
+fn retention_of(
+    topic_id: u64,
+    settings: &Settings,
+    restored: Option<RestoredFrom>,
+    now_ms: i64,
+) -> Retention {
+    let restored = restored.filter(|from| topic_id <= from.index.0);
+    // In both directions: a wrong clock during the restore must not stop retention for years.
+    let since_ms = restored.map(|from| from.time_ms.abs_diff(now_ms.unsigned_abs()));
+    let has_passed = |age: &i64| since_ms.is_none_or(|since| since >= age.unsigned_abs());
+    Retention {
+        age_ms: settings.retention_ms.filter(has_passed),
+        bytes: settings.retention_bytes,
+    }
 }
 
 /// Removes committed offsets of topics that do not exist any more.
@@ -158,6 +174,36 @@ async fn forget_topics(shared: &Shared) {
         let forgotten = shared.propose(led.group, Op::ForgetTopics(Topics { ids }));
         if let Err(code) = forgotten.await {
             tracing::debug!("offsets of deleted topics remain for now: {code:?}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use base::types::{ClusterId, Index};
+
+    #[test]
+    fn restored_records_are_kept_for_their_retention_time_again() {
+        let own = [("retention.ms", "1000"), ("retention.bytes", "5")];
+        let own = own.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let settings = Settings::read(&own.into()).unwrap();
+        let from = RestoredFrom {
+            cluster: ClusterId(1),
+            index: Index(9),
+            time_ms: 50_000,
+            adopts_workers: false,
+        };
+        for (topic_id, restored, now_ms, age_ms) in [
+            (9, Some(from), 50_999, None),
+            (9, Some(from), 49_990, None),
+            (9, Some(from), 51_000, Some(1_000)),
+            (9, Some(from), 7, Some(1_000)),
+            (10, Some(from), 50_001, Some(1_000)),
+            (9, None, 50_001, Some(1_000)),
+        ] {
+            let retention = retention_of(topic_id, &settings, restored, now_ms);
+            assert_eq!((retention.age_ms, retention.bytes), (age_ms, Some(5)));
         }
     }
 }
