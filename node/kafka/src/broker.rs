@@ -198,7 +198,7 @@ pub trait Broker: Send + Sync {
     ) -> BoxFuture<'static, Result<Produced, ErrorCode>>;
     /// Whole batches from the one that contains `offset`: at least one, and more while they fit
     /// into `bytes_max`. Nothing at the end. `ReplicaNotAvailable` means that remote storage is
-    /// slow or fails: ask again.
+    /// slow or fails: ask again. A load from there goes on if the read is dropped.
     fn read<'a>(
         &'a self,
         place: &'a TopicPartition,

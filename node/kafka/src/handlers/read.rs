@@ -9,6 +9,7 @@ use crate::server::{Context, units};
 use bytes::Bytes;
 use fleet::quota::Quota;
 use identity::rights::Kind::Topic;
+use rt::Instant;
 use std::time::Duration;
 use stream::ErrorCode;
 use stream::isolation::Isolation;
@@ -17,6 +18,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 /// A client that asks to wait longer gets an answer after this time.
 const WAIT_MAX: Duration = Duration::from_secs(300);
+/// After this time, the remaining partitions of a fetch do not wait for remote storage.
+const REMOTE_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Answers when there are `min_bytes` of records, or after the client's time limit. The answer
 /// comes with the memory that it uses.
@@ -117,6 +120,7 @@ async fn read_all(
     isolation: Isolation,
 ) -> Round {
     let mut round = Round::default();
+    let remote_until = context.clock.now().plus(REMOTE_WAIT_MAX);
     for topic in topics {
         let allowed = header.caller.may_read(Topic, &topic.topic);
         let mut partitions = Vec::new();
@@ -133,6 +137,7 @@ async fn read_all(
                         wanted,
                         limit.min(left),
                         is_first,
+                        remote_until,
                         isolation,
                     )
                     .await
@@ -186,6 +191,7 @@ async fn read_one(
     wanted: &FetchPartition,
     bytes_max: usize,
     is_first: bool,
+    remote_until: Instant,
     isolation: Isolation,
 ) -> Result<(Position, Fetched), ErrorCode> {
     let position = context.broker.position(place)?;
@@ -199,7 +205,22 @@ async fn read_one(
     let reading = context
         .broker
         .read(place, wanted.fetch_offset, bytes_max, isolation);
-    let records = reading.await?;
+    let is_remote = || {
+        let remote = context.broker.remote(place);
+        remote.is_some_and(|remote| wanted.fetch_offset < remote.local_start)
+    };
+    let records = match is_known && context.clock.now() >= remote_until && is_remote() {
+        false => reading.await?,
+        true => tokio::select! {
+            biased; // The read finds its records in the cache, or begins to load them.
+            records = reading => records?,
+            () = std::future::ready(()) => match is_first {
+                // Without records and without an error, the client would wait for newer ones.
+                true => return Err(ErrorCode::ReplicaNotAvailable),
+                false => Fetched::default(),
+            },
+        },
+    };
     // Records may have been committed meanwhile. No client may see them behind the end.
     let position = context.broker.position(place)?;
     match is_first || records.batches.len() <= bytes_max {

@@ -5,6 +5,7 @@ use rt::objects::{Error, ObjectStore, Pending};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(crate) enum Mode {
@@ -13,6 +14,8 @@ pub(crate) enum Mode {
     Unreachable,
     /// Never answers.
     Silent,
+    /// Answers after 400 ms.
+    Slow,
     /// Changes a bit of each upload.
     Corrupting,
 }
@@ -45,6 +48,13 @@ impl MemoryStore {
         let mut content = self.edit();
         let result = match content.mode {
             Mode::Silent => return Box::pin(std::future::pending()),
+            Mode::Slow => {
+                let result = call(&mut content);
+                return Box::pin(async {
+                    tokio::time::sleep(Duration::from_millis(400)).await;
+                    result
+                });
+            }
             Mode::Unreachable => Err(Error::Failed("connection refused".to_owned())),
             Mode::Healthy | Mode::Corrupting => call(&mut content),
         };

@@ -5,7 +5,9 @@ use crate::store::{MemoryStore, Mode};
 use api_types::operations::{CreateTopic, DeleteTopic, ReadBackupRecords, SetTopic, ShowTopic};
 use api_types::params::{BACKUP_OFFSET, PARTITION, TOPIC};
 use api_types::streams::{RemoteInfo, SettingsRequest, TopicRequest};
+use kafka::broker::{Broker, Shape};
 use std::sync::Arc;
+use stream::offsets::TopicPartition;
 use stream_log::records::{Record, encode};
 
 /// The time of the record at offset 0. Far in the future: retention does not delete them.
@@ -293,4 +295,62 @@ async fn managers_write_lost_markers_again() {
     cluster.write_offsets(0..10).await;
     cluster.wait_for_local_start(9).await;
     cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn many_remote_partitions_do_not_delay_a_local_one() {
+    const REMOTE: i32 = 12;
+    let (home, store) = (
+        tempfile::tempdir().unwrap(),
+        Arc::new(MemoryStore::default()),
+    );
+    let config = Config::single_node(home.path());
+    let node = Node::start_with_remote(config, small_log(), Some(store.clone())).await;
+    node.wait_for_brokers(1).await;
+    let (broker, clock) = (node.running.broker.as_ref().unwrap(), &node.env.clock);
+    let shape = Shape {
+        partitions: Some(REMOTE as usize + 1),
+        replicas: None,
+    };
+    broker
+        .create_topic("a", shape, topic().settings, false)
+        .await
+        .unwrap();
+    let place = |partition| TopicPartition {
+        topic: "a".to_owned(),
+        partition,
+    };
+    let mut request = fetch("a", 0, 0);
+    let wanted = request.topics[0].partitions.remove(0);
+    for partition in 0..=REMOTE {
+        while broker.position(&place(partition)).is_err() {
+            clock.sleep(Duration::from_millis(20)).await;
+        }
+        for offset in 0..if partition < REMOTE { 10 } else { 1 } {
+            let records = batch(&[&text(offset)], NONE);
+            broker.produce(&place(partition), records).await.unwrap();
+        }
+        request.topics[0].partitions.push(FetchPartition {
+            partition,
+            ..wanted.clone()
+        });
+    }
+    while (0..REMOTE).any(|at| broker.remote(&place(at)).unwrap().local_start == 0) {
+        clock.sleep(Duration::from_millis(100)).await;
+    }
+    store.edit().mode = Mode::Slow;
+    let mut client = node.connect().await;
+    // One after the other, their indexes and blocks take 9.6 s.
+    for round in 0.. {
+        let began = clock.now();
+        let answer: FetchResponse = client.call(FETCH, 12, &request).await;
+        assert!(clock.now().since(began) < Duration::from_secs(5) && round < 6);
+        let has_records = |one: &FetchedPartition| one.records.iter().any(|all| !all.is_empty());
+        let partitions = &answer.responses[0].partitions;
+        assert!(has_records(&partitions[REMOTE as usize]));
+        if partitions.iter().all(has_records) {
+            break;
+        }
+    }
+    node.stop().await;
 }
