@@ -43,13 +43,21 @@ pub(super) fn own_health(api: &Api) -> HealthAnswer {
         size_bytes,
         full_in_s: full_in.map(|left| left.as_secs()),
     };
-    let mut answer = check_health(&api.handle.status());
+    let (status, fleet) = (api.handle.status(), api.handle.fleet());
+    let mut answer = check_health(&status);
     answer.disk = (size_bytes > 0).then_some(disk);
-    let access = &api.handle.fleet().access;
+    let broker = fleet.streams.brokers.get(&status.id);
+    let problem = if fleet.access.is_read_only(api.handle.log_time_ms()) {
+        Some("read-only: an operator has set it; `seaworthy cluster read-only off` ends it")
+    } else if broker.is_some_and(|broker| broker.details.is_at_quota) {
+        Some(
+            "its partitions refuse records: they are near `storage.stream_bytes_max`; raise it, shorten the retention of topics, or remove some",
+        )
+    } else {
+        None
+    };
     let storage = &mut answer.components.storage;
-    if access.is_read_only(api.handle.log_time_ms()) && storage.status == HealthStatus::Healthy {
-        let message =
-            "read-only: an operator has set it; `seaworthy cluster read-only off` ends it";
+    if let Some(message) = problem.filter(|_| storage.status == HealthStatus::Healthy) {
         *storage = component(HealthStatus::Degraded, message);
         answer.status = answer.status.max(HealthStatus::Degraded);
     }

@@ -268,6 +268,8 @@ pub struct Storage {
     pub disk_low_bytes: Option<u64>,
     /// Remote storage of topics: `s3://BUCKET/PREFIX`, or a directory that all managers share.
     pub remote: Option<String>,
+    /// Quota for the files of all partitions on this manager, bytes; none if unset.
+    pub stream_bytes_max: Option<u64>,
 }
 
 /// Detection of failed workers. The leader's settings apply, so all managers should have the same.

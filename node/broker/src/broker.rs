@@ -54,6 +54,8 @@ pub struct Options {
     pub groups: stream::group::Options,
     /// The remote storage of topics.
     pub remote: Option<Objects>,
+    /// Quota for the files of all partitions on this node.
+    pub bytes_max: Option<u64>,
 }
 
 impl Options {
@@ -64,6 +66,7 @@ impl Options {
             create_on_demand: true,
             groups: stream::group::Options::default(),
             remote,
+            bytes_max: None,
         }
     }
 }
@@ -101,6 +104,7 @@ impl ClusterBroker {
             locals: Mutex::default(),
             changes: Arc::new(changes),
             is_full: AtomicBool::new(false),
+            is_at_quota: AtomicBool::new(false),
             is_reserve_near: AtomicBool::new(false),
         });
         let incarnation = env.rngs.stream("broker").next_u64();
@@ -127,7 +131,9 @@ impl ClusterBroker {
         tasks.spawn(space::run(
             Arc::clone(&shared),
             files.clone(),
+            metrics.clone(),
             knobs.clone(),
+            options.bytes_max,
         ));
         let reconciler = Reconciler {
             shared: Arc::clone(&shared),
@@ -290,11 +296,17 @@ impl Broker for ClusterBroker {
             self.shared.check_writable()?;
             let group = find_group(&fleet.streams, place)?;
             let partition = fleet.streams.partitions.get(&group);
-            if partition.is_some_and(|one| fleet.streams.is_full(one)) {
+            let streams = &fleet.streams;
+            let is_full =
+                |one| streams.is_full(one) || space::exceeds_quota(&self.shared, streams, one);
+            if partition.is_some_and(is_full) {
                 return Err(ErrorCode::KafkaStorageError);
             }
             let led = self.shared.led(group)?;
-            let settings = settings_of(&fleet.streams, &place.topic);
+            if self.shared.is_at_quota.load(Ordering::Relaxed) {
+                return Err(ErrorCode::KafkaStorageError);
+            }
+            let settings = settings_of(streams, &place.topic);
             let settings = settings.ok_or(ErrorCode::InvalidConfig)?;
             if batch.len() > settings.message_bytes_max {
                 return Err(ErrorCode::MessageTooLarge);

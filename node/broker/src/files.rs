@@ -71,3 +71,10 @@ pub(crate) fn numbers_beside(path: &Path) -> Vec<u64> {
     numbers.sort_unstable();
     numbers
 }
+
+/// Bytes of the files in a directory. Those that are removed meanwhile do not count.
+pub(crate) fn bytes_in(dir: &Path) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let files = entries.filter_map(|entry| entry.metadata().ok());
+    files.map(|file| file.len()).sum()
+}

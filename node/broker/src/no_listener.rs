@@ -1,8 +1,9 @@
 //! A manager that was a broker, and runs without a listener for Kafka now. It opens none of its
 //! replicas, so it can confirm at once that those of deleted topics are stopped. Their files are
-//! removed when it has a listener again.
+//! removed when it has a listener again. Its size quota does not apply meanwhile.
 
 use fleet::Command;
+use fleet::streams::BrokerDetails;
 use handle::{Condition, Handle};
 use std::time::Duration;
 
@@ -28,6 +29,10 @@ fn next_command(handle: &Handle) -> Option<Command> {
     }
     let status = Some(handle.status()).filter(|status| status.condition == Condition::Running)?;
     let (node, broker) = (status.id, fleet.streams.brokers.get(&status.id)?);
+    let details = BrokerDetails::default();
+    if broker.details != details {
+        return Some(Command::BrokerUpdate { node, details });
+    }
     let groups: Vec<_> = broker.removing.iter().map(|one| one.group).collect();
     (!groups.is_empty()).then_some(Command::ReplicasRemoved { node, groups })
 }

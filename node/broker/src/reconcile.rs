@@ -14,7 +14,7 @@ use crate::shared::Shared;
 use crate::space::FullPartitions;
 use base::error::Error;
 use base::types::{GroupId, NodeId, Role, Term};
-use fleet::streams::{OFFSETS, Partition, Streams};
+use fleet::streams::{BrokerDetails, OFFSETS, Partition, Streams};
 use fleet::{Command, Fleet};
 use handle::{Condition, Consistency, Status};
 use raft::eraftpb::ConfState;
@@ -179,6 +179,13 @@ impl Reconciler {
                 address: self.address.clone(),
                 is_full,
             };
+            self.shared.handle.command(&command, None).await?;
+        }
+        let details = BrokerDetails {
+            is_at_quota: self.shared.is_at_quota.load(Ordering::Relaxed),
+        };
+        if known.is_some_and(|one| one.details != details) {
+            let command = Command::BrokerUpdate { node: me, details };
             self.shared.handle.command(&command, None).await?;
         }
         if status.role == Role::Leader {

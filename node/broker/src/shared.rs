@@ -31,6 +31,8 @@ pub(crate) struct Shared {
     pub(crate) roles: watch::Receiver<GroupRoles>,
     /// True while no records are accepted because the disk is nearly full.
     pub(crate) is_full: AtomicBool,
+    /// True while the partitions on this node are near their size quota.
+    pub(crate) is_at_quota: AtomicBool,
     /// True while little more is free than the control group needs.
     pub(crate) is_reserve_near: AtomicBool,
 }

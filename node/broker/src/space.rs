@@ -1,10 +1,13 @@
 //! Refuses records while the disk is nearly full, so that streams leave space for the control
-//! group: it stops writing at a lower limit.
+//! group: it stops writing at a lower limit. Also refuses them near the size quota of this manager.
 
 use crate::shared::Shared;
+use crate::{files, machine};
 use base::knobs::Knobs;
 use base::types::GroupId;
-use fleet::streams::Streams;
+use fleet::streams::{Partition, Streams};
+use handle::metrics::Metrics;
+use replica::Groups;
 use rt::IoThread;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,9 +16,20 @@ use std::sync::atomic::Ordering;
 /// Records need this much free space, as a multiple of `Knobs::disk_low_bytes`. Entries of other
 /// leaders need a little less, so that old records can still be removed.
 const LOW_BYTES_FACTOR: u64 = 2;
+/// Records are refused from this share of the quota. The rest is for those that arrive before all
+/// leaders know it.
+const QUOTA_REACHED_PERCENT: u128 = 90;
+/// They are accepted again below this share.
+const QUOTA_LEFT_PERCENT: u128 = 85;
 
-/// Runs as long as the broker.
-pub(crate) async fn run(shared: Arc<Shared>, thread: IoThread, knobs: Knobs) {
+/// Runs as long as the broker. `quota` is in bytes.
+pub(crate) async fn run(
+    shared: Arc<Shared>,
+    thread: IoThread,
+    metrics: Metrics,
+    knobs: Knobs,
+    quota: Option<u64>,
+) {
     let least = knobs.disk_low_bytes * LOW_BYTES_FACTOR;
     loop {
         let dir = shared.groups.data_dir().to_owned();
@@ -40,8 +54,61 @@ pub(crate) async fn run(shared: Arc<Shared>, thread: IoThread, knobs: Knobs) {
                 false => tracing::info!("this broker accepts records again"),
             }
         }
+        if let Some(quota) = quota {
+            let state = Arc::clone(&shared);
+            let Ok(used) = thread.run(move || used_bytes(&state.groups)).await else {
+                return;
+            };
+            metrics.stream_quota.set(quota as f64);
+            metrics.stream_quota_used.set(used as f64);
+            check_quota(&shared, used, quota);
+        }
+        let refuses = is_full || shared.is_at_quota.load(Ordering::Relaxed);
+        metrics.stream_full.set(f64::from(refuses));
         shared.clock.sleep(knobs.disk_check).await;
     }
+}
+
+/// The files of all partitions, also of closed ones. Without their shared log: it shrinks only when
+/// more is written, so it could keep a manager at its quota for ever.
+fn used_bytes(groups: &Groups) -> u64 {
+    let ids = files::numbers_beside(&groups.dir(GroupId(0))).into_iter();
+    let dirs = ids.map(|id| groups.dir(GroupId(id)).join(machine::DIR));
+    dirs.map(|dir| files::bytes_in(&dir)).sum()
+}
+
+fn check_quota(shared: &Shared, used: u64, quota: u64) {
+    let was_reached = shared.is_at_quota.load(Ordering::Relaxed);
+    let is_reached = is_quota_reached(was_reached, used, quota);
+    shared.is_at_quota.store(is_reached, Ordering::Relaxed);
+    match (was_reached, is_reached) {
+        (false, true) => tracing::warn!(used, quota, "partitions are at their size quota"),
+        (true, false) => tracing::info!(used, quota, "partitions are below their size quota"),
+        _ => {}
+    }
+}
+
+fn is_quota_reached(was_reached: bool, used: u64, quota: u64) -> bool {
+    let percent = match was_reached {
+        true => QUOTA_LEFT_PERCENT,
+        false => QUOTA_REACHED_PERCENT,
+    };
+    u128::from(used) * 100 >= u128::from(quota) * percent
+}
+
+/// Whether a connected broker with a replica is at its quota. One is enough: unlike a nearly full
+/// disk, a quota does not stop a follower, because that could then not remove old records either.
+pub(crate) fn exceeds_quota(shared: &Shared, streams: &Streams, partition: &Partition) -> bool {
+    let brokers = streams.brokers.iter();
+    let mut reached = brokers.filter(|(_, broker)| broker.details.is_at_quota);
+    reached.any(|(node, _)| {
+        partition.has_replica(*node)
+            && shared
+                .handle
+                .subscribe_status()
+                .borrow()
+                .is_connected(*node)
+    })
 }
 
 /// The partitions that accept no more records, as the groups of this node know them.
@@ -69,7 +136,17 @@ impl FullPartitions {
 mod tests {
     use super::*;
     use base::types::NodeId;
-    use fleet::streams::{Broker, Partition};
+    use fleet::streams::Broker;
+
+    #[test]
+    fn a_quota_is_reached_at_90_percent_and_left_below_85() {
+        let mut is_reached = false;
+        let states = [899, 900, 850, 849, 899, u64::MAX].map(|used| {
+            is_reached = is_quota_reached(is_reached, used, 1_000);
+            is_reached
+        });
+        assert_eq!(states, [false, true, true, false, false, true]);
+    }
 
     #[test]
     fn full_partitions_are_reported_only_when_they_change() {

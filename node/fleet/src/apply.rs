@@ -190,6 +190,7 @@ impl Fleet {
             Command::BrokerLeave { node, is_leaving } => {
                 Ok(self.set_broker_leaving(*node, *is_leaving, at))
             }
+            Command::BrokerUpdate { node, details } => Ok(self.update_broker(*node, details, at)),
             Command::BrokerRemove { node } => Ok(self.remove_broker(*node, at)),
             Command::TopicCreate {
                 name,

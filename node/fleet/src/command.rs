@@ -262,6 +262,11 @@ pub enum Command {
     /// Moves the replicas of a broker to others, because its manager will be removed, or lets it
     /// have replicas again. Returns [`CommandResult::Nothing`].
     BrokerLeave { node: NodeId, is_leaving: bool },
+    /// Replaces the details of a broker, if it is registered. Returns [`CommandResult::Nothing`].
+    BrokerUpdate {
+        node: NodeId,
+        details: crate::streams::BrokerDetails,
+    },
     /// Removes a broker that is no member any more. Returns [`CommandResult::Nothing`].
     BrokerRemove { node: NodeId },
     /// Creates a topic. Its name must be free. Returns [`CommandResult::Nothing`].

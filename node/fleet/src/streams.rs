@@ -50,6 +50,22 @@ pub struct Broker {
     /// that it has stopped them, or enough other brokers do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removing: Vec<RemovedReplica>,
+    #[serde(default, skip_serializing_if = "BrokerDetails::is_default")]
+    pub details: BrokerDetails,
+}
+
+/// What only brokers with optional settings report.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BrokerDetails {
+    /// Whether its partitions have nearly used up `storage.stream_bytes_max`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_at_quota: bool,
+}
+
+impl BrokerDetails {
+    fn is_default(&self) -> bool {
+        *self == BrokerDetails::default()
+    }
 }
 
 /// A replica of a partition whose topic was removed.

@@ -129,6 +129,7 @@ pub async fn start_with_remote(
     };
     let kafka_address = kafka_listener.as_ref().map(|one| one.local_address());
     let connections_max = config.limits.connections_max;
+    let bytes_max = config.storage.stream_bytes_max;
     let advertise_kafka = config.listen.advertise_kafka.clone();
     let (peer_address, http_address) =
         (peer_listener.local_address(), http_listener.local_address());
@@ -161,7 +162,10 @@ pub async fn start_with_remote(
     let broker = kafka_listener.map(|listener| {
         let address = advertise_kafka.unwrap_or_else(|| listener.local_address());
         let broker = Arc::new(ClusterBroker::start(
-            broker::Options::new(address, remote),
+            broker::Options {
+                bytes_max,
+                ..broker::Options::new(address, remote)
+            },
             &env,
             &tasks,
             handle.clone(),

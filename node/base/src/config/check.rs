@@ -370,11 +370,27 @@ impl Config {
     }
 
     fn check_storage(&self, found: &mut Vec<Finding>) {
-        if self.storage.remote.is_some() && self.listen.kafka.is_none() {
+        for (key, is_set) in [
+            ("storage.remote", self.storage.remote.is_some()),
+            (
+                "storage.stream_bytes_max",
+                self.storage.stream_bytes_max.is_some(),
+            ),
+        ] {
+            if is_set && self.listen.kafka.is_none() {
+                let message = "it is for topics, and this manager has none";
+                found.push(Finding::error(
+                    key,
+                    message,
+                    "set listen.kafka, or remove it",
+                ));
+            }
+        }
+        if self.storage.stream_bytes_max == Some(0) {
             found.push(Finding::error(
-                "storage.remote",
-                "it is for topics, and this manager has none",
-                "set listen.kafka, or remove it",
+                "storage.stream_bytes_max",
+                "zero would refuse every record",
+                "remove it to have no quota",
             ));
         }
         if self.storage.snapshot_entries == Some(0) {
@@ -587,6 +603,17 @@ mod tests {
             ]
         );
         assert_eq!(found.last().unwrap().0, Level::Warning);
+    }
+
+    #[test]
+    fn a_quota_for_streams_needs_a_size_and_a_listener() {
+        for (bytes, kafka, errors) in [(9, Some("h:1"), 0), (0, Some("h:1"), 1), (9, None, 1)] {
+            let mut config = config(3);
+            config.storage.stream_bytes_max = Some(bytes);
+            config.listen.kafka = kafka.map(str::to_owned);
+            let error = (Level::Error, "storage.stream_bytes_max".to_owned());
+            assert_eq!(findings(&config), vec![error; errors]);
+        }
     }
 
     #[test]

@@ -84,6 +84,7 @@ keys! {
     "storage.snapshot_entries" Kind::Number, false, "log entries between snapshots";
     "storage.disk_low_bytes" Kind::Number, false, "free disk space, besides a copy of the data, below which writes are refused, bytes";
     "storage.remote" Kind::Text, false, "remote storage of topics, the same on all managers: s3://BUCKET/PREFIX or a shared directory";
+    "storage.stream_bytes_max" Kind::Number, false, "quota for the partitions on this manager, bytes; records are refused from 90 % of it";
     "workers.down_after_ms" Kind::Number, false, "time without contact until a worker is marked down, milliseconds";
     "log.format" Kind::Word(&["text", "json"]), false, "format of log lines";
     "log.filter" Kind::Text, false, "log level or filter: info, info,node=debug";

@@ -6,7 +6,7 @@ use crate::Fleet;
 use crate::command::CommandResult;
 use crate::quota::{QUOTAS_MAX, Quota};
 use crate::records::Key;
-use crate::streams::{Broker, OFFSETS, Partition, RemovedReplica, Topic};
+use crate::streams::{Broker, BrokerDetails, OFFSETS, Partition, RemovedReplica, Topic};
 use base::error::Refusal;
 use base::types::{GroupId, NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +51,7 @@ impl Fleet {
             is_leaving: known.is_some_and(|known| known.is_leaving),
             is_full,
             removing: known.map_or_else(Vec::new, |known| known.removing.clone()),
+            details: known.map(|known| known.details.clone()).unwrap_or_default(),
         };
         let before = self.streams.brokers.insert(node, broker.clone());
         if before.as_deref() != Some(&broker) {
@@ -82,6 +83,29 @@ impl Fleet {
             self.emit("broker.updated", EventSubject::default(), message, at);
         }
         self.replace_missing_replicas(at);
+        CommandResult::Nothing
+    }
+
+    pub(super) fn update_broker(
+        &mut self,
+        node: NodeId,
+        details: &BrokerDetails,
+        at: EntryContext,
+    ) -> CommandResult {
+        let Some(broker) = self.streams.brokers.get_mut(&node) else {
+            return CommandResult::Nothing;
+        };
+        let before = std::mem::replace(&mut broker.details, details.clone());
+        self.mark_dirty(Key::Broker(node));
+        if before.is_at_quota != details.is_at_quota {
+            let message = match details.is_at_quota {
+                true => {
+                    format!("manager {node} is at its size quota: its partitions refuse records")
+                }
+                false => format!("manager {node} is below its size quota again"),
+            };
+            self.emit("broker.updated", EventSubject::default(), message, at);
+        }
         CommandResult::Nothing
     }
 

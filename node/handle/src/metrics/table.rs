@@ -186,6 +186,12 @@ unlabelled! {
     stream_remote_errors: Counter "seaworthy_stream_remote_errors_total";
     /// How often a read has found an object in remote storage damaged or missing.
     stream_remote_damage: Counter "seaworthy_stream_remote_damage_found_total";
+    /// The setting `storage.stream_bytes_max`; 0 without one.
+    stream_quota: Gauge "seaworthy_stream_quota_bytes";
+    /// Size of the files that count for `storage.stream_bytes_max`; 0 without this setting.
+    stream_quota_used: Gauge "seaworthy_stream_quota_used_bytes";
+    /// 1 if this manager refuses records because of its size quota or a nearly full disk, else 0.
+    stream_full: Gauge "seaworthy_stream_full";
     /// Partitions of topics that this manager leads.
     partitions_led: Gauge "seaworthy_stream_partitions_led";
     /// Partitions that this manager leads, and whose replicas are missing or behind.

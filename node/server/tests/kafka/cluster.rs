@@ -1,6 +1,7 @@
 //! Streams on three managers.
 
 mod members;
+mod quota;
 mod remote;
 
 use crate::client::*;
@@ -31,6 +32,8 @@ pub(crate) struct Cluster<'h> {
     pub(crate) members: Vec<MemberConfig>,
     knobs: Knobs,
     remote: Option<Objects>,
+    /// Changes the configuration of the managers that are started from now on.
+    configure: fn(&mut Config),
     /// None while a manager is down.
     nodes: Vec<Option<Node>>,
 }
@@ -60,6 +63,7 @@ impl<'h> Cluster<'h> {
             members: members.collect(),
             knobs,
             remote,
+            configure: |_| {},
             nodes: Vec::new(),
         };
         for at in 0..3 {
@@ -80,6 +84,7 @@ impl<'h> Cluster<'h> {
         config.listen.peer = own.peer.clone();
         config.listen.http = own.http.clone();
         config.cluster.members = self.members.clone();
+        (self.configure)(&mut config);
         Node::start_with_remote(config, self.knobs.clone(), self.remote.clone()).await
     }
 
@@ -95,6 +100,22 @@ impl<'h> Cluster<'h> {
 
     pub(crate) fn any(&self) -> &Node {
         self.nodes.iter().flatten().next().expect("a manager runs")
+    }
+
+    fn http(&self) -> HttpClient {
+        let node = self.any();
+        let endpoints = vec![node.running.http_address.clone()];
+        HttpClient::new(&node.env, &TaskGroup::default(), endpoints)
+    }
+
+    async fn eventually(&self, what: &str, is_so: impl AsyncFn() -> bool) {
+        let clock = &self.any().env.clock;
+        let waiting = async {
+            while !is_so().await {
+                clock.sleep(Duration::from_millis(100)).await;
+            }
+        };
+        clock.timeout(2 * WAIT_TIMEOUT, waiting).await.expect(what);
     }
 
     /// The manager with this id.

@@ -40,12 +40,6 @@ impl<'h> Cluster<'h> {
         (cluster, store)
     }
 
-    fn http(&self) -> HttpClient {
-        let node = self.any();
-        let endpoints = vec![node.running.http_address.clone()];
-        HttpClient::new(&node.env, &TaskGroup::default(), endpoints)
-    }
-
     async fn write_offsets(&self, offsets: std::ops::Range<i64>) {
         for offset in offsets {
             let record = Record {
@@ -101,16 +95,6 @@ impl<'h> Cluster<'h> {
         let is_done = |answer: &ListOffsetsResponse| answer.topics[0].partitions[0].error_code == 0;
         let answer = self.ask_leader((LIST_OFFSETS, 7), "a", &request, is_done);
         answer.await.topics[0].partitions[0].offset
-    }
-
-    async fn eventually(&self, what: &str, is_so: impl AsyncFn() -> bool) {
-        let clock = &self.any().env.clock;
-        let waiting = async {
-            while !is_so().await {
-                clock.sleep(Duration::from_millis(100)).await;
-            }
-        };
-        clock.timeout(2 * WAIT_TIMEOUT, waiting).await.expect(what);
     }
 
     /// What `topic inspect` shows.
