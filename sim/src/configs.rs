@@ -29,6 +29,7 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
             hosts: None,
             kafka: plan.streams.then(|| crate::streams::address(name)),
             advertise_kafka: None,
+            kafka_listeners: None,
             etcd: plan.etcd.then(|| crate::etcd_clients::address(name)),
             advertise_etcd: None,
         },

@@ -104,7 +104,7 @@ impl FakeBroker {
 }
 
 impl Broker for FakeBroker {
-    fn cluster(&self, _: &str) -> Cluster {
+    fn cluster(&self, _: Option<&str>) -> Cluster {
         unreachable!("only Kafka clients ask for this")
     }
 

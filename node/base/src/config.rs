@@ -4,14 +4,16 @@
 //! Unknown keys are errors. [`Config::validate`] reports all problems together, each with advice.
 //!
 //! This file has the settings as types. [`keys`] is the table of their names, [`load`] merges file,
-//! environment and flags, [`check`] validates the result.
+//! environment and flags, [`check`] validates the result. `listeners` reads named listeners.
 
 pub mod check;
 pub mod keys;
+mod listeners;
 pub mod load;
 
 pub use check::{Finding, Level};
 pub use check::{is_loopback_address, is_unspecified_address};
+pub use listeners::KafkaListener;
 pub use load::{Loaded, Origin, Sources, load};
 
 use crate::browsers::CrossSiteGuard;
@@ -128,6 +130,7 @@ impl Config {
                 hosts: None,
                 kafka: None,
                 advertise_kafka: None,
+                kafka_listeners: None,
                 etcd: None,
                 advertise_etcd: None,
             },
@@ -165,6 +168,10 @@ pub struct Listen {
     /// Address that Kafka clients are told to use, if it differs.
     #[serde(default)]
     pub advertise_kafka: Option<String>,
+    /// Further listeners for Kafka clients, separated by commas: `name=host:port`, then
+    /// `/host:port` if clients are told to use another address.
+    #[serde(default)]
+    pub kafka_listeners: Option<String>,
     /// Clients of etcd, `host:port`, usually port 2379. If unset, this manager serves none.
     #[serde(default)]
     pub etcd: Option<String>,

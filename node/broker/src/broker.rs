@@ -47,6 +47,8 @@ const PRODUCER_IDS: u32 = 1_000;
 pub struct Options {
     /// The address that clients are told to use, `host:port`.
     pub address: String,
+    /// The same for the clients of named listeners, by name.
+    pub listeners: BTreeMap<String, String>,
     /// Partitions of a topic that names no number.
     pub partitions: usize,
     /// Whether a client that asks for an unknown topic creates it.
@@ -62,6 +64,7 @@ impl Options {
     pub fn new(address: String, remote: Option<Objects>) -> Self {
         Options {
             address,
+            listeners: BTreeMap::new(),
             partitions: 1,
             create_on_demand: true,
             groups: stream::group::Options::default(),
@@ -139,6 +142,7 @@ impl ClusterBroker {
             shared: Arc::clone(&shared),
             coordinator: coordinator.clone(),
             address: options.address.clone(),
+            listeners: options.listeners.clone(),
             sizes: Sizes {
                 segment_bytes: knobs.stream_segment_bytes,
                 unsaved_bytes_max: Arc::new(AtomicUsize::new(knobs.stream_unsaved_bytes)),
@@ -222,12 +226,16 @@ fn to_commits(group: &str, commits: Vec<Commit>) -> Commits {
 }
 
 impl Broker for ClusterBroker {
-    fn cluster(&self, _listener: &str) -> Cluster {
+    fn cluster(&self, listener: Option<&str>) -> Cluster {
         let status = self.shared.handle.status();
         let fleet = self.shared.handle.fleet();
         let brokers = fleet.streams.brokers.iter();
         let brokers = brokers.filter_map(|(node, broker)| {
-            let (host, port) = broker.address.rsplit_once(':')?;
+            let address = match listener {
+                Some(name) => broker.details.listeners.get(name)?,
+                None => &broker.address,
+            };
+            let (host, port) = address.rsplit_once(':')?;
             Some(BrokerInfo {
                 id: broker_id(*node),
                 host: host.trim_matches(['[', ']']).to_owned(),

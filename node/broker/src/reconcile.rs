@@ -45,6 +45,8 @@ pub(crate) struct Reconciler {
     pub(crate) coordinator: Coordinator,
     /// The address for clients.
     pub(crate) address: String,
+    /// The same for named listeners, by name.
+    pub(crate) listeners: BTreeMap<String, String>,
     pub(crate) sizes: Sizes,
     /// Bytes of commands that all partitions together may have since they were saved.
     pub(crate) unsaved_bytes_max: usize,
@@ -183,6 +185,7 @@ impl Reconciler {
         }
         let details = BrokerDetails {
             is_at_quota: self.shared.is_at_quota.load(Ordering::Relaxed),
+            listeners: self.listeners.clone(),
         };
         if known.is_some_and(|one| one.details != details) {
             let command = Command::BrokerUpdate { node: me, details };

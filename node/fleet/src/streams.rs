@@ -60,6 +60,9 @@ pub struct BrokerDetails {
     /// Whether its partitions have nearly used up `storage.stream_bytes_max`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_at_quota: bool,
+    /// The addresses for clients of its named listeners, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub listeners: BTreeMap<String, String>,
 }
 
 impl BrokerDetails {

@@ -12,6 +12,7 @@ use crate::{Condition, Handle, Status};
 use base::error::{Code, Error};
 use base::types::Role;
 use fleet::access::{AuthMode, StoredAuthority};
+use fleet::streams::Broker;
 use fleet::{Command, Fleet};
 use identity::credentials::answer_pem;
 use identity::request::Host;
@@ -38,8 +39,8 @@ struct CertificateKeeper {
     current: Option<Issued>,
     /// Whether the data directory has the current certificate.
     is_saved: bool,
-    /// The Kafka host for which `current` was issued in this run.
-    kafka: Option<Host>,
+    /// The Kafka hosts for which `current` was issued in this run.
+    kafka: Vec<Host>,
 }
 
 /// A certificate of this manager.
@@ -113,7 +114,7 @@ pub async fn run(handle: Handle, vault: Vault, tls: Tls) {
         tls,
         current: None,
         is_saved: false,
-        kafka: None,
+        kafka: Vec::new(),
     };
     keeper.load().await;
     let mut status = keeper.handle.subscribe_status();
@@ -191,8 +192,7 @@ impl CertificateKeeper {
         let now_ms = self.handle.clock().wall_ms();
         let mut names = hosts(&own.name, &own.http);
         let broker = fleet.streams.brokers.get(&status.id);
-        let kafka = broker.and_then(|broker| host_of(&broker.address).parse::<Host>().ok());
-        let kafka = kafka.filter(|host| !names.contains(host));
+        let kafka = broker.map_or_else(Vec::new, |broker| kafka_hosts(broker, &names));
         names.extend(kafka.clone());
         let is_current = |issued: &Issued| {
             let certificate = issued.credentials.certificate();
@@ -294,6 +294,20 @@ pub fn hosts(name: &str, http: &str) -> Vec<Host> {
     names.iter().filter_map(|name| name.parse().ok()).collect()
 }
 
+/// The hosts of all listeners of a broker, besides those that are `known`.
+fn kafka_hosts(broker: &Broker, known: &[Host]) -> Vec<Host> {
+    let addresses = [&broker.address]
+        .into_iter()
+        .chain(broker.details.listeners.values());
+    let mut hosts = Vec::new();
+    for host in addresses.filter_map(|address| host_of(address).parse().ok()) {
+        if !known.contains(&host) && !hosts.contains(&host) {
+            hosts.push(host);
+        }
+    }
+    hosts
+}
+
 /// The host in `host:port`. Names in certificates have no final dot.
 fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or("", |(host, _)| host);
@@ -312,5 +326,19 @@ mod tests {
         assert_eq!(count("n1:8000"), 1);
         assert_eq!(count("n1.:8000"), 1);
         assert_eq!(count(""), 1);
+    }
+
+    #[test]
+    fn certificate_has_the_host_of_each_kafka_listener_once() {
+        let mut broker = Broker {
+            address: "inside:9092".to_owned(),
+            ..Broker::default()
+        };
+        for address in ["n1:1", "outside:2", "outside:3"] {
+            let listeners = &mut broker.details.listeners;
+            listeners.insert(address.to_owned(), address.to_owned());
+        }
+        let found = kafka_hosts(&broker, &hosts("n1", "n1:8000"));
+        assert_eq!(found, hosts("outside", "inside:1"));
     }
 }

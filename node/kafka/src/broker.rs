@@ -167,8 +167,8 @@ impl Setting {
 }
 
 pub trait Broker: Send + Sync {
-    /// `listener` is the name of the listener that the client uses.
-    fn cluster(&self, listener: &str) -> Cluster;
+    /// The brokers that have the listener with this name, or their main listeners.
+    fn cluster(&self, listener: Option<&str>) -> Cluster;
     /// The topics with these names that exist; all of them for `None`.
     fn topics(&self, names: Option<&[String]>) -> Vec<TopicInfo>;
     /// Creates a topic with default settings because a client has asked for it. Refused if the

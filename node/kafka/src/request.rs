@@ -32,6 +32,8 @@ pub enum Reply {
 pub(crate) struct ConnectionState {
     /// Address of the client.
     pub(crate) peer: String,
+    /// Name of the listener through which the client came; none for the main one.
+    pub(crate) listener: Option<String>,
     pub(crate) credential: Option<Credential>,
     /// Empty without a login.
     pub(crate) user: String,
@@ -47,6 +49,7 @@ impl ConnectionState {
     pub(crate) fn new(context: &Context, peer: &str) -> ConnectionState {
         ConnectionState {
             peer: peer.to_owned(),
+            listener: None,
             credential: None,
             user: String::new(),
             newest: Mutex::new(context.transactions.newest()),

@@ -93,8 +93,6 @@ impl Default for Limits {
 pub struct Context {
     pub(crate) broker: Arc<dyn Broker>,
     pub(crate) clock: Clock,
-    /// Name of the listener.
-    pub(crate) listener: String,
     pub(crate) limits: Limits,
     pub(crate) transactions: Arc<dyn TransactionCoordinator>,
     pub(crate) accounts: Arc<dyn Accounts>,
@@ -114,7 +112,6 @@ impl Context {
         broker: Arc<impl Broker + TransactionCoordinator + 'static>,
         accounts: Arc<dyn Accounts>,
         env: &Env,
-        listener: impl Into<String>,
         limits: Limits,
     ) -> Context {
         let memory = |bytes: usize| Arc::new(Semaphore::new(bytes / UNIT_BYTES));
@@ -123,7 +120,6 @@ impl Context {
             broker,
             accounts,
             clock: env.clock.clone(),
-            listener: listener.into(),
             limits,
             buckets: Mutex::default(),
             nonces: Mutex::new(Box::new(env.rngs.stream("kafka nonces"))),
@@ -163,25 +159,28 @@ pub(crate) fn units(bytes: usize) -> u32 {
     u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX)
 }
 
-/// A listener with its connections.
+/// Serves the connections of one or more listeners. Clones share all limits and quotas.
+#[derive(Clone)]
 pub struct Server {
     context: Arc<Context>,
     tasks: TaskGroup,
+    places: Arc<Semaphore>,
+    logins: Arc<Mutex<Logins>>,
 }
 
 impl Server {
     pub fn new(context: Context, tasks: TaskGroup) -> Server {
         Server {
+            places: Arc::new(Semaphore::new(context.limits.connections_max)),
+            logins: Arc::default(),
             context: Arc::new(context),
             tasks,
         }
     }
 
-    /// Accepts connections until the task group stops.
-    pub async fn run(self, listener: Box<dyn Listener>) {
-        let places = Arc::new(Semaphore::new(self.context.limits.connections_max));
-        let mut listener = LimitedListener::new(listener, places, self.context.clock.clone());
-        let mut logins = Logins::default();
+    /// Accepts connections until the task group stops. The main listener has no `name`.
+    pub async fn run(self, name: Option<String>, listener: Box<dyn Listener>) {
+        let mut listener = LimitedListener::new(listener, self.places, self.context.clock.clone());
         loop {
             let accepted = match listener.accept().await {
                 Ok(accepted) => accepted,
@@ -201,9 +200,10 @@ impl Server {
                 AuthMode::Required => (limits.login_max, limits.logins_max),
                 AuthMode::Off | AuthMode::Warn => (limits.idle_max, limits.connections_max),
             };
-            let replaced = logins.add(&peer, most);
+            let replaced = lock(&self.logins).add(&peer, most);
+            let name = name.clone();
             self.tasks.spawn(async move {
-                let ended = serve(context, stream, &peer, timeout, replaced).await;
+                let ended = serve(context, stream, &peer, name, timeout, replaced).await;
                 if let Err(reason) = ended {
                     tracing::info!("closed the connection of the Kafka client {peer}: {reason}");
                 }
@@ -219,6 +219,7 @@ async fn serve(
     context: Arc<Context>,
     stream: Stream,
     peer: &str,
+    listener: Option<String>,
     timeout: Duration,
     replaced: oneshot::Receiver<()>,
 ) -> Result<(), String> {
@@ -230,7 +231,10 @@ async fn serve(
         () = context.clock.sleep(timeout) => Err(Failure::Closed("no login in time".to_owned())),
     };
     match opened {
-        Ok(opened) => Connection::new(opened, context).run().await,
+        Ok(mut opened) => {
+            opened.session.listener = listener;
+            Connection::new(opened, context).run().await
+        }
         Err(Failure::Gone) => Ok(()),
         Err(_) if !context.failed_logins.is_due() => Ok(()),
         Err(Failure::Closed(reason) | Failure::Refused(reason)) => Err(reason),

@@ -21,6 +21,7 @@ use replica::{Groups, Prepared, Setup};
 use rt::net::Listener;
 use rt::objects::Objects;
 use rt::{Env, TaskGroup};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -113,6 +114,13 @@ pub async fn start_with_remote(
         Some(address) => Some(listen("Kafka listener (listen.kafka)", address).await?),
         None => None,
     };
+    let (mut named_listeners, mut named_addresses) = (Vec::new(), BTreeMap::new());
+    for one in config.listen.named_kafka_listeners() {
+        let listener = listen("Kafka listener (listen.kafka_listeners)", &one.address).await?;
+        let address = one.advertised.unwrap_or_else(|| listener.local_address());
+        named_addresses.insert(one.name.clone(), address);
+        named_listeners.push((one.name, listener));
+    }
     let etcd_listener = match &config.listen.etcd {
         Some(address) => Some(listen("etcd listener (listen.etcd)", address).await?),
         None => None,
@@ -163,6 +171,7 @@ pub async fn start_with_remote(
         let address = advertise_kafka.unwrap_or_else(|| listener.local_address());
         let broker = Arc::new(ClusterBroker::start(
             broker::Options {
+                listeners: named_addresses,
                 bytes_max,
                 ..broker::Options::new(address, remote)
             },
@@ -177,6 +186,7 @@ pub async fn start_with_remote(
             &env,
             &tasks,
             listener,
+            named_listeners,
             Arc::clone(&broker),
             handle.clone(),
             connections_max,
@@ -236,6 +246,7 @@ fn serve_kafka(
     env: &Env,
     tasks: &TaskGroup,
     listener: Box<dyn Listener>,
+    named_listeners: Vec<(String, Box<dyn Listener>)>,
     broker: Arc<ClusterBroker>,
     handle: Handle,
     connections_max: usize,
@@ -243,10 +254,10 @@ fn serve_kafka(
     let accounts = Arc::new(kafka_accounts::ClusterAccounts(handle.clone()));
     let mut limits = Limits::default();
     limits.connections_max = limits.connections_max.min(connections_max);
-    let context = Context::new(broker, accounts, env, "default", limits);
+    let context = Context::new(broker, accounts, env, limits);
     let (mut status, reader, clock) =
         (handle.subscribe_status(), handle.clone(), env.clock.clone());
-    let server = kafka::Server::new(context, tasks.clone());
+    let (server, group) = (kafka::Server::new(context, tasks.clone()), tasks.clone());
     tasks.spawn(async move {
         // Before the node runs, it knows neither the topics nor the auth mode. It may have missed
         // a change of the mode while it was down. Clients wait.
@@ -258,7 +269,10 @@ fn serve_kafka(
         while read().await.is_err() {
             clock.sleep(RETRY_PAUSE).await;
         }
-        server.run(listener).await;
+        for (name, listener) in named_listeners {
+            group.spawn(server.clone().run(Some(name), listener));
+        }
+        server.run(None, listener).await;
     });
 }
 

@@ -92,6 +92,7 @@ impl Config {
         let mut found = Vec::new();
         self.check_names(&mut found);
         self.check_listen(&mut found);
+        self.listen.check_kafka_listeners(&mut found);
         self.check_members(&mut found);
         self.check_count(&mut found);
         self.check_limits(&mut found);
@@ -497,7 +498,7 @@ fn check_name(place: &str, name: &str, found: &mut Vec<Finding>) {
     }
 }
 
-fn check_address(place: &str, address: &str, found: &mut Vec<Finding>) {
+pub(super) fn check_address(place: &str, address: &str, found: &mut Vec<Finding>) {
     if port(address).is_none() {
         found.push(Finding::error(
             place,
@@ -508,7 +509,7 @@ fn check_address(place: &str, address: &str, found: &mut Vec<Finding>) {
 }
 
 /// An address that others connect to: neither "any" nor port 0 is valid.
-fn check_reachable(place: &str, address: &str, found: &mut Vec<Finding>) {
+pub(super) fn check_reachable(place: &str, address: &str, found: &mut Vec<Finding>) {
     check_address(place, address, found);
     if is_unspecified_address(address) || port(address) == Some(0) {
         found.push(Finding::error(
@@ -520,7 +521,7 @@ fn check_reachable(place: &str, address: &str, found: &mut Vec<Finding>) {
 }
 
 /// The port of `host:port`.
-fn port(address: &str) -> Option<u16> {
+pub(super) fn port(address: &str) -> Option<u16> {
     let (host, port) = address.rsplit_once(':')?;
     let bracketed = host.starts_with('[') && host.ends_with(']');
     let plain = !host.is_empty() && !host.contains([':', '/', ' ']);

@@ -67,6 +67,7 @@ keys! {
     "listen.hosts" Kind::Text, false, "additional host names of this node, separated by commas";
     "listen.kafka" Kind::Text, false, "Kafka clients, host:port; if unset, this manager serves none";
     "listen.advertise_kafka" Kind::Text, false, "address that Kafka clients are told to use, if it differs";
+    "listen.kafka_listeners" Kind::Text, false, "further listeners for Kafka clients, separated by commas: NAME=ADDRESS or NAME=ADDRESS/ADVERTISED";
     "listen.etcd" Kind::Text, false, "clients of etcd, host:port; if unset, this manager serves none";
     "listen.advertise_etcd" Kind::Text, false, "address that clients of etcd are told to use, if it differs";
     "cluster.members" Kind::Members, false, "founding members, the same list on each of them";

@@ -48,7 +48,15 @@ pub(crate) async fn metadata(
             ..MetadataTopic::default()
         });
     }
-    let cluster = context.broker.cluster(&context.listener);
+    let cluster = context.broker.cluster(header.session.listener.as_deref());
+    if header.session.listener.is_some() {
+        // The client cannot reach a leader that lacks its listener.
+        for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+            partition
+                .leader
+                .take_if(|id| cluster.brokers.iter().all(|broker| broker.id != *id));
+        }
+    }
     let brokers = cluster.brokers.into_iter().map(|broker| MetadataBroker {
         node_id: broker.id,
         host: broker.host,
@@ -107,10 +115,10 @@ fn topic(topic: &TopicInfo) -> MetadataTopic {
 
 pub(crate) async fn describe(
     context: &Context,
-    _: &Header,
+    header: &Header,
     _: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
-    let cluster = context.broker.cluster(&context.listener);
+    let cluster = context.broker.cluster(header.session.listener.as_deref());
     let brokers = cluster.brokers.into_iter().map(|broker| DescribedBroker {
         broker_id: broker.id,
         host: broker.host,
@@ -148,7 +156,10 @@ pub(crate) async fn find_coordinator(
         let found = check(&key)
             .and(prepared)
             .and_then(|()| context.broker.coordinator(&key));
-        let brokers = context.broker.cluster(&context.listener).brokers;
+        let brokers = context
+            .broker
+            .cluster(header.session.listener.as_deref())
+            .brokers;
         let broker = |id| brokers.into_iter().find(|broker| broker.id == id);
         let found = found.and_then(|id| broker(id).ok_or(ErrorCode::CoordinatorNotAvailable));
         match found {

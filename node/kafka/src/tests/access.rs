@@ -52,10 +52,9 @@ impl Setup {
             Arc::new(OneTopic::default()),
             accounts.clone(),
             &env,
-            "test",
             limits,
         );
-        tasks.spawn(Server::new(context, tasks.clone()).run(listener));
+        tasks.spawn(Server::new(context, tasks.clone()).run(None, listener));
         Setup {
             env,
             address,
@@ -347,7 +346,7 @@ fn one_host_cannot_keep_others_from_logging_in() {
 async fn plain_is_not_offered_where_the_network_could_read_the_key() {
     let env = real::env("n1").unwrap();
     let (broker, accounts) = (Arc::new(OneTopic::default()), Arc::new(OneKey::default()));
-    let context = Context::new(broker, accounts, &env, "test", Limits::default());
+    let context = Context::new(broker, accounts, &env, Limits::default());
     let (near, far) = tokio::io::duplex(1_000);
     let (mut near, mechanism): (Stream, _) = (Box::new(near), "PLAIN".to_owned());
     let request = encode(SASL_HANDSHAKE, 1, &SaslHandshakeRequest { mechanism });

@@ -36,13 +36,7 @@ pub(super) fn encode(key: i16, version: i16, request: &impl Wire) -> Bytes {
 }
 
 fn context(broker: &Arc<OneTopic>, env: &Env, limits: Limits) -> Context {
-    Context::new(
-        Arc::clone(broker),
-        Arc::new(OneKey::default()),
-        env,
-        "test",
-        limits,
-    )
+    Context::new(Arc::clone(broker), Arc::new(OneKey::default()), env, limits)
 }
 
 /// The answer of a broker to one request.
@@ -137,7 +131,7 @@ async fn serve(broker: &Arc<OneTopic>, env: &Env, limits: Limits) -> (TaskGroup,
     let listener = env.net.listen("127.0.0.1:0").await.unwrap();
     let (address, tasks) = (listener.local_address(), TaskGroup::default());
     let context = context(broker, env, limits);
-    tasks.spawn(Server::new(context, tasks.clone()).run(listener));
+    tasks.spawn(Server::new(context, tasks.clone()).run(None, listener));
     (tasks, address)
 }
 

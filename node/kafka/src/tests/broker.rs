@@ -33,7 +33,7 @@ pub(crate) struct OneTopic {
 }
 
 impl Broker for OneTopic {
-    fn cluster(&self, _: &str) -> Cluster {
+    fn cluster(&self, _: Option<&str>) -> Cluster {
         Cluster {
             id: "1".to_owned(),
             controller: 1,

@@ -94,8 +94,12 @@ impl Node {
     }
 
     pub(crate) async fn connect(&self) -> Client {
+        self.connect_to(&self.address).await
+    }
+
+    pub(crate) async fn connect_to(&self, address: &str) -> Client {
         Client {
-            stream: self.env.net.connect(&self.address).await.unwrap(),
+            stream: self.env.net.connect(address).await.unwrap(),
             sent: 0,
             received: 0,
         }

@@ -1,5 +1,6 @@
 //! Streams on three managers.
 
+mod listeners;
 mod members;
 mod quota;
 mod remote;

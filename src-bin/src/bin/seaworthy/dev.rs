@@ -185,6 +185,7 @@ fn config(
             hosts: None,
             kafka: Some(kafka_address(number, port_base)),
             advertise_kafka: None,
+            kafka_listeners: None,
             etcd: Some(etcd_address(number, port_base)),
             advertise_etcd: None,
         },
