@@ -38,6 +38,15 @@ pub struct TransferRequest {
     pub to: NodeId,
 }
 
+/// Removes a manager, in the format of the runbooks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = RunbookLeave { broker_id: NodeId(2) })]
+pub struct RunbookLeave {
+    /// The id of the member.
+    pub broker_id: NodeId,
+}
+
 /// Response to a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberAnswer {

@@ -28,8 +28,8 @@ use crate::backup::{
 };
 use crate::cluster::{
     ClusterAnswer, HealthAnswer, LiveAnswer, ManagersHealthAnswer, MemberAnswer, MemberRequest,
-    RaftState, ReadyAnswer, RunbookLeader, RunbookNodes, SlowRequestsAnswer, SnapshotAnswer,
-    StatsAnswer, TransferRequest,
+    RaftState, ReadyAnswer, RunbookLeader, RunbookLeave, RunbookNodes, SlowRequestsAnswer,
+    SnapshotAnswer, StatsAnswer, TransferRequest,
 };
 use crate::events::EventsAnswer;
 use crate::exec::{ExecOutput, ExecRequest, ExecStarted};
@@ -60,9 +60,9 @@ use crate::site::{
 };
 use crate::streams::{
     GroupAnswer, GroupsAnswer, PartitionAnswer, PartitionsRequest, ProduceRequest, ProducedAnswer,
-    RecordsAnswer, RemovedAnswer, ResetAnswer, ResetRequest, RunbookPartitionHealth,
-    RunbookPartitions, SettingsAnswer, SettingsRequest, TopicAnswer, TopicInfo, TopicRequest,
-    TopicsAnswer,
+    RecordsAnswer, RemovedAnswer, ResetAnswer, ResetRequest, RunbookMetadata,
+    RunbookPartitionHealth, RunbookPartitions, SettingsAnswer, SettingsRequest, TopicAnswer,
+    TopicInfo, TopicRequest, TopicsAnswer,
 };
 use crate::tokens::{TokenCreated, TokenRequest, TokensAnswer};
 use crate::traffic::{CallsAnswer, TrafficAnswer};
@@ -600,6 +600,16 @@ operations! {
     /// Lists the partitions that are not healthy, in the format of the runbooks.
     RunbookShowPartitionHealth: GET "/admin/partitions/health" -> Json<RunbookPartitionHealth>,
         Node, Read, [], [Conflict];
+
+    /// Returns the brokers, and all topics with their settings and replicas. It is no backup.
+    RunbookExportMetadata: GET "/admin/metadata/export" -> Json<RunbookMetadata>,
+        Read, Read, [], [];
+    /// Moves the replicas of a manager to others and removes it, as `/v1/cluster/members/{id}`.
+    RunbookRemoveMember: POST "/admin/cluster/leave" (Json<RunbookLeave>) -> Json<MemberAnswer>,
+        Write, Admin + Tokens, [], [NotFound, Conflict];
+    /// Makes the whole cluster read-only, until a request to `/v1/cluster/read-only` ends that.
+    RunbookSetReadOnly: POST "/admin/readonly" -> Json<WriteHeader>,
+        Write, Admin, [], [];
 
     // Messages of workers.
 

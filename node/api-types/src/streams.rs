@@ -3,6 +3,7 @@
 use crate::header::{ReadHeader, is_off};
 use crate::text::{from_text, to_text};
 use base::error::{Error, Leader};
+use base::types::NodeId;
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -445,6 +446,37 @@ pub struct ResetOffset {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RemovedAnswer {
     pub name: String,
+}
+
+/// The brokers and topics of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RunbookMetadata {
+    pub brokers: Vec<RunbookBroker>,
+    pub topics: Vec<RunbookTopic>,
+    #[serde(flatten)]
+    pub fresh: ReadHeader,
+}
+
+/// A manager that serves Kafka clients.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RunbookBroker {
+    pub id: NodeId,
+    /// The advertised address of its main listener.
+    pub address: String,
+    /// The advertised addresses of its named listeners.
+    pub listeners: BTreeMap<String, String>,
+}
+
+/// A topic, without its records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RunbookTopic {
+    pub name: String,
+    /// Replicas that each partition should have.
+    pub replicas: u32,
+    /// The settings that differ from the defaults.
+    pub settings: BTreeMap<String, String>,
+    /// For each partition, the brokers that should have a replica. The first one should lead.
+    pub partitions: Vec<Vec<NodeId>>,
 }
 
 /// Partitions, in the format of the runbooks.

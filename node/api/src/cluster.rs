@@ -6,8 +6,8 @@ use super::reply::{Reply, reply};
 use super::request::{ApiRequest, invalid};
 use super::responses::cluster_answer;
 use api_types::cluster::{
-    ClusterAnswer, MemberAnswer, MemberRequest, RaftState, RunbookLeader, RunbookNode,
-    RunbookNodes, SnapshotAnswer, Suffrage, TransferRequest,
+    ClusterAnswer, MemberAnswer, MemberRequest, RaftState, RunbookLeader, RunbookLeave,
+    RunbookNode, RunbookNodes, SnapshotAnswer, Suffrage, TransferRequest,
 };
 use api_types::params::{LOSE_RECORDS, MEMBER};
 use base::error::{Code, Error};
@@ -42,8 +42,23 @@ pub(super) async fn add(
 }
 
 pub(super) async fn remove(call: ApiRequest) -> Result<Reply<MemberAnswer>, Error> {
-    let id = member_id(&call)?;
-    if !call.flag(&LOSE_RECORDS) {
+    let (id, may_lose_records) = (member_id(&call)?, call.flag(&LOSE_RECORDS));
+    remove_member(call, id, may_lose_records).await
+}
+
+pub(super) async fn leave(
+    call: ApiRequest,
+    body: RunbookLeave,
+) -> Result<Reply<MemberAnswer>, Error> {
+    remove_member(call, checked_id(body.broker_id)?, false).await
+}
+
+async fn remove_member(
+    call: ApiRequest,
+    id: NodeId,
+    may_lose_records: bool,
+) -> Result<Reply<MemberAnswer>, Error> {
+    if !may_lose_records {
         move_replicas_away(&call, id).await?;
     }
     let removed = change(&call, MemberChange::Remove { id }).await;
@@ -147,7 +162,11 @@ pub(super) async fn transfer(
 }
 
 fn member_id(call: &ApiRequest) -> Result<NodeId, Error> {
-    match call.required(&MEMBER) {
+    checked_id(call.required(&MEMBER))
+}
+
+fn checked_id(id: NodeId) -> Result<NodeId, Error> {
+    match id {
         NodeId(0) => Err(invalid("member ids start at 1".to_owned())),
         id => Ok(id),
     }

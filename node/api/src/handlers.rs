@@ -232,6 +232,9 @@ handlers! {
     RunbookListTopics => topics::list,
     RunbookListPartitions => topics::runbook_partitions,
     RunbookShowPartitionHealth => topics::runbook_health,
+    RunbookExportMetadata => topics::runbook_metadata,
+    RunbookRemoveMember => cluster::leave,
+    RunbookSetReadOnly => read_only::turn_on,
 
     RegisterWorker => workers::register,
     SendHeartbeat => workers::heartbeat,

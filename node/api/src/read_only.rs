@@ -32,3 +32,11 @@ pub(super) async fn set(
     }
     commit_command(&call, Command::ReadOnlySet { read_only, ttl_ms }).await
 }
+
+pub(super) async fn turn_on(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+    let body = ReadOnlyRequest {
+        read_only: true,
+        ttl_ms: None,
+    };
+    set(call, body).await
+}

@@ -23,27 +23,21 @@ const PATHS: &[(&str, &str)] = &[
         "use GET /admin/partitions/health",
     ),
     (
-        "/admin/cluster/leave",
-        "use DELETE /v1/cluster/members/{id}, which first moves its partitions",
-    ),
-    (
         "/admin/brokers",
         "use DELETE /v1/cluster/members/{id} to move its partitions and remove it; GET /admin/brokers/{id}/partitions counts them",
     ),
     (
         "/admin/storage/compact",
-        "records are removed by the topic's settings `retention.ms` and `retention.bytes`: PUT /v1/topics/{name}/settings",
+        "retention runs every 10 s and compaction every 30 s; to free more, lower `retention.ms`, `retention.bytes` or `min.cleanable.dirty.ratio`: PUT /v1/topics/{name}/settings",
     ),
     (
         "/admin/storage/rebuild-index",
         "nothing has to be done: a broker rebuilds damaged indexes when it starts",
     ),
     (
-        "/admin/readonly",
-        "use PUT /v1/cluster/read-only, which can end by itself",
+        "/admin/quotas",
+        "use PUT /v1/quotas with `produce_bytes_per_s` or `requests_per_s`: `produce_rate` has no unit",
     ),
-    ("/admin/quotas", "use PUT /v1/quotas"),
-    ("/admin/metadata/export", "use `seaworthy backup create`"),
     (
         "/debug/pprof",
         "use `perf record --pid PID` on the node: its program has symbols",

@@ -267,6 +267,53 @@ async fn partition_of_another_manager_names_it() {
 }
 
 #[tokio::test]
+async fn paths_of_the_runbooks_export_topics_remove_a_manager_and_stop_writes() {
+    use base::types::{GroupId, NodeId};
+    use fleet::streams::{Broker, Partition, Topic};
+    let world = TestServer::with_streams().await;
+    world.fleet(|fleet| {
+        let broker = Broker {
+            address: "h:9092".to_owned(),
+            ..Broker::default()
+        };
+        fleet.streams.brokers.insert(NodeId(1), broker);
+        let partition = Partition {
+            replicas: vec![NodeId(1)],
+            ..Partition::default()
+        };
+        fleet.streams.partitions.insert(GroupId(4), partition);
+        let topic = Topic {
+            id: 1,
+            replicas: 3,
+            partitions: vec![GroupId(4)],
+            settings: [("retention.ms".to_owned(), "5".to_owned())].into(),
+        };
+        fleet.streams.topics.insert("a".to_owned(), topic);
+    });
+    let exported = get(&world, "/admin/metadata/export").await;
+    assert_eq!(exported["brokers"][0]["address"], "h:9092");
+    let topic =
+        json!({"name": "a", "replicas": 3, "settings": {"retention.ms": "5"}, "partitions": [[1]]});
+    assert_eq!(exported["topics"], json!([topic]));
+
+    // The first one is the leader, and has a replica.
+    for (id, expected) in [(0, 400), (1, 409), (2, 200)] {
+        let body = json!({ "broker_id": id }).to_string();
+        let (status, answer) = world.json("POST", "/admin/cluster/leave", &body).await;
+        assert_eq!(status, expected, "{answer}");
+    }
+    let changes = world.replica.lock().unwrap().changes.clone();
+    assert_eq!(changes, [state::MemberChange::Remove { id: NodeId(2) }]);
+
+    assert_eq!(world.json("POST", "/admin/readonly", "").await.0, 200);
+    assert_eq!(
+        get(&world, "/v1/cluster/read-only").await["read_only"],
+        true
+    );
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn group_shows_its_lag_and_is_reset() {
     let world = TestServer::with_streams().await;
     create_sample_streams(&world).await;

@@ -10,9 +10,10 @@ use api_types::Call;
 use api_types::operations::ShowPartition;
 use api_types::params::{AT_TIME, MEMBER, NAME_PREFIX, PARTITION, TOPIC};
 use api_types::streams::{
-    PartitionAnswer, PartitionInfo, PartitionsRequest, RemoteInfo, RemovedAnswer, RunbookPartition,
-    RunbookPartitionHealth, RunbookPartitions, SettingInfo, SettingsAnswer, SettingsRequest,
-    TopicAnswer, TopicInfo, TopicRequest, TopicsAnswer,
+    PartitionAnswer, PartitionInfo, PartitionsRequest, RemoteInfo, RemovedAnswer, RunbookBroker,
+    RunbookMetadata, RunbookPartition, RunbookPartitionHealth, RunbookPartitions, RunbookTopic,
+    SettingInfo, SettingsAnswer, SettingsRequest, TopicAnswer, TopicInfo, TopicRequest,
+    TopicsAnswer,
 };
 use base::error::{Code, Error};
 use futures::future::join_all;
@@ -225,6 +226,33 @@ pub(super) async fn runbook_health(
     reply(RunbookPartitionHealth {
         healthy: healthy.len() as u32,
         unhealthy,
+    })
+}
+
+pub(super) async fn runbook_metadata(call: ApiRequest) -> Result<Reply<RunbookMetadata>, Error> {
+    let (fleet, fresh) = read(&call).await?;
+    let streams = &fleet.streams;
+    let brokers = streams.brokers.iter().map(|(id, broker)| RunbookBroker {
+        id: *id,
+        address: broker.address.clone(),
+        listeners: broker.details.listeners.clone(),
+    });
+    let topics = streams.topics.iter().map(|(name, topic)| {
+        let partitions = topic
+            .partitions
+            .iter()
+            .filter_map(|group| streams.partitions.get(group));
+        RunbookTopic {
+            name: name.clone(),
+            replicas: topic.replicas,
+            settings: topic.settings.clone(),
+            partitions: partitions.map(|one| one.replicas.clone()).collect(),
+        }
+    });
+    reply(RunbookMetadata {
+        brokers: brokers.collect(),
+        topics: topics.collect(),
+        fresh,
     })
 }
 
