@@ -23,6 +23,7 @@ pub mod access;
 pub mod apply;
 pub mod assignment;
 pub mod backup;
+mod broker_details;
 pub mod command;
 pub mod event;
 pub mod keys;

@@ -10,6 +10,7 @@
 //! records for it. Producers would take these for records of a new topic of the same name. So the
 //! name is free only when too few replicas are left for that: see [`Broker::removing`].
 
+pub use crate::broker_details::BrokerDetails;
 use base::map::PersistentMap;
 use base::types::{GroupId, NodeId, Term};
 use serde::{Deserialize, Serialize};
@@ -52,23 +53,6 @@ pub struct Broker {
     pub removing: Vec<RemovedReplica>,
     #[serde(default, skip_serializing_if = "BrokerDetails::is_default")]
     pub details: BrokerDetails,
-}
-
-/// What only brokers with optional settings report.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BrokerDetails {
-    /// Whether its partitions have nearly used up `storage.stream_bytes_max`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_at_quota: bool,
-    /// The addresses for clients of its named listeners, by name.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub listeners: BTreeMap<String, String>,
-}
-
-impl BrokerDetails {
-    fn is_default(&self) -> bool {
-        *self == BrokerDetails::default()
-    }
 }
 
 /// A replica of a partition whose topic was removed.
@@ -492,21 +476,6 @@ mod tests {
         run(&mut fleet, &create("b", 1, 1)).unwrap();
         let mut brokers = fleet.streams.brokers.values();
         assert!(brokers.all(|broker| broker.removing.is_empty()));
-    }
-
-    #[test]
-    fn no_partition_is_added_while_a_broker_has_too_many_unconfirmed_replicas() {
-        let mut fleet = with_brokers(1);
-        for round in 0..=super::PARTITIONS_MAX / 100 {
-            let name = round.to_string();
-            run(&mut fleet, &create(&name, 100, 1)).unwrap();
-            run(&mut fleet, &Command::TopicRemove { name }).unwrap();
-        }
-        let refused = run(&mut fleet, &create("a", 1, 1)).unwrap_err();
-        assert!(refused.contains("removal of 2100 partitions"), "{refused}");
-        let groups: Vec<GroupId> = (2..102).map(GroupId).collect();
-        run(&mut fleet, &confirm(1, &groups)).unwrap();
-        run(&mut fleet, &create("a", 1, 1)).unwrap();
     }
 
     #[test]

@@ -464,3 +464,28 @@ impl Fleet {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::streams::PARTITIONS_MAX;
+
+    #[test]
+    fn no_partition_is_added_while_a_broker_has_too_many_unconfirmed_replicas() {
+        let (mut fleet, at) = (Fleet::default(), EntryContext::default());
+        fleet.streams.brokers.insert(NodeId(1), Broker::default());
+        let create = |fleet: &mut Fleet, name: &str| {
+            let created = fleet.create_topic(name, (100, 1), &BTreeMap::new(), at);
+            created.map_err(|refused| refused.message)
+        };
+        for name in (0..=PARTITIONS_MAX / 100).map(|round| round.to_string()) {
+            create(&mut fleet, &name).unwrap();
+            assert!(fleet.remove_topic(&name, at).is_ok());
+        }
+        let refused = create(&mut fleet, "a").unwrap_err();
+        assert!(refused.contains("removal of 2100 partitions"), "{refused}");
+        let groups: Vec<GroupId> = (2..102).map(GroupId).collect();
+        fleet.confirm_removed(NodeId(1), &groups);
+        create(&mut fleet, "a").unwrap();
+    }
+}
