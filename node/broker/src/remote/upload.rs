@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use stream::partition::{AdvanceStart, Op};
 use stream::remote::{ObjectId, RemoteSegment, SEGMENTS_MAX};
-use stream::topics::{Settings, is_remote};
+use stream::topics::Settings;
 use stream_log::Retention;
 use stream_log::object::Object;
 
@@ -25,8 +25,6 @@ const BLOCK_BYTES_MAX: u64 = 1 << 20;
 const VERIFIED_BYTES: usize = 4 << 20;
 /// The pause after a failure grows up to so many intervals.
 const PAUSES_MAX: u32 = 10;
-/// A manager checks its own marker after so many intervals.
-const MARKER_INTERVALS: u32 = 5;
 
 pub(crate) struct Uploader {
     store: Store,
@@ -34,8 +32,6 @@ pub(crate) struct Uploader {
     block_bytes: u64,
     /// The managers that have written to this store.
     managers: BTreeSet<NodeId>,
-    /// When this manager has last looked for its own marker.
-    marker_checked: Instant,
     /// Failures in a row, and the time of the next attempt.
     failed: BTreeMap<GroupId, (u32, Instant)>,
 }
@@ -43,7 +39,6 @@ pub(crate) struct Uploader {
 impl Uploader {
     pub(crate) fn new(store: Store, thread: IoThread, segment_bytes: u64) -> Self {
         Uploader {
-            marker_checked: store.shared.clock.now(),
             store,
             thread,
             block_bytes: BLOCK_BYTES_MAX.min(segment_bytes / 4),
@@ -107,9 +102,6 @@ impl Uploader {
     /// Shows the other managers that this one uses the same store.
     async fn register(&mut self) -> Result<(), String> {
         let status = self.store.shared.handle.status();
-        if self.is_marker_lost(status.id).await && self.managers.remove(&status.id) {
-            tracing::warn!("remote storage has lost the marker of this manager: writing it again");
-        }
         if !self.managers.contains(&status.id) {
             let name = format!("{}/{}", self.managers_dir(), status.id.0);
             let written = self.store.put(&name, Bytes::new()).await;
@@ -117,29 +109,6 @@ impl Uploader {
             self.managers.insert(status.id);
         }
         Ok(())
-    }
-
-    /// Looks only now and then, and while a topic has remote storage. The only broker never looks:
-    /// nothing but its missing marker shows that a shared directory was unmounted.
-    async fn is_marker_lost(&mut self, me: NodeId) -> bool {
-        let (fleet, now) = (
-            self.store.shared.handle.fleet(),
-            self.store.shared.clock.now(),
-        );
-        if now.since(self.marker_checked) < INTERVAL * MARKER_INTERVALS {
-            return false;
-        }
-        self.marker_checked = now;
-        let is_used = fleet
-            .streams
-            .topics
-            .values()
-            .any(|topic| is_remote(&topic.settings));
-        if !is_used || fleet.streams.brokers.len() < 2 {
-            return false;
-        }
-        let listed = self.list_managers().await;
-        listed.is_ok_and(|managers| !managers.contains(&me))
     }
 
     /// The managers that have written to this store.
@@ -160,7 +129,7 @@ impl Uploader {
             None => Ok(()),
             Some(node) => Err(format!(
                 "the manager with id {node} has not written to this storage; all managers need \
-                 the same `storage.remote`"
+                 the same `storage.remote`; if it has that, restart it"
             )),
         }
     }

@@ -270,18 +270,6 @@ async fn a_backup_waits_for_remote_storage() {
 }
 
 #[tokio::test]
-async fn managers_write_lost_markers_again() {
-    let home = tempfile::tempdir().unwrap();
-    let (cluster, store) = Cluster::with_store(home.path()).await;
-    let is_so = async || store.edit().objects.len() == 3;
-    cluster.eventually("all have a marker", is_so).await;
-    store.edit().objects.clear();
-    cluster.write_offsets(0..10).await;
-    cluster.wait_for_local_start(9).await;
-    cluster.stop_all().await;
-}
-
-#[tokio::test]
 async fn many_remote_partitions_do_not_delay_a_local_one() {
     const REMOTE: i32 = 12;
     let (home, store) = (
