@@ -347,9 +347,11 @@ fn archived_log_restores_any_moment_after_a_backup() {
     let middle = objects.find(|path| text(path).contains(&suffix)).unwrap();
     let aside = home.path().join("aside");
     fs::rename(&middle, &aside).unwrap();
-    let (_, message) = refused(&[], &restore);
-    let hint = format!("--to-entry {}", first["last_entry"]);
-    assert!(message.contains(&hint), "{message}");
+    for until in [&[][..], &["--to-time", "2100-01-01T00:00:00Z"]] {
+        let (_, message) = refused(&[], &[&restore[..], until].concat());
+        let hint = format!("--to-entry {}", first["last_entry"]);
+        assert!(message.contains(&hint), "{message}");
+    }
     fs::rename(&aside, &middle).unwrap();
     let restored = json(&[], &[&restore[..], &["--to-entry", &entry]].concat());
     assert_eq!(restored["restored_from"]["index"], second["last_entry"]);

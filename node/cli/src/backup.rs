@@ -53,6 +53,8 @@ pub struct FetchedBackup {
     pub snapshot: PathBuf,
     /// Files with the archived log after it, in order: encoded entries ([`backup::log`]).
     pub log: Vec<PathBuf>,
+    /// Why the log ends early. An error for a restore that does not end before.
+    pub gap: Option<String>,
     pub until: Until,
     /// The chosen partitions. They are verified when they are read.
     pub topics: Arc<StoredTopics>,
@@ -436,7 +438,6 @@ async fn fetch(
     context: &Context,
 ) -> Result<FetchedBackup, Error> {
     let storage = open(place, false, context)?;
-    let wants_newest = name.is_none() && until == Until::default();
     let found = find(&storage, name, until).await?;
     // The key first: a wrong one must not cost a download.
     let manifest = found.manifest.map_err(|error| {
@@ -444,9 +445,6 @@ async fn fetch(
         Error::local(error.to_string(), hint)
     })?;
     let data_key = data_key(&manifest, key, context)?;
-    if wants_newest {
-        refuse_gap(&storage, &manifest).await?;
-    }
     let topics = Arc::new(backup_topics::find(&storage, &manifest, choice).await?);
     let dir = temp_dir(place, context)?;
     let snapshot = dir.path().join("snapshot");
@@ -454,7 +452,9 @@ async fn fetch(
     let fetched = fetch_snapshot(&storage, &io_thread, &found.object, &snapshot).await;
     let manifest = fetched.map_err(local)?;
     let log = fetch_log(&storage, (&manifest, until), dir.path(), &io_thread).await?;
+    let gap = find_gap(&storage, &manifest, until).await.map_err(local)?;
     Ok(FetchedBackup {
+        gap,
         manifest,
         snapshot,
         log,
@@ -465,19 +465,31 @@ async fn fetch(
     })
 }
 
-/// Fails if the archive has entries that a restore cannot reach: it would lose them in silence.
-async fn refuse_gap(storage: &Storage, manifest: &Manifest) -> Result<(), Error> {
-    let parts = list_log(storage).await.map_err(local)?;
+/// Describes the first gap in the archived log after a backup, if a restore can reach it.
+async fn find_gap(
+    storage: &Storage,
+    manifest: &Manifest,
+    until: Until,
+) -> Result<Option<String>, backup::Error> {
+    let parts = list_log(storage).await?;
     let chain = after(&parts, manifest.cluster, manifest.index);
     let end = chain.last().map_or(manifest.index, |part| part.last);
     let is_beyond = |part: &&LogPart| part.cluster == manifest.cluster && part.last > end;
     let Some(next) = parts.iter().find(is_beyond) else {
-        return Ok(());
+        return Ok(None);
     };
+    // After an interruption, the archive continues with a new backup. The operator chose this one.
+    let listed = list(storage).await?.into_iter();
+    let mut all = listed.filter_map(|one| one.manifest.ok());
+    let has_newer = all.any(|one| one.cluster == manifest.cluster && one.index > end);
+    if until.entry.is_some_and(|last| last <= end) || has_newer && until == Until::default() {
+        return Ok(None);
+    }
     let (first, last) = (end.0 + 1, next.first.0 - 1);
-    let message = format!("the archived log lacks the entries {first} to {last}");
-    let hint = format!("put the missing objects back, or restore with --to-entry {end}");
-    Err(Error::local(message, hint))
+    Ok(Some(format!(
+        "the archived log lacks the entries {first} to {last}: put the missing objects back, or \
+         restore with --to-entry {end}"
+    )))
 }
 
 /// Downloads and verifies the archived log after a backup.

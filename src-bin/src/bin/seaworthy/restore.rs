@@ -87,7 +87,7 @@ pub(crate) async fn restore(
 ) -> Result<(Created, Vec<RestoredPartition>, Replayed), Error> {
     // The work does not hold the backup: if this command is interrupted, its copy is removed.
     let (config, snapshot) = (config.clone(), backup.snapshot.clone());
-    let (files, until) = (backup.log.clone(), backup.until);
+    let (files, gap, until) = (backup.log.clone(), backup.gap.clone(), backup.until);
     let data_key = backup.data_key.clone();
     let (rng, now_ms) = (env.rngs.stream("restore"), env.clock.wall_ms());
     let work = move || {
@@ -105,7 +105,7 @@ pub(crate) async fn restore(
             decode_entries(&encoded)
         };
         let log = ArchivedLog {
-            parts: &mut files.into_iter().map(read),
+            parts: &mut files.into_iter().map(read).chain(gap.map(Err)),
             end: RestoreEnd {
                 entry: until.entry,
                 time_ms: until.time_ms,
