@@ -34,6 +34,11 @@ pub(super) async fn set(
 }
 
 pub(super) async fn turn_on(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+    // It may ask for the opposite, or for a time limit.
+    if call.has_body() {
+        let error = invalid("this path takes no body".to_owned());
+        return Err(error.hint("send it to PUT /v1/cluster/read-only"));
+    }
     let body = ReadOnlyRequest {
         read_only: true,
         ttl_ms: None,

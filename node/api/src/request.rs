@@ -89,6 +89,13 @@ impl ApiRequest {
         })
     }
 
+    /// Whether the caller has sent a body, also if the route reads none.
+    pub(super) fn has_body(&self) -> bool {
+        let length = self.headers.get(http::header::CONTENT_LENGTH);
+        length.is_some_and(|length| length != "0")
+            || self.headers.contains_key(http::header::TRANSFER_ENCODING)
+    }
+
     /// Parses everything but the body.
     fn read_head(
         api: Arc<Api>,

@@ -305,6 +305,8 @@ async fn paths_of_the_runbooks_export_topics_remove_a_manager_and_stop_writes() 
     let changes = world.replica.lock().unwrap().changes.clone();
     assert_eq!(changes, [state::MemberChange::Remove { id: NodeId(2) }]);
 
+    let off = r#"{"read_only":false}"#;
+    assert_eq!(world.json("POST", "/admin/readonly", off).await.0, 400);
     assert_eq!(world.json("POST", "/admin/readonly", "").await.0, 200);
     assert_eq!(
         get(&world, "/v1/cluster/read-only").await["read_only"],
