@@ -4,6 +4,8 @@
 //! (for partitions `broker`, by the control group's state) opens each of them on each of its
 //! members, after every start of the node. The host remembers only logs, not state machines.
 
+pub use crate::replica::RemovedBefore;
+
 use crate::Shared;
 use crate::datadir::Dirs;
 use crate::host::hosted_group::{HostedGroup, TypedGroup};
@@ -34,7 +36,7 @@ const LOG_SHARE: u64 = 16;
 /// A request to the event loop.
 pub(crate) enum GroupRequest {
     /// Returns what is needed to restore a group.
-    Open(GroupId, Reply<Opening>),
+    Open(GroupId, Option<RemovedBefore>, Reply<Opening>),
     /// Returns the groups whose log this node has.
     List(Reply<Vec<GroupId>>),
     /// Returns the groups that run.
@@ -144,7 +146,8 @@ pub struct GroupStatus {
     /// Digest of the applied state.
     pub state_hash: u64,
     pub voters: Vec<NodeId>,
-    /// Whether these voters are final: a majority of them knows that the last change is committed.
+    /// Whether these voters are final: a majority of them knows that the last change is committed,
+    /// and no other change is on its way.
     pub is_confirmed: bool,
     /// The other members, as the leader sees them. Empty on others.
     pub peers: BTreeMap<NodeId, GroupPeer>,
@@ -212,7 +215,34 @@ impl Groups {
     where
         M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>,
     {
-        let ask = |reply| GroupRequest::Open(group, reply);
+        self.start(group, machine, founders, None).await
+    }
+
+    /// Like [`Groups::open`], at each start, for a node that has removed an earlier replica of
+    /// `group`. The group must have added this node again only after that.
+    pub async fn rejoin<M>(
+        &self,
+        group: GroupId,
+        machine: Arc<Mutex<M>>,
+        removed: RemovedBefore,
+    ) -> Result<(), Error>
+    where
+        M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>,
+    {
+        self.start(group, machine, Vec::new(), Some(removed)).await
+    }
+
+    async fn start<M>(
+        &self,
+        group: GroupId,
+        machine: Arc<Mutex<M>>,
+        founders: Vec<NodeId>,
+        removed: Option<RemovedBefore>,
+    ) -> Result<(), Error>
+    where
+        M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>,
+    {
+        let ask = |reply| GroupRequest::Open(group, removed, reply);
         let Opening {
             shared,
             identity,
@@ -252,7 +282,10 @@ impl Groups {
                 .stream(&format!("election {} {group}", identity.incarnation)),
             may_be_quiet: true,
         };
-        let replica = Replica::new(setup, self.clock.now()).map_err(failed)?;
+        let mut replica = Replica::new(setup, self.clock.now()).map_err(failed)?;
+        if let Some(removed) = removed {
+            replica.set_removed_before(removed);
+        }
         let starting = StartingGroup {
             group: Box::new(TypedGroup::new(group, replica, machine, io_thread, &shared)),
             snapshots: restored.snapshots,
@@ -304,8 +337,8 @@ impl Groups {
         self.ask(|reply| GroupRequest::SetFull(groups, reply)).await
     }
 
-    /// Removes `group` from this node, with its log and its files. It never comes back. Can be
-    /// repeated until it succeeds.
+    /// Removes `group` from this node, with its log and its files. It comes back only by
+    /// [`Groups::rejoin`]. Can be repeated until it succeeds.
     pub async fn remove(&self, group: GroupId) -> Result<(), Error> {
         self.ask(|reply| GroupRequest::Remove(group, reply)).await
     }

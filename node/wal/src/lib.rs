@@ -71,7 +71,7 @@
 //!
 //! A [`Record::Removal`] ends a group: nothing of it is needed any more. The record itself may be
 //! trimmed, because every earlier record of the group is trimmed with it or before it. The log does
-//! not remember removed groups: an id is used only once.
+//! not remember removed groups: later records with that id begin a new log.
 //!
 //! # Reading order
 //!

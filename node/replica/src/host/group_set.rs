@@ -34,8 +34,8 @@ pub(crate) struct GroupSet {
     opening: BTreeSet<GroupId>,
     /// Groups whose removal is not complete, with those who wait for it.
     removing: BTreeMap<GroupId, Vec<Reply<()>>>,
-    /// Groups that were removed since the start of the node. Their ids must not be used again:
-    /// messages of the old group may still arrive.
+    /// Groups that were removed since the start of the node. Only a replica that knows of its
+    /// predecessor may use their ids again: messages for that one may still arrive.
     removed: BTreeSet<GroupId>,
     /// Groups whose leaders accept no more data.
     full: BTreeSet<GroupId>,
@@ -105,8 +105,8 @@ impl GroupSet {
             return;
         }
         match request {
-            GroupRequest::Open(group, reply) => {
-                let opening = self.open(host, group);
+            GroupRequest::Open(group, removed, reply) => {
+                let opening = self.open(host, group, removed.is_some());
                 drop(reply.send(opening));
             }
             GroupRequest::List(reply) => {
@@ -135,7 +135,7 @@ impl GroupSet {
         }
     }
 
-    fn open(&mut self, host: &Host, group: GroupId) -> Result<Opening, Error> {
+    fn open(&mut self, host: &Host, group: GroupId, rejoins: bool) -> Result<Opening, Error> {
         if is_reserved(group) {
             let text = "this group is always open";
             return Err(Error::new(Code::InvalidArgument, text));
@@ -144,7 +144,7 @@ impl GroupSet {
             let text = format!("group {group} is running");
             return Err(Error::new(Code::Conflict, text));
         }
-        if self.removed.contains(&group) {
+        if self.removing.contains_key(&group) || self.removed.contains(&group) && !rejoins {
             let text = format!("group {group} was removed; its id cannot be used again");
             return Err(Error::new(Code::Conflict, text));
         }

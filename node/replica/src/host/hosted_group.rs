@@ -350,7 +350,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
                 .into_iter()
                 .map(NodeId)
                 .collect(),
-            is_confirmed: raft.is_change_confirmed(),
+            is_confirmed: raft.is_change_confirmed() && !raft.has_pending_change(),
             peers: others.map(|(id, one)| (id, peer(&one))).collect(),
             is_quiet: replica.is_quiet(),
         }

@@ -179,7 +179,7 @@ impl LogWriter {
         });
     }
 
-    /// Queues the end of `group`. The group must write nothing afterwards. When the removal is
+    /// Queues the end of `group`. Its replica must write nothing afterwards. When the removal is
     /// durable, [`REMOVAL`] is reported as the number of its last write.
     pub(super) fn remove_group(&mut self, group: GroupId) {
         self.queue.push_back(PendingWrite {

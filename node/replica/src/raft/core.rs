@@ -2,16 +2,15 @@
 
 pub use super::context::{decode_context, encode_context};
 pub use super::progress::Progress;
+pub use super::ready::Ready;
 
 use super::Log;
 use super::appends::correct_appends;
 use base::knobs::Timing;
 use base::types::{Index, NodeId, Role, Term};
 use bytes::Bytes;
-use raft::eraftpb::{
-    ConfChangeType, ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot,
-};
-use raft::{Config, RawNode, ReadOnlyOption, ReadState, SnapshotStatus, StateRole};
+use raft::eraftpb::{ConfChangeType, ConfState, Entry, EntryType, Message, MessageType};
+use raft::{Config, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -49,42 +48,6 @@ pub enum Error {
     /// raft-rs refused for another reason.
     #[error("raft refused the request: {0}")]
     Refused(String),
-}
-
-/// Everything that must be done after an input, as data.
-#[derive(Default)]
-pub struct Ready {
-    /// Number to pass to [`Core::persisted`] once `entries`, `hard_state` and `snapshot` are
-    /// durable.
-    pub number: u64,
-    /// Messages that may be sent immediately.
-    pub messages: Vec<Message>,
-    /// Messages that must wait until this `Ready` is durable.
-    pub persisted_messages: Vec<Message>,
-    /// Entries to append to the WAL (already in the core's log).
-    pub entries: Vec<Entry>,
-    /// Hard state to write: with every batch of entries, with a new term or vote, and when a
-    /// configuration change became committed.
-    pub hard_state: Option<HardState>,
-    /// A snapshot that replaces state and log, before `entries`.
-    pub snapshot: Option<Snapshot>,
-    /// Entries to apply, in order.
-    pub committed: Vec<Entry>,
-    /// Responses to read-index requests.
-    pub reads: Vec<ReadState>,
-    /// Term and candidate of a vote that becomes binding with this `Ready`.
-    pub vote: Option<(Term, NodeId)>,
-    /// True if role, term or leader changed.
-    pub role_changed: bool,
-    /// First index of the log that was replaced.
-    pub truncated: Option<Index>,
-}
-
-impl Ready {
-    /// True if something must become durable before [`Core::persisted`].
-    pub fn must_persist(&self) -> bool {
-        !self.entries.is_empty() || self.hard_state.is_some() || self.snapshot.is_some()
-    }
 }
 
 /// Ticks after which a member that requested votes supports other candidates again.
@@ -234,6 +197,16 @@ impl Core {
         if raft.pending_request_snapshot == 0 && raft.request_snapshot().is_ok() {
             self.requested_in = raft.term;
         }
+    }
+
+    /// Lets this member, which has no log, accept nothing but a snapshot at `index` or later.
+    pub fn require_snapshot(&mut self, index: Index) {
+        self.raw.raft.pending_request_snapshot = index.0;
+    }
+
+    /// Whether the log of this leader may have a configuration change that is not applied yet.
+    pub fn has_pending_change(&self) -> bool {
+        self.raw.raft.has_pending_conf()
     }
 
     /// False if the state is lost, and no snapshot has replaced it yet.

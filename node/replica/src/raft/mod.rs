@@ -23,7 +23,7 @@
 //! - *Read contexts must never repeat* (as in etcd issue 20418). A context is a nonce of this start
 //!   and a counter.
 //! - *Ids must never be reused* (raft-rs issue 571): ids come from a counter in the replicated
-//!   state.
+//!   state. A node that returns to a group with its id follows the rules of `replica::rejoin`.
 //! - *`step` panics on unknown enum numbers*: `wire` converts and validates every message before it
 //!   reaches the core.
 //! - *Proposals vanish when a leader loses its role*: the replica keeps them, and responds when an
@@ -61,6 +61,7 @@ mod context;
 pub mod core;
 pub mod log;
 mod progress;
+mod ready;
 #[cfg(test)]
 mod tests;
 

@@ -23,12 +23,14 @@ mod proposals;
 mod quiet;
 mod reads;
 mod ready;
+mod rejoin;
 mod retention;
 #[cfg(test)]
 mod scripts;
 mod snapshots;
 
 pub use io::{Answer, DiskReport, Effect, Failure, Input, NotTaken, Notice, RequestId, Write};
+pub use rejoin::RemovedBefore;
 
 use crate::raft::core::{Progress, Settings};
 use crate::raft::{Core, Log};
@@ -42,6 +44,7 @@ use raft::eraftpb::{Message, MessageType};
 use rand_chacha::ChaCha8Rng;
 use reads::Reads;
 use ready::Unsynced;
+use rejoin::Rejoins;
 use rt::{Event, Instant};
 use snapshots::Snapshots;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -114,6 +117,7 @@ pub struct Replica<M: StateMachine> {
     peers: BTreeMap<NodeId, PeerContact>,
     transfer_attempts: TransferAttempts,
     quiet: Quiet,
+    rejoins: Rejoins,
     /// True if this node has lost entries that it had acknowledged: it takes part no more.
     is_excluded: bool,
     /// Effects of the current step.
@@ -153,6 +157,7 @@ impl<M: StateMachine> Replica<M> {
             peers: BTreeMap::new(),
             transfer_attempts: TransferAttempts::default(),
             quiet: Quiet::new(setup.may_be_quiet, now),
+            rejoins: Rejoins::default(),
             is_excluded: false,
             effects: Vec::new(),
         })
@@ -356,6 +361,9 @@ impl<M: StateMachine> Replica<M> {
         for message in messages {
             if self.is_excluded {
                 break;
+            }
+            if !self.admit(&message) {
+                continue;
             }
             if let Err(invalid) = self.core.validate(&message) {
                 // The leader assumes entries that this node does not have: its disk lost data after

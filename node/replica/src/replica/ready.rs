@@ -104,6 +104,7 @@ impl<M: StateMachine> Replica<M> {
             let Ok(change) = <ConfChange as prost::Message>::decode(entry.data.clone()) else {
                 return self.fail(format!("entry {index} is not a valid configuration change"));
             };
+            self.track_removal(&change);
             match self.core.apply_change(&change) {
                 Ok(conf) => Some(conf),
                 Err(error) => return self.fail(format!("entry {index}: {error}")),

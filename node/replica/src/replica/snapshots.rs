@@ -507,7 +507,7 @@ impl<M: StateMachine> Replica<M> {
     /// gets no response.
     pub(super) fn on_snapshot_fetched(&mut self, message: Message, is_here: bool) {
         self.snapshots.fetching = None;
-        if is_here {
+        if is_here && self.admit(&message) {
             let index = Index(message.get_snapshot().get_metadata().index);
             self.snapshots.fetched.insert(index);
             self.core.step(message);

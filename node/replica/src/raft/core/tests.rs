@@ -2,6 +2,7 @@
 
 use super::*;
 use base::knobs::Profile;
+use raft::eraftpb::{HardState, Snapshot};
 use rand::SeedableRng;
 
 fn core(id: u64) -> Core {

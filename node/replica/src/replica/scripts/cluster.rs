@@ -2,7 +2,7 @@
 
 use super::format::{describe, summary};
 use crate::raft::Log;
-use crate::replica::{Effect, Input, Replica, RequestId, Setup, Write};
+use crate::replica::{Effect, Input, RemovedBefore, Replica, RequestId, Setup, Write};
 use crate::state_machine::{Applied, Committed, StateMachine};
 use crate::text_map::{TextMap, TextMapView};
 use base::knobs::{Knobs, Profile};
@@ -118,6 +118,13 @@ impl Cluster {
             "peer-lost" => self.step(number(1), Input::PeerLost(NodeId(number(2)))),
             // Starts a node without data.
             "start" => self.add(number(1), ConfState::default()),
+            // The same, for a node that was removed before an entry and a term.
+            "rejoin" => {
+                self.add(number(1), ConfState::default());
+                let (index, term) = (Index(number(2)), Term(number(3)));
+                let replica = &mut self.nodes.get_mut(&number(1)).unwrap().replica;
+                replica.set_removed_before(RemovedBefore { index, term });
+            }
             // Lets the clock of a node tick, once or several times.
             "tick" => (0..number(2).max(1)).for_each(|_| self.step(number(1), Input::Tick)),
             // Lets the clock of a node tick until it sends something.
@@ -471,4 +478,71 @@ fn a_follower_without_state_is_no_copy_until_it_has_a_snapshot() {
     assert!(!has_copy_after(&["lose-state 2 1000", "idle 100"]));
     assert!(!has_copy_after(&["propose 1 a=1", "settle"]));
     assert!(has_copy_after(&["idle 1000", "pass 10", "idle 200"]));
+}
+
+impl Cluster {
+    fn run_all(&mut self, commands: &[&str]) {
+        commands.iter().for_each(|one| drop(self.run(one)));
+    }
+
+    /// Lets the leader 1 remove node 3, which then starts without data.
+    fn remove_and_rejoin(&mut self) {
+        self.run_all(&["remove 1 3", "idle 100"]);
+        let raft = self.nodes[&1].replica.raft();
+        assert!(!raft.configuration().voters.contains(&3));
+        let rejoin = format!("rejoin 3 {} {}", raft.commit(), raft.term());
+        self.run(&rejoin);
+    }
+
+    /// Whether node 3 gets all entries after it was added again.
+    fn catches_up(&mut self) -> bool {
+        self.run_all(&["idle 200", "pass 10", "idle 200"]);
+        self.run_all(&["propose 1 z=1", "idle 200"]);
+        self.nodes[&3].replica.applied() == self.nodes[&1].replica.applied()
+    }
+}
+
+#[test]
+fn a_returned_member_does_not_elect_one_that_has_missed_its_removal() {
+    let mut cluster = Cluster::default();
+    cluster.run_all(&["group 1 2 3", "idle 100"]);
+    // Node 2 misses everything, and still takes 1, 2 and 3 for the voters.
+    let stale = cluster.nodes.remove(&2).unwrap();
+    cluster.run_all(&["start 4", "add 1 4", "idle 100", "pass 10", "idle 100"]);
+    cluster.run_all(&["promote 1 4", "idle 100", "remove 1 2", "idle 100"]);
+    cluster.remove_and_rejoin();
+    cluster.nodes.retain(|id, _| *id == 3);
+    cluster.nodes.insert(2, stale);
+    cluster.run("idle 3000");
+    assert!(!cluster.nodes[&2].replica.leads());
+}
+
+#[test]
+fn a_returned_member_gets_no_snapshot_from_before_its_removal() {
+    let mut cluster = Cluster::default();
+    cluster.run_all(&["group 1 2 3", "idle 100", "snapshot 1", "idle 100"]);
+    cluster.remove_and_rejoin();
+    cluster.run_all(&["add 1 3", "idle 200"]);
+    assert_eq!(cluster.nodes[&3].replica.raft().commit(), Index(0));
+    assert!(cluster.catches_up());
+}
+
+#[test]
+fn late_messages_from_and_to_a_deleted_replica_are_ignored() {
+    let mut cluster = Cluster::default();
+    cluster.run_all(&["group 1 2 3", "idle 100", "propose 1 a=1"]);
+    cluster.run_all(&["deliver 3", "sync 3", "wait 1"]);
+    // An acknowledgement of node 3, and a heartbeat with the entries that it had.
+    let mut late = cluster.network.clone();
+    late.retain(|message| message.from == 3 || message.to == 3);
+    assert!(late.iter().any(|one| one.from == 3) && late.iter().any(|one| one.to == 3));
+    cluster.remove_and_rejoin();
+    let returned = cluster.nodes.remove(&3).unwrap();
+    cluster.run_all(&["add 1 3", "idle 100"]);
+    cluster.nodes.insert(3, returned);
+    cluster.network.extend(late);
+    cluster.run("settle");
+    let progress = cluster.nodes[&1].replica.raft().progress();
+    assert_eq!(progress[&NodeId(3)].matched, Index(0));
+    assert!(cluster.catches_up());
 }
