@@ -18,6 +18,7 @@
 
 pub mod access;
 pub mod backup;
+pub mod brokers;
 pub mod call;
 pub mod cluster;
 pub mod etag;

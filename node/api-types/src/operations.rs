@@ -26,6 +26,7 @@ use crate::backup::{
     BackupCheckpoint, BackupLogPart, BackupRecords, BackupSettingsAnswer, BackupSnapshot,
     RecoveryKeyRequest, SnapshotPart,
 };
+use crate::brokers::{BrokersAnswer, RebalanceAnswer, RebalanceRequest};
 use crate::cluster::{
     ClusterAnswer, HealthAnswer, LiveAnswer, ManagersHealthAnswer, MemberAnswer, MemberRequest,
     RaftState, ReadyAnswer, RunbookLeader, RunbookNodes, SlowRequestsAnswer, SnapshotAnswer,
@@ -409,6 +410,24 @@ operations! {
         PartitionRead, Read(Topic),
         [TOPIC, PARTITION, RECORD_OFFSET, AT_TIME, RECORDS_LIMIT, RECORDS_WAIT_MS],
         [NotFound, Conflict, Compacted, FutureRevision];
+    /// Lists the brokers, with their numbers of replicas and leaders.
+    ListBrokers: GET "/v1/brokers" -> Json<BrokersAnswer>,
+        Read, Read, [], [];
+    /// Returns the rebalance in progress.
+    ShowRebalance: GET "/v1/brokers/rebalance" -> Json<RebalanceAnswer>,
+        Read, Read, [], [];
+    /// Starts to even out replicas and leaders over zones and brokers.
+    StartRebalance: POST "/v1/brokers/rebalance" (Optional<RebalanceRequest>) -> Json<RebalanceAnswer>,
+        Write, Admin, [], [Conflict];
+    /// Ends the rebalance in progress. It is no error if there is none.
+    CancelRebalance: DELETE "/v1/brokers/rebalance" -> Json<WriteHeader>,
+        Write, Admin, [], [];
+    /// Moves all replicas away from a broker and gives it no new ones. It stays a member.
+    DrainBroker: POST "/v1/brokers/{id}/drain" -> Json<WriteHeader>,
+        Write, Admin, [MEMBER], [NotFound, Conflict];
+    /// Lets a drained broker get replicas again.
+    ActivateBroker: POST "/v1/brokers/{id}/activate" -> Json<WriteHeader>,
+        Write, Admin, [MEMBER], [NotFound];
     /// Returns the quotas of Kafka clients.
     ShowQuotas: GET "/v1/quotas" -> Json<QuotasAnswer>,
         Read, Read, [], [];
@@ -588,9 +607,18 @@ operations! {
     /// Alias of `/v1/cluster`.
     RunbookListMembers: GET "/admin/cluster/members" -> Json<ClusterAnswer>,
         Node, Read, [], [NoLeader];
-    /// Lists the partitions with a replica on a manager. There are none after its removal.
+    /// Lists the partitions with a replica on a manager. There are none after its drain.
     RunbookListPartitionsOf: GET "/admin/brokers/{id}/partitions" -> Json<RunbookPartitions>,
         Node, Read, [MEMBER], [Conflict];
+    /// Alias of `/v1/brokers/{id}/drain`.
+    RunbookDrainBroker: POST "/admin/brokers/{id}/drain" -> Json<WriteHeader>,
+        Write, Admin, [MEMBER], [NotFound, Conflict];
+    /// Alias of `POST /v1/brokers/rebalance`.
+    RunbookStartRebalance: POST "/admin/partitions/rebalance" (Optional<RebalanceRequest>) -> Json<RebalanceAnswer>,
+        Write, Admin, [], [Conflict];
+    /// Alias of `GET /v1/brokers/rebalance`.
+    RunbookShowRebalance: GET "/admin/partitions/rebalance-status" -> Json<RebalanceAnswer>,
+        Read, Read, [], [];
     /// Alias of `/v1/topics`.
     RunbookListTopics: GET "/admin/topics" -> Json<TopicsAnswer>,
         Read, Read(Topic), [LIMIT, CONTINUE, NAME_PREFIX], [Conflict];

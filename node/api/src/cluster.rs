@@ -97,7 +97,7 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
             unreachable_since = now;
         }
         let lost = topics(&fleet.streams, true);
-        // A manager never gets a replica back. So none moves while the removal would be refused.
+        // No replica moves while the removal would be refused.
         if !is_leaving && (responds || lost.is_empty()) {
             let leave = Command::BrokerLeave {
                 node: id,
@@ -133,7 +133,7 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         topics(&fleet.streams, false)
     );
     let error = Error::new(Code::Conflict, message)
-        .hint("repeat the command; replicas that have moved do not return to this manager");
+        .hint("repeat the command; if nothing moves, `seaworthy broker ls` may show no other active broker");
     Err(Error {
         retryable: true,
         ..error

@@ -176,10 +176,15 @@ async fn every_documented_request_gets_a_documented_response() {
     super::fleet_tests::load_sample_fleet(&world).await;
     super::fleet_tests::create_sample_secret(&world).await;
     world.fleet(|fleet| fleet.is_sole_site = true);
+    world.add_brokers();
     let document = super::openapi();
     for route in ROUTES {
         if let Content::Events = route.response.content {
             continue;
+        }
+        if route.id == Id::RemoveMember {
+            // It would wait for replicas that no leader moves here.
+            world.fleet(|fleet| fleet.streams.partitions = Default::default());
         }
         let (target, body) = sample(route.id);
         let method = route.method.as_str();

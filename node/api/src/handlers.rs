@@ -8,7 +8,7 @@ use super::{
     leases, logs, managers, nodes, plan, quotas, read_only, records, secrets, services,
     slow_requests, tokens, topics, traffic, upgrade, volumes, watch, workers,
 };
-use super::{site, site_feed};
+use super::{brokers, site, site_feed};
 use api_types::Operation;
 use api_types::operation::Request;
 use api_types::operations::{self, Id};
@@ -176,6 +176,12 @@ handlers! {
     ProduceRecords => records::produce,
     ShowPartition => topics::show_partition,
     ReadRecords => records::read,
+    ListBrokers => brokers::list,
+    ShowRebalance => brokers::show_rebalance,
+    StartRebalance => brokers::rebalance,
+    CancelRebalance => brokers::cancel_rebalance,
+    DrainBroker => brokers::drain,
+    ActivateBroker => brokers::activate,
     ShowQuotas => quotas::show,
     SetQuota => quotas::set,
     ListGroups => groups::list,
@@ -229,6 +235,9 @@ handlers! {
     RunbookTakeRaftSnapshot => cluster::snapshot,
     RunbookListMembers => cluster::show,
     RunbookListPartitionsOf => topics::runbook_partitions_of,
+    RunbookDrainBroker => brokers::drain,
+    RunbookStartRebalance => brokers::rebalance,
+    RunbookShowRebalance => brokers::show_rebalance,
     RunbookListTopics => topics::list,
     RunbookListPartitions => topics::runbook_partitions,
     RunbookShowPartitionHealth => topics::runbook_health,

@@ -32,6 +32,7 @@ mod access;
 mod api_keys;
 mod backup;
 mod backup_topics;
+mod brokers;
 mod cluster;
 mod disk_forecast;
 mod events;

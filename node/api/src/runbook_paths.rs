@@ -15,21 +15,10 @@ const PATHS: &[(&str, &str)] = &[
         "use GET /v1/cluster: `members` have their lag",
     ),
     (
-        "/admin/partitions/rebalance",
-        "nothing has to be done: partitions and their leaders are spread by themselves; see GET /admin/partitions",
-    ),
-    (
-        "/admin/partitions/rebalance-status",
-        "use GET /admin/partitions/health",
-    ),
-    (
         "/admin/cluster/leave",
         "use DELETE /v1/cluster/members/{id}, which first moves its partitions",
     ),
-    (
-        "/admin/brokers",
-        "use DELETE /v1/cluster/members/{id} to move its partitions and remove it; GET /admin/brokers/{id}/partitions counts them",
-    ),
+    ("/admin/brokers", "use GET /v1/brokers"),
     (
         "/admin/storage/compact",
         "records are removed by the topic's settings `retention.ms` and `retention.bytes`: PUT /v1/topics/{name}/settings",
@@ -78,7 +67,7 @@ mod tests {
                 assert!(found, "{path}: {named}");
             }
         }
-        assert!(hint("/admin/brokers/3/drain").is_some());
+        assert!(hint("/admin/brokers/3").is_some());
         assert_eq!(hint("/admin/brokersx"), None);
     }
 }

@@ -221,6 +221,31 @@ impl TestServer {
         self.fleet.notify(published);
     }
 
+    /// Makes both members brokers. The first one, in the zone `north`, has all four partitions.
+    pub fn add_brokers(&self) {
+        let register = |node: u64, zone: Option<&str>| fleet::Command::BrokerRegister {
+            node: NodeId(node),
+            address: format!("n{node}.invalid:9092"),
+            is_full: false,
+            zone: zone.map(str::to_owned),
+        };
+        let create = fleet::Command::TopicCreate {
+            name: "placed".to_owned(),
+            partitions: 3,
+            replicas: 1,
+            settings: BTreeMap::new(),
+        };
+        for command in [register(1, Some("north")), create, register(2, None)] {
+            self.fleet(|fleet| {
+                let at = EntryContext {
+                    index: fleet.index,
+                    ..EntryContext::default()
+                };
+                fleet.apply(&command, at).unwrap();
+            });
+        }
+    }
+
     /// Sends bytes on a new connection. Returns everything received until the node closes it or
     /// sends nothing for 3 s.
     pub async fn raw(&self, bytes: &[u8]) -> String {

@@ -196,6 +196,9 @@ pub struct Cluster {
     /// only on this machine. Without effect on a cluster that exists: use `cluster auth`.
     #[serde(default)]
     pub auth: Option<NewClusterAuth>,
+    /// Failure domain of this manager. The replicas of a partition are spread over zones.
+    #[serde(default)]
+    pub zone: Option<String>,
 }
 
 /// The auth mode of a new cluster.

@@ -47,6 +47,8 @@ const PRODUCER_IDS: u32 = 1_000;
 pub struct Options {
     /// The address that clients are told to use, `host:port`.
     pub address: String,
+    /// The failure domain of this broker.
+    pub zone: Option<String>,
     /// Partitions of a topic that names no number.
     pub partitions: usize,
     /// Whether a client that asks for an unknown topic creates it.
@@ -60,6 +62,7 @@ impl Options {
     pub fn new(address: String, remote: Option<Objects>) -> Self {
         Options {
             address,
+            zone: None,
             partitions: 1,
             create_on_demand: true,
             groups: stream::group::Options::default(),
@@ -133,6 +136,7 @@ impl ClusterBroker {
             shared: Arc::clone(&shared),
             coordinator: coordinator.clone(),
             address: options.address.clone(),
+            zone: options.zone.clone(),
             sizes: Sizes {
                 segment_bytes: knobs.stream_segment_bytes,
                 unsaved_bytes_max: Arc::new(AtomicUsize::new(knobs.stream_unsaved_bytes)),
@@ -226,6 +230,7 @@ impl Broker for ClusterBroker {
                 id: broker_id(*node),
                 host: host.trim_matches(['[', ']']).to_owned(),
                 port: port.parse().ok()?,
+                rack: broker.zone.clone(),
             })
         });
         let brokers: Vec<BrokerInfo> = brokers.collect();

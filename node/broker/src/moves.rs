@@ -44,6 +44,8 @@ impl Reconciler {
         let partitions = streams.partitions.iter();
         let led = partitions.filter_map(|(group, partition)| {
             let term = self.shared.leads(*group).filter(|_| is_moved(partition));
+            // Only with its own term has this node seen all reports of earlier leaders.
+            let term = term.filter(|term| *term == partition.term);
             Some((*group, term?, partition))
         });
         let mut moved: Vec<_> = led.collect();
@@ -78,7 +80,12 @@ impl Reconciler {
 
 /// Whether the members of the group are not the replicas of the partition.
 fn is_moved(partition: &Partition) -> bool {
-    !is_same(&partition.replicas, &partition.voters) || !partition.cancelled.is_empty()
+    partition.is_moving() || lacks_index(partition)
+}
+
+/// Whether an earlier version has reported a removal. No replica can return without its index.
+fn lacks_index(partition: &Partition) -> bool {
+    !partition.former.is_empty() && partition.voters_index.0 == 0
 }
 
 /// Targets of cancelled moves that are no members of the group.
@@ -118,6 +125,7 @@ async fn move_on(
             let command = Command::PartitionVoters {
                 group,
                 term,
+                index: status.commit_index,
                 absent: absent(&status, partition),
                 voters: status.voters,
             };
@@ -142,7 +150,10 @@ fn next_step(
     let (voters, peers) = (&status.voters, &status.peers);
     let replicas = &partition.replicas;
     // Clients, and the removal of managers, go by the reported voters.
-    if !is_same(voters, &partition.voters) || !absent(status, partition).is_empty() {
+    if !is_same(voters, &partition.voters)
+        || !absent(status, partition).is_empty()
+        || lacks_index(partition)
+    {
         return match status.is_confirmed {
             true => Step::Report,
             false => Step::Wait,

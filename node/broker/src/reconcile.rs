@@ -19,6 +19,7 @@ use fleet::{Command, Fleet};
 use handle::{Condition, Consistency, Status};
 use raft::eraftpb::ConfState;
 use replica::BOOTSTRAP_POSITION;
+use replica::groups::RemovedBefore;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -45,6 +46,7 @@ pub(crate) struct Reconciler {
     pub(crate) coordinator: Coordinator,
     /// The address for clients.
     pub(crate) address: String,
+    pub(crate) zone: Option<String>,
     pub(crate) sizes: Sizes,
     /// Bytes of commands that all partitions together may have since they were saved.
     pub(crate) unsaved_bytes_max: usize,
@@ -173,11 +175,14 @@ impl Reconciler {
         let (me, streams) = (status.id, &fleet.streams);
         let is_full = self.shared.is_full.load(Ordering::Relaxed);
         let known = streams.brokers.get(&me);
-        if known.is_none_or(|one| (&one.address, one.is_full) != (&self.address, is_full)) {
+        if known.is_none_or(|one| (&one.address, one.is_full) != (&self.address, is_full))
+            || known.is_some_and(|one| one.zone != self.zone)
+        {
             let command = Command::BrokerRegister {
                 node: me,
                 address: self.address.clone(),
                 is_full,
+                zone: self.zone.clone(),
             };
             self.shared.handle.command(&command, None).await?;
         }
@@ -224,6 +229,7 @@ impl Reconciler {
             let command = Command::ReplicasRemoved { node: me, groups };
             self.shared.handle.command(&command, None).await?;
         }
+        self.confirm_deletions(streams, me).await?;
         let is_busy = has_reported || self.is_beginning || is_moving;
         if are_connected && !is_busy && self.closed.is_empty() && self.returns.is_empty() {
             self.settled.streams = Some(streams.clone());
@@ -283,6 +289,23 @@ impl Reconciler {
         Ok(())
     }
 
+    /// Confirms that the replicas that have moved away are deleted. Then they can return.
+    async fn confirm_deletions(&self, streams: &Streams, me: NodeId) -> Result<(), Error> {
+        let mut groups = Vec::new();
+        for (group, partition) in streams.partitions.iter() {
+            if partition.awaits_deletion(me) {
+                // `remove_groups` misses it while the log is closed, or if only files are left.
+                self.shared.groups.remove(*group).await?;
+                groups.push((*group, partition.voters_index));
+            }
+        }
+        if !groups.is_empty() {
+            let command = Command::ReplicasDeleted { node: me, groups };
+            self.shared.handle.command(&command, None).await?;
+        }
+        Ok(())
+    }
+
     async fn open(&mut self, group: GroupId, partition: &Partition, status: &Status) {
         let voters = partition.founders.iter().map(|node| node.0);
         let conf = ConfState::from((voters.collect::<Vec<_>>(), Vec::new()));
@@ -304,7 +327,13 @@ impl Reconciler {
             // It was added later, or has lost its state, and gets that from the leader.
             _ => Vec::new(),
         };
-        match self.shared.groups.open(group, machine, founders).await {
+        let (index, term) = (partition.voters_index, partition.term);
+        let (groups, removed) = (&self.shared.groups, RemovedBefore { index, term });
+        let opened = match partition.deleted.contains(&status.id) {
+            true => groups.rejoin(group, machine, removed).await,
+            false => groups.open(group, machine, founders).await,
+        };
+        match opened {
             Ok(()) => {
                 lock(&self.shared.locals).insert(group, local);
                 self.closed.remove(&group);
@@ -436,7 +465,7 @@ fn is_removed(streams: &Streams, group: GroupId, me: NodeId) -> bool {
 }
 
 /// Whether this node is connected to the manager `node`.
-fn is_connected(status: &Status, node: NodeId) -> bool {
+pub(crate) fn is_connected(status: &Status, node: NodeId) -> bool {
     let member = status.members.iter().find(|one| one.member.id == node.0);
     member.is_some_and(|one| one.release.is_some())
 }

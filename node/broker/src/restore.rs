@@ -10,12 +10,12 @@ use crate::broker::ClusterBroker;
 use crate::files;
 use crate::machine::{self, Failure, Saved};
 use base::knobs::Knobs;
-use base::types::{GroupId, NodeId};
+use base::types::GroupId;
 use fleet::streams::{OFFSETS, Partition};
 use kafka::Broker;
 use raft::eraftpb::ConfState;
 use replica::restore::{Created, GROUP_POSITION, SurvivingReplica, Unfinished};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use stream::ErrorCode;
@@ -289,10 +289,8 @@ fn take_records(
 /// Whether one of these logs has every acknowledged entry. While replicas move, the voters may be
 /// others than the cluster knows.
 fn is_majority(partition: &Partition, replicas: &[SurvivingReplica]) -> bool {
-    let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<NodeId>>();
-    let is_moving =
-        set(&partition.replicas) != set(&partition.voters) || !partition.cancelled.is_empty();
-    !is_moving && partition.survives(|node| replicas.iter().all(|one| one.member != node))
+    !partition.is_moving()
+        && partition.survives(|node| replicas.iter().all(|one| one.member != node))
 }
 
 impl ClusterBroker {

@@ -2,6 +2,7 @@
 
 use crate::command::{Op, Outcome};
 use crate::local::{LocalPartition, lock};
+use crate::reconcile::is_connected;
 use base::error::{Code, Error};
 use base::types::{GroupId, NodeId, Role, Term};
 use fleet::streams::{Partition, Streams};
@@ -90,13 +91,18 @@ impl Shared {
         lock(&self.locals).get(&group).cloned()
     }
 
-    /// The managers that respond, as this one sees it. Without partitions of its own it cannot
-    /// know, and returns all.
+    /// The managers that respond, as this one sees it. Without partitions of its own it gets no
+    /// heartbeats, and returns all. A drained broker stays so, and goes by its connections.
     pub(crate) fn live_managers(&self) -> BTreeSet<NodeId> {
         let status = self.handle.status();
         if self.roles.borrow().is_empty() {
-            let members = status.members.iter();
-            return members.map(|one| NodeId(one.member.id)).collect();
+            let fleet = self.handle.fleet();
+            let own = fleet.streams.brokers.get(&status.id);
+            let is_drained = own.is_some_and(|own| own.is_drained);
+            let is_live =
+                |id: &NodeId| !is_drained || *id == status.id || is_connected(&status, *id);
+            let members = status.members.iter().map(|one| NodeId(one.member.id));
+            return members.filter(is_live).collect();
         }
         let mut live = self.groups.live_peers();
         live.insert(status.id);

@@ -96,6 +96,7 @@ fn flags(settings: &Settings) -> Result<Vec<(String, String, String)>, Error> {
         ("--peer", "listen.peer", &settings.peer),
         ("--kafka", "listen.kafka", &settings.kafka),
         ("--etcd", "listen.etcd", &settings.etcd),
+        ("--zone", "cluster.zone", &settings.zone),
         ("--member", "cluster.members", &members),
         ("--join", "cluster.join", &join),
         ("--token", "cluster.token", &settings.token),

@@ -5,6 +5,7 @@
 //! services and topics as far as it knows.
 
 use super::args::Output;
+use super::broker;
 use super::cluster::leader_of;
 use super::context::{CommandOutput, Context};
 use super::exit::{Error, Exit};
@@ -14,7 +15,7 @@ use api_types::Call;
 use api_types::cluster::REMOVED;
 use api_types::header::ConsistencyName;
 use api_types::nodes::NodeInfo;
-use api_types::operations::{ListNodes, ListServices, ListTopics, ShowHealth};
+use api_types::operations::{ListBrokers, ListNodes, ListServices, ListTopics, ShowHealth};
 use api_types::params::CONSISTENCY;
 use api_types::services::ServiceInfo;
 use api_types::streams::TopicInfo;
@@ -67,6 +68,8 @@ struct Fleet {
     services: Vec<ServiceInfo>,
     /// Empty if the managers serve no topics.
     topics: Vec<TopicInfo>,
+    /// How partitions are spread over the brokers; none without topics.
+    balance: Option<String>,
 }
 
 /// Checks every member, or every endpoint if the members cannot be listed. The exit code is about
@@ -177,7 +180,8 @@ async fn read_fleet(remote: &Remote, cluster: &Value) -> Result<Fleet, String> {
         }
         other => other.to_string(),
     };
-    Ok(Fleet {
+    let mut fleet = Fleet {
+        balance: None,
         nodes: nodes.map_err(text)?.0.nodes,
         services: services.map_err(text)?.0.services,
         topics: match topics {
@@ -185,7 +189,15 @@ async fn read_fleet(remote: &Remote, cluster: &Value) -> Result<Fleet, String> {
             Err(Error::Remote(error)) if error.code == Code::Conflict => Vec::new(),
             Err(error) => return Err(text(error)),
         },
-    })
+    };
+    if !fleet.topics.is_empty() {
+        let brokers = Call::<ListBrokers>::new().with(&CONSISTENCY, ConsistencyName::Local);
+        fleet.balance = Some(match remote.call(brokers).await {
+            Ok((answer, _)) => format!("{}, {}", answer.brokers.len(), broker::balance(&answer)),
+            Err(error) => format!("unknown: {error}"),
+        });
+    }
+    Ok(fleet)
 }
 
 impl Disk {
@@ -254,6 +266,7 @@ fn report(
             if !fleet.topics.is_empty() {
                 rows.push(("topics", count_topics(&fleet.topics)));
             }
+            rows.extend(fleet.balance.clone().map(|text| ("brokers", text)));
         }
         Err(reason) => rows.push(("workers", format!("unknown: {reason}"))),
     }

@@ -16,6 +16,8 @@ mod apply;
 pub mod archive;
 pub mod args;
 pub mod args_backup;
+mod args_bench;
+pub mod args_broker;
 pub mod args_fleet;
 pub mod args_secret;
 pub mod args_site;
@@ -24,6 +26,7 @@ pub mod args_stream;
 pub mod backup;
 mod backup_topics;
 pub mod bench;
+mod broker;
 pub mod cluster;
 pub mod config;
 mod consume;
@@ -170,6 +173,7 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         Command::Secret(command) => secret::run(command, &remote()?, output, context).await,
         Command::Topic(command) => topic::run(command, &remote()?, output, context).await,
         Command::Group(command) => group::run(command, &remote()?, output, context).await,
+        Command::Broker(command) => broker::run(command, &remote()?, output, context).await,
         Command::Quota(command) => quota::run(command, &remote()?, output, context).await,
         Command::Key(command) => key::run(command, remote, output, context).await,
         Command::Context(command) => contexts::run(command, &cli.global, output, context).await,

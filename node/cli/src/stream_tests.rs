@@ -39,6 +39,47 @@ fn squeezed(text: &str) -> String {
 }
 
 #[tokio::test]
+async fn brokers_are_listed_rebalanced_and_drained() {
+    let server = TestServer::with_streams().await;
+    server.add_brokers();
+    let terminal = terminal(&server).await;
+    let shows = async |line: &str, expected: &str| {
+        let text = squeezed(&ok(&terminal, line).await);
+        assert!(text.contains(expected), "{line}: {text}");
+    };
+    shows("broker ls", "1 n1 north active 4 0 n1.invalid:9092\n").await;
+    shows("broker rebalance --dry-run", "placed 0 n1 n2 planned\n").await;
+    shows("broker ls", "would change 2 partitions").await;
+    ok(&terminal, "topic create orders").await;
+    let health = terminal.run("cluster health --timeout 2s").await.out;
+    assert!(health.contains("would change 2 partitions"), "{health}");
+
+    shows("broker rebalance --max-moves 1", "2 left, 1 at a time").await;
+    shows(
+        "broker rebalance --status",
+        "0 n1 n2 moving\nplaced 0 n1 n2 planned\n",
+    )
+    .await;
+    ok(&terminal, "broker rebalance --cancel").await;
+    shows("broker rebalance --status", "no rebalance").await;
+    fails(&terminal, 2, "broker rebalance --max-moves 0").await;
+
+    let late = fails(&terminal, 1, "broker drain n1 --wait --wait-timeout 1ms").await;
+    assert!(late.contains("4 partitions are left"), "{late}");
+    shows("broker ls", "n1 north draining 4").await;
+    let refused = terminal.run("broker drain n2").await.err;
+    assert!(refused.contains("no other broker is active"), "{refused}");
+    ok(&terminal, "broker activate n1").await;
+    shows("broker ls", "n1 north active 4").await;
+
+    server
+        .status
+        .send_modify(|status| status.members[1].release = None);
+    let refused = terminal.run("broker rebalance").await.err;
+    assert!(refused.contains("n2 would get replicas"), "{refused}");
+}
+
+#[tokio::test]
 async fn quotas_are_set_listed_and_removed() {
     let server = TestServer::with_streams().await;
     let terminal = terminal(&server).await;

@@ -9,6 +9,7 @@
 mod access;
 mod backup;
 mod events;
+mod placement;
 mod plan;
 mod register;
 mod rotation;
@@ -186,7 +187,14 @@ impl Fleet {
                 node,
                 address,
                 is_full,
-            } => Ok(self.register_broker(*node, (address, *is_full), at)),
+                zone,
+            } => Ok(self.register_broker(*node, (address, *is_full), zone.as_deref(), at)),
+            Command::BrokerDrain { node, is_drained } => self.drain_broker(*node, *is_drained, at),
+            Command::BrokersRebalance { max_moves } => self.rebalance_brokers(*max_moves, at),
+            Command::BrokersRebalanceCancel => Ok(self.cancel_rebalance("on request", at)),
+            Command::ReplicasDeleted { node, groups } => {
+                Ok(self.confirm_deleted(*node, groups, at))
+            }
             Command::BrokerLeave { node, is_leaving } => {
                 Ok(self.set_broker_leaving(*node, *is_leaving, at))
             }
@@ -204,9 +212,10 @@ impl Fleet {
             Command::PartitionVoters {
                 group,
                 term,
+                index,
                 voters,
                 absent,
-            } => Ok(self.set_voters(*group, *term, voters, absent)),
+            } => Ok(self.set_voters(*group, (*term, *index), (voters, absent), at)),
             Command::PartitionsBehind { node, partitions } => {
                 Ok(self.set_behind(*node, partitions))
             }

@@ -14,7 +14,7 @@ use super::secret::{KeyRotation, Version};
 use crate::report::{Observation, Registration, Report};
 use base::feature_level::Release;
 use base::types::{
-    ClusterId, Epoch, GroupId, Incarnation, NodeId, ServiceId, TaskId, Term, WorkerId,
+    ClusterId, Epoch, GroupId, Incarnation, Index, NodeId, ServiceId, TaskId, Term, WorkerId,
 };
 use bytes::Bytes;
 use identity::api_key::StoredSecret;
@@ -258,6 +258,23 @@ pub enum Command {
         /// Whether its disk is nearly full.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_full: bool,
+        /// Its failure domain.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        zone: Option<String>,
+    },
+    /// Moves the replicas of a broker to others and gives it no new ones, or ends that. Refused if
+    /// too few other brokers are active. Returns [`CommandResult::Nothing`].
+    BrokerDrain { node: NodeId, is_drained: bool },
+    /// Evens out replicas and leaders, with at most `max_moves` moving partitions at a time. Of a
+    /// rebalance in progress, changes this number. Returns [`CommandResult::Nothing`].
+    BrokersRebalance { max_moves: u32 },
+    /// Ends the rebalance in progress, if there is one. Returns [`CommandResult::Nothing`].
+    BrokersRebalanceCancel,
+    /// A broker confirms that it has deleted its replicas that have moved away, each with the index
+    /// of the voters that it has seen. Returns [`CommandResult::Nothing`].
+    ReplicasDeleted {
+        node: NodeId,
+        groups: Vec<(GroupId, Index)>,
     },
     /// Moves the replicas of a broker to others, because its manager will be removed, or lets it
     /// have replicas again. Returns [`CommandResult::Nothing`].
@@ -290,10 +307,14 @@ pub enum Command {
         terms: Vec<(GroupId, Term)>,
     },
     /// The leader of a partition's group reports its voters, after a replica has moved. Ignored
-    /// from the leader of an older term. Returns [`CommandResult::Nothing`].
+    /// from the leader of an older term, and after a later report. Returns
+    /// [`CommandResult::Nothing`].
     PartitionVoters {
         group: GroupId,
         term: Term,
+        /// The commit index of the group.
+        #[serde(default)]
+        index: Index,
         voters: Vec<NodeId>,
         /// Targets of cancelled moves that are no members of the group.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]

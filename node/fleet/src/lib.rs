@@ -14,6 +14,7 @@
 //! Reading order: [`command`], commands and their results; [`event`]; [`apply`]; [`records`] with
 //! [`keys`]; [`secret`], sealed values and who can open them; [`access`], the authority, users and
 //! API keys; [`backup`], the recovery key; [`streams`], topics and their partitions;
+//! [`placement`], which brokers get their replicas;
 //! [`worker_protocol`], messages between workers and managers, with [`assignment`] and [`report`];
 //! [`publisher`], publishes the fleet to other tasks of this node; [`site`], standby clusters.
 //!
@@ -26,6 +27,7 @@ pub mod backup;
 pub mod command;
 pub mod event;
 pub mod keys;
+pub mod placement;
 pub mod publisher;
 pub mod quota;
 pub mod recent;

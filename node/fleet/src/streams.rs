@@ -11,9 +11,9 @@
 //! name is free only when too few replicas are left for that: see [`Broker::removing`].
 
 use base::map::PersistentMap;
-use base::types::{GroupId, NodeId, Term};
+use base::types::{GroupId, Index, NodeId, Term};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
 use stream::topics::{Refusal, Settings, check_name};
 
@@ -43,6 +43,12 @@ pub struct Broker {
     /// Whether its replicas move to other brokers, before the manager is removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_leaving: bool,
+    /// Whether an operator keeps it free of replicas.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_drained: bool,
+    /// Its failure domain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
     /// Whether its disk is nearly full.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_full: bool,
@@ -84,16 +90,26 @@ pub struct Partition {
     /// The voters of its group, as its leader has reported them. They differ from the replicas
     /// while a replica moves.
     pub voters: Vec<NodeId>,
+    /// The committed entry of its group at which they were reported; zero if they never were.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub voters_index: Index,
+    /// The replicas that the rebalance in progress gives it; empty if it is done with it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub planned: Vec<NodeId>,
     /// The voters with which the group began. All of them open it with this list.
     pub founders: Vec<NodeId>,
     /// Brokers to which a move was cancelled. They may already vote, so they keep their replica
     /// until the leader reports that they are no members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cancelled: Vec<NodeId>,
-    /// Brokers that had a replica. They never get one again, because a group that was removed from
-    /// a node cannot come back.
+    /// Brokers that are no members any more, but may still have their replica. They get no new one
+    /// before they confirm that they have deleted it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<NodeId>,
+    /// Brokers that have ever confirmed that. A new replica of theirs must not pass for the old
+    /// one: see `docs/decisions/returning-replicas.md`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub deleted: BTreeSet<NodeId>,
     /// The last leader that has reported itself; zero for none.
     pub leader: NodeId,
     /// The leader's term in the group.
@@ -114,6 +130,21 @@ pub struct Counters {
     /// The greatest leader epoch of a removed topic. New partitions begin after it, because running
     /// clients ignore leaders with an older epoch than they have seen for a name.
     pub epochs: i32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebalance: Option<Rebalance>,
+}
+
+/// A rebalance in progress. Its plan is in [`Partition::planned`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rebalance {
+    /// Maximum number of partitions that move at a time.
+    pub max_moves: u32,
+    /// Partitions that its plan had at the start.
+    pub partitions: usize,
+}
+
+fn is_zero(index: &Index) -> bool {
+    index.0 == 0
 }
 
 impl Partition {
@@ -128,15 +159,39 @@ impl Partition {
         self.replicas.contains(&node) || self.may_vote(node)
     }
 
+    /// Whether the members of its group may be others than its replicas.
+    pub fn is_moving(&self) -> bool {
+        !self.cancelled.is_empty()
+            || self.replicas.len() != self.voters.len()
+            || !self.replicas.iter().all(|node| self.voters.contains(node))
+    }
+
+    /// Whether it moves because of a rebalance.
+    pub fn is_rebalancing(&self) -> bool {
+        self.planned == self.replicas && self.is_moving()
+    }
+
+    /// Whether the node has to confirm that it has deleted its replica.
+    pub fn awaits_deletion(&self, node: NodeId) -> bool {
+        self.former.contains(&node) && !self.has_replica(node) && self.voters_index.0 > 0
+    }
+
+    /// Replaces the replicas that it should have, and what a rebalance has planned.
+    pub(crate) fn reassign(&mut self, replicas: Vec<NodeId>) {
+        self.planned.clear();
+        for node in std::mem::replace(&mut self.replicas, replicas) {
+            if !self.has_replica(node) {
+                self.cancelled.push(node);
+            }
+        }
+    }
+
     /// The fewest replicas that can acknowledge a record. While replicas move, its group may have
     /// other voters than those that are known here.
     pub(crate) fn quorum(&self) -> usize {
-        let is_settled = self.cancelled.is_empty()
-            && self.replicas.len() == self.voters.len()
-            && self.replicas.iter().all(|node| self.voters.contains(node));
-        match is_settled {
-            true => self.voters.len() / 2 + 1,
-            false => 1,
+        match self.is_moving() {
+            true => 1,
+            false => self.voters.len() / 2 + 1,
         }
     }
 
@@ -152,7 +207,7 @@ impl Partition {
         self.replicas.iter().map(current).collect()
     }
 
-    fn may_vote(&self, node: NodeId) -> bool {
+    pub(crate) fn may_vote(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.cancelled.contains(&node)
     }
 }
@@ -201,10 +256,14 @@ impl Streams {
 
     /// Replicas of a topic that asks for no number: three, or one with fewer brokers.
     pub fn default_replicas(&self) -> u32 {
-        match self.brokers.len() {
+        match self.undrained() {
             0..=2 => 1,
             _ => 3,
         }
+    }
+
+    fn undrained(&self) -> usize {
+        self.brokers.values().filter(|one| !one.is_drained).count()
     }
 
     /// Whether the topic could be created.
@@ -225,10 +284,14 @@ impl Streams {
         }
         Settings::read(settings)?;
         self.check_removed(name)?;
-        let brokers = self.brokers.len();
+        let brokers = self.undrained();
         if replicas == 0 || replicas > REPLICAS_MAX || replicas as usize > brokers {
+            let which = match brokers < self.brokers.len() {
+                true => " that are not drained",
+                false => "",
+            };
             let message = format!(
-                "{replicas} replicas: this cluster has {brokers} brokers, and a partition can have 1 to {REPLICAS_MAX} replicas"
+                "{replicas} replicas: this cluster has {brokers} brokers{which}, and a partition can have 1 to {REPLICAS_MAX} replicas"
             );
             return refuse(ErrorCode::InvalidReplicationFactor, message);
         }
@@ -293,66 +356,6 @@ impl Streams {
         Ok(())
     }
 
-    /// Chooses the replicas of a new partition: the brokers with the fewest replicas, first the one
-    /// that should lead the fewest partitions.
-    pub(crate) fn place(&self, replicas: u32) -> Vec<NodeId> {
-        let loads = Loads::new(self);
-        let is_leaving = |node: &NodeId| self.brokers.get(node).is_some_and(|one| one.is_leaving);
-        let mut nodes: Vec<NodeId> = self.brokers.keys().copied().collect();
-        // Rather fewer replicas than one on a manager that leaves. Others get them later.
-        if !nodes.iter().all(is_leaving) {
-            nodes.retain(|node| !is_leaving(node));
-        }
-        nodes.sort_by_key(|node| (loads.of(*node), *node));
-        nodes.truncate(replicas as usize);
-        nodes.sort_by_key(|node| (loads.of(*node).leads, *node));
-        nodes
-    }
-
-    /// The replicas that partitions should have instead of those of removed brokers, and in
-    /// addition if there are fewer than their topic asks for. Only partitions that change.
-    pub(crate) fn replace_missing(&self) -> Vec<(GroupId, Vec<NodeId>)> {
-        let stays = |node: &NodeId| self.brokers.get(node).is_some_and(|one| !one.is_leaving);
-        let mut loads = Loads::new(self);
-        let mut changed = Vec::new();
-        for (group, partition) in self.partitions.iter() {
-            let old = &partition.replicas;
-            let mut replicas = old.clone();
-            replicas.retain(stays);
-            if replicas.is_empty() && !old.iter().any(|node| self.brokers.contains_key(node)) {
-                // Nobody could give a new replica the records.
-                continue;
-            }
-            while (replicas.len() as u32) < self.wanted_replicas(partition) {
-                let used = [
-                    &replicas,
-                    &partition.former,
-                    &partition.voters,
-                    &partition.cancelled,
-                ];
-                let is_free = |node: &&NodeId| !used.iter().any(|nodes| nodes.contains(node));
-                let free = self.brokers.keys().filter(|node| stays(node));
-                let free = free.filter(is_free);
-                let Some(next) = free.min_by_key(|node| (loads.of(**node), **node)) else {
-                    break;
-                };
-                // A new broker also gets its share of the leaders.
-                let first = replicas.first().copied();
-                let leads_less =
-                    first.is_none_or(|first| loads.of(*next).leads + 1 < loads.of(first).leads);
-                if let Some(first) = first.filter(|_| leads_less) {
-                    loads.0.entry(first).or_default().leads -= 1;
-                }
-                replicas.insert(if leads_less { 0 } else { replicas.len() }, *next);
-                loads.add(*next, leads_less);
-            }
-            if replicas != *old && !replicas.is_empty() {
-                changed.push((*group, replicas));
-            }
-        }
-        changed
-    }
-
     /// Partitions of which the broker has a replica that may vote.
     pub fn with_voter(&self, node: NodeId) -> impl Iterator<Item = &Partition> {
         let partitions = self.partitions.values();
@@ -368,44 +371,12 @@ impl Streams {
     }
 }
 
-/// What a broker has to do.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Load {
-    replicas: usize,
-    /// Partitions that it should lead.
-    leads: usize,
-}
-
-struct Loads(BTreeMap<NodeId, Load>);
-
-impl Loads {
-    fn new(streams: &Streams) -> Self {
-        let mut loads = Loads(BTreeMap::new());
-        for partition in streams.partitions.values() {
-            for (place, node) in partition.replicas.iter().enumerate() {
-                loads.add(*node, place == 0);
-            }
-        }
-        loads
-    }
-
-    fn add(&mut self, node: NodeId, leads: bool) {
-        let load = self.0.entry(node).or_default();
-        load.replicas += 1;
-        load.leads += usize::from(leads);
-    }
-
-    fn of(&self, node: NodeId) -> Load {
-        self.0.get(&node).copied().unwrap_or_default()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use crate::apply::EntryContext;
     use crate::command::{Command, CommandResult};
     use crate::{Fleet, streams::OFFSETS};
-    use base::types::{GroupId, NodeId, Term};
+    use base::types::{GroupId, Index, NodeId, Term};
     use std::collections::{BTreeMap, BTreeSet};
 
     fn run(fleet: &mut Fleet, command: &Command) -> Result<CommandResult, String> {
@@ -423,6 +394,7 @@ mod tests {
                 node: NodeId(node),
                 address: format!("h{node}:9092"),
                 is_full: false,
+                zone: None,
             };
             run(&mut fleet, &command).unwrap();
         }
@@ -528,6 +500,7 @@ mod tests {
                 node: NodeId(node),
                 address: format!("h{node}:9092"),
                 is_full: true,
+                zone: None,
             };
             run(&mut fleet, &command).unwrap();
         }
@@ -602,6 +575,7 @@ mod tests {
             let report = Command::PartitionVoters {
                 group,
                 term: Term(2),
+                index: Index(9),
                 voters: vec![first],
                 absent,
             };
@@ -670,6 +644,7 @@ mod tests {
             node: NodeId(4),
             address: "h4:9092".into(),
             is_full: false,
+            zone: None,
         };
         run(&mut fleet, &register).unwrap();
         for one in replicas(&fleet, "a") {
@@ -692,6 +667,7 @@ mod tests {
         let report = |term| Command::PartitionVoters {
             group,
             term: Term(term),
+            index: Index(9),
             voters: [1, 2, 4].map(NodeId).to_vec(),
             absent: Vec::new(),
         };
@@ -709,7 +685,7 @@ mod tests {
     fn restored(mut fleet: Fleet, time_ms: u64) -> Fleet {
         let from = crate::backup::RestoredFrom {
             cluster: base::types::ClusterId(time_ms),
-            index: base::types::Index(9),
+            index: Index(9),
             time_ms,
             adopts_workers: false,
         };
@@ -762,6 +738,7 @@ mod tests {
                 node,
                 address,
                 is_full,
+                zone: None,
             };
             run(&mut fleet, &command).unwrap();
         }

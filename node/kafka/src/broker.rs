@@ -32,6 +32,8 @@ pub struct BrokerInfo {
     /// The address for clients of this listener.
     pub host: String,
     pub port: u16,
+    /// Its failure domain.
+    pub rack: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -128,6 +128,7 @@ pub async fn start_with_remote(
         watch_progress: knobs.watch_progress,
     };
     let kafka_address = kafka_listener.as_ref().map(|one| one.local_address());
+    let zone = config.cluster.zone.clone();
     let connections_max = config.limits.connections_max;
     let advertise_kafka = config.listen.advertise_kafka.clone();
     let (peer_address, http_address) =
@@ -161,7 +162,10 @@ pub async fn start_with_remote(
     let broker = kafka_listener.map(|listener| {
         let address = advertise_kafka.unwrap_or_else(|| listener.local_address());
         let broker = Arc::new(ClusterBroker::start(
-            broker::Options::new(address, remote),
+            broker::Options {
+                zone,
+                ..broker::Options::new(address, remote)
+            },
             &env,
             &tasks,
             handle.clone(),

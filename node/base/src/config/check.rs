@@ -94,6 +94,7 @@ impl Config {
         self.check_listen(&mut found);
         self.check_members(&mut found);
         self.check_count(&mut found);
+        self.check_zone(&mut found);
         self.check_limits(&mut found);
         self.check_storage(&mut found);
         self.check_workers(&mut found);
@@ -115,6 +116,20 @@ impl Config {
                 "log.filter",
                 "the log filter is empty",
                 "use a level such as \"info\"",
+            ));
+        }
+    }
+
+    fn check_zone(&self, found: &mut Vec<Finding>) {
+        let Some(zone) = &self.cluster.zone else {
+            return;
+        };
+        check_name_of("zone", "cluster.zone", zone, found);
+        if self.listen.kafka.is_none() {
+            found.push(Finding::error(
+                "cluster.zone",
+                "it is for the replicas of topics, and this manager has none",
+                "set listen.kafka, or remove it",
             ));
         }
     }
@@ -467,6 +482,10 @@ impl ClientListener<'_> {
 }
 
 fn check_name(place: &str, name: &str, found: &mut Vec<Finding>) {
+    check_name_of("node", place, name, found);
+}
+
+fn check_name_of(noun: &str, place: &str, name: &str, found: &mut Vec<Finding>) {
     let fine = !name.is_empty()
         && name.len() <= NAME_BYTES_MAX
         && name
@@ -475,7 +494,7 @@ fn check_name(place: &str, name: &str, found: &mut Vec<Finding>) {
     if !fine {
         found.push(Finding::error(
             place,
-            format!("\"{name}\" is not a valid node name"),
+            format!("\"{name}\" is not a valid {noun} name"),
             format!("use 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' and '.'"),
         ));
     }
@@ -587,6 +606,18 @@ mod tests {
             ]
         );
         assert_eq!(found.last().unwrap().0, Level::Warning);
+    }
+
+    #[test]
+    fn a_zone_needs_a_valid_name_and_a_kafka_listener() {
+        let kafka = Some("127.0.0.1:9092");
+        for (zone, kafka, errors) in [("eu-1a", kafka, 0), ("a b", kafka, 1), ("a", None, 1)] {
+            let mut config = config(0);
+            config.cluster.zone = Some(zone.to_owned());
+            config.listen.kafka = kafka.map(str::to_owned);
+            let error = (Level::Error, "cluster.zone".to_owned());
+            assert_eq!(findings(&config), vec![error; errors], "{zone}");
+        }
     }
 
     #[test]

@@ -74,6 +74,7 @@ keys! {
     "cluster.token" Kind::Secret, false, "manager token to join with; never printed";
     "cluster.token_file" Kind::Text, false, "file that contains the token";
     "cluster.auth" Kind::Word(&["off", "required"]), false, "whether a new cluster requires authentication";
+    "cluster.zone" Kind::Text, false, "failure domain of this manager; the replicas of a partition are spread over zones";
     "limits.key_bytes_max" Kind::Number, false, "longest key, bytes";
     "limits.value_bytes_max" Kind::Number, false, "longest value, bytes";
     "limits.body_bytes_max" Kind::Number, false, "longest request body, bytes";

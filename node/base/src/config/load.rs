@@ -570,7 +570,7 @@ http = "127.0.0.1:8001"
             )
             .replace(
                 "[[cluster",
-                "[cluster]\nauth = \"off\"\ntoken = \"swt-1\"\ntoken_file = \"f\"\n[[cluster"
+                "[cluster]\nzone = \"z\"\nauth = \"off\"\ntoken = \"swt-1\"\ntoken_file = \"f\"\n[[cluster"
             )
         );
         let loaded = load(&sources(&text)).unwrap();

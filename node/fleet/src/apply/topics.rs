@@ -43,18 +43,26 @@ impl Fleet {
         &mut self,
         node: NodeId,
         (address, is_full): (&str, bool),
+        zone: Option<&str>,
         at: EntryContext,
     ) -> CommandResult {
         let known = self.streams.brokers.get(&node);
         let broker = Broker {
             address: address.to_owned(),
             is_leaving: known.is_some_and(|known| known.is_leaving),
+            is_drained: known.is_some_and(|known| known.is_drained),
+            zone: zone.map(str::to_owned),
             is_full,
             removing: known.map_or_else(Vec::new, |known| known.removing.clone()),
         };
         let before = self.streams.brokers.insert(node, broker.clone());
         if before.as_deref() != Some(&broker) {
             self.mark_dirty(Key::Broker(node));
+        }
+        if before.as_ref().is_some_and(|one| one.zone != broker.zone) {
+            let message = format!("broker {node} has the zone {}", zone.unwrap_or("(none)"));
+            self.emit("broker.updated", EventSubject::default(), message, at);
+            self.cancel_rebalance("a broker has another zone", at);
         }
         if before.is_none_or(|before| before.address != address) {
             let message = format!("manager {node} serves Kafka clients at {address}");
@@ -80,6 +88,9 @@ impl Fleet {
                 false => format!("manager {node} gets partitions again"),
             };
             self.emit("broker.updated", EventSubject::default(), message, at);
+            if is_leaving {
+                self.cancel_rebalance("a broker is removed", at);
+            }
         }
         self.replace_missing_replicas(at);
         CommandResult::Nothing
@@ -91,6 +102,7 @@ impl Fleet {
             let message = format!("manager {node} does not serve Kafka clients any more");
             self.emit("broker.removed", EventSubject::default(), message, at);
             self.forget_stopped_partitions();
+            self.cancel_rebalance("a broker is removed", at);
             self.replace_lost_offsets(at);
             self.replace_missing_replicas(at);
         }
@@ -147,51 +159,6 @@ impl Fleet {
         let message = "the committed offsets of all consumer groups are lost: most managers that had them were removed";
         let message = message.to_owned();
         self.emit("offsets.lost", EventSubject::default(), message, at);
-    }
-
-    /// Gives partitions other replicas for those of removed brokers, and as many as their topic
-    /// asks for. The leaders of their groups do the rest.
-    fn replace_missing_replicas(&mut self, at: EntryContext) {
-        let changes = self.streams.replace_missing();
-        if changes.is_empty() {
-            return;
-        }
-        let message = format!("{} partitions get other replicas", changes.len());
-        self.emit("partitions.moved", EventSubject::default(), message, at);
-        for (group, replicas) in changes {
-            if let Some(partition) = self.streams.partitions.get_mut(&group) {
-                for node in std::mem::replace(&mut partition.replicas, replicas) {
-                    if !partition.has_replica(node) {
-                        partition.cancelled.push(node);
-                    }
-                }
-                self.mark_dirty(Key::Partition(group));
-            }
-        }
-    }
-
-    /// The leader of a group reports its voters.
-    pub(super) fn set_voters(
-        &mut self,
-        group: GroupId,
-        term: Term,
-        voters: &[NodeId],
-        absent: &[NodeId],
-    ) -> CommandResult {
-        if let Some(partition) = self.streams.partitions.get_mut(&group)
-            && term >= partition.term
-            && (partition.voters != voters || !absent.is_empty())
-        {
-            let old = std::mem::replace(&mut partition.voters, voters.to_vec());
-            let gone = old.into_iter().filter(|node| !voters.contains(node));
-            partition.former.extend(gone);
-            let cancelled = &mut partition.cancelled;
-            cancelled.retain(|node| !voters.contains(node));
-            let gone = cancelled.extract_if(.., |node| absent.contains(node));
-            partition.former.extend(gone);
-            self.mark_dirty(Key::Partition(group));
-        }
-        CommandResult::Nothing
     }
 
     pub(super) fn create_topic(
@@ -290,6 +257,7 @@ impl Fleet {
         self.mark_dirty(Key::Topic(name.to_owned()));
         let message = format!("topic {name} removed");
         self.emit("topic.removed", EventSubject::default(), message, at);
+        self.advance_rebalance(at);
         Ok(CommandResult::Nothing)
     }
 
@@ -418,6 +386,7 @@ impl Fleet {
         let epoch = known.max(by_clock).saturating_add(EPOCH_MARGIN);
         let counters = &mut self.streams.counters;
         counters.epochs = epoch;
+        counters.rebalance = None;
         let by_clock = i64::try_from(at.time_ms).unwrap_or(0).saturating_mul(1_000);
         let known = counters.producers.saturating_add(PRODUCER_MARGIN);
         counters.producers = known.max(by_clock);

@@ -53,7 +53,7 @@ pub(crate) async fn metadata(
         node_id: broker.id,
         host: broker.host,
         port: i32::from(broker.port),
-        rack: None,
+        rack: broker.rack,
     });
     MetadataResponse {
         brokers: brokers.collect(),
@@ -115,7 +115,7 @@ pub(crate) async fn describe(
         broker_id: broker.id,
         host: broker.host,
         port: i32::from(broker.port),
-        rack: None,
+        rack: broker.rack,
     });
     DescribeClusterResponse {
         brokers: brokers.collect(),

@@ -509,7 +509,7 @@ fn prepare_forward(level: &FeatureLevel, ask: &mut PeerRequest) -> Result<(), Er
 /// old records.
 fn is_allowed_when_full(command: &Command) -> bool {
     use fleet::Command::{BrokerRegister, PartitionsBehind, PartitionsLead, ReplicasRemoved};
-    use fleet::Command::{TopicRemove, TopicSet};
+    use fleet::Command::{ReplicasDeleted, TopicRemove, TopicSet};
     if let Some(Op::Fleet(command)) = &command.op {
         return matches!(
             fleet::Command::from_json(&command.json),
@@ -518,6 +518,7 @@ fn is_allowed_when_full(command: &Command) -> bool {
                 | BrokerRegister { .. }
                 | PartitionsLead { .. }
                 | ReplicasRemoved { .. }
+                | ReplicasDeleted { .. }
                 | PartitionsBehind { .. })
         );
     }

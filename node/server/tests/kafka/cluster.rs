@@ -1,6 +1,7 @@
 //! Streams on three managers.
 
 mod members;
+mod placement;
 mod remote;
 
 use crate::client::*;
@@ -79,7 +80,8 @@ impl<'h> Cluster<'h> {
         config.data_dir = self.home.join(&own.name);
         config.listen.peer = own.peer.clone();
         config.listen.http = own.http.clone();
-        config.cluster.members = self.members.clone();
+        config.cluster.join = at >= 3;
+        config.cluster.members = self.members[..3].to_vec();
         Node::start_with_remote(config, self.knobs.clone(), self.remote.clone()).await
     }
 

@@ -1,0 +1,231 @@
+//! Commands that move replicas between brokers: drains, rebalances, and the reports of their
+//! progress.
+//!
+//! A move only changes [`Partition::replicas`]; the leader of the partition does the rest. Each
+//! report starts the next moves of a rebalance, so no manager has to drive it.
+
+use super::events::EventSubject;
+use super::{EntryContext, Refused, refuse};
+use crate::Fleet;
+use crate::command::CommandResult;
+use crate::records::Key;
+use crate::streams::{Partition, Rebalance};
+use base::error::Refusal;
+use base::types::{GroupId, Index, NodeId, Term};
+
+impl Fleet {
+    pub(super) fn drain_broker(
+        &mut self,
+        node: NodeId,
+        is_drained: bool,
+        at: EntryContext,
+    ) -> Result<CommandResult, Refused> {
+        let Some(broker) = self.streams.brokers.get(&node) else {
+            let message = format!("manager {node} is no broker: it serves no Kafka clients");
+            return refuse(Refusal::NotFound, message);
+        };
+        if broker.is_drained == is_drained {
+            return Ok(CommandResult::Nothing);
+        }
+        if is_drained {
+            self.check_drain(node)?;
+            self.cancel_rebalance("a broker is drained", at);
+        }
+        if let Some(broker) = self.streams.brokers.get_mut(&node) {
+            broker.is_drained = is_drained;
+        }
+        self.mark_dirty(Key::Broker(node));
+        let message = match is_drained {
+            true => format!("broker {node} is drained: its replicas move to others"),
+            false => format!("broker {node} is active: it gets replicas again"),
+        };
+        self.emit("broker.updated", EventSubject::default(), message, at);
+        if !is_drained {
+            self.undo_moves(|one| one.voters.contains(&node) && !one.replicas.contains(&node));
+        }
+        self.replace_missing_replicas(at);
+        Ok(CommandResult::Nothing)
+    }
+
+    fn check_drain(&self, node: NodeId) -> Result<(), Refused> {
+        let streams = &self.streams;
+        let left = streams.active().filter(|other| *other != node).count();
+        let needs =
+            |one: &Partition| (streams.wanted_replicas(one) as usize).max(one.replicas.len());
+        let widest = streams.partitions.values().max_by_key(|one| needs(one));
+        let reason = match widest {
+            _ if left == 0 => "no other broker is active".to_owned(),
+            Some(one) if needs(one) > left => format!(
+                "topic {} has {} replicas, and only {left} other brokers are active",
+                one.topic,
+                needs(one)
+            ),
+            _ => return Ok(()),
+        };
+        let message =
+            format!("broker {node} cannot be drained: {reason}. Add or activate a broker first");
+        refuse(Refusal::Conflict, message)
+    }
+
+    /// Plans a rebalance. If one is in progress, changes only its budget.
+    pub(super) fn rebalance_brokers(
+        &mut self,
+        max_moves: u32,
+        at: EntryContext,
+    ) -> Result<CommandResult, Refused> {
+        if max_moves == 0 {
+            return refuse(Refusal::Invalid, "`max_moves` is 0: it must be at least 1");
+        }
+        let partitions = match self.streams.counters.rebalance {
+            Some(running) => running.partitions,
+            None => {
+                let plan = self.streams.plan_rebalance();
+                if plan.is_empty() {
+                    return Ok(CommandResult::Nothing);
+                }
+                let count = plan.len();
+                for (group, replicas) in plan {
+                    self.change_partition(group, |one| one.planned = replicas);
+                }
+                let message = format!("rebalance of {count} partitions, {max_moves} at a time");
+                self.emit("rebalance.started", EventSubject::default(), message, at);
+                count
+            }
+        };
+        self.streams.counters.rebalance = Some(Rebalance {
+            max_moves,
+            partitions,
+        });
+        self.mark_dirty(Key::StreamCounters);
+        self.advance_rebalance(at);
+        Ok(CommandResult::Nothing)
+    }
+
+    /// Drops the plan, and undoes the moves whose new replicas do not vote yet.
+    pub(super) fn cancel_rebalance(&mut self, reason: &str, at: EntryContext) -> CommandResult {
+        if self.streams.counters.rebalance.take().is_some() {
+            self.mark_dirty(Key::StreamCounters);
+            self.undo_moves(Partition::is_rebalancing);
+            for group in self.groups_where(|one| !one.planned.is_empty()) {
+                self.change_partition(group, |one| one.planned.clear());
+            }
+            let message = format!("rebalance cancelled: {reason}");
+            self.emit("rebalance.cancelled", EventSubject::default(), message, at);
+        }
+        CommandResult::Nothing
+    }
+
+    /// Starts as many planned moves as the budget allows. Ends the rebalance after the last one.
+    pub(super) fn advance_rebalance(&mut self, at: EntryContext) {
+        let Some(rebalance) = self.streams.counters.rebalance else {
+            return;
+        };
+        let mut moving = self.groups_where(Partition::is_rebalancing).len();
+        for group in self.groups_where(|one| !one.planned.is_empty() && !one.is_moving()) {
+            let Some(one) = self.streams.partitions.get(&group) else {
+                continue;
+            };
+            let mut targets = one.planned.iter().filter(|node| !one.voters.contains(node));
+            if targets.clone().next().is_none() {
+                // The move is complete, or only the leader changes.
+                self.change_partition(group, |one| one.replicas = std::mem::take(&mut one.planned));
+            } else if moving < rebalance.max_moves as usize
+                && !targets.any(|node| one.former.contains(node))
+            {
+                self.change_partition(group, |one| one.replicas.clone_from(&one.planned));
+                moving += 1;
+            }
+        }
+        if self.groups_where(|one| !one.planned.is_empty()).is_empty() {
+            self.streams.counters.rebalance = None;
+            self.mark_dirty(Key::StreamCounters);
+            let message = format!("rebalance of {} partitions completed", rebalance.partitions);
+            self.emit("rebalance.completed", EventSubject::default(), message, at);
+        }
+    }
+
+    /// Gives partitions other replicas for those of removed and drained brokers, and as many as
+    /// their topic asks for. The leaders of their groups do the rest.
+    pub(super) fn replace_missing_replicas(&mut self, at: EntryContext) {
+        let changes = self.streams.replace_missing();
+        if !changes.is_empty() {
+            let message = format!("{} partitions get other replicas", changes.len());
+            self.emit("partitions.moved", EventSubject::default(), message, at);
+        }
+        for (group, replicas) in changes {
+            self.change_partition(group, |one| one.reassign(replicas));
+        }
+        self.advance_rebalance(at);
+    }
+
+    /// The leader of a group reports its voters at the committed entry `index`.
+    pub(super) fn set_voters(
+        &mut self,
+        group: GroupId,
+        (term, index): (Term, Index),
+        (voters, absent): (&[NodeId], &[NodeId]),
+        at: EntryContext,
+    ) -> CommandResult {
+        let partition = self.streams.partitions.get(&group);
+        if partition.is_some_and(|one| term >= one.term && index >= one.voters_index) {
+            self.change_partition(group, |one| {
+                one.voters_index = index;
+                let old = std::mem::replace(&mut one.voters, voters.to_vec());
+                one.former.extend(old);
+                let gone = one.cancelled.extract_if(.., |node| absent.contains(node));
+                one.former.extend(gone);
+                one.former.retain(|node| !voters.contains(node));
+                one.cancelled.retain(|node| !voters.contains(node));
+            });
+            self.advance_rebalance(at);
+        }
+        CommandResult::Nothing
+    }
+
+    /// The node has deleted its replicas of these partitions, so it can get new ones. The index
+    /// keeps a late confirmation from counting for a later replica.
+    pub(super) fn confirm_deleted(
+        &mut self,
+        node: NodeId,
+        groups: &[(GroupId, Index)],
+        at: EntryContext,
+    ) -> CommandResult {
+        for (group, index) in groups {
+            let partition = self.streams.partitions.get(group);
+            if partition.is_some_and(|one| one.awaits_deletion(node) && one.voters_index == *index)
+            {
+                self.change_partition(*group, |one| {
+                    one.former.retain(|other| *other != node);
+                    one.deleted.insert(node);
+                });
+            }
+        }
+        self.replace_missing_replicas(at);
+        CommandResult::Nothing
+    }
+
+    /// Leaves the chosen partitions on their voters, unless a new replica is known to vote. That is
+    /// safe: a leader reports a new voter before it removes an old one.
+    fn undo_moves(&mut self, is_chosen: impl Fn(&Partition) -> bool) {
+        let can_stay = |one: &Partition| {
+            one.voters.len() == one.replicas.len()
+                && one.voters.iter().all(|node| self.streams.is_active(*node))
+        };
+        for group in self.groups_where(|one| is_chosen(one) && can_stay(one)) {
+            self.change_partition(group, |one| one.reassign(one.current_replicas(|_| true)));
+        }
+    }
+
+    fn groups_where(&self, is_chosen: impl Fn(&Partition) -> bool) -> Vec<GroupId> {
+        let partitions = self.streams.partitions.iter();
+        let chosen = partitions.filter(|(_, one)| is_chosen(one));
+        chosen.map(|(group, _)| *group).collect()
+    }
+
+    fn change_partition(&mut self, group: GroupId, change: impl FnOnce(&mut Partition)) {
+        if let Some(partition) = self.streams.partitions.get_mut(&group) {
+            change(partition);
+            self.mark_dirty(Key::Partition(group));
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! Chooses the brokers for the replicas of partitions. Pure.
+//!
+//! Zones come first: a partition has as few replicas in one zone as possible. Then the brokers get
+//! equal numbers of replicas, and of partitions that they should lead. Brokers without a zone count
+//! as one zone. Sizes and traffic of partitions are not known here.
+
+use crate::streams::{Broker, Partition, Streams};
+use base::types::{GroupId, NodeId};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+
+/// Partitions with the replicas that they should get. The first one should lead.
+pub type Assignments = Vec<(GroupId, Vec<NodeId>)>;
+
+impl Streams {
+    /// The replicas that even out zones, replicas and leaders. Only partitions that change.
+    pub fn plan_rebalance(&self) -> Assignments {
+        let can_change = |one: &Partition| {
+            one.replicas.iter().all(|node| self.is_active(*node))
+                && one.survives(|node| !self.brokers.contains_key(&node))
+        };
+        let partitions = self.partitions.iter().filter(|(_, one)| can_change(one));
+        let mut plan: Assignments = partitions
+            .map(|(group, one)| (*group, one.replicas.clone()))
+            .collect();
+        let mut loads = Loads::new(self);
+        let total: usize = self.active().map(|node| loads.of(node).replicas).sum();
+        let share = total.div_ceil(self.active().count().max(1));
+        // First only from above the share to below it, so that few replicas move. Each move lowers
+        // the pairs of replicas in one zone, or else the sum of the squared loads. So this ends.
+        for share in [Some(share), None] {
+            let mut has_moved = true;
+            while std::mem::take(&mut has_moved) {
+                for (_, replicas) in &mut plan {
+                    has_moved |= self.move_one(replicas, &mut loads, share);
+                }
+            }
+        }
+        let mut nodes: Vec<NodeId> = self.active().collect();
+        loop {
+            nodes.sort_by_key(|node| (Reverse(loads.of(*node).leads), *node));
+            let mut nodes = nodes.iter();
+            if !nodes.any(|node| pass_leadership(*node, &mut plan, &mut loads)) {
+                break;
+            }
+        }
+        plan.retain(|(group, new)| {
+            let partition = self.partitions.get(group);
+            partition.is_some_and(|one| one.replicas != *new)
+        });
+        plan
+    }
+
+    /// Chooses the replicas of a new partition: the brokers with the fewest replicas, first the one
+    /// that should lead the fewest partitions.
+    pub(crate) fn place(&self, count: u32) -> Vec<NodeId> {
+        let loads = Loads::new(self);
+        // Rather fewer replicas than one on a broker that is drained or leaves. Others get them
+        // later.
+        let rank = |broker: &Broker| (broker.is_leaving, broker.is_drained);
+        let best = self.brokers.values().map(rank).min();
+        let mut replicas = Vec::new();
+        for _ in 0..count {
+            let brokers = self.brokers.iter();
+            let nodes = brokers.filter(|(_, broker)| Some(rank(broker)) == best);
+            let next = self.choose(nodes.map(|(node, _)| *node), &replicas, &loads);
+            replicas.extend(next);
+        }
+        replicas.sort_by_key(|node| (loads.of(*node).leads, *node));
+        replicas
+    }
+
+    /// The replicas that partitions should have instead of those of removed and drained brokers,
+    /// and in addition if there are fewer than their topic asks for. Only partitions that change.
+    pub(crate) fn replace_missing(&self) -> Assignments {
+        let stays = |node: &NodeId| self.brokers.get(node).is_some_and(|one| !one.is_leaving);
+        let mut loads = Loads::new(self);
+        let mut changed = Vec::new();
+        for (group, partition) in self.partitions.iter() {
+            let old = &partition.replicas;
+            let mut replicas = old.clone();
+            replicas.retain(stays);
+            if replicas.is_empty() && !old.iter().any(|node| self.brokers.contains_key(node)) {
+                // Nobody could give a new replica the records.
+                continue;
+            }
+            let is_free =
+                |node: &NodeId| !partition.may_vote(*node) && !partition.former.contains(node);
+            while (replicas.len() as u32) < self.wanted_replicas(partition) {
+                let Some(next) = self.choose(self.active().filter(is_free), &replicas, &loads)
+                else {
+                    break;
+                };
+                // A new broker also gets its share of the leaders.
+                let first = replicas.first().copied();
+                let leads_less =
+                    first.is_none_or(|first| loads.of(next).leads + 1 < loads.of(first).leads);
+                if let Some(first) = first.filter(|_| leads_less) {
+                    loads.at(first).leads -= 1;
+                }
+                replicas.insert(if leads_less { 0 } else { replicas.len() }, next);
+                loads.add(next, leads_less);
+            }
+            // A drained broker keeps its replica until another one can take it.
+            for at in 0..replicas.len() {
+                if self.is_active(replicas[at]) {
+                    continue;
+                }
+                let mut others = replicas.clone();
+                others.retain(|node| self.is_active(*node));
+                if let Some(next) = self.choose(self.active().filter(is_free), &others, &loads) {
+                    loads.replace(&mut replicas, at, next);
+                }
+            }
+            if replicas != *old && !replicas.is_empty() {
+                changed.push((*group, replicas));
+            }
+        }
+        changed
+    }
+
+    /// The brokers that get new replicas.
+    pub(crate) fn active(&self) -> impl Iterator<Item = NodeId> {
+        let nodes = self.brokers.keys().copied();
+        nodes.filter(|node| self.is_active(*node))
+    }
+
+    pub(crate) fn is_active(&self, node: NodeId) -> bool {
+        let broker = self.brokers.get(&node);
+        broker.is_some_and(|one| !one.is_leaving && !one.is_drained)
+    }
+
+    /// The best of `nodes` for a partition that has the replicas `others`.
+    fn choose(
+        &self,
+        nodes: impl Iterator<Item = NodeId>,
+        others: &[NodeId],
+        loads: &Loads,
+    ) -> Option<NodeId> {
+        let free = nodes.filter(|node| !others.contains(node));
+        free.min_by_key(|node| (self.in_zone_of(*node, others), loads.of(*node), *node))
+    }
+
+    /// How many of `nodes` are in the zone of `node`.
+    fn in_zone_of(&self, node: NodeId, nodes: &[NodeId]) -> usize {
+        let zone = |node: &NodeId| self.brokers.get(node).and_then(|one| one.zone.as_ref());
+        nodes.iter().filter(|one| zone(one) == zone(&node)).count()
+    }
+
+    /// Moves the replica of a partition that helps most, if any does.
+    fn move_one(&self, replicas: &mut [NodeId], loads: &mut Loads, share: Option<usize>) -> bool {
+        let has_space = |node: &NodeId| self.brokers.get(node).is_some_and(|one| !one.is_full);
+        let mut moves = Vec::new();
+        for (at, from) in replicas.iter().copied().enumerate() {
+            let others = [&replicas[..at], &replicas[at + 1..]].concat();
+            let targets = self.active().filter(|to| *to != from).filter(has_space);
+            let Some(to) = self.choose(targets, &others, loads) else {
+                continue;
+            };
+            let (before, after) = (self.in_zone_of(from, &others), self.in_zone_of(to, &others));
+            let (high, low) = (loads.of(from).replicas, loads.of(to).replicas);
+            let evens = high > low + 1 && share.is_none_or(|share| high > share && low < share);
+            if after < before || after == before && evens {
+                moves.push((before - after, high, at, to));
+            }
+        }
+        let best = moves.into_iter().max();
+        best.map(|(.., at, to)| loads.replace(replicas, at, to))
+            .is_some()
+    }
+}
+
+/// Lets `from` lead one partition less, and a broker that leads at least two fewer one more. If
+/// they share no partition, the brokers between them each pass on another one.
+fn pass_leadership(from: NodeId, plan: &mut Assignments, loads: &mut Loads) -> bool {
+    // For each broker that was reached, the partition that it would lead, and its place there.
+    let mut reached: BTreeMap<NodeId, (usize, usize)> = BTreeMap::new();
+    let mut queue = VecDeque::from([from]);
+    while let Some(leader) = queue.pop_front() {
+        for (partition, (_, replicas)) in plan.iter().enumerate() {
+            if replicas.first() != Some(&leader) {
+                continue;
+            }
+            for (at, node) in replicas.iter().copied().enumerate() {
+                if node != from && !reached.contains_key(&node) {
+                    reached.insert(node, (partition, at));
+                    queue.push_back(node);
+                }
+            }
+        }
+    }
+    let least = reached.keys().min_by_key(|node| loads.of(**node).leads);
+    let least = least.filter(|node| loads.of(**node).leads + 1 < loads.of(from).leads);
+    let Some(mut node) = least.copied() else {
+        return false;
+    };
+    loads.at(from).leads -= 1;
+    loads.at(node).leads += 1;
+    while let Some(&(partition, at)) = reached.get(&node) {
+        let replicas = &mut plan[partition].1;
+        node = replicas[0];
+        replicas.swap(0, at);
+    }
+    true
+}
+
+/// What a broker has to do.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Load {
+    replicas: usize,
+    /// Partitions that it should lead.
+    leads: usize,
+}
+
+struct Loads(BTreeMap<NodeId, Load>);
+
+impl Loads {
+    fn new(streams: &Streams) -> Self {
+        let mut loads = Loads(BTreeMap::new());
+        for partition in streams.partitions.values() {
+            for (place, node) in partition.replicas.iter().enumerate() {
+                loads.add(*node, place == 0);
+            }
+        }
+        loads
+    }
+
+    fn add(&mut self, node: NodeId, leads: bool) {
+        let load = self.at(node);
+        load.replicas += 1;
+        load.leads += usize::from(leads);
+    }
+
+    /// Gives the replica at the place `at` to the broker `to`.
+    fn replace(&mut self, replicas: &mut [NodeId], at: usize, to: NodeId) {
+        let load = self.at(std::mem::replace(&mut replicas[at], to));
+        load.replicas -= 1;
+        load.leads = load.leads.saturating_sub(usize::from(at == 0));
+        self.add(to, at == 0);
+    }
+
+    fn at(&mut self, node: NodeId) -> &mut Load {
+        self.0.entry(node).or_default()
+    }
+
+    fn of(&self, node: NodeId) -> Load {
+        self.0.get(&node).copied().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests;
