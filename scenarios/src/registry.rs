@@ -3,7 +3,7 @@
 use super::Scenario;
 
 /// The files, in the order of the handbook.
-const FILES: [(&str, &str); 69] = [
+const FILES: [(&str, &str); 70] = [
     ("leader-crash", include_str!("../files/leader-crash.toml")),
     (
         "follower-crash",
@@ -155,6 +155,10 @@ const FILES: [(&str, &str); 69] = [
     ),
     ("streams-drain", include_str!("../files/streams-drain.toml")),
     ("streams-moves", include_str!("../files/streams-moves.toml")),
+    (
+        "streams-uneven-brokers",
+        include_str!("../files/streams-uneven-brokers.toml"),
+    ),
     (
         "streams-retention",
         include_str!("../files/streams-retention.toml"),
