@@ -26,6 +26,7 @@ use crate::backup::{
     BackupCheckpoint, BackupLogPart, BackupRecords, BackupSettingsAnswer, BackupSnapshot,
     RecoveryKeyRequest, SnapshotPart,
 };
+use crate::brokers::{BrokersAnswer, RebalanceAnswer, RebalanceRequest};
 use crate::cluster::{
     ClusterAnswer, HealthAnswer, LiveAnswer, ManagersHealthAnswer, MemberAnswer, MemberRequest,
     RaftState, ReadyAnswer, RunbookLeader, RunbookLeave, RunbookNodes, SlowRequestsAnswer,
@@ -409,6 +410,24 @@ operations! {
         PartitionRead, Read(Topic),
         [TOPIC, PARTITION, RECORD_OFFSET, AT_TIME, RECORDS_LIMIT, RECORDS_WAIT_MS],
         [NotFound, Conflict, Compacted, FutureRevision];
+    /// Lists the brokers, with their numbers of replicas and leaders.
+    ListBrokers: GET "/v1/brokers" -> Json<BrokersAnswer>,
+        Read, Read, [], [];
+    /// Returns the rebalance in progress.
+    ShowRebalance: GET "/v1/brokers/rebalance" -> Json<RebalanceAnswer>,
+        Read, Read, [], [];
+    /// Starts to even out replicas and leaders over zones and brokers.
+    StartRebalance: POST "/v1/brokers/rebalance" (Optional<RebalanceRequest>) -> Json<RebalanceAnswer>,
+        Write, Admin, [], [Conflict];
+    /// Ends the rebalance in progress. It is no error if there is none.
+    CancelRebalance: DELETE "/v1/brokers/rebalance" -> Json<WriteHeader>,
+        Write, Admin, [], [];
+    /// Moves all replicas away from a broker and gives it no new ones. It stays a member.
+    DrainBroker: POST "/v1/brokers/{id}/drain" -> Json<WriteHeader>,
+        Write, Admin, [MEMBER], [NotFound, Conflict];
+    /// Lets a drained broker get replicas again.
+    ActivateBroker: POST "/v1/brokers/{id}/activate" -> Json<WriteHeader>,
+        Write, Admin, [MEMBER], [NotFound];
     /// Returns the quotas of Kafka clients.
     ShowQuotas: GET "/v1/quotas" -> Json<QuotasAnswer>,
         Read, Read, [], [];
@@ -588,9 +607,18 @@ operations! {
     /// Alias of `/v1/cluster`.
     RunbookListMembers: GET "/admin/cluster/members" -> Json<ClusterAnswer>,
         Node, Read, [], [NoLeader];
-    /// Lists the partitions with a replica on a manager. There are none after its removal.
+    /// Lists the partitions with a replica on a manager. There are none after its drain.
     RunbookListPartitionsOf: GET "/admin/brokers/{id}/partitions" -> Json<RunbookPartitions>,
         Node, Read, [MEMBER], [Conflict];
+    /// Alias of `/v1/brokers/{id}/drain`.
+    RunbookDrainBroker: POST "/admin/brokers/{id}/drain" -> Json<WriteHeader>,
+        Write, Admin, [MEMBER], [NotFound, Conflict];
+    /// Alias of `POST /v1/brokers/rebalance`.
+    RunbookStartRebalance: POST "/admin/partitions/rebalance" (Optional<RebalanceRequest>) -> Json<RebalanceAnswer>,
+        Write, Admin, [], [Conflict];
+    /// Alias of `GET /v1/brokers/rebalance`.
+    RunbookShowRebalance: GET "/admin/partitions/rebalance-status" -> Json<RebalanceAnswer>,
+        Read, Read, [], [];
     /// Alias of `/v1/topics`.
     RunbookListTopics: GET "/admin/topics" -> Json<TopicsAnswer>,
         Read, Read(Topic), [LIMIT, CONTINUE, NAME_PREFIX], [Conflict];
@@ -634,102 +662,4 @@ operations! {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::operation::RequestKind;
-    use crate::params::ParamLocation;
-    use schemars::SchemaGenerator;
-
-    #[test]
-    fn ids_are_positions_in_the_list() {
-        for route in ROUTES {
-            assert_eq!(route.id.route().path, route.path);
-        }
-    }
-
-    #[test]
-    fn names_of_parameters_are_unique_and_match_the_path() {
-        for route in ROUTES {
-            let names: Vec<_> = route.params().map(|one| (one.place, one.name)).collect();
-            for (at, name) in names.iter().enumerate() {
-                assert!(
-                    !names[..at].contains(name),
-                    "{} has {name:?} twice",
-                    route.name
-                );
-            }
-            let in_path = names
-                .iter()
-                .filter(|(place, _)| *place == ParamLocation::Path);
-            let parts = route.path.split('/').filter(|part| part.starts_with('{'));
-            let parts: Vec<&str> = parts
-                .map(|part| part.trim_matches(['{', '*', '}']))
-                .collect();
-            let in_path: Vec<&str> = in_path.map(|(_, name)| *name).collect();
-            assert_eq!(parts, in_path, "{}", route.name);
-        }
-    }
-
-    /// The path of a collection, such as `/v1/services`.
-    fn collection(route: &Route) -> &str {
-        let at = route.path.find("/{").unwrap_or(route.path.len());
-        &route.path[..at]
-    }
-
-    /// So that a new row does not forget the kind or the right of the rows next to it.
-    #[test]
-    fn operations_on_one_collection_need_the_same_rights() {
-        let changes_access = |route: &&Route| {
-            route.role == Role::Admin && route.class.is_write() && !route.has(&FORCE.info)
-        };
-        for route in ROUTES {
-            let others = ROUTES
-                .iter()
-                .filter(|other| collection(other) == collection(route));
-            assert!(
-                others.clone().all(|other| other.kind == route.kind),
-                "{}",
-                route.name
-            );
-            if changes_access(&route) {
-                let mut others = others.filter(changes_access);
-                assert!(
-                    others.all(|other| other.extra_right.is_some() == route.extra_right.is_some()),
-                    "{}",
-                    route.name
-                );
-            }
-        }
-    }
-
-    #[test]
-    fn writes_of_a_specification_need_the_rights_of_its_tasks() {
-        let mut checked = 0;
-        for route in ROUTES.iter().filter(|route| route.class.is_write()) {
-            let (RequestKind::Json(schema_of) | RequestKind::OptionalJson(schema_of)) =
-                route.request
-            else {
-                continue;
-            };
-            let mut schemas = SchemaGenerator::default();
-            schema_of(&mut schemas);
-            if schemas.definitions().contains_key("Spec") {
-                assert_eq!(route.extra_right, Some(ExtraRight::Spec), "{}", route.name);
-                checked += 1;
-            }
-        }
-        assert!(checked > 1);
-    }
-
-    #[test]
-    fn forced_requests_need_a_right() {
-        let forced = ROUTES.iter().filter(|route| route.has(&FORCE.info));
-        let rights: Vec<_> = forced.map(|route| route.extra_right).collect();
-        assert!(!rights.is_empty());
-        assert!(
-            rights
-                .iter()
-                .all(|right| *right == Some(ExtraRight::ForcedRemoval))
-        );
-    }
-}
+mod tests;

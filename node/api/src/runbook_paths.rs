@@ -14,18 +14,7 @@ const PATHS: &[(&str, &str)] = &[
         "/replication/status",
         "use GET /v1/cluster: `members` have their lag",
     ),
-    (
-        "/admin/partitions/rebalance",
-        "nothing has to be done: partitions and their leaders are spread by themselves; see GET /admin/partitions",
-    ),
-    (
-        "/admin/partitions/rebalance-status",
-        "use GET /admin/partitions/health",
-    ),
-    (
-        "/admin/brokers",
-        "use DELETE /v1/cluster/members/{id} to move its partitions and remove it; GET /admin/brokers/{id}/partitions counts them",
-    ),
+    ("/admin/brokers", "use GET /v1/brokers"),
     (
         "/admin/storage/compact",
         "retention runs every 10 s and compaction every 30 s; to free more, lower `retention.ms`, `retention.bytes` or `min.cleanable.dirty.ratio`: PUT /v1/topics/{name}/settings",
@@ -72,7 +61,7 @@ mod tests {
                 assert!(found, "{path}: {named}");
             }
         }
-        assert!(hint("/admin/brokers/3/drain").is_some());
+        assert!(hint("/admin/brokers/3").is_some());
         assert_eq!(hint("/admin/brokersx"), None);
     }
 }

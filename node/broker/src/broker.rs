@@ -49,6 +49,8 @@ pub struct Options {
     pub address: String,
     /// The same for the clients of named listeners, by name.
     pub listeners: BTreeMap<String, String>,
+    /// The failure domain of this broker.
+    pub zone: Option<String>,
     /// Partitions of a topic that names no number.
     pub partitions: usize,
     /// Whether a client that asks for an unknown topic creates it.
@@ -65,6 +67,7 @@ impl Options {
         Options {
             address,
             listeners: BTreeMap::new(),
+            zone: None,
             partitions: 1,
             create_on_demand: true,
             groups: stream::group::Options::default(),
@@ -143,6 +146,7 @@ impl ClusterBroker {
             coordinator: coordinator.clone(),
             address: options.address.clone(),
             listeners: options.listeners.clone(),
+            zone: options.zone.clone(),
             sizes: Sizes {
                 segment_bytes: knobs.stream_segment_bytes,
                 unsaved_bytes_max: Arc::new(AtomicUsize::new(knobs.stream_unsaved_bytes)),
@@ -240,6 +244,7 @@ impl Broker for ClusterBroker {
                 id: broker_id(*node),
                 host: host.trim_matches(['[', ']']).to_owned(),
                 port: port.parse().ok()?,
+                rack: broker.zone.clone(),
             })
         });
         let brokers: Vec<BrokerInfo> = brokers.collect();

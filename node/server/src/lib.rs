@@ -136,6 +136,7 @@ pub async fn start_with_remote(
         watch_progress: knobs.watch_progress,
     };
     let kafka_address = kafka_listener.as_ref().map(|one| one.local_address());
+    let zone = config.cluster.zone.clone();
     let connections_max = config.limits.connections_max;
     let bytes_max = config.storage.stream_bytes_max;
     let advertise_kafka = config.listen.advertise_kafka.clone();
@@ -173,6 +174,7 @@ pub async fn start_with_remote(
             broker::Options {
                 listeners: named_addresses,
                 bytes_max,
+                zone,
                 ..broker::Options::new(address, remote)
             },
             &env,

@@ -61,7 +61,7 @@ pub(crate) async fn metadata(
         node_id: broker.id,
         host: broker.host,
         port: i32::from(broker.port),
-        rack: None,
+        rack: broker.rack,
     });
     MetadataResponse {
         brokers: brokers.collect(),
@@ -123,7 +123,7 @@ pub(crate) async fn describe(
         broker_id: broker.id,
         host: broker.host,
         port: i32::from(broker.port),
-        rack: None,
+        rack: broker.rack,
     });
     DescribeClusterResponse {
         brokers: brokers.collect(),

@@ -2,6 +2,7 @@
 
 mod listeners;
 mod members;
+mod placement;
 mod quota;
 mod remote;
 
@@ -84,7 +85,8 @@ impl<'h> Cluster<'h> {
         config.data_dir = self.home.join(&own.name);
         config.listen.peer = own.peer.clone();
         config.listen.http = own.http.clone();
-        config.cluster.members = self.members.clone();
+        config.cluster.join = at >= 3;
+        config.cluster.members = self.members[..3].to_vec();
         (self.configure)(&mut config);
         Node::start_with_remote(config, self.knobs.clone(), self.remote.clone()).await
     }
