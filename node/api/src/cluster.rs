@@ -92,7 +92,7 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
     let topics = |streams: &Streams, is_lost: bool| -> String {
         let status = handle.status();
         let is_gone = |node: NodeId| node == id || !status.is_connected(node);
-        let concerned = streams.with_voter(id);
+        let concerned = streams.with_replica(id);
         let concerned = concerned.filter(|one| !is_lost || !one.survives(is_gone));
         let names: BTreeSet<&str> = concerned.map(|one| one.topic.as_str()).collect();
         names.into_iter().collect::<Vec<_>>().join(", ")
@@ -119,7 +119,7 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         // A manager cancels its leaving when it starts, and then gets new partitions again.
         let broker = fleet.streams.brokers.get(&id);
         let stays = broker.is_some_and(|broker| !broker.is_leaving);
-        if !stays && fleet.streams.with_voter(id).next().is_none() {
+        if !stays && fleet.streams.with_replica(id).next().is_none() {
             return Ok(());
         }
         is_leaving &= !stays;

@@ -1,8 +1,9 @@
 //! Chooses the brokers for the replicas of partitions. Pure.
 //!
-//! Zones come first: a partition has as few replicas in one zone as possible. Then the brokers get
-//! equal numbers of replicas, and of partitions that they should lead. Brokers without a zone count
-//! as one zone. Sizes and traffic of partitions are not known here.
+//! A broker without space is chosen only if there is no other. Apart from that, zones come first: a
+//! partition has as few replicas in one zone as possible. Then the brokers get equal numbers of
+//! replicas, and of partitions that they should lead. Brokers without a zone count as one zone.
+//! Sizes and traffic of partitions are not known here.
 
 use crate::streams::{Broker, Partition, Streams};
 use base::types::{GroupId, NodeId};
@@ -80,15 +81,21 @@ impl Streams {
             let old = &partition.replicas;
             let mut replicas = old.clone();
             replicas.retain(stays);
-            if replicas.is_empty() && !old.iter().any(|node| self.brokers.contains_key(node)) {
+            let mut copies = old.iter().chain(&partition.voters);
+            if !copies.any(|node| self.brokers.contains_key(node)) {
                 // Nobody could give a new replica the records.
                 continue;
             }
             let is_free =
                 |node: &NodeId| !partition.may_vote(*node) && !partition.former.contains(node);
-            while (replicas.len() as u32) < self.wanted_replicas(partition) {
-                let Some(next) = self.choose(self.active().filter(is_free), &replicas, &loads)
-                else {
+            let wanted = self.wanted_replicas(partition) as usize;
+            while replicas.len() < wanted {
+                // If the target of a move is gone, its source stays. That is safe until a new voter
+                // is reported: only then the leader removes an old one.
+                let sources = partition.voters.iter().copied().filter(stays);
+                let sources = sources.filter(|_| partition.voters.len() <= wanted);
+                let next = self.choose(self.active().filter(is_free), &replicas, &loads);
+                let Some(next) = next.or_else(|| self.choose(sources, &replicas, &loads)) else {
                     break;
                 };
                 // A new broker also gets its share of the leaders.
@@ -138,7 +145,15 @@ impl Streams {
         loads: &Loads,
     ) -> Option<NodeId> {
         let free = nodes.filter(|node| !others.contains(node));
-        free.min_by_key(|node| (self.in_zone_of(*node, others), loads.of(*node), *node))
+        free.min_by_key(|&node| {
+            let in_zone = self.in_zone_of(node, others);
+            (!self.has_space(node), in_zone, loads.of(node), node)
+        })
+    }
+
+    fn has_space(&self, node: NodeId) -> bool {
+        let broker = self.brokers.get(&node);
+        broker.is_some_and(|one| !one.is_full && !one.details.is_at_quota)
     }
 
     /// How many of `nodes` are in the zone of `node`.
@@ -149,11 +164,12 @@ impl Streams {
 
     /// Moves the replica of a partition that helps most, if any does.
     fn move_one(&self, replicas: &mut [NodeId], loads: &mut Loads, share: Option<usize>) -> bool {
-        let has_space = |node: &NodeId| self.brokers.get(node).is_some_and(|one| !one.is_full);
         let mut moves = Vec::new();
         for (at, from) in replicas.iter().copied().enumerate() {
             let others = [&replicas[..at], &replicas[at + 1..]].concat();
-            let targets = self.active().filter(|to| *to != from).filter(has_space);
+            let targets = self
+                .active()
+                .filter(|to| *to != from && self.has_space(*to));
             let Some(to) = self.choose(targets, &others, loads) else {
                 continue;
             };

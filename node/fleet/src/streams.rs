@@ -359,10 +359,10 @@ impl Streams {
         Ok(())
     }
 
-    /// Partitions of which the broker has a replica that may vote.
-    pub fn with_voter(&self, node: NodeId) -> impl Iterator<Item = &Partition> {
+    /// Partitions of which the broker has, or should get, a replica.
+    pub fn with_replica(&self, node: NodeId) -> impl Iterator<Item = &Partition> {
         let partitions = self.partitions.values();
-        partitions.filter(move |partition| partition.may_vote(node))
+        partitions.filter(move |partition| partition.has_replica(node))
     }
 
     /// Replicas that a partition should have.

@@ -189,6 +189,7 @@ async fn wait_for_state(node: &Running, group: GroupId, timeout: Duration) {
 /// Regression of `streams-deleted-segments`, seed 6: each missing segment doubled the pause.
 #[tokio::test]
 async fn several_reports_about_one_damaged_state_do_not_delay_its_repair() {
+    const GROUP: GroupId = GroupId(1);
     let home = tempfile::tempdir().unwrap();
     let nodes = start_three_with(home.path(), &Knobs::default()).await;
     let follower = &nodes[2];

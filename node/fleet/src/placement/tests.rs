@@ -3,7 +3,7 @@
 use crate::Fleet;
 use crate::apply::EntryContext;
 use crate::command::Command;
-use crate::streams::Partition;
+use crate::streams::{BrokerDetails, Partition};
 use base::types::{GroupId, Index, NodeId, Term};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -130,6 +130,51 @@ fn a_drained_broker_loses_its_replicas_and_gets_no_new_ones() {
         refused.contains("3 brokers that are not drained"),
         "{refused}"
     );
+}
+
+/// A cluster in which the last broker gets all replicas of the drained first one.
+fn draining(replicas: u32) -> (Fleet, NodeId) {
+    let mut fleet = Fleet::default();
+    add_brokers(&mut fleet, &"-".repeat(replicas as usize));
+    run(&mut fleet, &create("a", 1, replicas));
+    add_brokers(&mut fleet, "-");
+    run(&mut fleet, &drain(1, true));
+    (fleet, NodeId(u64::from(replicas) + 1))
+}
+
+#[test]
+fn the_source_of_a_move_stays_if_its_target_leaves() {
+    for replicas in [1, 3] {
+        let ((mut fleet, node), is_leaving) = (draining(replicas), true);
+        run(&mut fleet, &Command::BrokerLeave { node, is_leaving });
+        let one = partition(&fleet, fleet.streams.topics.get("a").unwrap().partitions[0]);
+        assert!(one.replicas.contains(&NodeId(1)), "{one:?}");
+        assert_eq!(one.replicas.len(), replicas as usize);
+        assert_eq!(one.cancelled, [node], "its removal waits for the leader");
+    }
+}
+
+#[test]
+fn a_drain_continues_after_its_target_was_lost() {
+    let (mut fleet, node) = draining(1);
+    add_brokers(&mut fleet, "-");
+    run(&mut fleet, &Command::BrokerRemove { node });
+    let one = partition(&fleet, fleet.streams.topics.get("a").unwrap().partitions[0]);
+    assert_eq!(one.replicas, [NodeId(3)]);
+}
+
+#[test]
+fn a_broker_at_its_quota_gets_no_replicas_while_others_have_space() {
+    let mut fleet = cluster("----", 1);
+    let details = BrokerDetails {
+        is_at_quota: true,
+        ..BrokerDetails::default()
+    };
+    let node = NodeId(4);
+    run(&mut fleet, &Command::BrokerUpdate { node, details });
+    let before = replicas_on(&fleet, 4);
+    run(&mut fleet, &create("b", 8, 3));
+    assert_eq!(replicas_on(&fleet, 4), before);
 }
 
 #[test]
