@@ -545,6 +545,7 @@ impl Faults {
         let network = &self.cluster.world.network;
         network.heal_all();
         network.calm_all();
+        self.cluster.world.objects.end_stalls();
         self.cluster
             .recorder
             .log("storm", Level::Story, "— All faults have ended.");

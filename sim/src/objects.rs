@@ -1,7 +1,8 @@
 //! The remote storage of topics: an object store in memory, shared by the managers of a run.
 //!
 //! Each call takes a random time. Some fail, before or after they have had their effect, and some
-//! reads return a wrong bit. In half of the runs, all calls fail for a few seconds.
+//! reads return a wrong bit. In half of the runs, all calls fail for a few seconds. Calls stall only
+//! while the run has faults, as disks and the network do; errors and wrong bits go on.
 
 use crate::trace::Recorder;
 use bytes::Bytes;
@@ -28,6 +29,7 @@ struct Content {
     rng: ChaCha8Rng,
     /// When all calls fail, on the clock of the run.
     outage: Range<Duration>,
+    can_stall: bool,
 }
 
 impl SimObjects {
@@ -39,7 +41,13 @@ impl SimObjects {
             objects: BTreeMap::new(),
             rng,
             outage: begin..begin + length,
+            can_stall: true,
         })))
+    }
+
+    /// No later call stalls.
+    pub fn end_stalls(&self) {
+        self.content().can_stall = false;
     }
 
     /// The store as a manager uses it.
@@ -67,8 +75,14 @@ impl Connection {
     ) -> Pending<T> {
         let (store, recorder) = (self.store.clone(), self.recorder.clone());
         let [request, answer] = [(); 2].map(|()| {
-            let Content { rng, outage, .. } = &mut *store.content();
-            let longest_ms = if rng.random_bool(SLOW) { 2_500 } else { 30 };
+            let Content {
+                rng,
+                outage,
+                can_stall,
+                ..
+            } = &mut *store.content();
+            let stalls = rng.random_bool(SLOW) && *can_stall;
+            let longest_ms = if stalls { 2_500 } else { 30 };
             let delay = Duration::from_millis(rng.random_range(1..longest_ms));
             let fails = rng.random_bool(FAILURES) || outage.contains(&recorder.now());
             async move {
