@@ -1,8 +1,8 @@
 //! The remote storage of topics: an object store in memory, shared by the managers of a run.
 //!
 //! Each call takes a random time. Some fail, before or after they have had their effect, and some
-//! reads return a wrong bit. In half of the runs, all calls fail for a few seconds. Calls stall only
-//! while the run has faults, as disks and the network do; errors and wrong bits go on.
+//! reads return a wrong bit. In half of the runs, all calls fail for a few seconds. Calls stall
+//! only while the run has faults, as disks and the network do; errors and wrong bits go on.
 
 use crate::trace::Recorder;
 use bytes::Bytes;
