@@ -95,17 +95,13 @@ pub(super) async fn cancel_rebalance(call: ApiRequest) -> Result<Reply<WriteHead
 
 /// Refuses moves to a broker that is down: they would wait for it.
 fn check_targets(status: &Status, streams: &Streams, plan: &Assignments) -> Result<(), Error> {
-    let responds = |node: NodeId| {
-        let member = status.members.iter().find(|one| one.member.id == node.0);
-        node == status.id || member.is_some_and(|one| one.release.is_some())
-    };
     for (group, replicas) in plan {
         let partition = streams.partitions.get(group);
         let is_new = |node: &&NodeId| partition.is_some_and(|one| !one.replicas.contains(node));
         if let Some(node) = replicas
             .iter()
             .filter(is_new)
-            .find(|node| !responds(**node))
+            .find(|node| !status.is_connected(**node))
         {
             let name = name_of(status, *node);
             let message = format!("broker {name} would get replicas, but does not respond");
