@@ -13,6 +13,7 @@ use std::time::Duration;
 use stream::ErrorCode;
 use stream::isolation::Serial;
 use stream::transactions::ProducerEpoch;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// Longest throttle time in an answer. A client that comes back notices a raised quota.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
@@ -26,6 +27,18 @@ pub enum Reply {
     None,
     /// The connection is closed, for this reason.
     Close(String),
+}
+
+/// An answer that counts as memory in use until it is sent.
+struct Counted {
+    bytes: Bytes,
+    _memory: Option<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 /// What the requests of a connection share.
@@ -221,12 +234,17 @@ async fn dispatch(
     Ok(match header.envelope.api.key {
         apis::FETCH => {
             let request = Wire::read(&mut body)?;
-            // The answer counts as memory in use until it is encoded.
-            let (response, _memory) = read::fetch(context, header, request).await;
+            let (response, memory) = read::fetch(context, header, request).await;
             header.throttle = header
                 .throttle
                 .max(read::charge(context, header, &response));
-            header.answer(response)
+            match header.answer(response) {
+                Reply::Answer(bytes) => Reply::Answer(Bytes::from_owner(Counted {
+                    bytes,
+                    _memory: memory,
+                })),
+                other => other,
+            }
         }
         apis::LIST_OFFSETS => answer!(read::list_offsets),
         apis::OFFSET_FOR_LEADER_EPOCH => answer!(read::ends_of_epochs),

@@ -62,8 +62,8 @@ pub struct Limits {
     /// Memory for the `Produce` requests of all connections beyond the first eight of each, bytes.
     /// Each counts as at least 1 KiB, so this also limits their share of the queue of the broker.
     pub pipelined_bytes_max: usize,
-    /// Memory for the records in answers to all connections, bytes. Above it, an answer has one
-    /// batch.
+    /// Memory for the records in answers to all connections until they are sent, bytes. Above it,
+    /// an answer has one batch.
     pub answers_bytes_max: usize,
     /// A connection without requests is closed after this time.
     pub idle_max: Duration,
@@ -373,6 +373,10 @@ impl Connection {
         let mut answers = BytesMut::new();
         let result = loop {
             match reply {
+                // A copy would not count as memory in use.
+                Reply::Answer(bytes) if answers.is_empty() && bytes.len() > PIPELINED_BYTES_MAX => {
+                    return self.send(&bytes).await;
+                }
                 Reply::Answer(bytes) if answers.is_empty() => answers = bytes.into(),
                 Reply::Answer(bytes) => answers.extend_from_slice(&bytes),
                 Reply::None => {}

@@ -5,7 +5,7 @@
     reason = "each test builds the runtime it runs on"
 )]
 
-use super::broker::{OneKey, OneTopic, PARTITIONS, TOPIC};
+use super::broker::{BATCH_BYTES, OneKey, OneTopic, PARTITIONS, TOPIC};
 use crate::apis::*;
 use crate::messages::cluster::*;
 use crate::messages::groups::*;
@@ -185,6 +185,51 @@ async fn announced_requests_take_no_memory_and_end() {
     };
     let closed = env.clock.timeout(Duration::from_secs(10), dripping).await;
     closed.expect("the server closes the connection");
+}
+
+#[tokio::test]
+async fn consumers_that_do_not_read_share_the_memory_for_answers() {
+    let (env, broker) = (real::env("n1").unwrap(), Arc::new(OneTopic::default()));
+    // An answer is longer than the buffers of a socket.
+    let limits = Limits {
+        fetch_bytes_max: 16 << 20,
+        answers_bytes_max: 32 << 20,
+        transfer_max: Duration::from_secs(5),
+        ..Limits::default()
+    };
+    let (_tasks, address) = serve(&broker, &env, limits).await;
+    let request = FetchRequest {
+        topics: vec![FetchTopic {
+            topic: TOPIC.to_owned(),
+            partitions: vec![FetchPartition {
+                partition_max_bytes: i32::MAX,
+                ..FetchPartition::default()
+            }],
+        }],
+        ..FetchRequest::default()
+    };
+    let request = encode(FETCH, 12, &request);
+    // Returns the connection, and the length of its answer.
+    let fetch = async || {
+        let mut stream = env.net.connect(&address).await.unwrap();
+        send(&mut stream, request.len(), &request).await;
+        let length = stream.read_i32().await.unwrap() as usize;
+        (stream, length)
+    };
+    let mut stalled = Vec::new();
+    for _ in 0..10 {
+        stalled.push(fetch().await);
+    }
+    let read = broker.bytes_read.load(Ordering::Relaxed);
+    assert_eq!(read, limits.answers_bytes_max + 8 * BATCH_BYTES);
+    // The server closes the two connections that have the memory.
+    let freed = async {
+        while fetch().await.1 < limits.fetch_bytes_max {
+            env.clock.sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let freed = env.clock.timeout(Duration::from_secs(30), freed).await;
+    freed.expect("answers are long again");
 }
 
 /// Sends `count` single records and a request for metadata without waiting. Checks that the broker

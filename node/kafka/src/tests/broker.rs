@@ -21,6 +21,8 @@ use tokio::sync::watch;
 
 pub(crate) const TOPIC: &str = "a";
 pub(crate) const PARTITIONS: usize = 100;
+/// The least that a read returns. Partitions have no end.
+pub(crate) const BATCH_BYTES: usize = 100;
 
 #[derive(Default)]
 pub(crate) struct OneTopic {
@@ -28,6 +30,8 @@ pub(crate) struct OneTopic {
     pub(crate) lookups: AtomicUsize,
     /// Number of batches that were passed to the broker.
     pub(crate) proposed: AtomicUsize,
+    /// Bytes of records that were read.
+    pub(crate) bytes_read: AtomicUsize,
     /// Batches are acknowledged while this is true.
     pub(crate) is_synced: watch::Sender<bool>,
 }
@@ -84,7 +88,12 @@ impl Broker for OneTopic {
     }
 
     fn position(&self, _: &TopicPartition) -> Result<Position, ErrorCode> {
-        unreachable!()
+        Ok(Position {
+            start: 0,
+            end: i64::MAX,
+            stable: i64::MAX,
+            leader_epoch: 0,
+        })
     }
 
     fn produce(
@@ -108,10 +117,15 @@ impl Broker for OneTopic {
         &'a self,
         _: &'a TopicPartition,
         _: i64,
-        _: usize,
+        bytes_max: usize,
         _: Isolation,
     ) -> Pending<'a, Fetched> {
-        unreachable!()
+        let length = bytes_max.max(BATCH_BYTES);
+        self.bytes_read.fetch_add(length, Ordering::Relaxed);
+        Box::pin(ready(Ok(Fetched {
+            batches: vec![0; length].into(),
+            aborted: Vec::new(),
+        })))
     }
 
     fn wait_for_records<'a>(
