@@ -6,7 +6,7 @@ use base::types::ClusterId;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-pub use fleet::site::{Failover, Promotion, SitePeer, SiteRole, SiteState};
+pub use fleet::site::{Failover, Promotion, SitePeer, SiteRole, SiteState, SiteWitness};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service::Spec;
@@ -39,6 +39,8 @@ pub struct SiteInfo {
     pub peer: SitePeer,
     /// Length of the primary's lease. Null in mode `manual`.
     pub lease_ms: Option<u64>,
+    /// Null if the pair has none.
+    pub witness: Option<SiteWitness>,
     /// Why this manager refuses writes. Null if it accepts them.
     pub refusal: Option<String>,
     /// A standby has everything that the primary acknowledged before this time. Null on other
@@ -52,6 +54,8 @@ pub struct SiteInfo {
     pub is_copying: bool,
     /// Why the site cannot read or follow its peer.
     pub problem: Option<String>,
+    /// Why the witness does not help, or why there is no automatic failover.
+    pub witness_problem: Option<String>,
 }
 
 /// This manager accepts writes.
@@ -76,6 +80,11 @@ pub struct PairRequest {
     pub peer_key: Option<String>,
     /// For mode `lease`: 3,000 to 600,000, the same for both sites.
     pub lease_ms: Option<u64>,
+    /// For mode `lease`. Replace or remove a witness on the primary first: otherwise the old one
+    /// may renew leases that the standby cannot end.
+    pub witness: Option<SiteWitness>,
+    /// The content of the file `token` in the witness's data directory.
+    pub witness_token: Option<String>,
     /// Whether a new standby may have keys, services or secrets. It loses them.
     #[serde(default)]
     pub discard: bool,
@@ -95,6 +104,8 @@ impl PairRequest {
             },
             peer_key: None,
             lease_ms: None,
+            witness: None,
+            witness_token: None,
             discard: false,
         }
     }

@@ -15,6 +15,8 @@ use std::ops::RangeInclusive;
 
 /// A lease must outlast an election in the standby.
 const LEASE_MS: RangeInclusive<u64> = 3_000..=600_000;
+/// The lag of a standby that follows normally is below this.
+const LAG_NORMAL_MS: u64 = 3_000;
 const WAIT_MS_MAX: u64 = 600_000;
 const ENDPOINTS_MAX: usize = 16;
 /// Longest endpoint or API key, bytes.
@@ -32,6 +34,7 @@ pub(super) async fn show(call: ApiRequest) -> Result<Reply<SiteAnswer>, Error> {
             state: site.state,
             peer: site.peer,
             lease_ms: site.lease_ms,
+            witness: site.witness,
             refusal: handle.not_primary(),
             synced_ms,
             lag_ms: synced_ms.map(|ms| call.api.clock.wall_ms().saturating_sub(ms)),
@@ -39,6 +42,7 @@ pub(super) async fn show(call: ApiRequest) -> Result<Reply<SiteAnswer>, Error> {
                 .map(|_| site.primary_revision.saturating_sub(position.revision)),
             is_copying: follows && position.phase() != Phase::Idle,
             problem: site.problem,
+            witness_problem: site.witness_problem,
         }
     });
     reply(SiteAnswer {
@@ -69,7 +73,11 @@ pub(super) async fn primary(call: ApiRequest) -> Result<Reply<PrimaryAnswer>, Er
 pub(super) async fn pair(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
     let body: PairRequest = super::secrets::body(&call)?;
     check_pair(&body).map_err(invalid)?;
-    let peer_key = match body.peer_key.map(|key| key.into_bytes().into()) {
+    let keys = match body.witness_token {
+        Some(token) => Some(format!("{}\n{token}", body.peer_key.unwrap_or_default())),
+        None => body.peer_key,
+    };
+    let peer_key = match keys.map(|key| key.into_bytes().into()) {
         Some(key) => Some(
             call.api
                 .handle
@@ -84,6 +92,7 @@ pub(super) async fn pair(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> 
         is_primary: body.is_primary,
         peer: body.peer,
         lease_ms: body.lease_ms,
+        witness: body.witness,
         peer_key,
         discard: body.discard,
     };
@@ -113,9 +122,24 @@ fn check_pair(body: &PairRequest) -> Result<(), String> {
     {
         return Err("`authority` is not a fingerprint: copy it from `cluster auth`".to_owned());
     }
-    match body.lease_ms.is_none_or(|ms| LEASE_MS.contains(&ms)) {
+    if body.lease_ms.is_some_and(|ms| !LEASE_MS.contains(&ms)) {
+        return Err("the lease must be 3 seconds to 10 minutes long".to_owned());
+    }
+    let (witness, lease_ms) = match (&body.witness, &body.witness_token, body.lease_ms) {
+        (None, None, _) => return Ok(()),
+        (Some(witness), Some(token), Some(ms)) if is_plain(&witness.address) && is_plain(token) => {
+            (witness, ms)
+        }
+        _ => return Err("a witness needs mode `lease`, an address and a token".to_owned()),
+    };
+    // The standby waits for one lease, and the primary may then have another.
+    let least_ms = 2 * lease_ms + LAG_NORMAL_MS;
+    match witness.loss_max_ms.is_none_or(|ms| ms >= least_ms) {
         true => Ok(()),
-        false => Err("the lease must be 3 seconds to 10 minutes long".to_owned()),
+        false => Err(format!(
+            "with this lease, an automatic failover may lose the writes of {:.1} s: allow at least that, or shorten the lease",
+            least_ms as f64 / 1e3
+        )),
     }
 }
 

@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 use service::Spec;
 use std::fmt;
 
-/// The secret with the API key for the peer. Users cannot create or mount a secret of this name.
+/// The secret with the API key for the peer and, in a second line, the token of the witness. Users
+/// cannot create or mount a secret of this name.
 pub const PEER_KEY_SECRET: &str = "_site-key";
 
 /// User of the API key with which the peer reads this site.
@@ -67,6 +68,9 @@ pub struct Failover {
     /// The last revision of the former primary that the new one has.
     pub revision: u64,
     pub time_ms: u64,
+    /// Whether the standby started it without an operator.
+    #[serde(default)]
+    pub is_automatic: bool,
     /// Absent if nothing was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss: Option<Loss>,
@@ -93,6 +97,17 @@ pub struct SitePeer {
     pub authority: Option<String>,
 }
 
+/// A process in a third place that renews the primary's lease on behalf of the standby.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SiteWitness {
+    /// `host:port`.
+    pub address: String,
+    /// If set, the standby takes over from a silent primary by itself, unless it could lose the
+    /// writes of a longer time than this. At least two leases and 3 seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss_max_ms: Option<u64>,
+}
+
 /// Starts a failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
@@ -104,6 +119,8 @@ pub struct Promotion {
     pub accept_loss: bool,
     /// Whether services with volumes may start, although the data of volumes is not copied.
     pub accept_local_volumes: bool,
+    /// Whether it takes over without asking the witness. The primary may then keep its lease.
+    pub without_witness: bool,
 }
 
 impl Default for Promotion {
@@ -112,6 +129,7 @@ impl Default for Promotion {
             wait_ms: 5_000,
             accept_loss: false,
             accept_local_volumes: false,
+            without_witness: false,
         }
     }
 }
@@ -123,8 +141,12 @@ pub struct Site {
     pub peer: SitePeer,
     /// Length of the primary's lease, milliseconds. None in mode `manual`.
     pub lease_ms: Option<u64>,
+    pub witness: Option<SiteWitness>,
     /// The failover in progress.
     pub promotion: Option<Promotion>,
+    /// Whether this site has started the last `promotion` by itself.
+    #[serde(default)]
+    pub is_promotion_automatic: bool,
     /// This site has everything that either site acknowledged before this time. None on a primary,
     /// and before the first complete copy.
     pub synced_ms: Option<u64>,
@@ -132,6 +154,8 @@ pub struct Site {
     pub primary_revision: u64,
     /// Why the leader cannot read the peer, or follow it.
     pub problem: Option<String>,
+    /// Why the witness does not help the leader, or why there is no automatic failover.
+    pub witness_problem: Option<String>,
 }
 
 /// Makes a cluster a site, or changes how it reaches its peer.
@@ -142,6 +166,7 @@ pub struct Pairing {
     pub is_primary: bool,
     pub peer: SitePeer,
     pub lease_ms: Option<u64>,
+    pub witness: Option<SiteWitness>,
     /// Version 1 of [`PEER_KEY_SECRET`].
     pub peer_key: Option<Version>,
     /// Whether a new standby may have data, which it then loses.
@@ -158,6 +183,10 @@ pub enum SiteChange {
     /// The peer had this state.
     Observe(SiteState),
     StartPromotion(Promotion),
+    /// Starts a forced failover, if its loss is within the limit of the pair.
+    StartAutomaticPromotion,
+    /// Ends a failover without a takeover, for this reason.
+    CancelPromotion(String),
     /// `is_complete`: the primary has yielded, and this site has all its changes.
     EndPromotion {
         is_complete: bool,
@@ -171,6 +200,7 @@ pub enum SiteChange {
         primary_revision: u64,
     },
     Problem(Option<String>),
+    WitnessProblem(Option<String>),
     PutService(Box<Spec>),
     RemoveService(String),
     PutSecret {
@@ -226,7 +256,24 @@ impl Site {
         ))
     }
 
-    /// Whether writes need a lease from the standby.
+    /// Why this standby must not take over by itself if the primary got its last lease at
+    /// `granted_ms`; none if it may. The primary accepts writes until that lease ends.
+    pub fn automatic_refusal(&self, granted_ms: u64) -> Option<String> {
+        let limit_ms = self.witness.as_ref().and_then(|one| one.loss_max_ms);
+        let (Some(limit_ms), Some(lease_ms)) = (limit_ms, self.lease_ms) else {
+            return Some("this pair has no automatic failover".to_owned());
+        };
+        let is_within = |synced_ms| (granted_ms + lease_ms).saturating_sub(synced_ms) <= limit_ms;
+        (!self.synced_ms.is_some_and(is_within)).then(|| {
+            format!(
+                "it could lose the writes of more than {:.1} s: decide with `site failover --to {}`",
+                limit_ms as f64 / 1e3,
+                self.name
+            )
+        })
+    }
+
+    /// Whether writes need a lease from the standby or the witness.
     pub fn needs_lease(&self) -> bool {
         self.lease_ms.is_some() && self.state.has_standby
     }

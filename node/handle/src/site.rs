@@ -104,8 +104,15 @@ impl Handle {
         }
     }
 
+    /// Keeps the lease that ends later: the standby and the witness answer in any order.
     pub fn set_site_lease(&self, lease: SiteLease) {
-        *self.lock_site_lease() = Some(lease);
+        let mut held = self.lock_site_lease();
+        let is_later = |held: SiteLease| {
+            held.pair == lease.pair && (held.epoch, held.until) > (lease.epoch, lease.until)
+        };
+        if !held.is_some_and(is_later) {
+            *held = Some(lease);
+        }
     }
 
     /// The epoch for which this manager has a lease now.

@@ -55,6 +55,7 @@ impl Fleet {
                 }
                 self.set_peer_key(pairing.peer_key.as_ref(), at)?;
                 (site.name, site.peer) = (pairing.name.clone(), pairing.peer.clone());
+                (site.witness, site.witness_problem) = (pairing.witness.clone(), None);
             }
             SiteChange::Remove if role.follows() && site.synced_ms.is_some() => {
                 return refuse(Refusal::Conflict, has_copy(&site, keys));
@@ -66,12 +67,22 @@ impl Fleet {
             }
             SiteChange::Observe(peer) => observe(&mut site, peer, at),
             SiteChange::Problem(problem) => site.problem.clone_from(problem),
+            SiteChange::WitnessProblem(problem) => site.witness_problem.clone_from(problem),
             SiteChange::Rejoin { epoch } => rejoin(&mut site, *epoch)?,
             _ if !role.follows() => {
                 let message = format!("site {} is {role}, not a standby", site.name);
                 return refuse(Refusal::Conflict, message);
             }
             SiteChange::StartPromotion(promotion) => self.start_promotion(&mut site, *promotion)?,
+            SiteChange::StartAutomaticPromotion => self.start_automatic_promotion(&mut site, at)?,
+            SiteChange::CancelPromotion(reason) => {
+                if site.promotion.take().is_none() {
+                    return refuse(Refusal::Conflict, "no failover is in progress");
+                }
+                site.state.role = SiteRole::Standby;
+                let message = format!("failover to site {} cancelled: {reason}", site.name);
+                self.emit("site.cancelled", EventSubject::default(), message, at);
+            }
             SiteChange::EndPromotion { is_complete } => {
                 end_promotion(&mut site, *is_complete, keys.revision, at)?;
             }
@@ -154,10 +165,13 @@ impl Fleet {
             },
             peer: pairing.peer.clone(),
             lease_ms: pairing.lease_ms,
+            witness: pairing.witness.clone(),
             promotion: None,
+            is_promotion_automatic: false,
             synced_ms: None,
             primary_revision: 0,
             problem: None,
+            witness_problem: None,
         };
         self.enter_role(&site, at);
         self.set_site(Some(site));
@@ -206,6 +220,31 @@ impl Fleet {
             return refuse(Refusal::Conflict, message);
         }
         (site.state.role, site.promotion) = (SiteRole::Promoting, Some(promotion));
+        site.is_promotion_automatic = false;
+        Ok(())
+    }
+
+    fn start_automatic_promotion(
+        &mut self,
+        site: &mut Site,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        // This site renews the primary's lease until now.
+        if let Some(reason) = site.automatic_refusal(at.time_ms) {
+            return refuse(Refusal::Conflict, reason);
+        }
+        let promotion = Promotion {
+            wait_ms: 0,
+            accept_loss: true,
+            ..Promotion::default()
+        };
+        self.start_promotion(site, promotion)?;
+        site.is_promotion_automatic = true;
+        let message = format!(
+            "site {} starts a failover: neither it nor the witness hears from site {}",
+            site.name, site.peer.name
+        );
+        self.emit("site.automatic", EventSubject::default(), message, at);
         Ok(())
     }
 
@@ -362,6 +401,7 @@ fn end_promotion(
         epoch: state.epoch,
         revision,
         time_ms: at.time_ms,
+        is_automatic: site.is_promotion_automatic,
         loss: (!is_complete).then_some(loss),
     });
     (site.synced_ms, site.primary_revision) = (None, 0);

@@ -29,7 +29,7 @@ const ID_SPREAD: u64 = 500 * REVISION_GAP;
 
 /// Why a primary in mode `lease` refuses a request.
 pub const NO_LEASE: &str =
-    "this manager has no lease from the standby site, which may have taken over";
+    "this manager has no lease from the standby site or a witness: the standby may have taken over";
 
 impl Batch<'_> {
     /// Refuses a change of the data that sites share, unless this site is the primary. This comes

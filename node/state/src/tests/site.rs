@@ -4,9 +4,11 @@ use super::*;
 use crate::site::{FeedQuery, Phase, SiteCommand, SiteStep, feed};
 use base::view::View;
 use fleet::Fleet;
-use fleet::site::{Pairing, Promotion, SiteChange, SitePeer, SiteRole, SiteState};
+use fleet::site::{Pairing, Promotion, SiteChange, SitePeer, SiteRole, SiteState, SiteWitness};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
+
+const LOSS_MAX_MS: u64 = 30_000;
 
 impl TestState {
     fn paired(mut self, is_primary: bool, lease_ms: Option<u64>) -> Self {
@@ -21,6 +23,10 @@ impl TestState {
                 authority: None,
             },
             lease_ms,
+            witness: lease_ms.map(|_| SiteWitness {
+                address: "third:7100".to_owned(),
+                loss_max_ms: Some(LOSS_MAX_MS),
+            }),
             peer_key: None,
             discard: true,
         })));
