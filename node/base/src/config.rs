@@ -5,16 +5,19 @@
 //!
 //! This file has the settings as types. [`keys`] is the table of their names, [`load`] merges file,
 //! environment and flags, [`check`] validates the result. `listeners` reads named listeners.
+//! `site` has the settings for sites.
 
 pub mod check;
 pub mod keys;
 mod listeners;
 pub mod load;
+mod site;
 
 pub use check::{Finding, Level};
 pub use check::{is_loopback_address, is_unspecified_address};
 pub use listeners::KafkaListener;
 pub use load::{Loaded, Origin, Sources, load};
+pub use site::Site;
 
 use crate::browsers::CrossSiteGuard;
 use crate::knobs::Profile;
@@ -53,6 +56,8 @@ pub struct Config {
     pub storage: Storage,
     #[serde(default)]
     pub workers: Workers,
+    #[serde(default)]
+    pub site: Site,
     #[serde(default)]
     pub log: Log,
 }
@@ -138,6 +143,7 @@ impl Config {
             limits: Limits::default(),
             storage: Storage::default(),
             workers: Workers::default(),
+            site: Site::default(),
             log: Log::default(),
         }
     }

@@ -156,6 +156,9 @@ pub struct Site {
     pub problem: Option<String>,
     /// Why the witness does not help the leader, or why there is no automatic failover.
     pub witness_problem: Option<String>,
+    /// The version of the role for which the last hook has run.
+    #[serde(default)]
+    pub hook_version: u64,
 }
 
 /// Makes a cluster a site, or changes how it reaches its peer.
@@ -201,6 +204,12 @@ pub enum SiteChange {
     },
     Problem(Option<String>),
     WitnessProblem(Option<String>),
+    /// The hook has run for this state of the site.
+    HookEnded {
+        state: SiteState,
+        manager: String,
+        failure: Option<String>,
+    },
     PutService(Box<Spec>),
     RemoveService(String),
     PutSecret {

@@ -99,6 +99,7 @@ impl Config {
         self.check_limits(&mut found);
         self.check_storage(&mut found);
         self.check_workers(&mut found);
+        self.site.check(&mut found);
         found.sort_by_key(|finding| finding.level);
         found
     }

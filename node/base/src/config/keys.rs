@@ -88,6 +88,8 @@ keys! {
     "storage.remote" Kind::Text, false, "remote storage of topics, the same on all managers: s3://BUCKET/PREFIX or a shared directory";
     "storage.stream_bytes_max" Kind::Number, false, "quota for the partitions on this manager, bytes; records are refused from 90 % of it";
     "workers.down_after_ms" Kind::Number, false, "time without contact until a worker is marked down, milliseconds";
+    "site.hook" Kind::Text, false, "program that the leader runs when the role of this site has changed";
+    "site.hook_timeout_ms" Kind::Number, false, "time after which that program is killed, milliseconds";
     "log.format" Kind::Word(&["text", "json"]), false, "format of log lines";
     "log.filter" Kind::Text, false, "log level or filter: info, info,node=debug";
 }

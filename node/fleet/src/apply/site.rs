@@ -68,6 +68,21 @@ impl Fleet {
             SiteChange::Observe(peer) => observe(&mut site, peer, at),
             SiteChange::Problem(problem) => site.problem.clone_from(problem),
             SiteChange::WitnessProblem(problem) => site.witness_problem.clone_from(problem),
+            SiteChange::HookEnded {
+                state,
+                manager,
+                failure,
+            } => {
+                // Not the maximum: a late hook for an old role may have undone a newer one.
+                site.hook_version = state.version;
+                let (kind, result) = match failure {
+                    None => ("site.hook_succeeded", "succeeded".to_owned()),
+                    Some(why) => ("site.hook_failed", format!("failed: {why}")),
+                };
+                let (role, epoch) = (state.role, state.epoch);
+                let message = format!("hook for {role} in epoch {epoch} on {manager} {result}");
+                self.emit(kind, EventSubject::default(), message, at);
+            }
             SiteChange::Rejoin { epoch } => rejoin(&mut site, *epoch)?,
             _ if !role.follows() => {
                 let message = format!("site {} is {role}, not a standby", site.name);
@@ -172,6 +187,7 @@ impl Fleet {
             primary_revision: 0,
             problem: None,
             witness_problem: None,
+            hook_version: 0,
         };
         self.enter_role(&site, at);
         self.set_site(Some(site));

@@ -196,6 +196,7 @@ fn config(
         limits: Limits::default(),
         storage: Storage::default(),
         workers: Workers::default(),
+        site: base::config::Site::default(),
         log: Log::default(),
     }
 }

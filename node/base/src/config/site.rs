@@ -1,0 +1,53 @@
+//! The settings of a manager whose cluster is one of two sites.
+
+use super::Finding;
+use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
+
+const HOOK_TIMEOUT_MS: RangeInclusive<u64> = 100..=600_000;
+
+/// The leader's settings apply, so all managers should have the same.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Site {
+    /// Absolute path of a program that the leader runs when the role of the site has changed.
+    pub hook: Option<String>,
+    /// Time after which the hook is killed, milliseconds; 30,000 if unset.
+    pub hook_timeout_ms: Option<u64>,
+}
+
+impl Site {
+    pub(super) fn check(&self, found: &mut Vec<Finding>) {
+        if self.hook.iter().any(|path| !path.starts_with('/')) {
+            found.push(Finding::error(
+                "site.hook",
+                "the hook is not an absolute path",
+                "name a program without arguments, for example \"/etc/seaworthy/site-hook\"",
+            ));
+        }
+        if (self.hook_timeout_ms).is_some_and(|ms| !HOOK_TIMEOUT_MS.contains(&ms)) {
+            found.push(Finding::error(
+                "site.hook_timeout_ms",
+                "the timeout is out of range",
+                "use 100 to 600000",
+            ));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_out_of_range_are_errors() {
+        let places = |text: &str| {
+            let mut found = Vec::new();
+            toml::from_str::<Site>(text).unwrap().check(&mut found);
+            Vec::from_iter(found.into_iter().map(|one| one.place))
+        };
+        assert_eq!(places("hook = '/bin/true'\nhook_timeout_ms = 100"), [""; 0]);
+        assert_eq!(places("hook = 'dns.sh'"), ["site.hook"]);
+        assert_eq!(places("hook_timeout_ms = 0"), ["site.hook_timeout_ms"]);
+    }
+}
