@@ -90,6 +90,7 @@ keys! {
     "workers.down_after_ms" Kind::Number, false, "time without contact until a worker is marked down, milliseconds";
     "site.hook" Kind::Text, false, "program that the leader runs when the role of this site has changed";
     "site.hook_timeout_ms" Kind::Number, false, "time after which that program is killed, milliseconds";
+    "site.copy_bytes_per_s" Kind::Number, false, "rate at which a standby reads keys from the primary, bytes per second";
     "log.format" Kind::Word(&["text", "json"]), false, "format of log lines";
     "log.filter" Kind::Text, false, "log level or filter: info, info,node=debug";
 }

@@ -563,7 +563,7 @@ http = "127.0.0.1:8001"
     #[test]
     fn the_table_of_keys_matches_the_config_type() {
         let text = format!(
-            "profile = \"lan\"\n{}\n[limits]\n[site]\nhook = \"/h\"\nhook_timeout_ms = 1\n[storage]\nsnapshot_entries = 1\ndisk_low_bytes = 1\nstream_bytes_max = 1\nremote = \"r\"\n[workers]\ndown_after_ms = 5000\n",
+            "profile = \"lan\"\n{}\n[limits]\n[site]\nhook = \"/h\"\nhook_timeout_ms = 1\ncopy_bytes_per_s = 1\n[storage]\nsnapshot_entries = 1\ndisk_low_bytes = 1\nstream_bytes_max = 1\nremote = \"r\"\n[workers]\ndown_after_ms = 5000\n",
             FILE.replace(
                 "[listen]",
                 "[listen]\nkafka = \"h:3\"\nadvertise_kafka = \"h:4\"\nkafka_listeners = \"a=h:7\"\netcd = \"h:5\"\nadvertise_etcd = \"h:6\"\nadvertise_http = \"h:1\"\nadvertise_peer = \"h:2\"\nhosts = \"a.b,c.d\""

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
 const HOOK_TIMEOUT_MS: RangeInclusive<u64> = 100..=600_000;
+const COPY_BYTES_PER_S_MIN: u64 = 16 << 10;
 
 /// The leader's settings apply, so all managers should have the same.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +15,8 @@ pub struct Site {
     pub hook: Option<String>,
     /// Time after which the hook is killed, milliseconds; 30,000 if unset.
     pub hook_timeout_ms: Option<u64>,
+    /// Rate at which a standby reads keys from the primary, bytes per second; no limit if unset.
+    pub copy_bytes_per_s: Option<u64>,
 }
 
 impl Site {
@@ -30,6 +33,13 @@ impl Site {
                 "site.hook_timeout_ms",
                 "the timeout is out of range",
                 "use 100 to 600000",
+            ));
+        }
+        if (self.copy_bytes_per_s).is_some_and(|rate| rate < COPY_BYTES_PER_S_MIN) {
+            found.push(Finding::error(
+                "site.copy_bytes_per_s",
+                "the rate is too low to follow a primary",
+                "use at least 16384, or remove the setting",
             ));
         }
     }
@@ -49,5 +59,6 @@ mod tests {
         assert_eq!(places("hook = '/bin/true'\nhook_timeout_ms = 100"), [""; 0]);
         assert_eq!(places("hook = 'dns.sh'"), ["site.hook"]);
         assert_eq!(places("hook_timeout_ms = 0"), ["site.hook_timeout_ms"]);
+        assert_eq!(places("copy_bytes_per_s = 0"), ["site.copy_bytes_per_s"]);
     }
 }
