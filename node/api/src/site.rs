@@ -15,8 +15,8 @@ use std::ops::RangeInclusive;
 
 /// A lease must outlast an election in the standby.
 const LEASE_MS: RangeInclusive<u64> = 3_000..=600_000;
-/// The lag of a standby that follows normally is below this.
-const LAG_NORMAL_MS: u64 = 3_000;
+/// The normal lag of a standby, and the time that it needs to ask the witness.
+const LAG_NORMAL_MS: u64 = 5_000;
 const WAIT_MS_MAX: u64 = 600_000;
 const ENDPOINTS_MAX: usize = 16;
 /// Longest endpoint or API key, bytes.

@@ -5,12 +5,22 @@ use clap::{Args, Subcommand, ValueEnum};
 use std::time::Duration;
 
 const PAIR_HELP: &str = "\
-Example:
+Examples:
   seaworthy site pair --primary east --standby west
+  seaworthy site pair --primary east --standby west --witness third:8300 --witness-token-file token
 
 A site is named by its context (`seaworthy context set`). The managers of each site must reach the
 endpoints in the other one's context. If a context has an API key, the other site gets a new key
-with only the right `replicate`. Run the command again after endpoints or authorities have changed.";
+with only the right `replicate`. Run the command again after endpoints or authorities have changed.
+Each time, repeat the options for the witness and for automatic failover.";
+
+const WITNESS_HELP: &str = "\
+Example:
+  seaworthy site witness --data-dir /var/lib/seaworthy/witness --listen 0.0.0.0:8300
+
+Run it in a third place that the managers of both sites reach. It writes its token to the file
+`token` in the data directory; `site pair` needs that file. Never copy the directory, and never
+restore it from a backup: start with an empty one, and run `site pair` again.";
 
 const FAILOVER_HELP: &str = "\
 Examples:
@@ -40,6 +50,16 @@ pub enum Site {
         #[arg(long, conflicts_with = "export")]
         discard: bool,
     },
+    /// Run a witness, which renews the lease of the primary if the standby cannot
+    #[command(after_help = WITNESS_HELP)]
+    Witness {
+        /// Directory for its token and state; created if missing
+        #[arg(long, value_name = "DIR")]
+        data_dir: String,
+        /// Address for the managers of both sites
+        #[arg(long, value_name = "HOST:PORT")]
+        listen: String,
+    },
     /// End the pairing on this site
     #[command(visible_aliases = ["rm", "delete"])]
     Remove {
@@ -57,12 +77,27 @@ pub struct Pair {
     /// Context of the cluster that follows it
     #[arg(long, value_name = "CONTEXT")]
     pub standby: String,
-    /// Fencing mode: how a primary that is cut off is stopped [default: manual]
+    /// Fencing mode: how a primary that is cut off is stopped [default: manual; lease with a witness]
     #[arg(long, value_enum)]
     pub mode: Option<Mode>,
     /// Length of the lease in mode `lease` [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = nonzero_duration)]
     pub lease: Option<Duration>,
+    /// Address of a witness (`seaworthy site witness`)
+    #[arg(long, value_name = "HOST:PORT", requires = "witness_token_file")]
+    pub witness: Option<String>,
+    /// The file `token` from the data directory of the witness
+    #[arg(long, value_name = "FILE", requires = "witness")]
+    pub witness_token_file: Option<String>,
+    /// Remove the witness from the pair
+    #[arg(long, conflicts_with = "witness")]
+    pub no_witness: bool,
+    /// Let the standby take over when neither it nor the witness hears from the primary
+    #[arg(long, requires = "witness")]
+    pub auto_failover: bool,
+    /// No automatic failover if it could lose the writes of a longer time [default: 2 leases + 10s]
+    #[arg(long, value_name = "TIME", value_parser = nonzero_duration, requires = "auto_failover")]
+    pub max_loss: Option<Duration>,
     /// Replace the keys, services and secrets that the standby has
     #[arg(long)]
     pub discard: bool,
@@ -72,7 +107,7 @@ pub struct Pair {
 pub enum Mode {
     /// An operator stops the old primary. The primary does not depend on the standby
     Manual,
-    /// The primary stops writes when its lease ends, so whenever it cannot reach the standby
+    /// The primary stops writes when its lease ends, so if it reaches neither standby nor witness
     Lease,
 }
 
@@ -90,4 +125,7 @@ pub struct Failover {
     /// Start services with volumes, although the data of volumes is not copied
     #[arg(long)]
     pub accept_local_volumes: bool,
+    /// Take over without asking the witness. First make sure that no client reaches the primary
+    #[arg(long, requires = "accept_loss")]
+    pub without_witness: bool,
 }

@@ -43,6 +43,8 @@ pub enum HostCommand {
     Server(Box<Config>),
     /// Run a worker until it is stopped.
     Worker(Box<super::worker::WorkerOptions>),
+    /// Run the witness of two sites until it is stopped.
+    Witness { data_dir: String, listen: String },
     /// Run a development cluster.
     Dev(args::Dev),
     /// Replace a file that only the user can read. Creates its directory.

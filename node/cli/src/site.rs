@@ -3,7 +3,7 @@
 
 use super::args::{Global, Output};
 use super::args_site::{Failover, Mode, Pair, Site};
-use super::context::{CommandOutput, Context};
+use super::context::{CommandOutput, Context, HostCommand};
 use super::exit::{Error, Exit};
 use super::remote::Remote;
 use super::spec_flags::to_millis;
@@ -17,6 +17,7 @@ use api_types::operations::{
 use api_types::params::API_KEY;
 use api_types::site::{
     self as types, PairRequest, Promotion, RejoinRequest, SiteAnswer, SiteInfo, SitePeer, SiteRole,
+    SiteWitness,
 };
 use fleet::site::PEER_USER;
 use rand_core::RngCore;
@@ -24,6 +25,8 @@ use serde_json::json;
 use std::time::Duration;
 
 const LEASE_DEFAULT: Duration = Duration::from_secs(10);
+/// What the default of `--max-loss` allows besides two leases: normal lag, and an election.
+const LOSS_MARGIN_MS: u64 = 10_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for elections and for the installation of a copy, after which `failover` stops waiting.
 const FAILOVER_MARGIN: Duration = Duration::from_secs(60);
@@ -37,6 +40,11 @@ pub(super) async fn run(
     let remote = || Remote::new(global, context);
     let answer = match verb {
         Site::Status => return status(&remote()?, output, context).await,
+        Site::Witness { data_dir, listen } => {
+            return context
+                .host(HostCommand::Witness { data_dir, listen })
+                .await;
+        }
         Site::Pair(options) => pair(&options, global, context).await?,
         Site::Failover(options) => {
             failover(
@@ -138,14 +146,23 @@ async fn revoke_peer_keys(remote: &Remote, except: Option<String>) -> Result<(),
 }
 
 async fn pair(options: &Pair, global: &Global, context: &Context) -> Result<CommandOutput, Error> {
-    if options.lease.is_some() && options.mode != Some(Mode::Lease) {
-        return Err(Error::usage("--lease needs --mode lease", ""));
+    let wanted = options
+        .mode
+        .or(options.witness.as_ref().map(|_| Mode::Lease));
+    if (options.lease.is_some() || options.witness.is_some()) && wanted != Some(Mode::Lease) {
+        return Err(Error::usage("--lease and --witness need --mode lease", ""));
     }
+    let token = options
+        .witness_token_file
+        .as_deref()
+        .map(|name| context.read(name));
+    let token = token.transpose()?;
+    let witness_token = token.map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
     let primary = Member::read(&options.primary, global, context).await?;
     let standby = Member::read(&options.standby, global, context).await?;
     let existing = existing_pair(&primary, &standby)?;
     let known_lease_ms = existing.and_then(|site| site.lease_ms);
-    let lease_ms = match options.mode {
+    let lease_ms = match wanted {
         None => known_lease_ms,
         Some(Mode::Manual) => None,
         Some(Mode::Lease) => options
@@ -154,10 +171,16 @@ async fn pair(options: &Pair, global: &Global, context: &Context) -> Result<Comm
             .or(known_lease_ms)
             .or(Some(to_millis(LEASE_DEFAULT))),
     };
+    let witness = witness(options, existing, lease_ms)?;
     // Exact in JSON.
     let random = context.env.rngs.stream("site").next_u64() >> 11;
-    // The standby comes first: it is the one that may refuse.
-    for (site, peer, is_primary) in [(&standby, &primary, false), (&primary, &standby, true)] {
+    // A new standby comes first: it is the one that may refuse. Later the primary does: it must
+    // leave a witness before the standby does.
+    let mut order = [(&standby, &primary, false), (&primary, &standby, true)];
+    if existing.is_some() {
+        order.reverse();
+    }
+    for (site, peer, is_primary) in order {
         let request = PairRequest {
             pair: existing.map_or(random, |site| site.state.pair),
             name: site.address.name.clone(),
@@ -165,6 +188,8 @@ async fn pair(options: &Pair, global: &Global, context: &Context) -> Result<Comm
             peer: peer.address.clone(),
             peer_key: None,
             lease_ms,
+            witness: witness.clone(),
+            witness_token: witness_token.clone(),
             discard: options.discard,
         };
         site.pair(peer, request).await?;
@@ -173,12 +198,38 @@ async fn pair(options: &Pair, global: &Global, context: &Context) -> Result<Comm
         primary, standby, ..
     } = options;
     Ok(CommandOutput {
-        json: json!({ "primary": primary, "standby": standby, "lease_ms": lease_ms }),
+        json: json!({ "primary": primary, "standby": standby, "lease_ms": lease_ms, "witness": witness }),
         text: format!(
             "sites {primary} and {standby} are paired, mode {}\nnot copied: volumes, topics and API keys; clients need credentials for both sites\nsee the progress with `seaworthy site status --context {standby}`\n",
-            mode(lease_ms)
+            mode(lease_ms, witness.as_ref())
         ),
     })
+}
+
+fn witness(
+    options: &Pair,
+    existing: Option<&SiteInfo>,
+    lease_ms: Option<u64>,
+) -> Result<Option<SiteWitness>, Error> {
+    let Some(address) = options.witness.clone() else {
+        let known = existing.and_then(|site| site.witness.as_ref());
+        return match known.filter(|_| !options.no_witness) {
+            None => Ok(None),
+            Some(known) => Err(Error::usage(
+                format!("this pair has the witness {}", known.address),
+                "repeat --witness and its options, or add --no-witness",
+            )),
+        };
+    };
+    let default_ms = lease_ms
+        .unwrap_or(0)
+        .saturating_mul(2)
+        .saturating_add(LOSS_MARGIN_MS);
+    let loss_max_ms = options.max_loss.map_or(default_ms, to_millis);
+    Ok(Some(SiteWitness {
+        address,
+        loss_max_ms: options.auto_failover.then_some(loss_max_ms),
+    }))
 }
 
 /// The primary's site, if the two clusters are a pair already. An error if they cannot become one.
@@ -210,8 +261,14 @@ fn existing_pair<'a>(primary: &'a Member, standby: &Member) -> Result<Option<&'a
     }
 }
 
-fn mode(lease_ms: Option<u64>) -> String {
-    lease_ms.map_or("manual".to_owned(), |ms| format!("lease ({})", seconds(ms)))
+fn mode(lease_ms: Option<u64>, witness: Option<&SiteWitness>) -> String {
+    let mode = lease_ms.map_or("manual".to_owned(), |ms| format!("lease ({})", seconds(ms)));
+    let Some(witness) = witness else { return mode };
+    let failover = match witness.loss_max_ms {
+        Some(ms) => format!("automatic failover up to a loss of {}", seconds(ms)),
+        None => "no automatic failover".to_owned(),
+    };
+    format!("{mode}, witness {}, {failover}", witness.address)
 }
 
 fn seconds(ms: u64) -> String {
@@ -236,7 +293,7 @@ async fn status(remote: &Remote, output: Output, context: &Context) -> Result<Ex
         ("site", site.name.clone()),
         ("role", state.role.to_string()),
         ("epoch", state.epoch.to_string()),
-        ("mode", mode(site.lease_ms)),
+        ("mode", mode(site.lease_ms, site.witness.as_ref())),
         (
             "peer",
             format!("{} at {} ({tls})", peer.name, peer.endpoints.join(",")),
@@ -257,12 +314,18 @@ async fn status(remote: &Remote, output: Output, context: &Context) -> Result<Ex
             .then(|| ("full copy", "in progress".to_owned())),
     );
     if let Some(failover) = &state.failover {
-        rows.push(("last failover", table::time(failover.time_ms)));
+        let how = if failover.is_automatic {
+            " (automatic)"
+        } else {
+            ""
+        };
+        rows.push(("last failover", table::time(failover.time_ms) + how));
         rows.push(("its loss", loss(failover)));
     }
     let problems: Vec<String> = role_problem(&site)
         .into_iter()
         .chain(site.problem)
+        .chain(site.witness_problem)
         .collect();
     let exit = if problems.is_empty() {
         Exit::Ok
@@ -334,6 +397,7 @@ async fn failover(options: &Failover, remote: &Remote) -> Result<CommandOutput, 
         wait_ms: to_millis(options.wait),
         accept_loss: options.accept_loss,
         accept_local_volumes: options.accept_local_volumes,
+        without_witness: options.without_witness,
     };
     remote
         .call(Call::<PromoteSite>::new().body(&promotion))
@@ -345,7 +409,7 @@ async fn failover(options: &Failover, remote: &Remote) -> Result<CommandOutput, 
     };
     let site = wait_for(
         remote,
-        options.wait + 2 * lease + FAILOVER_MARGIN,
+        options.wait + 3 * lease + FAILOVER_MARGIN,
         has_ended,
     )
     .await?;
@@ -353,7 +417,7 @@ async fn failover(options: &Failover, remote: &Remote) -> Result<CommandOutput, 
         .state
         .failover
         .filter(|done| done.epoch > before.state.epoch);
-    let done = done.ok_or_else(|| not_promoted(&site))?;
+    let done = done.ok_or_else(|| not_promoted(&site, options))?;
     let rto_ms = to_millis(remote.clock.now().since(began));
     let mut rows = vec![
         ("primary", site.name.clone()),
@@ -369,7 +433,9 @@ async fn failover(options: &Failover, remote: &Remote) -> Result<CommandOutput, 
     if done.loss.is_some() {
         let peer = &site.peer.name;
         let warning = format!("if {peer} runs, it accepts writes until it reaches this site");
-        rows.extend(site.lease_ms.is_none().then_some(("warning", warning)));
+        let is_unfenced =
+            site.lease_ms.is_none() || (site.witness.is_some() && options.without_witness);
+        rows.extend(is_unfenced.then_some(("warning", warning)));
         rows.push((
             "next",
             format!("when {peer} is back: seaworthy site rejoin --context {peer} --export FILE"),
@@ -381,11 +447,20 @@ async fn failover(options: &Failover, remote: &Remote) -> Result<CommandOutput, 
     })
 }
 
-fn not_promoted(site: &SiteInfo) -> Error {
+fn not_promoted(site: &SiteInfo, options: &Failover) -> Error {
     if site.state.role == SiteRole::Promoting {
         return Error::local(
             "the failover is still in progress",
             "see `seaworthy site status`",
+        );
+    }
+    if let Some(witness) = site.witness.as_ref().filter(|_| options.accept_loss) {
+        let (address, peer) = (&witness.address, &site.peer.name);
+        return Error::local(
+            format!(
+                "failover cancelled: the witness {address} did not confirm it, so site {peer} may still have a lease"
+            ),
+            "see `seaworthy events`; repair the witness, or make sure that no client reaches that site and add --without-witness",
         );
     }
     let message = format!(

@@ -103,7 +103,7 @@ pub struct SiteWitness {
     /// `host:port`.
     pub address: String,
     /// If set, the standby takes over from a silent primary by itself, unless it could lose the
-    /// writes of a longer time than this. At least two leases and 3 seconds.
+    /// writes of a longer time than this. At least two leases and 5 seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss_max_ms: Option<u64>,
 }

@@ -2,29 +2,34 @@
 //! and keeps the primary's lease.
 //!
 //! Reading order: [`fleet::site`], the roles; [`run`], here; `peer`, requests to the other site;
-//! `primary`; `standby` with `catalog` and `leases`. [`state::site`] applies what arrives.
-//! `docs/sites.md` is the contract.
+//! `primary`; `standby` with `catalog`, `leases` and `failover`; [`witness`]. [`state::site`]
+//! applies what arrives. `docs/sites.md` is the contract.
 //!
 //! The task keeps nothing that it cannot read again. It starts anew whenever the role of the site
 //! or the leader changes. In a cluster that is not paired, it only waits for changes of the fleet.
 
 mod catalog;
+mod failover;
 mod leases;
 mod peer;
 mod primary;
 mod standby;
+pub mod witness;
 
 use base::error::Error;
 use base::knobs::Knobs;
 use base::types::{Role, Term};
 use catalog::Catalog;
+use fleet::Fleet;
 use fleet::secret::Secret;
-use fleet::site::{PEER_KEY_SECRET, Site, SiteChange, SitePeer};
+use fleet::site::{PEER_KEY_SECRET, Site, SiteChange, SitePeer, SiteWitness};
 use handle::Handle;
 use handle::metrics::Metrics;
+use rand_chacha::ChaCha8Rng;
+use rand_core::RngCore;
 use rt::{Env, Instant, TaskGroup};
 use state::site::{SiteCommand, SiteStep};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Interval at which the task checks its role and updates the metrics.
@@ -40,12 +45,14 @@ const PROBLEM_LEN_MAX: usize = 400;
 pub async fn run(env: Env, tasks: TaskGroup, knobs: Knobs, handle: Handle, metrics: Metrics) {
     let mut fleets = handle.subscribe_fleet();
     let (mut catalog, mut catalog_of) = (Catalog::default(), None);
+    let nonces = Arc::new(Mutex::new(env.rngs.stream("site.nonces")));
     loop {
         report(&handle, &metrics);
         if fleets.wait_for(|fleet| fleet.site.is_some()).await.is_err() {
             return;
         }
-        let Some((site, inputs)) = Inputs::of(&handle) else {
+        let fleet = handle.fleet();
+        let Some((site, inputs)) = Inputs::of(&handle, &fleet) else {
             continue;
         };
         // Kept when a failover starts, which would otherwise have to read every service again.
@@ -58,11 +65,14 @@ pub async fn run(env: Env, tasks: TaskGroup, knobs: Knobs, handle: Handle, metri
             tasks: tasks.clone(),
             handle: handle.clone(),
             batch_bytes_max: knobs.append_bytes_max,
+            fleet,
             site,
             term: inputs.term,
+            peer_heard: Mutex::default(),
+            nonces: Arc::clone(&nonces),
         };
         let changed = async {
-            while Inputs::of(&handle).is_some_and(|(_, now)| now == inputs) {
+            while Inputs::of(&handle, &handle.fleet()).is_some_and(|(_, now)| now == inputs) {
                 report(&handle, &metrics);
                 env.clock.sleep(CHECK_INTERVAL).await;
             }
@@ -81,18 +91,20 @@ struct Inputs {
     /// Version of the site's role.
     version: u64,
     peer: SitePeer,
+    witness: Option<SiteWitness>,
     peer_key: Option<Secret>,
     /// The term in which this manager leads.
     term: Option<Term>,
 }
 
 impl Inputs {
-    fn of(handle: &Handle) -> Option<(Arc<Site>, Inputs)> {
-        let (fleet, status) = (handle.fleet(), handle.subscribe_status());
+    fn of(handle: &Handle, fleet: &Fleet) -> Option<(Arc<Site>, Inputs)> {
+        let status = handle.subscribe_status();
         let (site, status) = (fleet.site.clone()?, status.borrow());
         let inputs = Inputs {
             version: site.state.version,
             peer: site.peer.clone(),
+            witness: site.witness.clone(),
             peer_key: fleet.secrets.get(PEER_KEY_SECRET).cloned(),
             term: (status.role == Role::Leader).then_some(status.term),
         };
@@ -106,10 +118,21 @@ struct Context {
     tasks: TaskGroup,
     handle: Handle,
     batch_bytes_max: u64,
-    /// The site at the start.
+    /// The fleet at the start.
+    fleet: Arc<Fleet>,
+    /// Its site.
     site: Arc<Site>,
     /// The term in which this manager leads.
     term: Option<Term>,
+    /// The last response of the other site.
+    peer_heard: Mutex<Option<Instant>>,
+    nonces: Arc<Mutex<ChaCha8Rng>>,
+}
+
+/// The content of [`PEER_KEY_SECRET`].
+struct Credentials {
+    api_key: Option<String>,
+    witness_token: Option<String>,
 }
 
 impl Context {
@@ -133,6 +156,35 @@ impl Context {
         };
         self.handle.site_command(command, None).await.map(drop)
     }
+
+    async fn credentials(&self, fleet: &Fleet) -> Result<Credentials, Error> {
+        let secret = self.handle.open_secret(fleet, PEER_KEY_SECRET).await?;
+        let line = |number| {
+            let text = str::from_utf8(&secret.as_ref()?.1).ok()?;
+            let line = text.lines().nth(number)?;
+            (!line.is_empty()).then(|| line.to_owned())
+        };
+        Ok(Credentials {
+            api_key: line(0),
+            witness_token: line(1),
+        })
+    }
+
+    fn has_heard_peer_within(&self, span: Duration) -> bool {
+        lock(&self.peer_heard).is_some_and(|at| self.env.clock.now().since(at) < span)
+    }
+
+    fn nonce(&self) -> [u8; 16] {
+        let mut nonce = [0; 16];
+        lock(&self.nonces).fill_bytes(&mut nonce);
+        nonce
+    }
+}
+
+fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value
+        .lock()
+        .expect("no code panics while it holds this lock")
 }
 
 /// Writes lasting failures to the state, so that every manager can show them.
@@ -140,9 +192,17 @@ impl Context {
 struct Problems {
     /// Start of the failures, or their last report.
     since: Option<Instant>,
+    is_witness: bool,
 }
 
 impl Problems {
+    fn of_witness() -> Self {
+        Problems {
+            since: None,
+            is_witness: true,
+        }
+    }
+
     async fn note(&mut self, context: &Context, error: Option<&Error>) {
         let now = context.env.clock.now();
         if error.is_some() && now.since(*self.since.get_or_insert(now)) < PROBLEM_DELAY {
@@ -153,15 +213,25 @@ impl Problems {
             let text = error.message.chars().filter(|one| !one.is_control());
             text.take(PROBLEM_LEN_MAX).collect::<String>()
         });
-        let known = context.handle.site().and_then(|site| site.problem.clone());
+        let known = context
+            .handle
+            .site()
+            .and_then(|site| match self.is_witness {
+                true => site.witness_problem.clone(),
+                false => site.problem.clone(),
+            });
         if context.term.is_none() || problem == known {
             return;
         }
         if known.is_none() {
-            tracing::warn!(problem, "cannot read or follow the other site");
+            tracing::warn!(problem, "this site has a problem: see `site status`");
         }
+        let change = match self.is_witness {
+            true => SiteChange::WitnessProblem(problem),
+            false => SiteChange::Problem(problem),
+        };
         // After a failure, a later call reports it.
-        context.commit(SiteChange::Problem(problem)).await.ok();
+        context.commit(change).await.ok();
     }
 }
 
@@ -181,6 +251,8 @@ fn report(handle: &Handle, metrics: &Metrics) {
     metrics.site_lag_revisions.set(revisions as f64);
     let epoch = site.as_ref().map_or(0, |site| site.state.epoch);
     metrics.site_epoch.set(epoch as f64);
+    let has_problem = site.iter().any(|site| site.witness_problem.is_some());
+    metrics.site_witness_problem.set(u8::from(has_problem));
     metrics
         .site_primary
         .set(u8::from(site.is_some() && handle.not_primary().is_none()));

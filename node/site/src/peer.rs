@@ -7,7 +7,6 @@ use api_types::{Call, Operation};
 use base::config::TokenText;
 use base::error::{Code, Error};
 use client::{Client, ClientRequest, Options, ResponseOf};
-use fleet::site::PEER_KEY_SECRET;
 use state::site::Feed;
 use std::time::Duration;
 
@@ -72,13 +71,15 @@ impl<'a> Peer<'a> {
         }
         let is_peer =
             |state: &SiteState| state.pair == own.state.pair && source.lease_ms == own.lease_ms;
-        source.state.filter(is_peer).ok_or_else(|| {
+        let state = source.state.filter(is_peer).ok_or_else(|| {
             self.turn += 1;
             conflict(format!(
                 "site {} is not paired with this one: run `site pair` again",
                 own.peer.name
             ))
-        })
+        })?;
+        *crate::lock(&self.context.peer_heard) = Some(self.context.env.clock.now());
+        Ok(state)
     }
 
     /// As [`Peer::check_pair`], for a response that this standby wants to apply.
@@ -127,10 +128,10 @@ impl<'a> Peer<'a> {
             site,
             ..
         } = self.context;
-        let key = handle.open_secret(&handle.fleet(), PEER_KEY_SECRET).await?;
+        let key = self.context.credentials(&handle.fleet()).await?.api_key;
         let authority = site.peer.authority.as_deref().map(str::parse).transpose();
         let options = Options {
-            api_key: key.map(|(_, key)| TokenText(String::from_utf8_lossy(&key).into_owned())),
+            api_key: key.map(TokenText),
             authority: authority
                 .map_err(|()| conflict("the peer's authority is invalid".to_owned()))?,
             connect_timeout: TIMEOUT_MIN,

@@ -3,13 +3,16 @@
 //! The read is linearizable. If it returns `standby`, no failover had started when the request was
 //! sent. A forced failover waits for longer than a lease from its start. So this manager may
 //! acknowledge writes for one lease from the time of sending, by its own monotonic clock.
+//! A witness gives the same promise on behalf of the standby.
 
-use crate::peer::Peer;
+use crate::peer::{Peer, conflict};
+use crate::witness::{self, Request};
 use crate::{Context, Problems};
 use api_types::Call;
 use api_types::operations::ReadSiteState;
 use base::error::Error;
 use fleet::site::{SiteChange, SiteRole};
+use handle::Consistency;
 use handle::site::SiteLease;
 use std::time::Duration;
 
@@ -17,6 +20,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(context: &Context) {
+    tokio::join!(watch_standby(context), watch_witness(context));
+}
+
+async fn watch_standby(context: &Context) {
     // A manager of the standby that does not respond must not use up the lease.
     let share = context
         .site
@@ -49,6 +56,49 @@ async fn poll(context: &Context, peer: &mut Peer<'_>) -> Result<(), Error> {
     let site = context.handle.site();
     if context.term.is_some() && site.is_some_and(|site| site.state.peer_version < state.version) {
         context.commit(SiteChange::Observe(state)).await?;
+    }
+    Ok(())
+}
+
+async fn watch_witness(context: &Context) {
+    let mut problems = Problems::of_witness();
+    while context.site.witness.is_some() {
+        let result = renew(context).await;
+        problems.note(context, result.as_ref().err()).await;
+        let pause = witness::interval(&context.site);
+        context.env.clock.sleep(pause).await;
+    }
+}
+
+async fn renew(context: &Context) -> Result<(), Error> {
+    let (handle, sent) = (&context.handle, context.env.clock.now());
+    // Linearizable: a manager without a majority must not keep the standby from taking over, and
+    // none may ask a witness that was replaced.
+    let timeout = Some(witness::lease(&context.site) / 3);
+    let (fleet, _) = handle
+        .read_fleet(Consistency::Linearizable, timeout)
+        .await?;
+    let site = fleet.site.as_deref();
+    let Some(site) = site.filter(|site| site.state.role.is_active()) else {
+        return Ok(());
+    };
+    let position = witness::ask(context, &fleet, Request::renew)
+        .await?
+        .position;
+    let (pair, epoch) = (site.state.pair, site.state.epoch);
+    if position.grants(epoch) {
+        let until = sent.plus(witness::lease(site));
+        handle.set_site_lease(SiteLease { pair, epoch, until });
+    } else if site.needs_lease() {
+        let why = match position.version {
+            _ if position.epoch > epoch => "has taken over",
+            0 => "has not reached it yet",
+            _ => "has started a failover",
+        };
+        let peer = &site.peer.name;
+        return Err(conflict(format!(
+            "the witness grants no lease: site {peer} {why}"
+        )));
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use crate::catalog::Catalog;
 use crate::peer::Peer;
-use crate::{Context, Problems, RETRY_PAUSE, leases};
+use crate::{Context, Problems, RETRY_PAUSE, failover, leases};
 use api_types::Call;
 use api_types::operations::{ReadSiteKeys, ReadSiteState};
 use api_types::site::SiteKeysRequest;
@@ -22,24 +22,20 @@ const BATCH_PAUSE: Duration = Duration::from_millis(20);
 /// Time for the local work of a full copy, before the primary is read again.
 const WORK_TIME: Duration = Duration::from_secs(1);
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// A forced failover waits for this share of the lease, percent: clocks differ in speed.
-const LEASE_WAIT_PERCENT: u64 = 125;
 
 pub(crate) async fn run(context: &Context, catalog: &mut Catalog) {
-    let (clock, site) = (&context.env.clock, &context.site);
+    let clock = &context.env.clock;
     let mut follower = Follower::new(context, catalog);
-    let Some(promotion) = site.promotion else {
-        return follower.follow().await;
+    let Some(promotion) = context.site.promotion else {
+        tokio::join!(follower.follow(), failover::watch(context));
+        return;
     };
-    // The role `promoting` was committed before now, so every lease has started earlier.
-    let lease_ms = site.lease_ms.filter(|_| promotion.accept_loss).unwrap_or(0);
-    let wait = Duration::from_millis(promotion.wait_ms.max(lease_ms * LEASE_WAIT_PERCENT / 100));
-    let is_complete = clock.timeout(wait, follower.follow()).await.is_ok();
-    while context
-        .commit(SiteChange::EndPromotion { is_complete })
-        .await
-        .is_err()
-    {
+    let end = tokio::select! {
+        biased; // A failover without loss is better.
+        () = follower.follow() => SiteChange::EndPromotion { is_complete: true },
+        end = failover::wait(context, promotion) => end,
+    };
+    while context.commit(end.clone()).await.is_err() {
         // Perhaps a full copy must be installed first.
         work_locally(context).await.ok();
         clock.sleep(BATCH_PAUSE).await;

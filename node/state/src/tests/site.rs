@@ -256,6 +256,7 @@ fn standby_with_a_copy_leaves_its_pair_only_by_a_failover() {
                 ..peer.clone()
             },
             lease_ms: None,
+            witness: None,
             peer_key: None,
             discard: true,
         })))
@@ -295,4 +296,31 @@ fn standby_does_not_raise_its_revision_by_itself() {
     let (_, mut standby) = synced_pair(None);
     let raised = standby.op(Op::FirstRevision(crate::command::Nothing {}));
     assert_eq!(refusal(&raised), Some(Refusal::NotPrimary));
+}
+
+#[test]
+fn automatic_failover_counts_the_last_lease_as_loss() {
+    let (_, mut standby) = synced_pair(Some(10_000));
+    let site = Fleet::load(&standby.0).unwrap().site.unwrap();
+    let last_ms = site.synced_ms.unwrap() + LOSS_MAX_MS - 10_000;
+    assert_eq!(site.automatic_refusal(last_ms), None);
+    assert!(site.automatic_refusal(last_ms + 1).is_some());
+
+    let mut start_at = |time_ms| {
+        let step = Some(SiteChange::StartAutomaticPromotion.into());
+        let op = Some(Op::Site(SiteCommand {
+            step,
+            ..SiteCommand::default()
+        }));
+        refusal(&standby.run(Command {
+            op,
+            time_ms,
+            ..Command::default()
+        }))
+    };
+    assert_eq!(start_at(last_ms), None);
+    assert_eq!(start_at(last_ms + 1), Some(Refusal::Conflict));
+    standby.site(SiteChange::CancelPromotion("no witness".to_owned()));
+    let state = standby.site_state();
+    assert_eq!((state.role, state.epoch), (SiteRole::Standby, 1));
 }

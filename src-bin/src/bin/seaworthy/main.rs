@@ -4,7 +4,7 @@
 //! Reading order: this file; [`server`], a manager and its signals; [`worker`], a worker and its
 //! signals; [`init`], process 1 of a container; [`dev`] with [`dev_workers`], a development
 //! cluster; [`start`], the start of a node; [`restore`] and [`drill`], new clusters from backups;
-//! [`logs`]; [`wal`]. Every command that a scenario can run is in the crate `cli`.
+//! [`witness`]; [`logs`]; [`wal`]. Every command that a scenario can run is in the crate `cli`.
 #![expect(
     clippy::disallowed_methods,
     reason = "only the program uses the operating system directly: runtime, files, environment"
@@ -20,6 +20,7 @@ mod restore_topics;
 mod server;
 mod start;
 mod wal;
+mod witness;
 mod worker;
 
 use cli::context::Entry;
@@ -186,6 +187,7 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
     match command {
         HostCommand::Server(config) => server::run(*config).await,
         HostCommand::Worker(run) => worker::run(*run).await,
+        HostCommand::Witness { data_dir, listen } => witness::run(&data_dir, &listen).await,
         HostCommand::Dev(options) => dev::run(&options).await,
         HostCommand::Wal { dir, output } => wal::run(&dir, output).await,
         HostCommand::SavePrivate { path, text } => {

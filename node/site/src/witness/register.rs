@@ -1,0 +1,185 @@
+//! What a witness knows of each pair, and how it answers. Pure.
+
+use fleet::site::{Site, SiteRole};
+use rt::Instant;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A pair is never forgotten, because a delayed request could bring back an old position.
+const PAIRS_MAX: usize = 1_000;
+
+/// The newest thing that a witness has heard of a pair. It only grows, in the order of the fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Position {
+    pub(crate) epoch: u64,
+    /// Version of the role of this epoch's standby. Zero until it has reported.
+    pub(crate) version: u64,
+    /// Whether that standby lets the witness renew leases of this epoch.
+    pub(crate) allows_leases: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Request {
+    /// From the primary.
+    Renew { pair: u64, epoch: u64 },
+    /// From the standby.
+    Report { pair: u64, position: Position },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Answer {
+    /// The position after the request. It is on disk.
+    pub(crate) position: Position,
+    /// The witness has granted no lease of that epoch for at least this long.
+    pub(crate) idle_ms: u64,
+}
+
+pub(super) struct Register {
+    pub(super) positions: BTreeMap<u64, Position>,
+    /// The last grant for each pair, or the start of its epoch.
+    granted: BTreeMap<u64, Instant>,
+    /// The process before this one may have granted leases until then.
+    started: Instant,
+}
+
+impl Position {
+    /// What a standby reports.
+    pub(crate) fn of(site: &Site) -> Self {
+        Position {
+            epoch: site.state.epoch,
+            version: site.state.version,
+            allows_leases: site.state.role == SiteRole::Standby,
+        }
+    }
+
+    pub(crate) fn grants(self, epoch: u64) -> bool {
+        self.epoch == epoch && self.allows_leases
+    }
+}
+
+impl Request {
+    pub(crate) fn renew(site: &Site) -> Self {
+        let (pair, epoch) = (site.state.pair, site.state.epoch);
+        Request::Renew { pair, epoch }
+    }
+
+    pub(crate) fn report(site: &Site) -> Self {
+        let (pair, position) = (site.state.pair, Position::of(site));
+        Request::Report { pair, position }
+    }
+}
+
+impl Register {
+    pub(super) fn new(positions: BTreeMap<u64, Position>, now: Instant) -> Self {
+        Register {
+            positions,
+            granted: BTreeMap::new(),
+            started: now,
+        }
+    }
+
+    /// Returns the answer, and whether the positions must be saved before it is sent.
+    pub(super) fn step(
+        &mut self,
+        request: Request,
+        now: Instant,
+    ) -> Result<(Answer, bool), String> {
+        let (pair, heard) = match request {
+            Request::Report { pair, position } => (pair, position),
+            // A primary proves that earlier epochs have ended, but cannot allow its own leases.
+            Request::Renew { pair, epoch } => {
+                let position = Position {
+                    epoch,
+                    version: 0,
+                    allows_leases: false,
+                };
+                (pair, position)
+            }
+        };
+        let before = self.positions.get(&pair).copied();
+        if before.is_none() && self.positions.len() >= PAIRS_MAX {
+            return Err(format!("it knows {PAIRS_MAX} pairs: use a new witness"));
+        }
+        let position = before.map_or(heard, |before| before.max(heard));
+        self.positions.insert(pair, position);
+        let is_granted = matches!(request, Request::Renew { epoch, .. } if position.grants(epoch));
+        if is_granted || before.is_none_or(|before| before.epoch < position.epoch) {
+            self.granted.insert(pair, now);
+        }
+        let idle = now.since(*self.granted.get(&pair).unwrap_or(&self.started));
+        let idle_ms = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);
+        Ok((Answer { position, idle_ms }, before != Some(position)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    fn at(ms: u64) -> Instant {
+        Instant(Duration::from_millis(ms))
+    }
+
+    fn report(epoch: u64, version: u64, allows_leases: bool) -> Request {
+        let position = Position {
+            epoch,
+            version,
+            allows_leases,
+        };
+        Request::Report { pair: 7, position }
+    }
+
+    fn renews(register: &mut Register, epoch: u64, ms: u64) -> bool {
+        let stepped = register.step(Request::Renew { pair: 7, epoch }, at(ms));
+        stepped.unwrap().0.position.grants(epoch)
+    }
+
+    #[test]
+    fn only_the_newest_report_of_the_standby_allows_leases() {
+        let mut register = Register::new(BTreeMap::new(), at(0));
+        assert!(!renews(&mut register, 1, 0), "an empty witness");
+        for (request, is_saved, expected) in [
+            (report(1, 5, true), true, true),
+            (report(1, 6, false), true, false),
+            (report(1, 5, true), false, false),
+            (report(1, 7, true), true, true),
+            (report(1, 6, false), false, true),
+            (Request::Renew { pair: 8, epoch: 9 }, true, true),
+            (Request::Renew { pair: 7, epoch: 2 }, true, false),
+            (report(1, 9, true), false, false),
+            (report(2, 3, true), true, false),
+        ] {
+            assert_eq!(register.step(request, at(0)).unwrap().1, is_saved);
+            assert_eq!(renews(&mut register, 1, 0), expected, "after {request:?}");
+        }
+        assert!(renews(&mut register, 2, 0));
+    }
+
+    #[test]
+    fn idle_time_counts_from_the_last_grant_or_from_a_restart() {
+        let idle = |register: &mut Register, request, ms| {
+            register.step(request, at(ms)).unwrap().0.idle_ms
+        };
+        let mut register = Register::new(BTreeMap::new(), at(0));
+        assert_eq!(idle(&mut register, report(1, 5, true), 100), 0);
+        assert!(renews(&mut register, 1, 200));
+        assert_eq!(idle(&mut register, report(1, 6, false), 500), 300);
+        assert!(!renews(&mut register, 1, 600));
+        assert_eq!(idle(&mut register, report(1, 6, false), 700), 500);
+        let mut restarted = Register::new(register.positions, at(900));
+        assert_eq!(idle(&mut restarted, report(1, 6, false), 950), 50);
+    }
+
+    #[test]
+    fn full_witness_refuses_new_pairs_and_serves_the_others() {
+        let mut register = Register::new(BTreeMap::new(), at(0));
+        let mut knows = |pair| {
+            let request = Request::Renew { pair, epoch: 1 };
+            register.step(request, at(0)).is_ok()
+        };
+        assert!((0..PAIRS_MAX as u64).all(&mut knows));
+        assert_eq!([knows(u64::MAX), knows(0)], [false, true]);
+    }
+}
