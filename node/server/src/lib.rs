@@ -136,6 +136,7 @@ pub async fn start_with_remote(
         watch_progress: knobs.watch_progress,
     };
     let kafka_address = kafka_listener.as_ref().map(|one| one.local_address());
+    let (name, site_settings) = (config.name.clone(), config.site.clone());
     let zone = config.cluster.zone.clone();
     let connections_max = config.limits.connections_max;
     let bytes_max = config.storage.stream_bytes_max;
@@ -218,6 +219,12 @@ pub async fn start_with_remote(
         knobs.clone(),
         handle.clone(),
         metrics.clone(),
+    ));
+    tasks.spawn(site::hook::run(
+        env.clone(),
+        handle.clone(),
+        name,
+        site_settings,
     ));
     tasks.spawn(manager::run(env, knobs, handle.clone(), metrics, calls));
     tasks.spawn(handle::key_distribution::run(
