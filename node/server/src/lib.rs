@@ -217,6 +217,7 @@ pub async fn start_with_remote(
         env.clone(),
         tasks.clone(),
         knobs.clone(),
+        site_settings.copy_bytes_per_s,
         handle.clone(),
         metrics.clone(),
     ));

@@ -43,7 +43,14 @@ const PROBLEM_DELAY: Duration = Duration::from_secs(3);
 const PROBLEM_LEN_MAX: usize = 400;
 
 /// Runs until the node stops.
-pub async fn run(env: Env, tasks: TaskGroup, knobs: Knobs, handle: Handle, metrics: Metrics) {
+pub async fn run(
+    env: Env,
+    tasks: TaskGroup,
+    knobs: Knobs,
+    copy_bytes_per_s: Option<u64>,
+    handle: Handle,
+    metrics: Metrics,
+) {
     let mut fleets = handle.subscribe_fleet();
     let (mut catalog, mut catalog_of) = (Catalog::default(), None);
     let nonces = Arc::new(Mutex::new(env.rngs.stream("site.nonces")));
@@ -66,6 +73,7 @@ pub async fn run(env: Env, tasks: TaskGroup, knobs: Knobs, handle: Handle, metri
             tasks: tasks.clone(),
             handle: handle.clone(),
             batch_bytes_max: knobs.append_bytes_max,
+            copy_bytes_per_s,
             fleet,
             site,
             term: inputs.term,
@@ -119,6 +127,7 @@ struct Context {
     tasks: TaskGroup,
     handle: Handle,
     batch_bytes_max: u64,
+    copy_bytes_per_s: Option<u64>,
     /// The fleet at the start.
     fleet: Arc<Fleet>,
     /// Its site.

@@ -47,6 +47,8 @@ struct Follower<'a> {
     peer: Peer<'a>,
     catalog: &'a mut Catalog,
     next_checkpoint: Instant,
+    /// The limit of the rate allows no read of keys before this.
+    next_read: Instant,
     /// Whether the last batch was full. The next one has priority over local work then.
     is_behind: bool,
     /// Whether a step may still be applied that this follower has not seen.
@@ -60,6 +62,7 @@ impl<'a> Follower<'a> {
             peer: Peer::new(context, TIMEOUT_MAX),
             catalog,
             next_checkpoint: context.env.clock.now(),
+            next_read: context.env.clock.now(),
             is_behind: false,
             is_uncertain: true,
         }
@@ -99,6 +102,9 @@ impl<'a> Follower<'a> {
         let phase = own.phase();
         if phase == Phase::Discarding {
             return Ok(false);
+        }
+        if clock.now() < self.next_read {
+            clock.sleep_until(self.next_read).await;
         }
         let sent_ms = clock.wall_ms();
         let Some((
@@ -149,11 +155,14 @@ impl<'a> Follower<'a> {
         let context = self.context;
         let until_checkpoint = self.next_checkpoint.since(context.env.clock.now());
         let may_wait = phase == Phase::Idle && context.site.promotion.is_none();
+        // A failover reads the rest as fast as it can.
+        let rate = context.copy_bytes_per_s;
+        let rate = rate.filter(|_| context.site.promotion.is_none());
         let request = SiteKeysRequest {
             revision: cursor.revision,
             held_events: cursor.held_events,
             copied_key_base64: None,
-            bytes_max: context.batch_bytes_max,
+            bytes_max: context.batch_bytes_max.min(rate.unwrap_or(u64::MAX) / 2),
             wait_ms: if may_wait && !until_checkpoint.is_zero() {
                 WAIT_MS
             } else {
@@ -161,6 +170,7 @@ impl<'a> Follower<'a> {
             },
         };
         let request = request.copying_after(cursor.is_copying.then_some(&cursor.copied_key));
+        let sent = context.env.clock.now();
         match self
             .peer
             .call(Call::<ReadSiteKeys>::new().body(&request))
@@ -176,7 +186,13 @@ impl<'a> Follower<'a> {
                 tracing::warn!(%error, "this standby is too far behind and starts a full copy");
                 Ok(None)
             }
-            answer => self.peer.feed(answer?).map(Some),
+            answer => {
+                let answer = answer?;
+                let bytes = answer.data_base64.len() as u64;
+                let span_ms = rate.map_or(0, |rate| bytes * 1_000 / rate);
+                self.next_read = sent.plus(Duration::from_millis(span_ms));
+                self.peer.feed(answer).map(Some)
+            }
         }
     }
 }
