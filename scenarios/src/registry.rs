@@ -112,6 +112,15 @@ const FILES: [(&str, &str); 70] = [
         "site-far-behind",
         include_str!("../files/site-far-behind.toml"),
     ),
+    ("site-witness", include_str!("../files/site-witness.toml")),
+    (
+        "site-automatic",
+        include_str!("../files/site-automatic.toml"),
+    ),
+    (
+        "site-not-automatic",
+        include_str!("../files/site-not-automatic.toml"),
+    ),
     ("chaos", include_str!("../files/chaos.toml")),
     (
         "streams-leader-crash",

@@ -13,8 +13,24 @@ pub struct Sites {
     pub lease_share: f64,
     /// One-way delay between the sites, milliseconds.
     pub delay_ms: Span,
+    /// Whether the pair has a witness. Then the mode is always `lease`.
+    #[serde(default)]
+    pub witness: bool,
+    /// With a witness: the limit for the loss of an automatic failover. Without it there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss_max_s: Option<u64>,
+    /// Length of an outage that needs no failover. The lease lasts 4 s.
+    #[serde(default = "outage_default")]
+    pub outage_s: Span,
     /// The incidents in order. A seed chooses one of each list.
     pub incidents: Vec<Vec<Incident>>,
+}
+
+fn outage_default() -> Span {
+    Span {
+        low: 8.0,
+        high: 10.0,
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +44,8 @@ pub enum Incident {
     CrashesDuringSwitch,
     /// All managers of the primary lose power, and the failover is forced.
     PrimaryLost,
-    /// The primary keeps its clients but loses the link, and the failover is forced.
+    /// The primary keeps its clients but loses the link, and the failover is forced. A witness
+    /// restarts meanwhile.
     PrimaryCutOff,
     /// The standby is off until the primary has compacted its history.
     StandbyFarBehind,
@@ -36,4 +53,22 @@ pub enum Incident {
     PrimaryLostDuringCopy,
     /// Both sites lose power, and start in any order.
     BothRestart,
+    /// The witness is off for an outage.
+    WitnessLost,
+    /// The witness loses its disk, and an operator pairs the sites with its new token.
+    WitnessDiskLost,
+    /// The standby is off for an outage, and the witness restarts meanwhile.
+    StandbyLost,
+    /// The link between the sites fails for an outage. Both reach the witness.
+    LinkLost,
+    /// The primary keeps its clients but reaches neither standby nor witness. Nobody intervenes.
+    PrimaryIsolated,
+    /// All managers of the primary lose power. Nobody intervenes.
+    PrimaryFails,
+    /// All but one of them do. Nobody intervenes.
+    PrimaryLosesMajority,
+    /// The link fails for an outage, then the primary. The failover must be left to the operator.
+    PrimaryLostWhileBehind,
+    /// Primary and witness lose power, and the failover is forced without the witness.
+    PrimaryAndWitnessLost,
 }

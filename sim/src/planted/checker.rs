@@ -90,6 +90,8 @@ pub enum Checker {
     OnePrimary,
     /// A failover loses no more than it prints.
     SiteLoss,
+    /// The standby takes over by itself when it should, and only then.
+    SiteFailover,
     /// Lost writes are in the export.
     SiteExport,
     /// Both sites become equal after the faults.
@@ -119,10 +121,11 @@ pub enum Checker {
 }
 
 /// The words by which failures of each checker are recognised.
-const PATTERNS: [(Checker, &str); 66] = [
+const PATTERNS: [(Checker, &str); 67] = [
     (Checker::OneLeader, "two leaders in term"),
     (Checker::OnePrimary, "two_primaries: "),
     (Checker::SiteLoss, "site_loss_hidden: "),
+    (Checker::SiteFailover, "site_failover_wrong: "),
     (Checker::SiteExport, "site_export_incomplete: "),
     (Checker::SitesEqual, "sites_differ: "),
     (Checker::SiteTransactions, "site_transaction_torn: "),
@@ -247,6 +250,7 @@ impl Checker {
             Checker::FeatureLevel => "feature level",
             Checker::OnePrimary => "one primary",
             Checker::SiteLoss => "printed loss",
+            Checker::SiteFailover => "automatic failover",
             Checker::SiteExport => "export of lost writes",
             Checker::SitesEqual => "equal sites",
             Checker::SiteTransactions => "whole transactions",

@@ -13,7 +13,7 @@ impl PlantedBug {
     }
 }
 
-pub(super) static SITE_BUGS: [Bug; 10] = [
+pub(super) static SITE_BUGS: [Bug; 15] = [
     Bug {
         name: "site-endless-lease",
         description: "the primary's lease does not end",
@@ -102,6 +102,51 @@ pub(super) static SITE_BUGS: [Bug; 10] = [
         injection: Injection::Site(SiteBug::WrongSecret),
         scenarios: &["site-lost"],
         checkers: &[Checker::SitesEqual],
+        crash_mode: None,
+    },
+    Bug {
+        name: "site-witness-forgets",
+        description: "after a restart, the witness has forgotten a failover",
+        injected_how: "sites: the witness starts with its state of a few seconds ago",
+        injection: Injection::Site(SiteBug::WitnessForgets),
+        scenarios: &["site-not-automatic"],
+        checkers: &[Checker::OnePrimary],
+        crash_mode: None,
+    },
+    Bug {
+        name: "site-witness-not-asked",
+        description: "a forced failover does not stop the witness",
+        injected_how: "sites: the operator adds --without-witness although the primary runs",
+        injection: Injection::Site(SiteBug::WitnessNotAsked),
+        scenarios: &["site-not-automatic"],
+        checkers: &[Checker::OnePrimary],
+        crash_mode: None,
+    },
+    Bug {
+        name: "site-no-wait-for-witness",
+        description: "a forced failover does not wait for the end of the witness's lease",
+        injected_how: "sites: the promotion is ended at once",
+        injection: Injection::Site(SiteBug::NoWaitForLease),
+        scenarios: &["site-not-automatic"],
+        checkers: &[Checker::OnePrimary],
+        crash_mode: None,
+    },
+    Bug {
+        name: "site-hasty-failover",
+        description: "the standby takes over although the witness hears from the primary",
+        injected_how: "sites: a failover starts when the lag exceeds a lease",
+        injection: Injection::Site(SiteBug::FailoverWithoutWitness),
+        scenarios: &["site-witness"],
+        checkers: &[Checker::SiteFailover],
+        crash_mode: None,
+    },
+    Bug {
+        name: "site-failover-above-limit",
+        description: "an automatic failover ignores the limit for the loss",
+        injected_how: "sites: a failover starts when the standby reports that it must not",
+        injection: Injection::Site(SiteBug::FailoverAboveLimit),
+        scenarios: &["site-not-automatic"],
+        checkers: &[Checker::SiteFailover],
         crash_mode: None,
     },
 ];

@@ -1,7 +1,7 @@
 //! Injects planted bugs of sites: a task does to the managers what the faulty code would do.
 
-use super::Pair;
-use fleet::site::{Site, SiteChange, SiteRole, SiteState};
+use super::{LEASE, Pair};
+use fleet::site::{Promotion, Site, SiteChange, SiteRole, SiteState};
 use handle::Handle;
 use handle::site::SiteLease;
 use state::site::{FeedQuery, SiteCommand, SiteStep};
@@ -19,6 +19,10 @@ pub(crate) enum SiteBug {
     ExportWithoutDeletions,
     KeptService,
     WrongSecret,
+    WitnessForgets,
+    WitnessNotAsked,
+    FailoverWithoutWitness,
+    FailoverAboveLimit,
 }
 
 pub(super) async fn inject(pair: Pair) {
@@ -45,6 +49,13 @@ async fn wrong_step(
     leader: &Handle,
     site: &Site,
 ) -> Option<SiteStep> {
+    let forced = SiteChange::StartPromotion(Promotion {
+        accept_loss: true,
+        ..Promotion::default()
+    });
+    let lag = site
+        .synced_ms
+        .map(|ms| Duration::from_millis(pair.wall_ms().saturating_sub(ms)));
     let change = match (bug, site.state.role) {
         (SiteBug::EndlessLease, SiteRole::Primary) => {
             let SiteState { pair, epoch, .. } = site.state;
@@ -54,6 +65,10 @@ async fn wrong_step(
         }
         (SiteBug::NoWaitForLease, SiteRole::Promoting) => {
             SiteChange::EndPromotion { is_complete: false }
+        }
+        (SiteBug::FailoverWithoutWitness, SiteRole::Standby) if lag > Some(LEASE) => forced,
+        (SiteBug::FailoverAboveLimit, SiteRole::Standby) if site.witness_problem.is_some() => {
+            forced
         }
         (SiteBug::NoWaitForYield, SiteRole::Promoting) => {
             SiteChange::EndPromotion { is_complete: true }

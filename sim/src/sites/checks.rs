@@ -123,6 +123,18 @@ pub(super) fn check_writes(
     state: &Data,
 ) -> Result<(), String> {
     let writes = std::mem::take(&mut pair.pair_state().acknowledged);
+    let keeps_roles = matches!(
+        incident,
+        Incident::WitnessLost
+            | Incident::WitnessDiskLost
+            | Incident::StandbyLost
+            | Incident::LinkLost
+    );
+    if keeps_roles && pair.pair_state().primary != former {
+        return Err(format!(
+            "site_failover_wrong: the standby took over in {incident:?}"
+        ));
+    }
     let loss = printed.and_then(|failover| Some((failover.revision, failover.loss?)));
     let last_old = writes.iter().rfind(|write| write.site == former);
     if let (Some(old), Some(new)) = (last_old, writes.iter().find(|write| write.site != former)) {
@@ -169,6 +181,12 @@ pub(super) fn check_writes(
             .filter(|ms| *ms < end_ms);
         let window_ms = times.max().unwrap_or(0).saturating_sub(loss.since_ms);
         pair.measure("site_loss_ms", Duration::from_millis(window_ms));
+    }
+    if let (Some((_, loss)), Some(last)) = (loss, last_old)
+        && printed.is_some_and(|failover| failover.is_automatic)
+    {
+        let window_ms = last.acknowledged_ms.saturating_sub(loss.since_ms);
+        pair.measure("automatic_loss_ms", Duration::from_millis(window_ms));
     }
     check_export(pair, &lost)
 }

@@ -1,12 +1,14 @@
 //! What happens to two sites, and what their operator does.
 
-use super::Pair;
+use super::bugs::SiteBug;
+use super::{LEASE, Pair, witness};
 use crate::trace::Level;
 use fleet::site::Failover;
 use scenarios::{Crash, Incident};
 use simdisk::CrashMode;
 use state::command::{Command, Compact, Op};
 use state::site::{FeedQuery, Phase};
+use std::time::Duration;
 
 /// Returns the failover that the operator has seen, if any. Faults may remain.
 pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failover>, String> {
@@ -40,13 +42,145 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
             pair.power_off(primary).await;
         }
         Incident::PrimaryLost => pair.power_off(primary).await,
-        Incident::PrimaryCutOff => (0..2).for_each(|site| pair.cut(site)),
+        Incident::PrimaryCutOff => {
+            (0..2).for_each(|site| pair.cut(site));
+            let (printed, ()) = tokio::join!(force(pair, standby, ""), pair.restart_witness());
+            return printed.map(Some);
+        }
+        Incident::WitnessLost
+        | Incident::WitnessDiskLost
+        | Incident::StandbyLost
+        | Incident::LinkLost => return survive(pair, incident, standby).await.map(|()| None),
+        Incident::PrimaryIsolated | Incident::PrimaryFails | Incident::PrimaryLosesMajority => {
+            return leave_alone(pair, incident, standby).await.map(Some);
+        }
+        Incident::PrimaryLostWhileBehind => lose_while_behind(pair, standby).await?,
+        Incident::PrimaryAndWitnessLost => return lose_with_witness(pair, standby).await.map(Some),
     }
+    force(pair, standby, "").await.map(Some)
+}
+
+async fn force(pair: &Pair, standby: usize, flags: &str) -> Result<Failover, String> {
     pair.pause(0..1_000).await;
+    let flags = match pair.bug {
+        Some(SiteBug::WitnessNotAsked) => " --without-witness",
+        _ => flags,
+    };
     let began = pair.recorder.now();
-    let printed = pair.fail_over(standby, " --accept-loss --wait 1s").await?;
+    let flags = format!(" --accept-loss --wait 1s{flags}");
+    let printed = pair.fail_over(standby, &flags).await?;
     pair.measure("forced_failover_ms", pair.recorder.now() - began);
-    Ok(Some(printed))
+    Ok(printed)
+}
+
+/// An outage during which the primary must continue.
+async fn survive(pair: &Pair, incident: Incident, standby: usize) -> Result<(), String> {
+    let began_ms = pair.wall_ms();
+    let outage = pair.outage();
+    match incident {
+        Incident::StandbyLost => {
+            pair.power_off(standby).await;
+            pair.restart_witness().await;
+        }
+        Incident::LinkLost => (0..2).for_each(|site| pair.cut(site)),
+        _ => pair.power_off_witness().await,
+    }
+    outage.await;
+    if incident == Incident::WitnessDiskLost {
+        simdisk::disk(witness::HOST).wipe();
+        pair.power_on_witness();
+        pair.pair().await?;
+        pair.recorder.sometimes("a witness was replaced");
+    } else if incident != Incident::WitnessLost {
+        pair.recorder
+            .sometimes("only the witness renewed the lease");
+    }
+    let mut times = vec![began_ms];
+    let writes = pair.pair_state().acknowledged.clone();
+    let acknowledged = writes.iter().map(|write| write.acknowledged_ms);
+    times.extend(acknowledged.filter(|ms| *ms >= began_ms));
+    times.push(pair.wall_ms());
+    let pause_ms = times.windows(2).map(|two| two[1] - two[0]).max();
+    pair.measure(
+        "outage_write_pause_ms",
+        Duration::from_millis(pause_ms.unwrap_or(0)),
+    );
+    Ok(())
+}
+
+/// The primary fails, and the standby must take over by itself.
+async fn leave_alone(pair: &Pair, incident: Incident, standby: usize) -> Result<Failover, String> {
+    let (primary, began) = (1 - standby, pair.recorder.now());
+    match incident {
+        Incident::PrimaryIsolated => {
+            (0..2).for_each(|site| pair.cut(site));
+            pair.cut_from_witness(primary);
+        }
+        Incident::PrimaryLosesMajority => {
+            let mut names = pair.sites[primary].manager_names();
+            names.remove(pair.draw(0..names.len() as u64) as usize);
+            for name in names {
+                let site = &pair.sites[primary];
+                site.end_process(&name, Crash::PowerLoss, CrashMode::LoseAll)
+                    .await;
+            }
+        }
+        _ => pair.power_off(primary).await,
+    }
+    let has_taken_over = || {
+        let has_written = pair
+            .pair_state()
+            .acknowledged
+            .iter()
+            .any(|one| one.site == standby);
+        pair.site(standby)?.state.failover.filter(|_| has_written)
+    };
+    let failure = "site_failover_wrong: the standby does not take over";
+    let failover = pair.wait_for(failure, has_taken_over).await?;
+    pair.measure("automatic_failover_ms", pair.recorder.now() - began);
+    pair.recorder.sometimes("the standby took over by itself");
+    Ok(failover)
+}
+
+async fn lose_while_behind(pair: &Pair, standby: usize) -> Result<(), String> {
+    let epoch = || Some(pair.site(standby)?.state.epoch);
+    let before = pair.wait_for("no leader", epoch).await?;
+    (0..2).for_each(|site| pair.cut(site));
+    pair.outage().await;
+    pair.power_off(1 - standby).await;
+    madsim::time::sleep(3 * LEASE).await;
+    let site = pair.wait_for("no leader", || pair.site(standby)).await?;
+    let is_explained = site
+        .witness_problem
+        .iter()
+        .any(|text| text.contains("could lose"));
+    if site.state.epoch != before || !is_explained {
+        return Err(format!(
+            "site_failover_wrong: the loss is above the limit: {site:?}"
+        ));
+    }
+    pair.recorder
+        .sometimes("the loss was too large for an automatic failover");
+    Ok(())
+}
+
+async fn lose_with_witness(pair: &Pair, standby: usize) -> Result<Failover, String> {
+    tokio::join!(pair.power_off(1 - standby), pair.power_off_witness());
+    match pair.fail_over(standby, " --accept-loss --wait 1s").await {
+        Err(error) if error.contains("--without-witness") => {}
+        other => {
+            return Err(format!(
+                "site_failover_wrong: without the witness: {other:?}"
+            ));
+        }
+    }
+    pair.recorder
+        .sometimes("a failover waited for the witness in vain");
+    let printed = force(pair, standby, " --without-witness").await?;
+    // The witness must hear of the new epoch before the old primary starts.
+    pair.power_on_witness();
+    madsim::time::sleep(LEASE).await;
+    Ok(printed)
 }
 
 async fn disturb(pair: &Pair, incident: Incident) {
@@ -102,6 +236,21 @@ impl Pair {
         for (from, to) in self.links(site) {
             self.world.network.block(&from, &to);
         }
+    }
+
+    fn cut_from_witness(&self, site: usize) {
+        let name = super::NAMES[site];
+        self.recorder
+            .log(name, Level::Story, "is CUT OFF from the witness");
+        for (from, to) in self.witness_links(site) {
+            self.world.network.block(&from, &to);
+        }
+    }
+
+    /// Completes at the end of an outage that starts now.
+    fn outage(&self) -> madsim::time::Sleep {
+        let seconds = self.settings.outage_s.at(self.draw(0..1_000) as f64 / 1e3);
+        madsim::time::sleep(Duration::from_secs_f64(seconds))
     }
 
     async fn crash_leader(&self, site: usize) {

@@ -2,13 +2,15 @@
 //! production command line.
 //!
 //! Reading order: [`simulate`], here; `operator`; `incidents`; `load`, the clients; `checks`;
-//! `bugs`, planted ones. Each site has its own recorder, so the Raft checkers see one cluster.
+//! `witness`; `bugs`, planted ones. Each site has its own recorder, so the Raft checkers see one
+//! cluster.
 
 pub(crate) mod bugs;
 mod checks;
 mod incidents;
 mod load;
 mod operator;
+mod witness;
 
 use crate::cluster::Cluster;
 use crate::plan::Plan;
@@ -26,7 +28,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Measures of these runs: the worst value of all failovers of a kind.
-pub(crate) const MEASURES: [&str; 4] = [
+pub(crate) const MEASURES: [&str; 7] = [
+    "outage_write_pause_ms",
+    "automatic_failover_ms",
+    "automatic_loss_ms",
     "switch_write_pause_ms",
     "forced_failover_ms",
     "site_loss_ms",
@@ -36,6 +41,7 @@ pub(crate) const MEASURES: [&str; 4] = [
 const NAMES: [&str; 2] = ["a", "b"];
 /// Longest wait for something that must happen without faults.
 const WAIT_MAX: Duration = Duration::from_secs(40);
+const LEASE: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Both sites. A clone is the same pair.
@@ -44,7 +50,9 @@ struct Pair {
     sites: [Cluster; 2],
     world: SimWorld,
     recorder: Recorder,
+    settings: Sites,
     has_lease: bool,
+    witness: Option<madsim::task::NodeId>,
     bug: Option<bugs::SiteBug>,
     pair_state: Arc<Mutex<PairState>>,
 }
@@ -82,7 +90,9 @@ pub(crate) async fn simulate(
     let start = |at: usize| Cluster::start(&plan, NAMES[at], world.clone(), recorders[at].clone());
     let pair = Pair {
         sites: [0, 1].map(start),
-        has_lease: rng.random::<f64>() < sites.lease_share,
+        settings: sites.clone(),
+        has_lease: rng.random::<f64>() < sites.lease_share || sites.witness,
+        witness: sites.witness.then(|| witness::start(&world, &recorder)),
         bug: plan
             .planted_bug
             .and_then(crate::planted::PlantedBug::of_sites),
@@ -105,6 +115,7 @@ pub(crate) async fn simulate(
     for site in 0..2 {
         pair.power_off(site).await;
     }
+    pair.power_off_witness().await;
     pair.sites[0].stop_all().await;
     pair.report(&plan)
 }
@@ -121,20 +132,15 @@ impl Pair {
         }
         tokio::join!(set_limits(a), set_limits(b));
         let delay = Duration::from_millis(sites.delay_ms.at(self.pair_state().rng.random()) as u64);
-        for (from, to) in self.links(0).into_iter().chain(self.links(1)) {
+        let links = [0, 1].map(|site| [self.links(site), self.witness_links(site)].concat());
+        for (from, to) in links.concat() {
             self.world
                 .network
                 .slow(&from, &to, delay, Duration::from_secs(3_600));
         }
         load::start(self, 0);
         self.pause(200..1_500).await;
-        let mode = if self.has_lease {
-            "lease --lease 4s"
-        } else {
-            "manual"
-        };
-        self.command(&format!("site pair --primary a --standby b --mode {mode}"))
-            .await?;
+        self.pair().await?;
         load::start(self, 1);
         madsim::task::spawn(checks::watch_transactions(self.clone()));
         self.settle().await?;
@@ -157,6 +163,7 @@ impl Pair {
     async fn settle(&self) -> Result<checks::Data, String> {
         self.world.network.heal_all();
         (0..2).for_each(|site| self.power_on(site));
+        self.power_on_witness();
         let (primary, other) = self
             .wait_for("sites_differ: no single primary", || {
                 let roles = [self.site(0)?.state, self.site(1)?.state];
@@ -221,6 +228,16 @@ impl Pair {
                 .collect::<Vec<_>>()
         };
         own.iter().flat_map(from).collect()
+    }
+
+    /// The links between the managers of `site` and the witness, in both directions.
+    fn witness_links(&self, site: usize) -> Vec<(String, String)> {
+        let names = self.sites[site].manager_names().into_iter();
+        let host = || witness::HOST.to_owned();
+        let names = names.filter(|_| self.witness.is_some());
+        names
+            .flat_map(|name| [(name.clone(), host()), (host(), name)])
+            .collect()
     }
 
     fn endpoints(&self, site: usize) -> Vec<String> {

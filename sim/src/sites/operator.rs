@@ -1,7 +1,7 @@
 //! The operator of two sites, with a context for each.
 
 use super::bugs::SiteBug;
-use super::{NAMES, Pair};
+use super::{LEASE, NAMES, Pair, witness};
 use crate::operator::{HOST, NoJournal, OutputBuffer};
 use crate::trace::Level;
 use cli::{Exit, HostCommand};
@@ -39,6 +39,9 @@ impl Pair {
         .reader(Box::new(move |name| {
             match name.ends_with("contexts.toml") {
                 true => Ok(contexts.clone()),
+                false if name == "token" => {
+                    witness::token().ok_or(std::io::ErrorKind::NotFound.into())
+                }
                 false => Err(std::io::ErrorKind::NotFound.into()),
             }
         }))
@@ -67,6 +70,25 @@ impl Pair {
         let text = result.as_ref().map_or_else(Clone::clone, Value::to_string);
         self.recorder.log(HOST, Level::Story, text);
         result
+    }
+
+    /// Pairs the sites in their current roles, or gives them the current token of the witness.
+    pub(super) async fn pair(&self) -> Result<(), String> {
+        let primary = self.pair_state().primary;
+        let (primary, standby) = (NAMES[primary], NAMES[1 - primary]);
+        let mut line = format!("site pair --primary {primary} --standby {standby}");
+        if self.has_lease {
+            line += &format!(" --mode lease --lease {LEASE:?}");
+        }
+        if self.witness.is_some() {
+            self.wait_for("the witness writes no token", witness::token)
+                .await?;
+            line += &format!(" --witness {} --witness-token-file token", witness::ADDRESS);
+        }
+        if let Some(seconds) = self.settings.loss_max_s {
+            line += &format!(" --auto-failover --max-loss {seconds}s");
+        }
+        self.command(&line).await.map(drop)
     }
 
     /// Returns what the command prints.
