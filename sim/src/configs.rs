@@ -46,6 +46,10 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
         workers: Workers {
             down_after_ms: plan.scenario.cluster.down_after_ms,
         },
+        site: base::config::Site {
+            hook: plan.scenario.sites.as_ref().map(|_| "/hook".to_owned()),
+            hook_timeout_ms: Some(crate::sites::hooks::TIMEOUT_MS),
+        },
         log: Log::default(),
     }
 }

@@ -15,6 +15,7 @@ use crate::clock::Clocks;
 use crate::io_thread::{SimIoThreads, TakeDiskCost};
 use crate::net::{NetConfig, NetTrace, Network};
 use crate::objects::SimObjects;
+use crate::sites::hooks::Hooks;
 use rand_core::RngCore;
 use rt::journal::JournalSink;
 use rt::{Clock, Env, IoThreads, Journal, Net, Processes, ResourceUsage, Rngs, Spawner};
@@ -27,6 +28,7 @@ pub struct SimWorld {
     pub network: Network,
     pub clocks: Clocks,
     pub objects: SimObjects,
+    pub(crate) hooks: Hooks,
     /// Random streams of the seed.
     rngs: Rngs,
     /// Cost of disk work.
@@ -49,6 +51,7 @@ impl SimWorld {
             network: Network::new(config, &rngs, trace),
             clocks: Clocks::new(),
             objects: SimObjects::new(&rngs),
+            hooks: Hooks::default(),
             rngs,
             take_debt,
             boots: Arc::default(),

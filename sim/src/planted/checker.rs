@@ -92,6 +92,8 @@ pub enum Checker {
     SiteLoss,
     /// The standby takes over by itself when it should, and only then.
     SiteFailover,
+    /// The hook of a site runs for its last role.
+    SiteHook,
     /// Lost writes are in the export.
     SiteExport,
     /// Both sites become equal after the faults.
@@ -121,11 +123,12 @@ pub enum Checker {
 }
 
 /// The words by which failures of each checker are recognised.
-const PATTERNS: [(Checker, &str); 67] = [
+const PATTERNS: [(Checker, &str); 68] = [
     (Checker::OneLeader, "two leaders in term"),
     (Checker::OnePrimary, "two_primaries: "),
     (Checker::SiteLoss, "site_loss_hidden: "),
     (Checker::SiteFailover, "site_failover_wrong: "),
+    (Checker::SiteHook, "site_hook_missed: "),
     (Checker::SiteExport, "site_export_incomplete: "),
     (Checker::SitesEqual, "sites_differ: "),
     (Checker::SiteTransactions, "site_transaction_torn: "),
@@ -251,6 +254,7 @@ impl Checker {
             Checker::OnePrimary => "one primary",
             Checker::SiteLoss => "printed loss",
             Checker::SiteFailover => "automatic failover",
+            Checker::SiteHook => "hook of a site",
             Checker::SiteExport => "export of lost writes",
             Checker::SitesEqual => "equal sites",
             Checker::SiteTransactions => "whole transactions",

@@ -13,7 +13,7 @@ impl PlantedBug {
     }
 }
 
-pub(super) static SITE_BUGS: [Bug; 15] = [
+pub(super) static SITE_BUGS: [Bug; 16] = [
     Bug {
         name: "site-endless-lease",
         description: "the primary's lease does not end",
@@ -147,6 +147,15 @@ pub(super) static SITE_BUGS: [Bug; 15] = [
         injection: Injection::Site(SiteBug::FailoverAboveLimit),
         scenarios: &["site-not-automatic"],
         checkers: &[Checker::SiteFailover],
+        crash_mode: None,
+    },
+    Bug {
+        name: "site-skipped-hook",
+        description: "a role that begins while a hook runs gets no hook",
+        injected_how: "sites: the hook is reported for the current role, whichever one it ran for",
+        injection: Injection::Site(SiteBug::SkippedHook),
+        scenarios: &["site-switch"],
+        checkers: &[Checker::SiteHook],
         crash_mode: None,
     },
 ];

@@ -23,6 +23,7 @@ pub(crate) enum SiteBug {
     WitnessNotAsked,
     FailoverWithoutWitness,
     FailoverAboveLimit,
+    SkippedHook,
 }
 
 pub(super) async fn inject(pair: Pair) {
@@ -69,6 +70,13 @@ async fn wrong_step(
         (SiteBug::FailoverWithoutWitness, SiteRole::Standby) if lag > Some(LEASE) => forced,
         (SiteBug::FailoverAboveLimit, SiteRole::Standby) if site.witness_problem.is_some() => {
             forced
+        }
+        (SiteBug::SkippedHook, _) if site.hook_version != site.state.version => {
+            SiteChange::HookEnded {
+                state: site.state,
+                manager: "nobody".to_owned(),
+                failure: None,
+            }
         }
         (SiteBug::NoWaitForYield, SiteRole::Promoting) => {
             SiteChange::EndPromotion { is_complete: true }

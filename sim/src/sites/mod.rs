@@ -2,11 +2,12 @@
 //! production command line.
 //!
 //! Reading order: [`simulate`], here; `operator`; `incidents`; `load`, the clients; `checks`;
-//! `witness`; `bugs`, planted ones. Each site has its own recorder, so the Raft checkers see one
-//! cluster.
+//! `witness`; `hooks`; `bugs`, planted ones. Each site has its own recorder, so the Raft checkers
+//! see one cluster.
 
 pub(crate) mod bugs;
 mod checks;
+pub(crate) mod hooks;
 mod incidents;
 mod load;
 mod operator;
@@ -181,6 +182,7 @@ impl Pair {
         let began = self.recorder.now();
         let state = checks::wait_until_equal(self, primary).await?;
         self.measure("sites_equal_ms", self.recorder.now() - began);
+        self.wait_for_hooks().await?;
         self.pair_state().is_writing = true;
         Ok(state)
     }
