@@ -53,6 +53,8 @@ pub enum Incident {
     PrimaryLostDuringCopy,
     /// Both sites lose power, and start in any order.
     BothRestart,
+    /// The standby gets the next version and its feature level, then the primary does.
+    Upgrade,
     /// The witness is off for an outage.
     WitnessLost,
     /// The witness loses its disk, and an operator pairs the sites with its new token.

@@ -149,6 +149,12 @@ pub(crate) async fn raise_repeatedly(cluster: Cluster, done: Arc<AtomicBool>) {
     }
 }
 
+/// Gives all managers the next version, and raises the level. The plan must have two versions.
+pub(crate) async fn upgrade(cluster: &Cluster) {
+    upgrade_the_rest(cluster).await;
+    raise_repeatedly(cluster.clone(), Arc::default()).await;
+}
+
 /// Checks that all members read the level that was raised.
 fn check_members(cluster: &Cluster, status: &Status) {
     let recorder = &cluster.recorder;

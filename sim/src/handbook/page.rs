@@ -30,6 +30,19 @@ const STREAM_CHECKS: [&str; 5] = [
     "After the faults had ended, each partition accepted records, and its replicas had equal segments.",
 ];
 
+/// How many of [`CHECKS`] are about Raft. They come first.
+const RAFT_CHECKS: usize = 4;
+
+/// The other checks of every run with two sites.
+const SITE_CHECKS: [&str; 6] = [
+    "In mode `lease`, the old primary acknowledged no write that was sent after the new one had acknowledged one.",
+    "A failover lost no write but those that it printed. A planned one lost none.",
+    "Every lost write was in the export.",
+    "No site showed a part of a transaction.",
+    "The hook of each site ran for its last role.",
+    "After each incident, both sites had the same keys, leases, services and secrets.",
+];
+
 pub fn write(model: &PageData) -> String {
     let scenario = &model.scenario;
     let run = model.shown_run();
@@ -45,7 +58,11 @@ pub fn write(model: &PageData) -> String {
     page.section("Live runs", &live::section(model.live.as_ref()));
     page.section("Commands and their output", &commands(run));
     let of_streams = STREAM_CHECKS.iter().filter(|_| scenario.workload.streams);
-    let checks = CHECKS.iter().chain(of_streams);
+    let checks = match scenario.sites {
+        Some(_) => [&CHECKS[..RAFT_CHECKS], &SITE_CHECKS].concat(),
+        None => CHECKS.to_vec(),
+    };
+    let checks = checks.iter().chain(of_streams);
     let checks: Vec<String> = checks.map(|fact| format!("- {fact}")).collect();
     page.section("Checked in every run", &checks.join("\n"));
     page.section("Prevention", &scenario.prevention);

@@ -32,6 +32,14 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
             pair.pause(0..5_000).await;
             return Ok(None);
         }
+        Incident::Upgrade => {
+            crate::levels::upgrade(&pair.sites[standby]).await;
+            pair.wait_until_synced(standby).await?;
+            pair.recorder
+                .sometimes("a standby followed a lower feature level");
+            crate::levels::upgrade(&pair.sites[primary]).await;
+            return Ok(None);
+        }
         Incident::StandbyFarBehind => {
             fall_behind(pair, standby).await;
             pair.crash_leader(pair.draw(0..2) as usize).await;
@@ -60,6 +68,28 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
     force(pair, standby, "").await.map(Some)
 }
 
+/// The incident in the words of the handbook.
+pub(super) fn describe(incident: Incident) -> &'static str {
+    match incident {
+        Incident::Switch => "An operator starts a planned failover.",
+        Incident::CutDuringSwitch => "The link fails during a planned failover.",
+        Incident::CrashesDuringSwitch => "Both leaders crash during a planned failover.",
+        Incident::PrimaryLost | Incident::PrimaryFails => "The primary loses power.",
+        Incident::PrimaryCutOff | Incident::LinkLost => "The link between the sites fails.",
+        Incident::StandbyFarBehind => "The standby is off until it needs a full copy.",
+        Incident::PrimaryLostDuringCopy => "The standby needs a full copy, and loses the primary.",
+        Incident::BothRestart => "Both sites lose power.",
+        Incident::Upgrade => "The standby is upgraded, then the primary.",
+        Incident::WitnessLost => "The witness loses power.",
+        Incident::WitnessDiskLost => "The witness loses its disk.",
+        Incident::StandbyLost => "The standby loses power, and the witness restarts.",
+        Incident::PrimaryIsolated => "The primary is cut off from the standby and the witness.",
+        Incident::PrimaryLosesMajority => "All but one of the primary's managers lose power.",
+        Incident::PrimaryLostWhileBehind => "The link fails, and later the primary.",
+        Incident::PrimaryAndWitnessLost => "The primary and the witness lose power.",
+    }
+}
+
 async fn force(pair: &Pair, standby: usize, flags: &str) -> Result<Failover, String> {
     pair.pause(0..1_000).await;
     let flags = match pair.bug {
@@ -86,6 +116,9 @@ async fn survive(pair: &Pair, incident: Incident, standby: usize) -> Result<(), 
         _ => pair.power_off_witness().await,
     }
     outage.await;
+    let paused_ms = longest_pause_ms(pair, began_ms);
+    pair.measure("outage_write_pause_ms", Duration::from_millis(paused_ms));
+    pair.show_status(1 - standby).await;
     if incident == Incident::WitnessDiskLost {
         simdisk::disk(witness::HOST).wipe();
         pair.power_on_witness();
@@ -95,17 +128,21 @@ async fn survive(pair: &Pair, incident: Incident, standby: usize) -> Result<(), 
         pair.recorder
             .sometimes("only the witness renewed the lease");
     }
+    Ok(())
+}
+
+/// The longest time without an acknowledged write from `began_ms` until now.
+fn longest_pause_ms(pair: &Pair, began_ms: u64) -> u64 {
     let mut times = vec![began_ms];
     let writes = pair.pair_state().acknowledged.clone();
     let acknowledged = writes.iter().map(|write| write.acknowledged_ms);
     times.extend(acknowledged.filter(|ms| *ms >= began_ms));
     times.push(pair.wall_ms());
-    let pause_ms = times.windows(2).map(|two| two[1] - two[0]).max();
-    pair.measure(
-        "outage_write_pause_ms",
-        Duration::from_millis(pause_ms.unwrap_or(0)),
-    );
-    Ok(())
+    times
+        .windows(2)
+        .map(|two| two[1] - two[0])
+        .max()
+        .unwrap_or(0)
 }
 
 /// The primary fails, and the standby must take over by itself.
@@ -139,6 +176,7 @@ async fn leave_alone(pair: &Pair, incident: Incident, standby: usize) -> Result<
     let failover = pair.wait_for(failure, has_taken_over).await?;
     pair.measure("automatic_failover_ms", pair.recorder.now() - began);
     pair.recorder.sometimes("the standby took over by itself");
+    pair.show_status(standby).await;
     Ok(failover)
 }
 
@@ -150,6 +188,7 @@ async fn lose_while_behind(pair: &Pair, standby: usize) -> Result<(), String> {
     pair.power_off(1 - standby).await;
     madsim::time::sleep(3 * LEASE).await;
     let site = pair.wait_for("no leader", || pair.site(standby)).await?;
+    pair.show_status(standby).await;
     let is_explained = site
         .witness_problem
         .iter()
@@ -228,6 +267,7 @@ async fn fall_behind(pair: &Pair, standby: usize) {
 impl Pair {
     /// Drops everything that the managers of `site` send to the other site.
     fn cut(&self, site: usize) {
+        self.pair_state().cut_at.get_or_insert(self.recorder.now());
         self.recorder.log(
             super::NAMES[site],
             Level::Story,

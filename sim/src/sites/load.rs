@@ -2,6 +2,7 @@
 
 use super::{NAMES, Pair};
 use crate::operator::NoJournal;
+use crate::trace::micros;
 use base::error::Error;
 use client::{Client, Options, Retry, WriteOptions};
 use fleet::{Command, PutCondition};
@@ -40,12 +41,23 @@ pub(super) fn start(pair: &Pair, site: usize) {
             }
             pair.pair_state().in_flight += 1;
             // Refusals are expected.
-            if write(&pair, site, &client, number).await.is_ok() {
-                change_others(&pair, site, &client, number).await.ok();
+            match write(&pair, site, &client, number).await {
+                Ok(()) => drop(change_others(&pair, site, &client, number).await),
+                Err(error) => note_failure(&pair, &error),
             }
             pair.pair_state().in_flight -= 1;
         }
     });
+}
+
+fn note_failure(pair: &Pair, error: &Error) {
+    let (mut state, at_us) = (pair.pair_state(), micros(pair.recorder.now()));
+    let code = json!(error.code).as_str().unwrap_or_default().to_owned();
+    *state.errors.entry(code).or_default() += 1;
+    match error.outcome_unknown {
+        true => state.timeline.unknown_us.push(at_us),
+        false => state.timeline.refused_us.push(at_us),
+    }
 }
 
 async fn write(pair: &Pair, site: usize, client: &Client, number: u64) -> Result<(), Error> {
@@ -65,7 +77,10 @@ async fn write(pair: &Pair, site: usize, client: &Client, number: u64) -> Result
         .txn(&serde_json::from_value(txn).expect("a transaction"))
         .await?;
     let mut state = pair.pair_state();
-    state.acknowledged_count += 1;
+    state
+        .timeline
+        .acknowledged_us
+        .push(micros(pair.recorder.now()));
     state.acknowledged.push(Write {
         site,
         key,

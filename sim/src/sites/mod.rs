@@ -14,22 +14,25 @@ mod operator;
 mod witness;
 
 use crate::cluster::Cluster;
+use crate::nemesis::CommandRun;
 use crate::plan::Plan;
 use crate::report::Report;
 use crate::run::{finish_report, set_limits, wait_for_leader};
-use crate::trace::{Level, Recorder};
+use crate::timeline::{FaultKind, Timeline};
+use crate::trace::{Level, Recorder, micros};
 use crate::world::SimWorld;
 use fleet::site::{Site, SiteRole};
 use handle::Handle;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
-use scenarios::Sites;
+use scenarios::{Incident, Sites};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Measures of these runs: the worst value of all failovers of a kind.
-pub(crate) const MEASURES: [&str; 7] = [
+pub(crate) const MEASURES: [&str; 8] = [
+    "standby_ready_ms",
     "outage_write_pause_ms",
     "automatic_failover_ms",
     "automatic_loss_ms",
@@ -38,8 +41,8 @@ pub(crate) const MEASURES: [&str; 7] = [
     "site_loss_ms",
     "sites_equal_ms",
 ];
-/// Names of the sites. Their managers are `a1`, `a2`, ...
-const NAMES: [&str; 2] = ["a", "b"];
+/// Names of the sites. Their managers are `east1`, `east2`, ...
+const NAMES: [&str; 2] = ["east", "west"];
 /// Longest wait for something that must happen without faults.
 const WAIT_MAX: Duration = Duration::from_secs(40);
 const LEASE: Duration = Duration::from_secs(4);
@@ -68,7 +71,12 @@ struct PairState {
     in_flight: u32,
     /// Writes that were acknowledged since the last incident.
     acknowledged: Vec<load::Write>,
-    acknowledged_count: u64,
+    /// The results of all requests of clients.
+    timeline: Timeline,
+    errors: BTreeMap<String, u64>,
+    commands: Vec<CommandRun>,
+    /// Since when the link between the sites is cut.
+    cut_at: Option<Duration>,
     /// The last file of `site rejoin`.
     export: String,
     measures: BTreeMap<String, f64>,
@@ -83,7 +91,7 @@ pub(crate) async fn simulate(
     let plan = Plan {
         groups: false,
         streams: false,
-        two_versions: false,
+        two_versions: plan.two_versions || sites.incidents.concat().contains(&Incident::Upgrade),
         ..plan.clone()
     };
     let mut rng = world.rngs().stream("sites");
@@ -105,7 +113,10 @@ pub(crate) async fn simulate(
             is_writing: true,
             in_flight: 0,
             acknowledged: Vec::new(),
-            acknowledged_count: 0,
+            timeline: Timeline::default(),
+            errors: BTreeMap::new(),
+            commands: Vec::new(),
+            cut_at: None,
             export: String::new(),
             measures: BTreeMap::new(),
         })),
@@ -113,12 +124,14 @@ pub(crate) async fn simulate(
     if let Err(failure) = pair.run(sites).await {
         pair.recorder.fail(failure);
     }
+    let end = pair.recorder.now();
+    pair.pause(1..2).await;
     for site in 0..2 {
         pair.power_off(site).await;
     }
     pair.power_off_witness().await;
     pair.sites[0].stop_all().await;
-    pair.report(&plan)
+    pair.report(&plan, micros(end))
 }
 
 impl Pair {
@@ -143,14 +156,18 @@ impl Pair {
         self.pause(200..1_500).await;
         self.pair().await?;
         load::start(self, 1);
+        madsim::task::spawn(self.clone().log_roles());
         madsim::task::spawn(checks::watch_transactions(self.clone()));
         self.settle().await?;
         madsim::task::spawn(bugs::inject(self.clone()));
         for choices in sites.incidents.iter().filter(|choices| !choices.is_empty()) {
             let incident = choices[self.pair_state().rng.random_range(0..choices.len())];
             self.pause(1_000..2_500).await;
-            self.recorder
-                .log("storm", Level::Story, format!("incident: {incident:?}"));
+            self.recorder.log(
+                "storm",
+                Level::Story,
+                format!("— {}", incidents::describe(incident)),
+            );
             let printed = incidents::run(self, incident).await?;
             self.pause(500..1_500).await;
             let former = self.pair_state().primary;
@@ -162,6 +179,17 @@ impl Pair {
 
     /// Ends all faults, lets a fenced site rejoin, and waits until both sites are equal.
     async fn settle(&self) -> Result<checks::Data, String> {
+        let (healed, cut_at) = (self.recorder.now(), self.pair_state().cut_at.take());
+        if let Some(cut_at) = cut_at {
+            self.recorder
+                .log("storm", Level::Story, "— The network heals.");
+            self.recorder.add_fault(
+                "net",
+                FaultKind::Cut,
+                (cut_at, healed),
+                "sites are cut apart",
+            );
+        }
         self.world.network.heal_all();
         (0..2).for_each(|site| self.power_on(site));
         self.power_on_witness();
@@ -178,6 +206,7 @@ impl Pair {
             self.rejoin(1 - primary).await?;
         }
         self.wait_until_synced(1 - primary).await?;
+        self.measure("standby_ready_ms", self.recorder.now() - healed);
         self.pair_state().is_writing = false;
         let began = self.recorder.now();
         let state = checks::wait_until_equal(self, primary).await?;
@@ -185,6 +214,26 @@ impl Pair {
         self.wait_for_hooks().await?;
         self.pair_state().is_writing = true;
         Ok(state)
+    }
+
+    async fn log_roles(self) {
+        let mut known = [None; 2];
+        loop {
+            for (at, known) in known.iter_mut().enumerate() {
+                let role = self
+                    .site(at)
+                    .map(|site| (site.state.role, site.state.epoch));
+                if let Some((role, epoch)) = role.filter(|role| Some(*role) != *known) {
+                    *known = Some((role, epoch));
+                    self.recorder.log(
+                        NAMES[at],
+                        Level::Story,
+                        format!("is {role} in epoch {epoch}"),
+                    );
+                }
+            }
+            madsim::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Waits until the standby says that it has everything up to now.
@@ -269,7 +318,22 @@ impl Pair {
         self.pair_state.lock().expect("no panic under this lock")
     }
 
-    fn report(&self, plan: &Plan) -> Report {
+    /// The timeline of both sites; none unless lines are recorded.
+    fn timeline(&self, clients: &Timeline, end_us: u64) -> Option<Timeline> {
+        let read = |site: &Cluster| site.recorder.read(|recorded| recorded.timeline.cloned());
+        let (first, second) = (read(&self.sites[0])?, read(&self.sites[1])?);
+        let mut state_changes = [first.state_changes, second.state_changes].concat();
+        state_changes.sort_by_key(|change| change.at_us);
+        Some(Timeline {
+            calm_us: end_us,
+            end_us,
+            state_changes,
+            fault_intervals: first.fault_intervals,
+            ..clients.clone()
+        })
+    }
+
+    fn report(&self, plan: &Plan, end_us: u64) -> Report {
         let state = self.pair_state();
         for expectation in &plan.scenario.expect {
             let value = state.measures.get(&expectation.key());
@@ -277,21 +341,30 @@ impl Pair {
                 self.recorder.fail(broken);
             }
         }
+        let acknowledged = state.timeline.acknowledged_us.len() as u64;
         let mut report = Report {
             scenario: plan.scenario.name.clone(),
             seed: plan.seed,
             nodes: plan.nodes,
             profile: format!("{:?}", plan.profile).to_lowercase(),
             measures: state.measures.clone(),
-            acknowledged: state.acknowledged_count,
+            acknowledged,
+            operations: acknowledged + state.errors.values().sum::<u64>(),
+            errors: state.errors.clone(),
+            commands: state.commands.clone(),
+            timeline: self.timeline(&state.timeline, end_us),
             ..Report::default()
         };
         let mut second = Report::default();
         finish_report(&mut second, &self.sites[1].recorder);
-        self.recorder.log("b", Level::All, second.hash);
+        self.recorder.log(NAMES[1], Level::All, second.hash);
         finish_report(&mut report, &self.recorder);
         report.failures.extend(second.failures);
         report.lines.extend(second.lines);
+        // Not how the simulator switches the machines off.
+        report
+            .lines
+            .retain(|line| line.at_us <= end_us || line.place == "checker");
         report.lines.sort_by_key(|line| line.at_us);
         report
     }

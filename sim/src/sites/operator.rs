@@ -2,19 +2,19 @@
 
 use super::bugs::SiteBug;
 use super::{LEASE, NAMES, Pair, witness};
+use crate::nemesis::CommandRun;
 use crate::operator::{HOST, NoJournal, OutputBuffer};
-use crate::trace::Level;
+use crate::trace::{Level, micros};
 use cli::{Exit, HostCommand};
 use fleet::site::{Failover, SiteRole};
 use rt::TaskGroup;
-use serde_json::Value;
 
 /// Attempts of a command that an election may interrupt.
 const TRIES: u32 = 3;
 
 impl Pair {
-    /// Runs `seaworthy <line>`; returns its JSON, or its error.
-    pub(super) async fn command(&self, line: &str) -> Result<Value, String> {
+    /// Runs `seaworthy <line>`; returns its output, or its error.
+    pub(super) async fn command(&self, line: &str) -> Result<String, String> {
         let context = |site: usize| {
             format!(
                 "[clusters.{}]\nendpoints = {:?}\n",
@@ -56,20 +56,34 @@ impl Pair {
         }));
         self.recorder
             .log(HOST, Level::Story, format!("seaworthy {line}"));
-        let args = format!("seaworthy {line} --output json");
-        let code = Box::pin(cli::run(
-            args.split(' ').map(str::to_owned).collect(),
-            &context,
-        ))
-        .await;
+        let args = format!("seaworthy {line}");
+        let began = self.recorder.now();
+        let exit = cli::run(args.split(' ').map(str::to_owned).collect(), &context).await;
         tasks.stop().await;
-        let result = match code {
-            0 => serde_json::from_str::<Value>(&out.text()).map_err(|error| error.to_string()),
-            _ => Err(format!("`{line}` failed: {}", err.text().trim())),
+        // The warnings about TLS are the same in every run.
+        let output = if exit == 0 {
+            out.text()
+        } else {
+            out.text() + &err.text()
         };
-        let text = result.as_ref().map_or_else(Clone::clone, Value::to_string);
-        self.recorder.log(HOST, Level::Story, text);
-        result
+        self.recorder.log(HOST, Level::Detail, output.clone());
+        self.pair_state().commands.push(CommandRun {
+            at_ms: micros(began) / 1_000,
+            line: line.to_owned(),
+            exit,
+            took_ms: (self.recorder.now() - began).as_secs_f64() * 1e3,
+            output: output.clone(),
+        });
+        match exit {
+            0 => Ok(output),
+            _ => Err(format!("`{line}` failed: {}", output.trim())),
+        }
+    }
+
+    /// For the reader of the run: the exit code may be that of a problem.
+    pub(super) async fn show_status(&self, site: usize) {
+        let line = format!("site status --context {}", NAMES[site]);
+        self.command(&line).await.ok();
     }
 
     /// Pairs the sites in their current roles, or gives them the current token of the witness.
@@ -94,8 +108,23 @@ impl Pair {
     /// Returns what the command prints.
     pub(super) async fn fail_over(&self, to: usize, flags: &str) -> Result<Failover, String> {
         let line = format!("site failover --to {}{flags}", NAMES[to]);
-        let mut printed = self.command(&line).await?;
-        serde_json::from_value(printed["failover"].take()).map_err(|error| error.to_string())
+        let printed = self.command(&line).await?;
+        let failover = self
+            .wait_for("no leader", || self.site(to)?.state.failover)
+            .await?;
+        let facts = match failover.loss {
+            None => vec![" none\n".to_owned()],
+            Some(loss) => vec![
+                format!("revisions after {} ", failover.revision),
+                format!("since {} ", cli::table::time(loss.since_ms)),
+            ],
+        };
+        match facts.iter().all(|fact| printed.contains(fact)) {
+            true => Ok(failover),
+            false => Err(format!(
+                "site_loss_hidden: {failover:?} is printed as {printed}"
+            )),
+        }
     }
 
     pub(super) async fn rejoin(&self, site: usize) -> Result<(), String> {
