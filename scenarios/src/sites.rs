@@ -63,6 +63,8 @@ pub enum Incident {
     StandbyLost,
     /// The link between the sites fails for an outage. Both reach the witness.
     LinkLost,
+    /// All links between the sites and the witness fail for an outage. No site accepts writes.
+    AllLinksLost,
     /// The primary keeps its clients but reaches neither standby nor witness. Nobody intervenes.
     PrimaryIsolated,
     /// All managers of the primary lose power. Nobody intervenes.

@@ -44,7 +44,8 @@ impl Scrapes {
     /// Adds the page of one node; none if it could not be read.
     fn add(&mut self, target: &Target, page: Option<&str>) {
         let interval = self.intervals;
-        let labels = format!("instance=\"{}\",job=\"{}\"", target.endpoint, target.job);
+        let mut labels = format!("instance=\"{}\",job=\"{}\"", target.endpoint, target.job);
+        labels.extend(target.cluster.map(|name| format!(",cluster=\"{name}\"")));
         let up = if page.is_some() { 1.0 } else { 0.0 };
         let lines = page.unwrap_or_default().lines();
         let mut values: BTreeMap<String, f64> = lines
@@ -149,17 +150,23 @@ fn with_labels(series: &str, labels: &str) -> String {
 struct Target {
     endpoint: String,
     job: &'static str,
+    cluster: Option<&'static str>,
 }
 
+/// A cluster, and the label `cluster` of its targets.
+pub type Watched = (Option<&'static str>, Cluster);
+
 /// The nodes of the cluster, with the jobs that docs/install.md recommends.
-fn targets(cluster: &Cluster) -> impl Iterator<Item = Target> {
+fn targets((label, cluster): &Watched) -> impl Iterator<Item = Target> {
     let managers = cluster.manager_names().into_iter().map(|name| Target {
         endpoint: format!("{name}:8080"),
         job: "seaworthy",
+        cluster: *label,
     });
     let workers = cluster.worker_names().into_iter().map(|name| Target {
         endpoint: format!("{name}:8081"),
         job: "seaworthy-worker",
+        cluster: *label,
     });
     managers.chain(workers)
 }
@@ -181,16 +188,16 @@ impl Monitor {
     }
 
     /// Starts to read all pages, until the run ends.
-    pub fn start(&self, cluster: &Cluster) {
-        cluster.world.network.add_host(HOST);
+    pub fn start(&self, clusters: Vec<Watched>) {
+        clusters[0].1.world.network.add_host(HOST);
         let executor = madsim::runtime::Handle::current();
         let node = executor.create_node().name(HOST).build();
-        let reading = self.clone().read_repeatedly(cluster.clone());
+        let reading = self.clone().read_repeatedly(clusters);
         drop(node.spawn(reading));
     }
 
-    async fn read_repeatedly(self, cluster: Cluster) {
-        let env = cluster.world.env(HOST, NoJournal);
+    async fn read_repeatedly(self, clusters: Vec<Watched>) {
+        let env = clusters[0].1.world.env(HOST, NoJournal);
         let tasks = TaskGroup::default();
         let options = Options {
             timeout: SCRAPE_TIMEOUT,
@@ -202,7 +209,7 @@ impl Monitor {
         let mut known: BTreeSet<Target> = BTreeSet::new();
         loop {
             let next = madsim::time::sleep(SCRAPE_INTERVAL);
-            known.extend(targets(&cluster));
+            known.extend(clusters.iter().flat_map(targets));
             let reads: Vec<_> = known
                 .iter()
                 .map(|target| {

@@ -127,7 +127,7 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
         ),
     );
     if let Some(sites) = &scenario.sites {
-        return crate::sites::simulate(&plan, sites, world, recorder).await;
+        return crate::sites::simulate(&plan, sites, world, recorder, monitor).await;
     }
     let cluster = Cluster::start(&plan, "n", world, recorder.clone());
     let mut report = Report {
@@ -140,7 +140,7 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
     if wait_for_leader(&cluster, &recorder).await {
         set_limits(&cluster).await;
         if let Some(monitor) = monitor {
-            monitor.start(&cluster);
+            monitor.start(vec![(None, cluster.clone())]);
         }
         cluster.with_injector(|injector| {
             injector.on_cluster_ready(&cluster.manager_names(), &cluster.world.clocks)

@@ -23,7 +23,7 @@ use base::types::{Role, Term};
 use catalog::Catalog;
 use fleet::Fleet;
 use fleet::secret::Secret;
-use fleet::site::{PEER_KEY_SECRET, Site, SiteChange, SitePeer, SiteWitness};
+use fleet::site::{PEER_KEY_SECRET, Site, SiteChange, SitePeer, SiteRole, SiteWitness};
 use handle::Handle;
 use handle::metrics::Metrics;
 use rand_chacha::ChaCha8Rng;
@@ -248,6 +248,7 @@ impl Problems {
 fn report(handle: &Handle, metrics: &Metrics) {
     let site = handle.site();
     let standby = site.as_deref().filter(|site| site.state.role.follows());
+    let is_fenced = site.iter().any(|site| site.state.role == SiteRole::Fenced);
     let revision = handle.subscribe_status().borrow().revision.0;
     let (seconds, revisions) = match standby.map(|site| (site.synced_ms, site.primary_revision)) {
         Some((Some(synced_ms), newest)) => {
@@ -255,6 +256,7 @@ fn report(handle: &Handle, metrics: &Metrics) {
             (lag_ms as f64 / 1e3, newest.saturating_sub(revision))
         }
         Some((None, _)) => (-1.0, 0),
+        None if is_fenced => (-1.0, 0),
         None => (0.0, 0),
     };
     metrics.site_lag_seconds.set(seconds);

@@ -32,6 +32,14 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
             pair.pause(0..5_000).await;
             return Ok(None);
         }
+        Incident::AllLinksLost => {
+            for site in 0..2 {
+                pair.cut(site);
+                pair.cut_from_witness(site);
+            }
+            pair.outage().await;
+            return Ok(None);
+        }
         Incident::Upgrade => {
             crate::levels::upgrade(&pair.sites[standby]).await;
             pair.wait_until_synced(standby).await?;
@@ -79,6 +87,7 @@ pub(super) fn describe(incident: Incident) -> &'static str {
         Incident::StandbyFarBehind => "The standby is off until it needs a full copy.",
         Incident::PrimaryLostDuringCopy => "The standby needs a full copy, and loses the primary.",
         Incident::BothRestart => "Both sites lose power.",
+        Incident::AllLinksLost => "All links between the sites and the witness fail.",
         Incident::Upgrade => "The standby is upgraded, then the primary.",
         Incident::WitnessLost => "The witness loses power.",
         Incident::WitnessDiskLost => "The witness loses its disk.",

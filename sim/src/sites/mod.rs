@@ -14,6 +14,7 @@ mod operator;
 mod witness;
 
 use crate::cluster::Cluster;
+use crate::monitoring::{Monitor, SCRAPE_INTERVAL};
 use crate::nemesis::CommandRun;
 use crate::plan::Plan;
 use crate::report::Report;
@@ -87,6 +88,7 @@ pub(crate) async fn simulate(
     sites: &Sites,
     world: SimWorld,
     recorder: Recorder,
+    monitor: Option<Monitor>,
 ) -> Report {
     let plan = Plan {
         groups: false,
@@ -121,7 +123,7 @@ pub(crate) async fn simulate(
             measures: BTreeMap::new(),
         })),
     };
-    if let Err(failure) = pair.run(sites).await {
+    if let Err(failure) = pair.run(sites, monitor).await {
         pair.recorder.fail(failure);
     }
     let end = pair.recorder.now();
@@ -135,7 +137,7 @@ pub(crate) async fn simulate(
 }
 
 impl Pair {
-    async fn run(&self, sites: &Sites) -> Result<(), String> {
+    async fn run(&self, sites: &Sites, monitor: Option<Monitor>) -> Result<(), String> {
         let [a, b] = &self.sites;
         let formed = tokio::join!(
             wait_for_leader(a, &a.recorder),
@@ -159,6 +161,13 @@ impl Pair {
         madsim::task::spawn(self.clone().log_roles());
         madsim::task::spawn(checks::watch_transactions(self.clone()));
         self.settle().await?;
+        if let Some(monitor) = &monitor {
+            monitor.start(
+                [0, 1]
+                    .map(|at| (Some(NAMES[at]), self.sites[at].clone()))
+                    .into(),
+            );
+        }
         madsim::task::spawn(bugs::inject(self.clone()));
         for choices in sites.incidents.iter().filter(|choices| !choices.is_empty()) {
             let incident = choices[self.pair_state().rng.random_range(0..choices.len())];
@@ -173,6 +182,10 @@ impl Pair {
             let former = self.pair_state().primary;
             let state = self.settle().await?;
             checks::check_writes(self, incident, former, printed, &state)?;
+        }
+        if monitor.is_some() {
+            // Alerts must end.
+            madsim::time::sleep(2 * SCRAPE_INTERVAL).await;
         }
         Ok(())
     }
