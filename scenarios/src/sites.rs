@@ -22,6 +22,9 @@ pub struct Sites {
     /// Length of an outage that needs no failover. The lease lasts 4 s.
     #[serde(default = "outage_default")]
     pub outage_s: Span,
+    /// `site.copy_bytes_per_s` in every manager's configuration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_bytes_per_s: Option<u64>,
     /// The incidents in order. A seed chooses one of each list.
     pub incidents: Vec<Vec<Incident>>,
 }

@@ -49,6 +49,11 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
         site: base::config::Site {
             hook: plan.scenario.sites.as_ref().map(|_| "/hook".to_owned()),
             hook_timeout_ms: Some(crate::sites::hooks::TIMEOUT_MS),
+            copy_bytes_per_s: plan
+                .scenario
+                .sites
+                .as_ref()
+                .and_then(|one| one.copy_bytes_per_s),
         },
         log: Log::default(),
     }
