@@ -210,7 +210,7 @@ impl Cluster {
                     io_threads.with_power_check(move || !simdisk::disk(&host).is_down());
                 env.io_threads = rt::IoThreads::new(io_threads.with_price(Price::of(&plan)));
                 env.net = frames::with_frame_reader(env.net, &place, &recorder);
-                env.processes = world.hooks.processes(&env);
+                env.processes = world.hooks.processes(&env, &plan);
                 env.spawner = Processor::spawner(&plan, &recorder, &place);
                 let env = match injector {
                     Some(injector) => injector.manager_env(&place, env),

@@ -152,7 +152,7 @@ pub(super) static SITE_BUGS: [Bug; 16] = [
     Bug {
         name: "site-skipped-hook",
         description: "a role that begins while a hook runs gets no hook",
-        injected_how: "sites: the hook is reported for the current role, whichever one it ran for",
+        injected_how: "sites: a hook does nothing if the one before it started less than a timeout ago",
         injection: Injection::Site(SiteBug::SkippedHook),
         scenarios: &["site-switch"],
         checkers: &[Checker::SiteHook],

@@ -71,13 +71,6 @@ async fn wrong_step(
         (SiteBug::FailoverAboveLimit, SiteRole::Standby) if site.witness_problem.is_some() => {
             forced
         }
-        (SiteBug::SkippedHook, _) if site.hook_version != site.state.version => {
-            SiteChange::HookEnded {
-                state: site.state,
-                manager: "nobody".to_owned(),
-                failure: None,
-            }
-        }
         (SiteBug::NoWaitForYield, SiteRole::Promoting) => {
             SiteChange::EndPromotion { is_complete: true }
         }

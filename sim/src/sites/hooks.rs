@@ -1,12 +1,15 @@
 //! The program that managers run when the role of their site changes. It is often slow, and
 //! sometimes it hangs until it is killed.
 
+use super::bugs::SiteBug;
 use super::{NAMES, Pair};
+use crate::plan::Plan;
+use crate::planted::PlantedBug;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use rt::net::BoxFuture;
 use rt::processes::{Command, ExitInfo, MarkedProcess, ProcessId, ProcessesDriver, Signal};
-use rt::{Env, Instant, Processes};
+use rt::{Clock, Env, Instant, Processes};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -23,15 +26,22 @@ struct Driver {
     hooks: Hooks,
     rng: Mutex<ChaCha8Rng>,
     killed: Arc<Notify>,
+    clock: Clock,
+    /// Whether [`SiteBug::SkippedHook`] is planted.
+    skips: bool,
+    started: Mutex<Option<Instant>>,
 }
 
 impl Hooks {
     /// The processes of a manager that starts with `env`.
-    pub(crate) fn processes(&self, env: &Env) -> Processes {
+    pub(crate) fn processes(&self, env: &Env, plan: &Plan) -> Processes {
         Processes::new(Driver {
             hooks: self.clone(),
             rng: Mutex::new(env.rngs.stream("hooks")),
             killed: Arc::default(),
+            clock: env.clock.clone(),
+            skips: plan.planted_bug.and_then(PlantedBug::of_sites) == Some(SiteBug::SkippedHook),
+            started: Mutex::default(),
         })
     }
 }
@@ -72,7 +82,15 @@ impl ProcessesDriver for Driver {
             variable("SITE_EPOCH")
         );
         let mut last = self.hooks.0.lock().expect("no panic under this lock");
-        last.insert(variable("SITE_NAME"), role);
+        let (now, timeout) = (self.clock.now(), Duration::from_millis(TIMEOUT_MS));
+        let before = self
+            .started
+            .lock()
+            .expect("no panic under this lock")
+            .replace(now);
+        if !(self.skips && before.is_some_and(|before| now.since(before) < timeout)) {
+            last.insert(variable("SITE_NAME"), role);
+        }
         Box::pin(std::future::ready(Ok(ProcessId {
             pid: 1,
             group: 1,
