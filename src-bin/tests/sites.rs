@@ -1,5 +1,5 @@
 //! Two sites with real processes and TLS: `kill -9` of the primary under load, a forced failover,
-//! the export of what was lost, and a planned failover back.
+//! the export of what was lost, and a planned failover back. Then an automatic failover.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -290,4 +290,70 @@ fn standby_takes_over_from_a_killed_site_and_hands_back() {
     until(WAIT_TIMEOUT, "equal keys", || {
         (operator.keys("east") == operator.keys("west")).then_some(())
     });
+}
+
+/// A site of one manager without authentication. `settings` are appended to its configuration.
+fn small_site(operator: &Operator, name: &str, settings: &str) -> Server {
+    let (home, ports) = (operator.0.join(name), free_ports(2));
+    let (http, peer, data) = (ports[0], ports[1], home.join("data"));
+    fs::create_dir(&home).unwrap();
+    let config = format!(
+        "name = '{name}'\ndata_dir = {data:?}\nlisten.http = '{http}'\nlisten.peer = '{peer}'\n"
+    );
+    fs::write(home.join("node.toml"), config + settings).unwrap();
+    let mut server = Server {
+        name: name.to_owned(),
+        http,
+        home,
+        program: PROGRAM.into(),
+        child: None,
+    };
+    server.start();
+    operator.eventually(&format!("context set {name} --endpoints {http}"));
+    operator.eventually(&format!("kv range --context {name}"));
+    server
+}
+
+#[test]
+fn standby_with_a_witness_takes_over_by_itself() {
+    let home = tempfile::tempdir_in("/dev/shm").unwrap();
+    let (dir, operator) = (home.path(), &Operator(home.path().to_owned()));
+    let address = free_ports(1)[0];
+    let line = format!("site witness --data-dir third --listen {address}");
+    let mut command = logged(PROGRAM, dir);
+    let child = command.args(line.split(' ')).current_dir(dir).spawn();
+    let mut witness = Server {
+        name: "witness".to_owned(),
+        http: address,
+        home: dir.to_owned(),
+        program: PROGRAM.into(),
+        child: Some(child.unwrap()),
+    };
+    let mut east = small_site(operator, "east", "");
+    let _west = small_site(operator, "west", "");
+    operator.eventually("kv put a 1 --context east");
+
+    let pair = "site pair --primary east --standby west";
+    let with_witness = format!(
+        "{pair} --lease 3s --witness {address} --witness-token-file third/token --auto-failover"
+    );
+    operator.eventually(&format!("{with_witness} --max-loss 1m"));
+    for (line, expected) in [
+        (format!("{with_witness} --max-loss 5s"), "11.0 s"),
+        (pair.to_owned(), "--no-witness"),
+    ] {
+        let refused = operator.run(&line).unwrap_err();
+        assert!(refused.contains(expected), "{refused}");
+    }
+    operator.eventually("site status --context west");
+
+    east.kill();
+    operator.eventually("kv put b 1 --context west --timeout 1s");
+    let status = operator.run("site status --context west").unwrap_err();
+    assert!(status.contains("\"is_automatic\": true"), "{status}");
+    assert_eq!(
+        Vec::from_iter(operator.keys("west").into_keys()),
+        ["a", "b"]
+    );
+    witness.stop();
 }
