@@ -14,6 +14,7 @@ use common::writers::Stop;
 use common::{PROGRAM, Server, ask, free_ports, logged, signal, three, until};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::Mutex;
@@ -329,8 +330,28 @@ fn standby_with_a_witness_takes_over_by_itself() {
         program: PROGRAM.into(),
         child: Some(child.unwrap()),
     };
-    let mut east = small_site(operator, "east", "");
-    let _west = small_site(operator, "west", "");
+    let hook = dir.join("hook");
+    let script = "#!/bin/sh
+        case $SITE_NAME/$SITE_ROLE/$SITE_EPOCH/$SITE_PEER in
+            east/primary/1/west) sleep 600;;
+            west/primary/2/east) exit 0;;
+        esac
+        exit 3";
+    fs::write(&hook, script).unwrap();
+    fs::set_permissions(&hook, fs::Permissions::from_mode(0o700)).unwrap();
+    let settings = format!("[site]\nhook = {hook:?}\n");
+    let mut east = small_site(
+        operator,
+        "east",
+        &format!("{settings}hook_timeout_ms = 200"),
+    );
+    let _west = small_site(operator, "west", &settings);
+    let wait_for_event = |site: &str, text: &str| {
+        until(WAIT_TIMEOUT, text, || {
+            let events = operator.run(&format!("events --context {site}")).ok()?;
+            events.to_string().contains(text).then_some(())
+        });
+    };
     operator.eventually("kv put a 1 --context east");
 
     let pair = "site pair --primary east --standby west";
@@ -346,6 +367,8 @@ fn standby_with_a_witness_takes_over_by_itself() {
         assert!(refused.contains(expected), "{refused}");
     }
     operator.eventually("site status --context west");
+    wait_for_event("east", "on east failed: killed after 200ms");
+    wait_for_event("west", "standby in epoch 1 on west failed: exit code 3");
 
     east.kill();
     operator.eventually("kv put b 1 --context west --timeout 1s");
@@ -355,5 +378,6 @@ fn standby_with_a_witness_takes_over_by_itself() {
         Vec::from_iter(operator.keys("west").into_keys()),
         ["a", "b"]
     );
+    wait_for_event("west", "hook for primary in epoch 2 on west succeeded");
     witness.stop();
 }
