@@ -197,6 +197,38 @@ groups:
           summary: "The log of {{ $labels.instance }} has {{ $value }} files"
           description: "Snapshots fail, or their transfer to another manager does not end."
           runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthylogtoolong
+  # One Prometheus must watch both sites. With several pairs, give their targets a label `pair`.
+  - name: seaworthy-sites
+    rules:
+      - alert: SeaworthyNoPrimarySite
+        expr: >-
+          count by (pair) (seaworthy_site_epoch > 0)
+          unless sum by (pair) (seaworthy_site_is_primary) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Neither site accepts writes"
+          description: "Run `seaworthy site status` on both sites. Repair the primary, or fail over."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthynoprimarysite
+      - alert: SeaworthyStandbyBehind
+        expr: >-
+          min by (cluster) (seaworthy_site_lag_seconds) > 5
+          or max by (cluster) (seaworthy_site_lag_seconds) < 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The standby site is more than 5 seconds behind, or has no complete copy"
+          description: "A failover would lose more than usual, or is not possible. `seaworthy site status` says why."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthystandbybehind
+      - alert: SeaworthyWitnessProblem
+        expr: >-
+          min by (cluster) (seaworthy_site_witness_has_problem) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A site has a problem with its witness"
+          description: "There is no automatic failover, or the primary depends on the standby. `seaworthy site status` says why."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthywitnessproblem
   - name: seaworthy-workers
     rules:
       - alert: SeaworthyWorkerDown

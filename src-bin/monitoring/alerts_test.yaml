@@ -283,6 +283,50 @@ tests:
         exp_samples:
           - { labels: '{cluster="large"}', value: 1 }
           - { labels: '{cluster="over"}', value: 1 }
+  # A pair without a primary; one with; one in a failover; a cluster that is not paired.
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_site_epoch{pair="none",cluster="west"}', values: '1+0x9' }
+      - { series: 'seaworthy_site_is_primary{pair="none",cluster="west"}', values: '0+0x9' }
+      - { series: 'seaworthy_site_epoch{pair="one",cluster="east"}', values: '1+0x9' }
+      - { series: 'seaworthy_site_is_primary{pair="one",cluster="east"}', values: '1+0x9' }
+      - { series: 'seaworthy_site_epoch{pair="one",cluster="west"}', values: '1+0x9' }
+      - { series: 'seaworthy_site_is_primary{pair="one",cluster="west"}', values: '0+0x9' }
+      - { series: 'seaworthy_site_epoch{pair="short"}', values: '1+0x9' }
+      - { series: 'seaworthy_site_is_primary{pair="short"}', values: '1+0x4 0 1' }
+      - { series: 'seaworthy_site_epoch{pair="unpaired"}', values: '0+0x9' }
+      - { series: 'seaworthy_site_is_primary{pair="unpaired"}', values: '0+0x9' }
+    promql_expr_test:
+      - expr: group by (pair) (ALERTS{alertname="SeaworthyNoPrimarySite",alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{pair="none"}', value: 1 }
+  # The manager with the newest state counts: another one may be cut off.
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_site_lag_seconds{cluster="over"}', values: '5.1+0x9' }
+      - { series: 'seaworthy_site_lag_seconds{cluster="at"}', values: '5+0x9' }
+      - { series: 'seaworthy_site_lag_seconds{cluster="no-copy"}', values: '-1+0x9' }
+      - { series: 'seaworthy_site_lag_seconds{cluster="primary"}', values: '0+0x9' }
+      - { series: 'seaworthy_site_lag_seconds{cluster="short"}', values: '1+0x4 20 1' }
+      - { series: 'seaworthy_site_lag_seconds{cluster="cut",instance="a"}', values: '1+0x9' }
+      - { series: 'seaworthy_site_lag_seconds{cluster="cut",instance="b"}', values: '60+60x9' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyStandbyBehind",alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{cluster="no-copy"}', value: 1 }
+          - { labels: '{cluster="over"}', value: 1 }
+  # A problem that lasts, and a restart of the witness.
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_site_witness_has_problem{cluster="long"}', values: '0+0x3 1+0x5' }
+      - { series: 'seaworthy_site_witness_has_problem{cluster="short"}', values: '0+0x4 1 0' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyWitnessProblem",alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{cluster="long"}', value: 1 }
   - interval: 1m
     input_series:
       - { series: 'seaworthy_nodes_total{cluster="over",role="worker",status="down"}', values: '1+0x9' }
