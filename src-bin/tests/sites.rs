@@ -345,14 +345,20 @@ fn standby_with_a_witness_takes_over_by_itself() {
         "east",
         &format!("{settings}hook_timeout_ms = 200"),
     );
-    let _west = small_site(operator, "west", &settings);
+    let _west = small_site(
+        operator,
+        "west",
+        &format!("{settings}copy_bytes_per_s = 40000"),
+    );
     let wait_for_event = |site: &str, text: &str| {
         until(WAIT_TIMEOUT, text, || {
             let events = operator.run(&format!("events --context {site}")).ok()?;
             events.to_string().contains(text).then_some(())
         });
     };
-    operator.eventually("kv put a 1 --context east");
+    // 120,000 bytes in base64: three seconds at this rate.
+    operator.eventually(&format!("kv put a {} --context east", "1".repeat(90_000)));
+    let began = std::time::Instant::now();
 
     let pair = "site pair --primary east --standby west";
     let with_witness = format!(
@@ -367,6 +373,7 @@ fn standby_with_a_witness_takes_over_by_itself() {
         assert!(refused.contains(expected), "{refused}");
     }
     operator.eventually("site status --context west");
+    assert!(began.elapsed() >= Duration::from_secs(3));
     wait_for_event("east", "on east failed: killed after 200ms");
     wait_for_event("west", "standby in epoch 1 on west failed: exit code 3");
 
