@@ -3,7 +3,7 @@
 use super::Scenario;
 
 /// The files, in the order of the handbook.
-const FILES: [(&str, &str); 70] = [
+const FILES: [(&str, &str); 73] = [
     ("leader-crash", include_str!("../files/leader-crash.toml")),
     (
         "follower-crash",
