@@ -62,6 +62,8 @@ pub enum Incident {
     WitnessLost,
     /// The witness loses its disk, and an operator pairs the sites with its new token.
     WitnessDiskLost,
+    /// An operator removes the pair on the primary, and pairs the sites again after an outage.
+    PairRemoved,
     /// The standby is off for an outage, and the witness restarts meanwhile.
     StandbyLost,
     /// The link between the sites fails for an outage. Both reach the witness.

@@ -77,7 +77,7 @@ pub async fn run(
             fleet,
             site,
             term: inputs.term,
-            peer_heard: Mutex::default(),
+            peer_heard: Mutex::new(env.clock.now()),
             nonces: Arc::clone(&nonces),
         };
         let changed = async {
@@ -134,8 +134,8 @@ struct Context {
     site: Arc<Site>,
     /// The term in which this manager leads.
     term: Option<Term>,
-    /// The last response of the other site.
-    peer_heard: Mutex<Option<Instant>>,
+    /// The last response of the other site, or the start.
+    peer_heard: Mutex<Instant>,
     nonces: Arc<Mutex<ChaCha8Rng>>,
 }
 
@@ -181,7 +181,7 @@ impl Context {
     }
 
     fn has_heard_peer_within(&self, span: Duration) -> bool {
-        lock(&self.peer_heard).is_some_and(|at| self.env.clock.now().since(at) < span)
+        self.env.clock.now().since(*lock(&self.peer_heard)) < span
     }
 
     fn nonce(&self) -> [u8; 16] {

@@ -55,6 +55,10 @@ impl<'a> Peer<'a> {
         } else if now.since(self.slow_at) > timeout * 4 {
             (self.timeout, self.slow_at) = ((timeout / 2).max(TIMEOUT_MIN), now);
         }
+        // Also a refusal: a primary that has left the pair accepts writes without any lease.
+        if !answer.as_ref().is_err_and(|error| error.retryable) {
+            *crate::lock(&self.context.peer_heard) = now;
+        }
         self.turn += usize::from(answer.is_err());
         O::Response::decode(&answer?.body)
     }
@@ -71,15 +75,13 @@ impl<'a> Peer<'a> {
         }
         let is_peer =
             |state: &SiteState| state.pair == own.state.pair && source.lease_ms == own.lease_ms;
-        let state = source.state.filter(is_peer).ok_or_else(|| {
+        source.state.filter(is_peer).ok_or_else(|| {
             self.turn += 1;
             conflict(format!(
                 "site {} is not paired with this one: run `site pair` again",
                 own.peer.name
             ))
-        })?;
-        *crate::lock(&self.context.peer_heard) = Some(self.context.env.clock.now());
-        Ok(state)
+        })
     }
 
     /// As [`Peer::check_pair`], for a response that this standby wants to apply.

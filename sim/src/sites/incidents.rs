@@ -63,6 +63,16 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
             let (printed, ()) = tokio::join!(force(pair, standby, ""), pair.restart_witness());
             return printed.map(Some);
         }
+        Incident::PairRemoved => {
+            let line = format!("site remove --yes --context {}", super::NAMES[primary]);
+            pair.command(&line).await?;
+            pair.outage().await;
+            let site = pair.wait_for("no leader", || pair.site(standby)).await?;
+            if site.state.failover.is_some() {
+                return Err("site_failover_wrong: the primary has only left the pair".to_owned());
+            }
+            return pair.pair(" --discard").await.map(|()| None);
+        }
         Incident::WitnessLost
         | Incident::WitnessDiskLost
         | Incident::StandbyLost
@@ -131,7 +141,7 @@ async fn survive(pair: &Pair, incident: Incident, standby: usize) -> Result<(), 
     if incident == Incident::WitnessDiskLost {
         simdisk::disk(witness::HOST).wipe();
         pair.power_on_witness();
-        pair.pair().await?;
+        pair.pair("").await?;
         pair.recorder.sometimes("a witness was replaced");
     } else if incident != Incident::WitnessLost {
         pair.recorder

@@ -156,7 +156,7 @@ impl Pair {
         }
         load::start(self, 0);
         self.pause(200..1_500).await;
-        self.pair().await?;
+        self.pair("").await?;
         load::start(self, 1);
         madsim::task::spawn(self.clone().log_roles());
         madsim::task::spawn(checks::watch_transactions(self.clone()));

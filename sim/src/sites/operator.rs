@@ -87,10 +87,10 @@ impl Pair {
     }
 
     /// Pairs the sites in their current roles, or gives them the current token of the witness.
-    pub(super) async fn pair(&self) -> Result<(), String> {
+    pub(super) async fn pair(&self, flags: &str) -> Result<(), String> {
         let primary = self.pair_state().primary;
         let (primary, standby) = (NAMES[primary], NAMES[1 - primary]);
-        let mut line = format!("site pair --primary {primary} --standby {standby}");
+        let mut line = format!("site pair --primary {primary} --standby {standby}{flags}");
         if self.has_lease {
             line += &format!(" --mode lease --lease {LEASE:?}");
         }
