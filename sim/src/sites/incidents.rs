@@ -99,6 +99,7 @@ pub(super) fn describe(incident: Incident) -> &'static str {
         Incident::BothRestart => "Both sites lose power.",
         Incident::AllLinksLost => "All links between the sites and the witness fail.",
         Incident::Upgrade => "The standby is upgraded, then the primary.",
+        Incident::PairRemoved => "An operator removes the pair, and later creates it again.",
         Incident::WitnessLost => "The witness loses power.",
         Incident::WitnessDiskLost => "The witness loses its disk.",
         Incident::StandbyLost => "The standby loses power, and the witness restarts.",
