@@ -77,7 +77,7 @@ pub struct Pair {
     /// Context of the cluster that follows it
     #[arg(long, value_name = "CONTEXT")]
     pub standby: String,
-    /// Fencing mode: how a primary that is cut off is stopped [default: manual; lease with a witness]
+    /// How a primary that is cut off is stopped [default: manual; lease with a witness]
     #[arg(long, value_enum)]
     pub mode: Option<Mode>,
     /// Length of the lease in mode `lease` [default: 10s]
