@@ -64,6 +64,11 @@ pub enum Incident {
     WitnessDiskLost,
     /// An operator removes the pair on the primary, and pairs the sites again after an outage.
     PairRemoved,
+    /// The link fails when the primary has yielded. The witness tells it that it may continue.
+    LinkLostAfterYield,
+    /// The witness is removed, and added again on the primary only. Then the link fails, and the
+    /// failover is forced.
+    WitnessHalfAdded,
     /// The standby is off for an outage, and the witness restarts meanwhile.
     StandbyLost,
     /// The link between the sites fails for an outage. Both reach the witness.

@@ -95,7 +95,7 @@ pub struct Pair {
     /// Let the standby take over when neither it nor the witness hears from the primary
     #[arg(long, requires = "witness")]
     pub auto_failover: bool,
-    /// No automatic failover if it could lose the writes of a longer time [default: 2 leases + 10s]
+    /// No automatic failover if it could lose the writes of a longer time [default: 3 leases + 10s]
     #[arg(long, value_name = "TIME", value_parser = nonzero_duration, requires = "auto_failover")]
     pub max_loss: Option<Duration>,
     /// Replace the keys, services and secrets that the standby has

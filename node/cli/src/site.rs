@@ -25,7 +25,8 @@ use serde_json::json;
 use std::time::Duration;
 
 const LEASE_DEFAULT: Duration = Duration::from_secs(10);
-/// What the default of `--max-loss` allows besides two leases: normal lag, and an election.
+/// What the default of `--max-loss` allows besides three leases. The third is for a new leader of
+/// the standby or a restart of the witness, which each wait for a lease again.
 const LOSS_MARGIN_MS: u64 = 10_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for elections and for the installation of a copy, after which `failover` stops waiting.
@@ -157,7 +158,10 @@ async fn pair(options: &Pair, global: &Global, context: &Context) -> Result<Comm
         .as_deref()
         .map(|name| context.read(name));
     let token = token.transpose()?;
-    let witness_token = token.map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
+    // New each time, so that nothing counts which the witness has heard before.
+    let pairing = context.env.rngs.stream("site.pairing").next_u64();
+    let witness_token =
+        token.map(|bytes| format!("{}.{pairing}", String::from_utf8_lossy(&bytes).trim()));
     let primary = Member::read(&options.primary, global, context).await?;
     let standby = Member::read(&options.standby, global, context).await?;
     let existing = existing_pair(&primary, &standby)?;
@@ -223,7 +227,7 @@ fn witness(
     };
     let default_ms = lease_ms
         .unwrap_or(0)
-        .saturating_mul(2)
+        .saturating_mul(3)
         .saturating_add(LOSS_MARGIN_MS);
     let loss_max_ms = options.max_loss.map_or(default_ms, to_millis);
     Ok(Some(SiteWitness {

@@ -11,7 +11,7 @@ use crate::{Context, Problems};
 use api_types::Call;
 use api_types::operations::ReadSiteState;
 use base::error::Error;
-use fleet::site::{SiteChange, SiteRole};
+use fleet::site::{SiteChange, SiteRole, SiteState};
 use handle::Consistency;
 use handle::site::SiteLease;
 use std::time::Duration;
@@ -89,6 +89,16 @@ async fn renew(context: &Context) -> Result<(), Error> {
     if position.grants(epoch) {
         let until = sent.plus(witness::lease(site));
         handle.set_site_lease(SiteLease { pair, epoch, until });
+        // The standby has cancelled a failover, and the link may be down.
+        let has_yielded = site.state.role == SiteRole::Yielding && context.term.is_some();
+        if has_yielded && position.version > site.state.peer_version {
+            let standby = SiteState {
+                role: SiteRole::Standby,
+                version: position.version,
+                ..site.state
+            };
+            context.commit(SiteChange::Observe(standby)).await?;
+        }
     } else if site.needs_lease() {
         let why = match position.version {
             _ if position.epoch > epoch => "has taken over",

@@ -3,7 +3,7 @@
 use super::load::Write;
 use super::{NAMES, Pair, WAIT_MAX};
 use bytes::Bytes;
-use fleet::site::Failover;
+use fleet::site::{Failover, PEER_KEY_SECRET};
 use handle::{Consistency, Handle};
 use scenarios::Incident;
 use serde_json::Value;
@@ -47,7 +47,7 @@ async fn read(handle: Option<Handle>) -> Option<Data> {
     let services = services.map(|one| (one.current.spec.name.clone(), (*one.current.spec).clone()));
     let leases = handle.leases(None).await.ok()?;
     let mut secrets = BTreeMap::new();
-    for name in fleet.secrets.keys() {
+    for name in fleet.secrets.keys().filter(|name| *name != PEER_KEY_SECRET) {
         let (version, value) = handle.open_secret(&fleet, name).await.ok()??;
         secrets.insert(name.clone(), (version, value.to_vec()));
     }

@@ -2,8 +2,9 @@
 
 use super::bugs::SiteBug;
 use super::{LEASE, Pair, witness};
+use crate::operator::HOST;
 use crate::trace::Level;
-use fleet::site::Failover;
+use fleet::site::{Failover, Site, SiteRole};
 use scenarios::{Crash, Incident};
 use simdisk::CrashMode;
 use state::command::{Command, Compact, Op};
@@ -63,6 +64,8 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
             let (printed, ()) = tokio::join!(force(pair, standby, ""), pair.restart_witness());
             return printed.map(Some);
         }
+        Incident::LinkLostAfterYield => return cut_after_yield(pair, standby).await,
+        Incident::WitnessHalfAdded => add_witness_to_primary(pair, standby).await?,
         Incident::PairRemoved => {
             let line = format!("site remove --yes --context {}", super::NAMES[primary]);
             pair.command(&line).await?;
@@ -100,6 +103,8 @@ pub(super) fn describe(incident: Incident) -> &'static str {
         Incident::AllLinksLost => "All links between the sites and the witness fail.",
         Incident::Upgrade => "The standby is upgraded, then the primary.",
         Incident::PairRemoved => "An operator removes the pair, and later creates it again.",
+        Incident::LinkLostAfterYield => "The link fails when the primary has stopped writes.",
+        Incident::WitnessHalfAdded => "Only the primary gets a witness. Then the link fails.",
         Incident::WitnessLost => "The witness loses power.",
         Incident::WitnessDiskLost => "The witness loses its disk.",
         Incident::StandbyLost => "The standby loses power, and the witness restarts.",
@@ -240,6 +245,67 @@ async fn lose_with_witness(pair: &Pair, standby: usize) -> Result<Failover, Stri
     pair.power_on_witness();
     madsim::time::sleep(LEASE).await;
     Ok(printed)
+}
+
+async fn cut_after_yield(pair: &Pair, standby: usize) -> Result<Option<Failover>, String> {
+    let cut = async {
+        as_soon_as(pair, 1 - standby, |site| {
+            site.state.role == SiteRole::Yielding
+        })
+        .await;
+        (0..2).for_each(|site| pair.cut(site));
+    };
+    let (printed, ()) = tokio::join!(pair.fail_over(standby, ""), cut);
+    if printed.is_err() {
+        let continues = || {
+            pair.leader(1 - standby)?
+                .not_primary()
+                .is_none()
+                .then_some(())
+        };
+        pair.wait_for(
+            "site_failover_wrong: the primary does not resume",
+            continues,
+        )
+        .await?;
+        pair.recorder.sometimes("the witness ended a yield");
+    }
+    Ok(printed.ok())
+}
+
+async fn add_witness_to_primary(pair: &Pair, standby: usize) -> Result<(), String> {
+    let [first, second] = [1 - standby, standby].map(|site| super::NAMES[site]);
+    pair.command(&format!(
+        "site pair --primary {first} --standby {second} --no-witness"
+    ))
+    .await?;
+    let names = pair.sites[standby].manager_names();
+    let interrupt = async {
+        as_soon_as(pair, 1 - standby, |site| site.witness.is_some()).await;
+        names
+            .iter()
+            .for_each(|name| pair.world.network.block(HOST, name));
+    };
+    if tokio::join!(pair.pair(""), interrupt).0.is_err() {
+        pair.recorder.sometimes("only the primary got the witness");
+    }
+    pair.world.network.rejoin(HOST);
+    (0..2).for_each(|site| pair.cut(site));
+    Ok(())
+}
+
+/// Returns within a millisecond after the leader of `site` has this state, or after ten seconds.
+async fn as_soon_as(pair: &Pair, site: usize, is_wanted: impl Fn(&Site) -> bool) {
+    for _ in 0..10_000 {
+        if pair
+            .leader(site)
+            .and_then(|leader| leader.site())
+            .is_some_and(|site| is_wanted(&site))
+        {
+            return;
+        }
+        madsim::time::sleep(Duration::from_millis(1)).await;
+    }
 }
 
 async fn disturb(pair: &Pair, incident: Incident) {

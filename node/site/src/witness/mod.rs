@@ -38,21 +38,22 @@ pub(crate) fn interval(site: &Site) -> Duration {
 pub(crate) async fn ask(
     context: &Context,
     fleet: &Fleet,
-    request: fn(&Site) -> Request,
+    request: fn(&Site, u64) -> Request,
 ) -> Result<Answer, Error> {
     let site = fleet.site.as_deref();
     let Some((site, witness)) = site.and_then(|site| Some((site, site.witness.as_ref()?))) else {
         return Err(conflict("this site has no witness".to_owned()));
     };
-    let Some(token) = context.credentials(fleet).await?.witness_token else {
-        let message = "the token of the witness is lost: run `site pair` again";
+    let text = context.credentials(fleet).await?.witness_token;
+    let Some((token, pairing)) = text.as_deref().and_then(split_token) else {
+        let message = "the token of the witness is lost or incomplete: run `site pair` again";
         return Err(conflict(message.to_owned()));
     };
-    let (env, address, request) = (&context.env, &witness.address, request(site));
+    let (env, address, request) = (&context.env, &witness.address, request(site, pairing));
     let nonce = context.nonce();
     let exchange = async {
         let stream = env.net.connect(address).await?;
-        wire::call(stream, &token, nonce, &request).await
+        wire::call(stream, token, nonce, &request).await
     };
     let timeout = (lease(site) / 3).min(TIMEOUT_MAX);
     let why = match env.clock.timeout(timeout, exchange).await {
@@ -63,4 +64,10 @@ pub(crate) async fn ask(
     };
     let message = format!("witness {address}: {why}");
     Err(Error::new(Code::Unreachable, message))
+}
+
+/// `site pair` appends the number of the pairing to the token, after a dot.
+fn split_token(text: &str) -> Option<(&str, u64)> {
+    let (token, pairing) = text.split_once('.')?;
+    Some((token, pairing.parse().ok()?))
 }

@@ -1,14 +1,17 @@
-//! What a witness knows of each pair, and how it answers. Pure.
+//! What a witness knows of each pairing, and how it answers. Pure.
+//!
+//! Each run of `site pair` is a new pairing, with a random number. A standby never takes back its
+//! report to a witness that it has left, so that report must not count for a later pairing.
 
 use fleet::site::{Site, SiteRole};
 use rt::Instant;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A pair is never forgotten, because a delayed request could bring back an old position.
-const PAIRS_MAX: usize = 1_000;
+/// A pairing is never forgotten, because a delayed request could bring back an old position.
+const PAIRINGS_MAX: usize = 1_000;
 
-/// The newest thing that a witness has heard of a pair. It only grows, in the order of the fields.
+/// The newest thing that a witness has heard of a pairing. It only grows, in the order of the fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Position {
     pub(crate) epoch: u64,
@@ -22,9 +25,9 @@ pub(crate) struct Position {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
     /// From the primary.
-    Renew { pair: u64, epoch: u64 },
+    Renew { pairing: u64, epoch: u64 },
     /// From the standby.
-    Report { pair: u64, position: Position },
+    Report { pairing: u64, position: Position },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +40,7 @@ pub(crate) struct Answer {
 
 pub(super) struct Register {
     pub(super) positions: BTreeMap<u64, Position>,
-    /// The last grant for each pair, or the start of its epoch.
+    /// The last grant for each pairing, or the start of its epoch.
     granted: BTreeMap<u64, Instant>,
     /// The process before this one may have granted leases until then.
     started: Instant,
@@ -59,14 +62,14 @@ impl Position {
 }
 
 impl Request {
-    pub(crate) fn renew(site: &Site) -> Self {
-        let (pair, epoch) = (site.state.pair, site.state.epoch);
-        Request::Renew { pair, epoch }
+    pub(crate) fn renew(site: &Site, pairing: u64) -> Self {
+        let epoch = site.state.epoch;
+        Request::Renew { pairing, epoch }
     }
 
-    pub(crate) fn report(site: &Site) -> Self {
-        let (pair, position) = (site.state.pair, Position::of(site));
-        Request::Report { pair, position }
+    pub(crate) fn report(site: &Site, pairing: u64) -> Self {
+        let position = Position::of(site);
+        Request::Report { pairing, position }
     }
 }
 
@@ -85,29 +88,31 @@ impl Register {
         request: Request,
         now: Instant,
     ) -> Result<(Answer, bool), String> {
-        let (pair, heard) = match request {
-            Request::Report { pair, position } => (pair, position),
+        let (pairing, heard) = match request {
+            Request::Report { pairing, position } => (pairing, position),
             // A primary proves that earlier epochs have ended, but cannot allow its own leases.
-            Request::Renew { pair, epoch } => {
+            Request::Renew { pairing, epoch } => {
                 let position = Position {
                     epoch,
                     version: 0,
                     allows_leases: false,
                 };
-                (pair, position)
+                (pairing, position)
             }
         };
-        let before = self.positions.get(&pair).copied();
-        if before.is_none() && self.positions.len() >= PAIRS_MAX {
-            return Err(format!("it knows {PAIRS_MAX} pairs: use a new witness"));
+        let before = self.positions.get(&pairing).copied();
+        if before.is_none() && self.positions.len() >= PAIRINGS_MAX {
+            return Err(format!(
+                "it knows {PAIRINGS_MAX} pairings: use a new witness"
+            ));
         }
         let position = before.map_or(heard, |before| before.max(heard));
-        self.positions.insert(pair, position);
+        self.positions.insert(pairing, position);
         let is_granted = matches!(request, Request::Renew { epoch, .. } if position.grants(epoch));
         if is_granted || before.is_none_or(|before| before.epoch < position.epoch) {
-            self.granted.insert(pair, now);
+            self.granted.insert(pairing, now);
         }
-        let idle = now.since(*self.granted.get(&pair).unwrap_or(&self.started));
+        let idle = now.since(*self.granted.get(&pairing).unwrap_or(&self.started));
         let idle_ms = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);
         Ok((Answer { position, idle_ms }, before != Some(position)))
     }
@@ -128,11 +133,14 @@ mod tests {
             version,
             allows_leases,
         };
-        Request::Report { pair: 7, position }
+        Request::Report {
+            pairing: 7,
+            position,
+        }
     }
 
     fn renews(register: &mut Register, epoch: u64, ms: u64) -> bool {
-        let stepped = register.step(Request::Renew { pair: 7, epoch }, at(ms));
+        let stepped = register.step(Request::Renew { pairing: 7, epoch }, at(ms));
         stepped.unwrap().0.position.grants(epoch)
     }
 
@@ -146,8 +154,22 @@ mod tests {
             (report(1, 5, true), false, false),
             (report(1, 7, true), true, true),
             (report(1, 6, false), false, true),
-            (Request::Renew { pair: 8, epoch: 9 }, true, true),
-            (Request::Renew { pair: 7, epoch: 2 }, true, false),
+            (
+                Request::Renew {
+                    pairing: 8,
+                    epoch: 9,
+                },
+                true,
+                true,
+            ),
+            (
+                Request::Renew {
+                    pairing: 7,
+                    epoch: 2,
+                },
+                true,
+                false,
+            ),
             (report(1, 9, true), false, false),
             (report(2, 3, true), true, false),
         ] {
@@ -173,13 +195,13 @@ mod tests {
     }
 
     #[test]
-    fn full_witness_refuses_new_pairs_and_serves_the_others() {
+    fn full_witness_refuses_new_pairings_and_serves_the_others() {
         let mut register = Register::new(BTreeMap::new(), at(0));
-        let mut knows = |pair| {
-            let request = Request::Renew { pair, epoch: 1 };
+        let mut knows = |pairing| {
+            let request = Request::Renew { pairing, epoch: 1 };
             register.step(request, at(0)).is_ok()
         };
-        assert!((0..PAIRS_MAX as u64).all(&mut knows));
+        assert!((0..PAIRINGS_MAX as u64).all(&mut knows));
         assert_eq!([knows(u64::MAX), knows(0)], [false, true]);
     }
 }

@@ -114,7 +114,7 @@ impl Connection {
         self.stream.read_exact(&mut frame).await?;
         let (tag, json) = frame.split_at(32);
         self.mac(direction, json).verify_slice(tag).map_err(|_| {
-            io::Error::other("the tokens differ: run `site pair` with the witness's token")
+            io::Error::other("the tokens differ: run `site pairing` with the witness's token")
         })?;
         Ok(serde_json::from_slice(json)?)
     }
@@ -125,7 +125,10 @@ impl Connection {
 mod tests {
     use super::*;
 
-    const RENEW: Request = Request::Renew { pair: 7, epoch: 1 };
+    const RENEW: Request = Request::Renew {
+        pairing: 7,
+        epoch: 1,
+    };
 
     #[tokio::test]
     async fn both_sides_need_the_token() {
