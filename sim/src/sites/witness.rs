@@ -30,8 +30,8 @@ pub(super) fn start(world: &SimWorld, recorder: &Recorder) -> NodeId {
             std::future::pending::<()>().await;
         }
     };
-    let node = Handle::current().create_node().name(HOST).init(init);
-    node.build().id()
+    let executor = Handle::current();
+    executor.create_node().name(HOST).init(init).build().id()
 }
 
 pub(super) fn token() -> Option<Vec<u8>> {
