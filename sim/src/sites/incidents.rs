@@ -206,8 +206,6 @@ async fn leave_alone(pair: &Pair, incident: Incident, standby: usize) -> Result<
 }
 
 async fn lose_while_behind(pair: &Pair, standby: usize) -> Result<(), String> {
-    let epoch = || Some(pair.site(standby)?.state.epoch);
-    let before = pair.wait_for("no leader", epoch).await?;
     (0..2).for_each(|site| pair.cut(site));
     pair.outage().await;
     pair.power_off(1 - standby).await;
@@ -218,7 +216,7 @@ async fn lose_while_behind(pair: &Pair, standby: usize) -> Result<(), String> {
         .witness_problem
         .iter()
         .any(|text| text.contains("could lose"));
-    if site.state.epoch != before || !is_explained {
+    if site.state.role != SiteRole::Standby || !is_explained {
         return Err(format!(
             "site_failover_wrong: the loss is above the limit: {site:?}"
         ));
