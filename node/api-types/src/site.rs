@@ -83,7 +83,8 @@ pub struct PairRequest {
     /// For mode `lease`. Replace or remove a witness on the primary first: otherwise the old one
     /// may renew leases that the standby cannot end.
     pub witness: Option<SiteWitness>,
-    /// The content of the file `token` in the witness's data directory.
+    /// The content of the witness's file `token`, a dot, and a random number. The number must be
+    /// new for each pairing, and the same for both sites.
     pub witness_token: Option<String>,
     /// Whether a new standby may have keys, services or secrets. It loses them.
     #[serde(default)]

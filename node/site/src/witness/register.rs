@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 /// A pairing is never forgotten, because a delayed request could bring back an old position.
 const PAIRINGS_MAX: usize = 1_000;
 
-/// The newest thing that a witness has heard of a pairing. It only grows, in the order of the fields.
+/// The newest that a witness has heard of a pairing. It only grows, in the order of the fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Position {
     pub(crate) epoch: u64,
