@@ -125,20 +125,30 @@ fn dev(dir: &Path, base: u16) -> Program {
 }
 
 #[test]
-fn tasks_of_killed_dev_end() {
+fn tasks_and_proxy_of_killed_dev_end() {
     let dir = tempfile::tempdir().unwrap();
     let base = base();
     let program = dev(dir.path(), base);
     let endpoint = format!("http://127.0.0.1:{}", base + 1);
     let create = ["service", "create", "web", "--replicas", "2", "--wait"];
-    let create = [&create[..], &["--", "sh", "-c", "sleep 1000 & wait"]].concat();
+    let port = free_ports(1)[0];
+    let publish = ["--publish", &port.port().to_string()];
+    let create = [
+        &create[..],
+        &publish,
+        &["--", "sh", "-c", "sleep 1000 & wait"],
+    ]
+    .concat();
     // On a busy machine, the first call may create the service without a response in time.
     let wait = ["service", "scale", "web", "2", "--wait"];
     until(SOON, "a worker that runs tasks", || {
         (seaworthy(&create, &endpoint) || seaworthy(&wait, &endpoint)).then_some(())
     });
-    // Two tasks with one child each, and one watchdog per task.
-    all_end_with(program, 6);
+    until(SOON, "the proxy", || {
+        dir.path().join("w1/proxy.sock").exists().then_some(())
+    });
+    // Two tasks with one child each, one watchdog per task, and the proxy.
+    all_end_with(program, 7);
 }
 
 #[test]

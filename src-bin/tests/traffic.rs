@@ -1,5 +1,5 @@
 //! Published ports with real processes: requests under load while tasks are replaced, moved and
-//! killed, and while no manager runs.
+//! killed, while no manager runs, and while worker and proxy are killed and upgraded.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -14,8 +14,9 @@ use common::{PROGRAM, Server, ask, free_ports, logged, signal, three, until, who
 use serde_json::{Value, json};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Child;
+use std::process::{Child, Command};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
@@ -46,6 +47,9 @@ fn respond(mut client: TcpStream) -> io::Result<()> {
         client.read_exact(&mut byte)?;
         request.extend(byte);
     }
+    if request.starts_with(b"ECHO") {
+        return io::copy(&mut client.try_clone()?, &mut client).map(drop);
+    }
     thread::sleep(WORK);
     let of = |name| std::env::var(name).unwrap_or_default();
     let body = json!({ "task": of("SEAWORTHY_TASK"), "look": of("LOOK") }).to_string();
@@ -60,6 +64,9 @@ fn respond(mut client: TcpStream) -> io::Result<()> {
 struct Worker {
     child: Child,
     home: PathBuf,
+    /// Arguments of the program, without the data directory.
+    line: String,
+    http: SocketAddr,
     /// The published port there.
     published: SocketAddr,
 }
@@ -71,24 +78,63 @@ impl Worker {
         let join: Vec<String> = join.collect();
         let (name, home) = (format!("w{number}"), dir.join(format!("w{number}")));
         std::fs::create_dir(&home).unwrap();
-        let mut command = logged(PROGRAM, &home);
         let join = join.join(",");
         let line = format!(
             "worker start --join {join} --token {token} --name {name} --listen {http} --publish-address {host} --cpu 2 --memory 1GiB --data-dir"
         );
-        command.args(line.split_whitespace()).arg(home.join("data"));
         Worker {
-            child: command.spawn().unwrap(),
+            child: run(Path::new(PROGRAM), &home, &line),
             home,
+            line,
+            http,
             published: format!("{host}:{port}").parse().unwrap(),
         }
     }
+
+    /// Signals the worker, and waits for its end.
+    fn stop(&mut self, name: &str) {
+        if self.child.try_wait().unwrap().is_none() {
+            signal(self.child.id(), name);
+            self.child.wait().unwrap();
+        }
+    }
+
+    /// Starts the stopped worker, and waits until it is registered.
+    fn restart(&mut self) {
+        self.child = run(Path::new(PROGRAM), &self.home, &self.line);
+        until(WAIT_TIMEOUT, "a healthy worker", || {
+            let health: Value = ask(self.http, "GET", "/health", "").ok()?;
+            (health["status"] == "healthy").then_some(())
+        });
+    }
+
+    /// Waits until it has `count` proxy processes, and returns them.
+    fn proxies(&self, count: usize) -> Vec<u32> {
+        let wanted = format!("run-proxy\0{}/data\0", self.home.display());
+        until(WAIT_TIMEOUT, &format!("{count} proxies"), || {
+            let found = processes("cmdline", &wanted);
+            (found.len() == count).then_some(found)
+        })
+    }
+
+    /// The calls to the only service, as its proxy has counted them.
+    fn calls(&self) -> u64 {
+        until(WAIT_TIMEOUT, "the counts of the proxy", || {
+            let traffic: Value = ask(self.http, "GET", "/v1/traffic", "").ok()?;
+            traffic["services"][0]["callers"][0]["calls"].as_u64()
+        })
+    }
+}
+
+fn run(program: &Path, home: &Path, line: &str) -> Child {
+    let mut command = logged(program, home);
+    command.args(line.split_whitespace()).arg(home.join("data"));
+    command.spawn().unwrap()
 }
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        signal(self.child.id(), "QUIT");
-        drop(self.child.wait());
+        self.stop("QUIT");
         if thread::panicking() {
             let log = std::fs::read_to_string(self.home.join("log")).unwrap_or_default();
             eprintln!("--- log of the worker:\n{log}");
@@ -130,6 +176,14 @@ impl Load {
             }));
         }
         load
+    }
+
+    /// Waits until each client could make some more requests.
+    fn go_on(&self) {
+        let before = self.good.load(Ordering::Relaxed);
+        until(WAIT_TIMEOUT, "more requests", || {
+            (self.good.load(Ordering::Relaxed) > before + 20).then_some(())
+        });
     }
 
     /// Stops the clients. Returns the numbers of requests that failed once, and that failed again.
@@ -245,15 +299,132 @@ fn a_published_port_answers_everywhere_whatever_happens_to_its_tasks() {
     assert_eq!(twice, 0, "{once} failed once");
 }
 
+#[test]
+fn the_proxy_outlives_its_worker_and_is_replaced_without_a_failed_call() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut servers = three(dir.path());
+    servers.iter_mut().for_each(Server::start);
+    whole(&servers);
+    let http = servers[0].http;
+    let token: Value = ask(http, "POST", "/v1/tokens", "{}").unwrap();
+    let (token, ports) = (token["token"].as_str().unwrap(), free_ports(2));
+    let start = |number| Worker::start(dir.path(), number, &servers, token, ports[0].port());
+    let [mut w1, mut w2, w3] = [1, 2, 3].map(start);
+    let spec = json!({
+        "name": "web",
+        "command": [std::env::current_exe().unwrap(), "--exact", "task_server", "--nocapture"],
+        "placement": { "constraints": ["node.name == w1"] },
+        "ports": [{ "host": ports[0].port(), "target": 80 }],
+        "routes": [{ "host": "web", "port": ports[1].port(), "target": 80 }],
+        "health": { "check": { "http": { "port": 80, "path": "/" } }, "interval_ms": 500 },
+    });
+    let _: Value = ask(http, "POST", "/v1/services", &spec.to_string()).unwrap();
+    for worker in [&w1, &w2, &w3] {
+        until(WAIT_TIMEOUT, "a response", || get(worker.published).ok());
+    }
+    let (first, load) = (w1.proxies(1), Load::start(&[&w1]));
+    let mut held = hold(w1.published);
+    let socket = std::fs::metadata(w1.home.join("data/proxy.sock")).unwrap();
+    assert_eq!(socket.permissions().mode() & 0o077, 0);
+
+    // The next worker takes the proxy over, with its counts.
+    load.go_on();
+    let calls = w1.calls();
+    w1.stop("KILL");
+    load.go_on();
+    w1.restart();
+    load.go_on();
+    assert_eq!(w1.proxies(1), first);
+    assert!(w1.calls() > calls + 40);
+    echo(&mut held);
+
+    // Another program starts its own proxy. The old one ends with its last connection.
+    let next = dir.path().join("next");
+    let copied = Command::new("cp").arg(PROGRAM).arg(&next).status();
+    assert!(copied.unwrap().success());
+    w1.stop("TERM");
+    let mut kept = TcpStream::connect(ports[1]).unwrap();
+    assert!(!is_last_request(&mut kept));
+    w1.child = run(&next, &w1.home, &w1.line);
+    until(WAIT_TIMEOUT, "the end of a route's connection", || {
+        is_last_request(&mut kept).then_some(())
+    });
+    load.go_on();
+    echo(&mut held);
+    w1.proxies(2);
+    drop(held);
+    let second = w1.proxies(1);
+    assert_ne!(second, first);
+    load.go_on();
+    assert_eq!(load.end(), [0, 0]);
+
+    // The worker restarts a proxy that dies. Meanwhile clients wait, and are not refused.
+    signal(w1.child.id(), "STOP");
+    signal(second[0], "KILL");
+    w1.proxies(0);
+    let waiting = TcpStream::connect(w1.published);
+    signal(w1.child.id(), "CONT");
+    let mut held = waiting.unwrap();
+    held.write_all(b"ECHO\r\n\r\n").unwrap();
+    echo(&mut held);
+
+    // No proxy stays: not of a deleted directory, a removed worker, or one that stops its tasks.
+    w2.stop("KILL");
+    assert!(get(w2.published).is_ok());
+    std::fs::remove_dir_all(w2.home.join("data")).unwrap();
+    w2.proxies(0);
+    let _: Value = ask(http, "DELETE", "/v1/nodes/w3", "").unwrap();
+    w3.proxies(0);
+    w1.stop("QUIT");
+    assert!(TcpStream::connect(w1.published).is_err());
+    w1.proxies(0);
+}
+
+/// Opens a connection to a task that stays open.
+fn hold(to: SocketAddr) -> TcpStream {
+    let mut stream = TcpStream::connect(to).unwrap();
+    stream.write_all(b"ECHO\r\n\r\n").unwrap();
+    echo(&mut stream);
+    stream
+}
+
+fn echo(stream: &mut TcpStream) {
+    let mut answer = [0; 4];
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    stream.write_all(b"ping").unwrap();
+    stream.read_exact(&mut answer).unwrap();
+    assert_eq!(&answer, b"ping");
+}
+
+/// Sends a request to a route. Returns whether the response announces the end of the connection.
+fn is_last_request(stream: &mut TcpStream) -> bool {
+    let request = b"GET / HTTP/1.1\r\nhost: web\r\n\r\n";
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    stream.write_all(request).unwrap();
+    let (mut answer, mut byte) = (String::new(), [0]);
+    while !answer.ends_with('}') {
+        stream.read_exact(&mut byte).unwrap();
+        answer.push(byte[0].into());
+    }
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    answer.to_lowercase().contains("connection: close")
+}
+
 /// The process of a task.
 fn pid_of(task: &str) -> u32 {
-    let wanted = format!("SEAWORTHY_TASK={task}");
-    let processes = std::fs::read_dir("/proc").unwrap().flatten();
-    let mut found = processes.filter_map(|one| {
+    let found = processes("environ", &format!("SEAWORTHY_TASK={task}\0"));
+    *found.first().expect("the task runs")
+}
+
+/// The processes that have `wanted` in this file of `/proc`.
+fn processes(file: &str, wanted: &str) -> Vec<u32> {
+    let all = std::fs::read_dir("/proc").unwrap().flatten();
+    let found = all.filter_map(|one| {
         let pid: u32 = one.file_name().to_str()?.parse().ok()?;
-        let variables = std::fs::read(one.path().join("environ")).ok()?;
-        let mut variables = variables.split(|byte| *byte == 0);
-        variables.any(|one| one == wanted.as_bytes()).then_some(pid)
+        let text = std::fs::read(one.path().join(file)).ok()?;
+        String::from_utf8_lossy(&text)
+            .contains(wanted)
+            .then_some(pid)
     });
-    found.next().expect("the task runs")
+    found.collect()
 }

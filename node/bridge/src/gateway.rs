@@ -1,20 +1,24 @@
 //! The servers that containers reach on their gateway: the name server, and the listener that
 //! passes connections for the addresses of names to the proxy.
 
+use crate::control::Caller;
 use crate::dns::{self, QUERY_BYTES_MAX, Query};
+use crate::host::Host;
 use crate::names::Names;
-use crate::network::Bridge;
-use crate::sockets::Sockets;
+use crate::sockets::{self, InUse, Sockets};
 use crate::subnet::Subnet;
 use proxy::{Named, Proxy};
+use rt::{Clock, TaskGroup};
 use socket2::{SockRef, TcpKeepalive};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// The file with [`Names`] in the worker's directory.
 const NAMES_FILE: &str = "names.txt";
@@ -30,17 +34,34 @@ const KEEPALIVE: Duration = Duration::from_secs(60);
 pub(crate) const ERROR_PAUSE: Duration = Duration::from_millis(50);
 /// Largest response over UDP. Servers truncate long before.
 const DATAGRAM_BYTES_MAX: usize = 8 << 10;
+/// Pause between two reads of the machine's `resolv.conf`.
+const RESOLV_CONF_PAUSE: Duration = Duration::from_secs(5);
+
+/// What the servers need of the proxy's process. Clones share everything.
+#[derive(Clone)]
+pub(crate) struct Context {
+    pub(crate) clock: Clock,
+    pub(crate) tasks: TaskGroup,
+    pub(crate) host: Host,
+    /// The worker's directory.
+    pub(crate) dir: PathBuf,
+    pub(crate) proxy: Proxy,
+    pub(crate) callers: Arc<Mutex<BTreeMap<Ipv4Addr, Caller>>>,
+}
 
 pub(crate) struct Gateway {
-    bridge: Bridge,
-    proxy: Proxy,
+    context: Context,
     subnet: Subnet,
-    sockets: Sockets,
+    /// For responses to forwarded queries, which may come after the servers have stopped.
+    dns_udp: InUse<UdpSocket>,
+    /// The name servers of the machine.
+    servers: Mutex<Vec<IpAddr>>,
     names: Mutex<Names>,
     /// Held while the names are written, so that the newest text is written last.
     saving: tokio::sync::Mutex<()>,
     /// See [`PENDING_MAX`].
     pending: Mutex<BTreeMap<IpAddr, usize>>,
+    stop: CancellationToken,
 }
 
 #[derive(Clone, Copy)]
@@ -50,23 +71,56 @@ enum Transport {
 }
 
 impl Gateway {
-    pub(crate) async fn run(bridge: Bridge, proxy: Proxy, subnet: Subnet, sockets: Sockets) {
-        let saved = bridge.host.read(bridge.dir.join(NAMES_FILE)).await;
+    /// Starts the servers. They take queries and connections until the result is dropped.
+    pub(crate) async fn start(
+        context: Context,
+        subnet: Subnet,
+        sockets: &Sockets,
+    ) -> io::Result<DropGuard> {
+        let [dns_udp, dns_tcp, names] = sockets::gateway_names(subnet.gateway());
+        let dns_tcp = sockets::use_tcp(sockets, &dns_tcp)?;
+        let names = sockets::use_tcp(sockets, &names)?;
+        let saved = context.host.read(context.dir.join(NAMES_FILE)).await;
         let this = Arc::new(Gateway {
-            bridge,
-            proxy,
+            context,
             subnet,
-            sockets,
+            dns_udp: sockets::use_udp(sockets, &dns_udp)?,
+            servers: Mutex::default(),
             names: Mutex::new(Names::parse(&saved)),
             saving: tokio::sync::Mutex::default(),
             pending: Mutex::default(),
+            stop: CancellationToken::new(),
         });
-        this.bridge.tasks.spawn(Arc::clone(&this).serve_udp());
-        this.bridge.tasks.spawn(Arc::clone(&this).serve_tcp());
-        loop {
-            let (client, from) = this.accept(&this.sockets.proxy).await;
-            if let Some(named) = this.destination(&client) {
-                adopt(&this.proxy, named, from, client);
+        this.read_resolv_conf().await;
+        let guard = this.stop.clone().drop_guard();
+        // One task, which closes the listeners only when no query is being answered any more.
+        this.context.tasks.clone().spawn_unfinished(async move {
+            tokio::join!(
+                this.serve_udp(),
+                this.serve_tcp(&dns_tcp),
+                this.serve_names(&names),
+                this.follow_resolv_conf(),
+            );
+        });
+        Ok(guard)
+    }
+
+    async fn follow_resolv_conf(&self) {
+        let pause = || self.context.clock.sleep(RESOLV_CONF_PAUSE);
+        while self.stop.run_until_cancelled(pause()).await.is_some() {
+            self.read_resolv_conf().await;
+        }
+    }
+
+    async fn read_resolv_conf(&self) {
+        let text = self.context.host.read("/etc/resolv.conf".into()).await;
+        *lock(&self.servers) = dns::servers(&text);
+    }
+
+    async fn serve_names(&self, listener: &TcpListener) {
+        while let Some((client, from)) = self.accept(listener).await {
+            if let Some(named) = self.destination(&client) {
+                adopt(&self.context.proxy, named, from, client);
             }
         }
     }
@@ -86,14 +140,15 @@ impl Gateway {
         })
     }
 
-    async fn accept(&self, listener: &TcpListener) -> (TcpStream, IpAddr) {
+    /// None after the stop.
+    async fn accept(&self, listener: &TcpListener) -> Option<(TcpStream, IpAddr)> {
         loop {
-            match listener.accept().await {
+            match self.stop.run_until_cancelled(listener.accept()).await? {
                 Ok((stream, from)) if self.is_inside(from) => {
-                    return (stream, from.ip());
+                    return Some((stream, from.ip()));
                 }
                 Ok(_) => {}
-                Err(_) => self.bridge.clock.sleep(ERROR_PAUSE).await,
+                Err(_) => self.context.clock.sleep(ERROR_PAUSE).await,
             }
         }
     }
@@ -104,35 +159,38 @@ impl Gateway {
     }
 
     /// Clients repeat a query that gets no response, so errors are ignored.
-    async fn serve_udp(self: Arc<Self>) {
+    async fn serve_udp(self: &Arc<Self>) {
         let mut buffer = vec![0; QUERY_BYTES_MAX];
         loop {
-            let Ok((length, from)) = self.sockets.dns_udp.recv_from(&mut buffer).await else {
-                self.bridge.clock.sleep(ERROR_PAUSE).await;
+            let receiving = self.dns_udp.recv_from(&mut buffer);
+            let Some(received) = self.stop.run_until_cancelled(receiving).await else {
+                return;
+            };
+            let Ok((length, from)) = received else {
+                self.context.clock.sleep(ERROR_PAUSE).await;
                 continue;
             };
             if !self.is_inside(from) {
                 continue;
             }
-            let (this, query) = (Arc::clone(&self), buffer[..length].to_vec());
+            let (this, query) = (Arc::clone(self), buffer[..length].to_vec());
             match self.answer(&query, from.ip()).await {
-                Some(response) => drop(self.sockets.dns_udp.send_to(&response, from).await),
+                Some(response) => drop(self.dns_udp.send_to(&response, from).await),
                 None => self.spawn_for(from.ip(), async move {
                     if let Some(response) = this.forward(&query, Transport::Udp).await {
-                        this.sockets.dns_udp.send_to(&response, from).await.ok();
+                        this.dns_udp.send_to(&response, from).await.ok();
                     }
                 }),
             }
         }
     }
 
-    async fn serve_tcp(self: Arc<Self>) {
-        loop {
-            let (client, from) = self.accept(&self.sockets.dns_tcp).await;
-            let this = Arc::clone(&self);
+    async fn serve_tcp(self: &Arc<Self>, listener: &TcpListener) {
+        while let Some((client, from)) = self.accept(listener).await {
+            let this = Arc::clone(self);
             self.spawn_for(from, async move {
                 let serving = this.serve_connection(client, from);
-                this.bridge
+                this.context
                     .clock
                     .timeout(CONNECTION_MAX, serving)
                     .await
@@ -160,7 +218,7 @@ impl Gateway {
         if all < PENDING_MAX.0 && *own < PENDING_MAX.1 {
             *own += 1;
             let this = Arc::clone(self);
-            self.bridge.tasks.spawn(async move {
+            self.context.tasks.spawn_unfinished(async move {
                 work.await;
                 lock(&this.pending).entry(from).and_modify(|own| *own -= 1);
             });
@@ -169,16 +227,15 @@ impl Gateway {
 
     /// The response to a query for the name of a service. None for other queries.
     async fn answer(&self, query: &[u8], from: IpAddr) -> Option<Vec<u8>> {
-        let (query, table) = (Query::parse(query)?, self.proxy.table());
-        let caller = self.bridge.container_at(from);
-        let stack = caller.as_ref().and_then(|own| own.spec.stack.as_deref());
-        let (id, slot) = table.resolve(&query.name(), stack)?;
+        let (query, table) = (Query::parse(query)?, self.context.proxy.table());
+        let IpAddr::V4(from) = from else { return None };
+        // The stack of an unknown container is unknown, too: it must not get a foreign service.
+        let caller = lock(&self.context.callers).get(&from).cloned()?;
+        let (id, slot) = table.resolve(&query.name(), caller.stack.as_deref())?;
         let service = &table.services[&id];
         // Programs listen on their own name, and call it before they are healthy.
-        if let Some(own) = caller.filter(|own| own.service == id)
-            && slot.map_or(service.replicas == 1, |slot| slot == own.slot)
-        {
-            return query.respond(own.container.as_ref().map(|own| own.address));
+        if caller.service == id && slot.map_or(service.replicas == 1, |slot| slot == caller.slot) {
+            return query.respond(Some(from));
         }
         let name = match slot {
             Some(slot) => format!("{slot}.{}", service.name),
@@ -199,20 +256,23 @@ impl Gateway {
             if let Some(number) = names.find(&name) {
                 return Some(number);
             }
-            let table = self.proxy.table();
+            if self.stop.is_cancelled() {
+                return None; // The file belongs to the next proxy.
+            }
+            let table = self.context.proxy.table();
             let services: BTreeSet<&str> = table.services.values().map(|one| &*one.name).collect();
             let is_gone = |name: &str| !services.contains(name.rsplit('.').next().unwrap_or(name));
             (names.add(name, is_gone)?, names.text())
         };
         let written = self
-            .bridge
+            .context
             .host
-            .replace(self.bridge.dir.join(NAMES_FILE), text);
-        let written = self.bridge.clock.timeout(FORWARD_MAX, written).await;
+            .replace(self.context.dir.join(NAMES_FILE), text);
+        let written = self.context.clock.timeout(FORWARD_MAX, written).await;
         if !matches!(written, Ok(Ok(()))) {
             tracing::warn!(
                 ?written,
-                "cannot save the addresses of names: they may change when the worker restarts"
+                "cannot save the addresses of names: they may change when the proxy restarts"
             );
         }
         Some(number)
@@ -220,9 +280,10 @@ impl Gateway {
 
     /// Asks the name servers of the machine, one after the other.
     async fn forward(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        for server in dns::servers(&self.bridge.resolv_conf()) {
+        let servers = lock(&self.servers).clone();
+        for server in servers {
             let asking = exchange((server, 53).into(), query, transport);
-            if let Ok(Ok(response)) = self.bridge.clock.timeout(FORWARD_MAX, asking).await
+            if let Ok(Ok(response)) = self.context.clock.timeout(FORWARD_MAX, asking).await
                 && !dns::is_failure(&response)
             {
                 return Some(response);

@@ -5,9 +5,9 @@
     reason = "programs of the operating system, and its files on an I/O thread; never simulated"
 )]
 
-use crate::rules;
-use crate::sockets::Sockets;
 use crate::subnet::{HALF_PREFIX_LEN, Subnet, mac, veth};
+use crate::supervisor::Supervisor;
+use crate::{rules, sockets};
 use base::types::TaskId;
 use ipnet::Ipv4Net;
 use rt::{Clock, Env, IoThread};
@@ -91,7 +91,8 @@ impl Host {
         &self,
         mode: NetworkMode,
         earlier: Option<Subnet>,
-    ) -> Result<(Subnet, Sockets), String> {
+        proxy: &Supervisor,
+    ) -> Result<Subnet, String> {
         self.remove_abandoned().await?;
         let (links, routes) = (self.links().await?, self.routes().await?);
         // Broader routes are like default routes: those of a VPN, or ones that the operator knows.
@@ -115,8 +116,8 @@ impl Host {
         };
         let mut why = "this machine has routes to all of them".to_owned();
         for subnet in candidates {
-            match Sockets::bind(subnet) {
-                Ok(sockets) => return Ok((subnet, sockets)),
+            match proxy.open_gateway(subnet).await {
+                Ok(()) => return Ok(subnet),
                 Err(error) => why = format!("cannot listen on {}: {error}", subnet.gateway()),
             }
         }
@@ -125,12 +126,12 @@ impl Host {
         ))
     }
 
-    /// Removes the bridges that have neither containers nor a running worker.
+    /// Removes the bridges that have neither containers nor a running worker or proxy.
     async fn remove_abandoned(&self) -> Result<(), String> {
         for link in self.links().await? {
             if let Some(subnet) = Subnet::of_bridge(&link.ifname)
                 && self.is_empty(subnet).await?
-                && let Ok(_lock) = Sockets::bind(subnet)
+                && let Ok(_lock) = sockets::bind_gateway(subnet)
             {
                 self.remove_bridge(subnet).await?;
             }

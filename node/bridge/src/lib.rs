@@ -1,5 +1,5 @@
-//! The network of containers on Linux: a bridge, nftables rules and a name server. Implements
-//! [`worker::network::Network`].
+//! A worker's network on Linux: a bridge, nftables rules, and the process of proxy and name server.
+//! Implements [`worker::network::Network`] and [`worker::ProxyHandle`].
 //!
 //! ```text
 //!   other workers --> task port --DNAT--+
@@ -15,21 +15,30 @@
 //! first container.
 //!
 //! Reading order: `subnet`, addresses and names of interfaces, and `rules`, the nftables table
-//! (both pure); `host`, the commands; `sockets`; `network`, the state of one worker; `names`, `dns`
-//! and `gateway`, the servers for containers; `host_ports`.
+//! (both pure); `host`, the commands; `sockets`; `network`, the state of one worker, with
+//! `host_ports`. The proxy's process (`docs/decisions/proxy-process.md`): `control`, its protocol;
+//! in the worker `supervisor`, with `proxy_client`; in the process itself `proxy_process`, with
+//! `gateway`, `names` and `dns`, the servers for containers.
 //!
 //! The simulator does not link this crate: it uses sockets and processes directly. Not supported:
 //! IPv6, and UDP between services.
 
+mod control;
 mod dns;
 mod gateway;
 mod host;
 mod host_ports;
 mod names;
 mod network;
+mod proxy_client;
+mod proxy_process;
 mod rules;
 mod sockets;
 mod subnet;
+mod supervisor;
+
+pub use proxy_process::{ProxyOptions, RUN_PROXY, run_proxy};
+pub use supervisor::Supervisor;
 
 use rt::Env;
 use std::sync::Arc;
@@ -42,6 +51,7 @@ pub async fn networking(
     env: &Env,
     worker: &WorkerConfig,
     config: &NetworkConfig,
+    proxy: &Supervisor,
 ) -> Result<Networking, String> {
     if config.mode == NetworkMode::Host {
         return Ok(Networking::default());
@@ -54,7 +64,7 @@ pub async fn networking(
         false => host.probe().await,
     };
     let Err(why) = possible else {
-        let bridge = network::Bridge::new(env, host, worker, config);
+        let bridge = network::Bridge::new(env, host, worker, config, proxy);
         return Ok(Networking::Own(Arc::new(bridge)));
     };
     let why = format!("to give each container its own network, {why}");

@@ -1,7 +1,7 @@
 //! Which name has which address. Pure.
 //!
 //! A name gets its address with the first query. Programs such as nginx resolve a name only once,
-//! so it keeps the address: across restarts of the worker, and when its service is created again.
+//! so it keeps the address: across restarts of the proxy, and when its service is created again.
 
 use crate::subnet::NAMES_MAX;
 

@@ -1,25 +1,24 @@
 //! The network of one worker: its containers, and the bridge and the rules that follow from them.
 
-use crate::gateway::{Gateway, lock};
+use crate::control::Caller;
+use crate::gateway::lock;
 use crate::host::Host;
 use crate::rules::Rules;
 use crate::subnet::{CONTAINERS_MAX, Subnet, veth};
+use crate::supervisor::{HostPort, Supervisor};
 use crate::{dns, host_ports, sockets};
 use base::types::TaskId;
 use fleet::assignment::Assignment;
 use futures::{StreamExt, stream};
 use ipnet::Ipv4Net;
-use proxy::Proxy;
 use rt::net::BoxFuture;
 use rt::{Clock, Env, TaskGroup};
 use socket2::Socket;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio_util::sync::DropGuard;
 use worker::WorkerConfig;
 use worker::network::{Attachment, Network, NetworkConfig};
 
@@ -33,13 +32,12 @@ const LOOKUPS_MAX: usize = 16;
 /// Clones share everything.
 #[derive(Clone)]
 pub(crate) struct Bridge {
-    pub(crate) clock: Clock,
-    pub(crate) tasks: TaskGroup,
-    pub(crate) host: Host,
-    /// The worker's directory.
-    pub(crate) dir: PathBuf,
+    clock: Clock,
+    tasks: TaskGroup,
+    host: Host,
+    pub(crate) proxy: Supervisor,
     config: NetworkConfig,
-    pub(crate) publish_host: String,
+    publish_host: String,
     pub(crate) task_ports: RangeInclusive<u16>,
     state: Arc<Mutex<State>>,
     /// Held while the bridge or the rules change. None before the first container.
@@ -48,7 +46,6 @@ pub(crate) struct Bridge {
 
 #[derive(Default)]
 struct State {
-    proxy: Option<Proxy>,
     containers: BTreeMap<TaskId, Container>,
     /// The last known addresses of each worker's host.
     peers: BTreeMap<String, Vec<Ipv4Net>>,
@@ -62,7 +59,7 @@ struct Container {
     /// Its reserved ports of the machine.
     ports: Vec<Socket>,
     /// Set while the worker has the host ports of the attempt.
-    host_ports: Option<DropGuard>,
+    host_ports: Option<Vec<HostPort>>,
     /// The attempt that has a namespace.
     attached: Option<(u32, Arc<Assignment>)>,
 }
@@ -83,12 +80,13 @@ impl Bridge {
         host: Host,
         worker: &WorkerConfig,
         config: &NetworkConfig,
+        proxy: &Supervisor,
     ) -> Self {
         Bridge {
             clock: env.clock.clone(),
             tasks: env.tasks(),
             host,
-            dir: worker.data_dir.clone(),
+            proxy: proxy.clone(),
             config: config.clone(),
             publish_host: worker.publish_host.clone(),
             task_ports: worker.task_ports.clone(),
@@ -97,17 +95,24 @@ impl Bridge {
         }
     }
 
-    pub(crate) fn container_at(&self, address: IpAddr) -> Option<Arc<Assignment>> {
+    /// Tells the name server which containers may ask it.
+    fn name_callers(&self) {
+        let caller = |one: &Container| {
+            let (_, own) = one.attached.as_ref()?;
+            let caller = Caller {
+                service: own.service,
+                slot: own.slot,
+                stack: own.spec.stack.clone(),
+            };
+            Some((one.address, caller))
+        };
         let state = lock(&self.state);
-        let found = state
-            .containers
-            .values()
-            .find(|one| one.address == address)?;
-        Some(Arc::clone(&found.attached.as_ref()?.1))
+        let callers = state.containers.values().filter_map(caller);
+        self.proxy.set_callers(callers.collect());
     }
 
     /// The `resolv.conf` of the machine.
-    pub(crate) fn resolv_conf(&self) -> String {
+    fn resolv_conf(&self) -> String {
         lock(&self.state).resolv_conf.clone()
     }
 
@@ -150,25 +155,25 @@ impl Bridge {
         Ok((device.subnet, device.mtu))
     }
 
-    /// Takes a subnet, and starts the servers on its gateway.
+    /// Takes a subnet. The proxy serves its gateway.
     async fn open(&self) -> Result<Device, String> {
-        let proxy = self.proxy();
         let earlier = lock(&self.state)
             .containers
             .values()
             .last()
             .map(|one| Subnet::of(one.address));
-        let (subnet, sockets) = self.host.claim(self.config.mode, earlier).await?;
+        let subnet = self
+            .host
+            .claim(self.config.mode, earlier, &self.proxy)
+            .await?;
         tracing::info!(bridge = subnet.bridge(), subnet = %subnet.0, "containers have their own network");
         self.read_resolv_conf().await;
-        self.tasks
-            .spawn(Gateway::run(self.clone(), proxy.clone(), subnet, sockets));
         // After a restart, the first rules must not lock the other workers out.
         self.clock
-            .timeout(CHECK_PAUSE, self.resolve(&proxy.table().peers))
+            .timeout(CHECK_PAUSE, self.resolve(&self.proxy.table().peers))
             .await
             .ok();
-        self.tasks.spawn(self.clone().follow_peers(proxy));
+        self.tasks.spawn(self.clone().follow_peers());
         self.host.warn_of_firewall().await;
         Ok(Device {
             subnet,
@@ -243,14 +248,19 @@ impl Bridge {
     }
 
     /// Lets new workers in, and keeps removed ones out.
-    fn follow_peers(self, proxy: Proxy) -> BoxFuture<'static, ()> {
+    fn follow_peers(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut tables = proxy.tables();
+            let mut tables = self.proxy.tables();
             loop {
-                let hosts = proxy.table().peers.clone();
+                let hosts = self.proxy.table().peers.clone();
                 self.resolve(&hosts).await;
                 self.sync().await.ok();
-                let changed = async { tables.wait_for(|table| table.peers != hosts).await.is_ok() };
+                let changed = async {
+                    // The tables end when the worker stops.
+                    if tables.wait_for(|table| table.peers != hosts).await.is_err() {
+                        std::future::pending::<()>().await;
+                    }
+                };
                 self.clock.timeout(RESOLVE_PAUSE, changed).await.ok();
             }
         })
@@ -277,14 +287,9 @@ impl Bridge {
             .await;
     }
 
-    fn proxy(&self) -> Proxy {
-        let proxy = lock(&self.state).proxy.clone();
-        proxy.expect("`resume` is called first")
-    }
-
     /// Takes the host ports of a container that an earlier run of the worker has started.
     async fn resume_host_ports(&self, own: &Assignment) {
-        let held = host_ports::hold(self, &self.proxy(), own).await;
+        let held = host_ports::hold(self, own).await;
         if let Err(why) = &held {
             tracing::error!(task = %own.task, "{why}");
         }
@@ -302,11 +307,7 @@ impl Bridge {
 }
 
 impl Network for Bridge {
-    fn resume(
-        &self,
-        proxy: Proxy,
-        tasks: Vec<(Arc<Assignment>, Option<u32>)>,
-    ) -> BoxFuture<'_, ()> {
+    fn resume(&self, tasks: Vec<(Arc<Assignment>, Option<u32>)>) -> BoxFuture<'_, ()> {
         let container = |(assignment, attempt): (Arc<Assignment>, Option<u32>)| {
             let container = Container {
                 address: assignment.container.as_ref()?.address,
@@ -322,10 +323,10 @@ impl Network for Bridge {
             Some((assignment.task, container))
         };
         *lock(&self.state) = State {
-            proxy: Some(proxy),
             containers: tasks.iter().cloned().filter_map(container).collect(),
             ..State::default()
         };
+        self.name_callers();
         Box::pin(async move {
             self.host.unname_namespaces(None).await;
             for (own, attempt) in tasks {
@@ -391,7 +392,7 @@ impl Network for Bridge {
     ) -> BoxFuture<'_, Result<Attachment, String>> {
         Box::pin(async move {
             let (task, (subnet, mtu)) = (assignment.task, self.sync().await?);
-            let held = host_ports::hold(self, &self.proxy(), &assignment).await?;
+            let held = host_ports::hold(self, &assignment).await?;
             let address = match lock(&self.state).containers.get_mut(&task) {
                 Some(own) if Subnet::of(own.address) == subnet => {
                     own.attached = Some((attempt, assignment));
@@ -405,6 +406,7 @@ impl Network for Bridge {
                     ));
                 }
             };
+            self.name_callers();
             let created = self.host.create_namespace(task, address, mtu).await;
             if created.is_err()
                 && let Some(device) = &mut *self.device.lock().await
@@ -412,6 +414,8 @@ impl Network for Bridge {
                 device.applied = None; // Somebody may have removed the bridge.
             }
             self.sync().await?;
+            // The name server must know the container before its first query.
+            self.proxy.flush().await;
             Ok(Attachment {
                 namespace: created
                     .map_err(|why| format!("cannot create a network namespace: {why}"))?,
@@ -430,6 +434,7 @@ impl Network for Bridge {
             own.host_ports = None;
             Some(own.address)
         });
+        self.name_callers();
         Box::pin(async move {
             let Some(address) = address else { return };
             self.sync().await.ok();
@@ -440,16 +445,18 @@ impl Network for Bridge {
 
     fn release(&self, task: TaskId) {
         lock(&self.state).containers.remove(&task);
+        self.name_callers();
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.host.unname_namespaces(None).await;
             let mut device = self.device.lock().await;
-            if let Some(Device { subnet, .. }) = device.take().filter(|_| !self.has_attached())
-                && let Err(why) = self.host.remove_bridge(subnet).await
-            {
-                tracing::warn!(why, "cannot remove the network of containers");
+            if let Some(Device { subnet, .. }) = device.take().filter(|_| !self.has_attached()) {
+                if let Err(why) = self.host.remove_bridge(subnet).await {
+                    tracing::warn!(why, "cannot remove the network of containers");
+                }
+                self.proxy.close_gateway().await;
             }
             self.tasks.stop().await;
         })

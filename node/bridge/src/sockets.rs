@@ -1,12 +1,17 @@
-//! The sockets of a worker on the gateway of its subnet.
+//! The listening sockets of a proxy. Its worker binds them, and both processes keep them open.
 //!
-//! They are bound before the bridge exists, and serve as the lock of the subnet: only one process
-//! of a machine can have them, and the kernel releases them however it ends.
+//! Those on the gateway of a subnet are bound before the bridge exists, and serve as the lock of
+//! the subnet: only one worker of a machine can have them, and the kernel releases them when it and
+//! its proxy have ended.
 
 use crate::subnet::Subnet;
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockRef, Socket, Type};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::ops::Deref;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use tokio::net::{TcpListener, UdpSocket};
 
 /// Port of the name server. Another program may have port 53 on all addresses. Linux uses lower
@@ -14,34 +19,115 @@ use tokio::net::{TcpListener, UdpSocket};
 pub(crate) const DNS_PORT: u16 = 61_053;
 /// Port that gets all connections to the addresses of names.
 pub(crate) const PROXY_PORT: u16 = 61_080;
-/// Connections that wait to be accepted.
-const BACKLOG: i32 = 1_024;
+/// Connections that wait to be accepted, also while no proxy runs.
+const BACKLOG: i32 = 4_096;
 
-pub(crate) struct Sockets {
-    pub(crate) dns_udp: UdpSocket,
-    pub(crate) dns_tcp: TcpListener,
-    pub(crate) proxy: TcpListener,
+/// Sockets by [`Role::name`].
+pub(crate) type Sockets = BTreeMap<String, Arc<OwnedFd>>;
+
+/// What a socket is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// A published port, a port of routes, or an upstream.
+    Port,
+    HostTcp,
+    HostUdp,
+    DnsUdp,
+    DnsTcp,
+    /// Gets the connections to the addresses of names.
+    Names,
 }
 
-impl Sockets {
-    pub(crate) fn bind(subnet: Subnet) -> io::Result<Self> {
-        let bind = |kind, port| -> io::Result<Socket> {
-            let socket = Socket::new(Domain::IPV4, kind, None)?;
-            socket.set_nonblocking(true)?;
-            socket.set_freebind_v4(true)?;
-            socket.set_reuse_address(kind == Type::STREAM)?;
-            socket.bind(&SocketAddrV4::new(subnet.gateway(), port).into())?;
-            if kind == Type::STREAM {
-                socket.listen(BACKLOG)?;
-            }
-            Ok(socket)
+impl Role {
+    /// The name of the socket on `address`. Other versions find their sockets by it.
+    pub(crate) fn name(self, address: impl std::fmt::Display) -> String {
+        let role = match self {
+            Role::Port => "port",
+            Role::HostTcp => "host-tcp",
+            Role::HostUdp => "host-udp",
+            Role::DnsUdp => "dns-udp",
+            Role::DnsTcp => "dns-tcp",
+            Role::Names => "names",
         };
-        Ok(Sockets {
-            dns_udp: UdpSocket::from_std(bind(Type::DGRAM, DNS_PORT)?.into())?,
-            dns_tcp: TcpListener::from_std(bind(Type::STREAM, DNS_PORT)?.into())?,
-            proxy: TcpListener::from_std(bind(Type::STREAM, PROXY_PORT)?.into())?,
-        })
+        format!("{role}/{address}")
     }
+}
+
+/// A socket in use. It counts as a reference to the descriptor that it is a copy of, so the owner
+/// of that one can tell when all copies are closed.
+pub(crate) struct InUse<T> {
+    socket: T,
+    _original: Arc<OwnedFd>,
+}
+
+impl<T> Deref for InUse<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.socket
+    }
+}
+
+pub(crate) fn use_tcp(sockets: &Sockets, name: &str) -> io::Result<InUse<TcpListener>> {
+    in_use(sockets, name, |copy| TcpListener::from_std(copy.into()))
+}
+
+pub(crate) fn use_udp(sockets: &Sockets, name: &str) -> io::Result<InUse<UdpSocket>> {
+    in_use(sockets, name, |copy| UdpSocket::from_std(copy.into()))
+}
+
+fn in_use<T>(
+    sockets: &Sockets,
+    name: &str,
+    register: fn(OwnedFd) -> io::Result<T>,
+) -> io::Result<InUse<T>> {
+    let missing = || io::Error::other(format!("the worker has sent no socket {name}"));
+    let original = sockets.get(name).ok_or_else(missing)?;
+    Ok(InUse {
+        socket: register(original.try_clone()?)?,
+        _original: Arc::clone(original),
+    })
+}
+
+/// Binds `host:port`.
+pub(crate) async fn bind(role: Role, address: &str) -> io::Result<OwnedFd> {
+    if role == Role::HostUdp {
+        return Ok(UdpSocket::bind(address).await?.into_std()?.into());
+    }
+    let listener = TcpListener::bind(address).await?;
+    SockRef::from(&listener).listen(BACKLOG)?;
+    Ok(listener.into_std()?.into())
+}
+
+pub(crate) fn gateway_names(gateway: Ipv4Addr) -> [String; 3] {
+    [Role::DnsUdp, Role::DnsTcp, Role::Names].map(|role| role.name(gateway))
+}
+
+/// The gateway that some of these sockets are for.
+pub(crate) fn gateway_of(sockets: &Sockets) -> Option<Ipv4Addr> {
+    let prefix = Role::Names.name("");
+    let mut names = sockets.keys();
+    names.find_map(|name| name.strip_prefix(&prefix)?.parse().ok())
+}
+
+pub(crate) fn bind_gateway(subnet: Subnet) -> io::Result<Sockets> {
+    let bind = |kind, port| -> io::Result<Arc<OwnedFd>> {
+        let socket = Socket::new(Domain::IPV4, kind, None)?;
+        socket.set_nonblocking(true)?;
+        socket.set_freebind_v4(true)?;
+        socket.set_reuse_address(kind == Type::STREAM)?;
+        socket.bind(&SocketAddrV4::new(subnet.gateway(), port).into())?;
+        if kind == Type::STREAM {
+            socket.listen(BACKLOG)?;
+        }
+        Ok(Arc::new(socket.into()))
+    };
+    let [dns_udp, dns_tcp, names] = gateway_names(subnet.gateway());
+    Ok(Sockets::from([
+        (dns_udp, bind(Type::DGRAM, DNS_PORT)?),
+        (dns_tcp, bind(Type::STREAM, DNS_PORT)?),
+        (names, bind(Type::STREAM, PROXY_PORT)?),
+    ]))
 }
 
 /// Binds a TCP port without listening: others cannot have it, and connections are refused.

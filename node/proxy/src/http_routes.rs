@@ -14,6 +14,7 @@ use crate::pool::Target;
 use crate::{http_headers, tls};
 use base::types::{ServiceId, TaskId};
 use bytes::Bytes;
+use http::header::CONNECTION;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::combinators::BoxBody;
@@ -157,7 +158,7 @@ impl Client {
         let shared = Arc::clone(&client);
         let service = hyper::service::service_fn(move |request| {
             let client = Arc::clone(&shared);
-            async move { Ok::<_, Infallible>(client.forward(request).await.unwrap_or_else(refuse)) }
+            async move { Ok::<_, Infallible>(client.respond(request).await) }
         });
         let serving = hyper::server::conn::http1::Builder::new()
             .timer(rt::http::Timer(clock))
@@ -174,6 +175,16 @@ impl Client {
             tokio::io::copy_bidirectional(&mut near, &mut far).await?;
         }
         Ok(())
+    }
+
+    async fn respond(&self, request: Request<Incoming>) -> Response<Body> {
+        let mut response = self.forward(request).await.unwrap_or_else(refuse);
+        // Closing an idle connection instead could cross the client's next request.
+        if self.proxy.draining.is_cancelled() && !response.status().is_informational() {
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().insert(CONNECTION, close);
+        }
+        response
     }
 
     async fn forward(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Refusal> {

@@ -22,8 +22,8 @@
 //! place; `connection`, the life of one connection. For HTTP: `http_routes`, with `http_headers`,
 //! `metered` and `tls`.
 //!
-//! The proxy knows neither workers nor managers, so that it can become a process of its own. It
-//! uses only the runtime interface ([`rt`]).
+//! The proxy knows neither workers nor managers, so it can be a process of its own (crate
+//! `bridge`). It uses only the runtime interface ([`rt`]).
 //!
 //! Caveats: only TCP, and HTTP/1 for routes. Tasks see the address of the proxy. If a task resets
 //! its connection, the client sees an ordinary end, because the runtime interface cannot reset.
@@ -45,7 +45,7 @@ pub mod table;
 mod tls;
 
 pub use listener::{Limits, Proxy, ServiceCounts};
-pub use table::{Backend, Named, Service, Table};
+pub use table::{Backend, Named, Service, Table, WorkerState};
 pub use tls::Certificate;
 
 #[cfg(test)]

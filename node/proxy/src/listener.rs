@@ -144,6 +144,8 @@ pub struct Proxy {
     callers: Arc<Mutex<BTreeMap<IpAddr, Arc<()>>>>,
     problems: Problems,
     services: Services,
+    /// Cancelled when no more tables follow.
+    pub(crate) draining: CancellationToken,
     /// For pauses between attempts.
     pub(crate) rng: Arc<Mutex<ChaCha8Rng>>,
 }
@@ -163,18 +165,21 @@ impl Proxy {
             limits,
             problems: Arc::default(),
             services: Arc::default(),
+            draining: CancellationToken::new(),
             rng: Arc::new(Mutex::new(env.rngs.stream("proxy"))),
         }
     }
 
-    /// Follows `tables` until their sender is dropped.
+    /// Follows `tables` until their sender is dropped. Then the proxy drains: it closes its
+    /// listeners, and asks HTTP clients to connect again. [`TaskGroup::finish`] waits for the last
+    /// connection.
     pub async fn run(self, mut tables: watch::Receiver<Arc<Table>>) {
         let mut ports = BTreeMap::new();
         loop {
             let table = Arc::clone(&tables.borrow_and_update());
             self.update(&table, &mut ports);
             if tables.changed().await.is_err() {
-                return;
+                return self.draining.cancel();
             }
         }
     }
@@ -224,7 +229,7 @@ impl Proxy {
         };
         let (this, count) = (self.clone(), Arc::clone(count));
         let service = self.table().caller(caller);
-        self.tasks.spawn(async move {
+        self.tasks.spawn_unfinished(async move {
             this.forward_named(service, named, client).await;
             drop((place, count));
         });
@@ -295,7 +300,7 @@ impl Proxy {
         let stop = CancellationToken::new();
         let (frontend, frontends) = watch::channel(frontend);
         let (this, stopped) = (self.clone(), stop.clone());
-        self.tasks.spawn(async move {
+        self.tasks.spawn_unfinished(async move {
             tokio::select! {
                 biased; // A port that is no longer published accepts nothing.
                 () = stopped.cancelled() => {}
@@ -321,7 +326,8 @@ impl Proxy {
             match listener.accept().await {
                 Ok(accepted) => {
                     let frontend = frontends.borrow().clone();
-                    self.tasks.spawn(self.clone().handle(frontend, accepted));
+                    self.tasks
+                        .spawn_unfinished(self.clone().handle(frontend, accepted));
                 }
                 Err(error) => tracing::debug!(?address, %error, "cannot accept a connection"),
             }

@@ -3,6 +3,7 @@
 use crate::callers::Caller;
 use crate::tls::Certificate;
 use base::types::{ServiceId, TaskId};
+use serde::{Deserialize, Serialize};
 use service::spec::{Route, Traffic};
 use service::upstreams::slot_and_service;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +13,9 @@ use std::net::{IpAddr, SocketAddr};
 const DOMAIN: &str = ".seaworthy.internal";
 
 /// All services. If two of them publish the same port, it belongs to the older one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
+    pub worker: WorkerState,
     pub services: BTreeMap<ServiceId, Service>,
     /// Loopback ports on which tasks of this machine call services. Each belongs to one task, and
     /// has the service of that task.
@@ -21,6 +23,7 @@ pub struct Table {
     /// The service of each container of this machine, by its address.
     pub containers: BTreeMap<IpAddr, ServiceId>,
     /// Certificates of routes, by secret.
+    #[serde(skip)]
     pub certificates: BTreeMap<String, Certificate>,
     /// Why certificates are missing or outdated, one sentence each.
     pub problems: BTreeSet<String>,
@@ -28,8 +31,19 @@ pub struct Table {
     pub peers: BTreeSet<String>,
 }
 
+/// The state of the worker that made a table. It matters to a proxy that outlives its worker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WorkerState {
+    /// It has not found its tasks yet, so the table lacks them.
+    #[default]
+    Starting,
+    Running,
+    /// The cluster has removed it.
+    Removed,
+}
+
 /// A port of a service, as a caller names it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Named {
     /// `web` or `2.web`.
     pub name: String,
@@ -52,7 +66,7 @@ pub(crate) enum Frontend {
 }
 
 /// A service that may have ports.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     pub name: String,
     pub stack: Option<String>,
@@ -69,7 +83,7 @@ pub struct Service {
 }
 
 /// Where a task listens.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backend {
     pub host: String,
     pub slot: u64,
@@ -102,6 +116,12 @@ impl Table {
                 || service.tasks.values().any(|one| one.slot == slot)
         };
         slot.is_none_or(exists).then_some((*id, slot))
+    }
+
+    /// Each `host:port` on which a proxy listens, if published ports answer on `host`.
+    pub fn addresses(&self, host: &str) -> Vec<String> {
+        let all = self.frontends(host).into_keys();
+        all.map(|(host, port)| format!("{host}:{port}")).collect()
     }
 
     /// Who connects from this address.

@@ -9,10 +9,14 @@ use rustls::server::Acceptor;
 use std::sync::Arc;
 use std::{fmt, io};
 use tokio_rustls::LazyConfigAcceptor;
+use zeroize::Zeroizing;
 
 /// A certificate chain with its private key. Only clones are equal.
 #[derive(Clone)]
-pub struct Certificate(Arc<ServerConfig>);
+pub struct Certificate {
+    config: Arc<ServerConfig>,
+    pem: Arc<Zeroizing<String>>,
+}
 
 impl Certificate {
     /// The error contains nothing of `pem`.
@@ -29,13 +33,22 @@ impl Certificate {
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
             .map_err(|error| format!("{error}; the key must belong to the first certificate"))?;
         config.alpn_protocols = vec![b"http/1.1".to_vec(), b"http/1.0".to_vec()];
-        Ok(Certificate(Arc::new(config)))
+        Ok(Certificate {
+            config: Arc::new(config),
+            // Only text around the sections of PEM can be anything but ASCII.
+            pem: Arc::new(String::from_utf8_lossy(pem).into_owned().into()),
+        })
+    }
+
+    /// What it was parsed from, including the key. It must never be written to a disk.
+    pub fn pem(&self) -> &str {
+        &self.pem
     }
 }
 
 impl PartialEq for Certificate {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        Arc::ptr_eq(&self.config, &other.config)
     }
 }
 
@@ -59,8 +72,9 @@ pub(crate) async fn accept(
         .server_name()
         .unwrap_or_default()
         .to_ascii_lowercase();
-    let Some((secret, Certificate(config))) = proxy.table().certificate(port, &host) else {
+    let Some((secret, certificate)) = proxy.table().certificate(port, &host) else {
         return Err(io::Error::other(format!("no certificate for {host:?}")));
     };
-    Ok((Box::new(start.into_stream(config).await?), secret))
+    let stream = start.into_stream(certificate.config).await?;
+    Ok((Box::new(stream), secret))
 }

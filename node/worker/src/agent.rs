@@ -24,13 +24,13 @@ use super::executor::Executor;
 use super::manager_client::ManagerEvent;
 use super::outbox::{Heartbeat, Outbox};
 use super::ports::TaskPorts;
+use super::proxy_handle::ProxyHandle;
 use super::status::{ConnectionStatus, Status, TaskStatus};
 use super::task_types::{self, ExecutorError, NO_LEASE_NEEDED};
 use super::traffic::Local;
 use super::worker_types::{Effect, Input, RunningAttempt};
 use base::types::TaskId;
 use fleet::assignment::Assignment;
-use proxy::Proxy;
 use rt::clock::{Deadline, Sleep};
 use rt::net::BoxFuture;
 use rt::{Clock, Instant, TaskGroup};
@@ -128,7 +128,7 @@ pub(super) struct Context {
     pub(super) ports: TaskPorts,
     /// The healthy tasks behind published ports.
     pub(super) serving: watch::Sender<Local>,
-    pub(super) proxy: Proxy,
+    pub(super) proxy: Arc<dyn ProxyHandle>,
     /// Cancelled when the worker must stop.
     pub(super) stop: CancellationToken,
     /// For log messages.
@@ -199,7 +199,7 @@ pub(super) async fn run(
     // Read before any task starts: everything on disk now is from earlier runs.
     let kept = around.executor.tasks_with_data().await;
     let (worker, effects) = Worker::resume(saved, found.clone(), timing);
-    around.ports.resume(&worker, &around.proxy).await;
+    around.ports.resume(&worker).await;
     let mut shell = Agent {
         time: WorkerTime::new(&around.clock, worker.time_ms()),
         retry: Deadline::new(&around.clock),
@@ -367,7 +367,7 @@ impl Agent {
 
     /// Tells the proxy which tasks serve, before any of them gets a signal.
     fn update_proxy(&self) {
-        let serving = Local::of(self.worker.tasks());
+        let serving = Local::of(self.worker.tasks(), self.connection.removed);
         self.context.serving.send_if_modified(|known| {
             let has_changed = *known != serving;
             *known = serving;

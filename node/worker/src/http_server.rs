@@ -7,6 +7,7 @@
 
 use super::executor::Executor;
 use super::logs::{LogPage, LogQuery, LogStream, Since};
+use super::proxy_handle::ProxyHandle;
 use super::running::WorkerHandle;
 use super::security::Security;
 use super::status::Status;
@@ -23,7 +24,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use identity::Peer;
-use proxy::Proxy;
 use rt::http::Timer;
 use rt::net::{LimitedListener, Listener};
 use rt::{Clock, Stream, TaskGroup};
@@ -57,7 +57,7 @@ pub(super) struct Server {
     pub(super) guard: CrossSiteGuard,
     pub(super) security: Security,
     /// Counts the connections to published ports.
-    pub(super) proxy: Proxy,
+    pub(super) proxy: Arc<dyn ProxyHandle>,
 }
 
 /// Accepts connections on `listener` for as long as the worker runs.
@@ -144,7 +144,7 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         ["v1", "usage"] => usage::measure(server)
             .await
             .map(|usage| json_answer(&json!(usage))),
-        ["v1", "traffic"] => Ok(json_answer(&json!(traffic_report::report(&server.proxy)))),
+        ["v1", "traffic"] => traffic(server).await,
         ["v1", "tasks", id, "logs"] => logs(server, id, query).await,
         _ => {
             let error = Error::new(Code::NotFound, format!("unknown path {path}"));
@@ -182,11 +182,17 @@ async fn tasks(server: &Server) -> Result<HttpResponse, Error> {
     Ok(json_answer(&json!({ "tasks": status.tasks })))
 }
 
+async fn traffic(server: &Server) -> Result<HttpResponse, Error> {
+    let traffic = server.proxy.traffic().await;
+    let traffic = traffic.map_err(|why| Error::new(Code::Timeout, why))?;
+    Ok(json_answer(&json!(traffic)))
+}
+
 /// `GET /metrics`, in the Prometheus text format.
 async fn metrics(server: &Server) -> Result<HttpResponse, Error> {
     let mut page = page(&worker_status(server).await?);
     page += &usage::metrics(&usage::measure(server).await.unwrap_or_default());
-    page += &traffic_report::metrics(&traffic_report::report(&server.proxy));
+    page += &traffic_report::metrics(&server.proxy.traffic().await.unwrap_or_default());
     Ok(response(
         StatusCode::OK,
         "text/plain; version=0.0.4; charset=utf-8",

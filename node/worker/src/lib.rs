@@ -77,7 +77,7 @@
 //! [`secret_files`]. The program: [`config`]; `running`, start and stop; `agent`, the main loop;
 //! `manager_client` with `outbox`, `managers` and `security`, the connections to managers; `ports`
 //! and `traffic`, the tasks behind published ports, for the proxy (crate `proxy`), with
-//! `certificates`; [`network`], the interface to the network of containers;
+//! `certificates` and `proxy_handle`; [`network`], the interface to the network of containers;
 //! `http_server` with [`status`], the HTTP server.
 //!
 //! # Caveats
@@ -123,6 +123,7 @@ pub mod network;
 mod outbox;
 mod ports;
 pub mod process;
+mod proxy_handle;
 mod report;
 mod restart;
 mod running;
@@ -138,6 +139,7 @@ mod volumes;
 pub mod worker_types;
 pub use config::WorkerConfig;
 pub use core::Worker;
-pub use running::{RunningWorker, StartError, start};
+pub use proxy_handle::ProxyHandle;
+pub use running::{RunningWorker, StartError, start, start_with_proxy};
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,6 @@
 use base::types::TaskId;
 use fleet::assignment::Assignment;
 pub use ipnet::Ipv4Net;
-use proxy::Proxy;
 use rt::net::BoxFuture;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -91,9 +90,8 @@ pub struct Attachment {
 /// Errors are sentences for the operator.
 pub trait Network: Send + Sync {
     /// Takes over the tasks of an earlier run, each with the attempt that still runs. Called once,
-    /// before all other methods. Connections to the names of services go to `proxy`.
-    fn resume(&self, proxy: Proxy, tasks: Vec<(Arc<Assignment>, Option<u32>)>)
-    -> BoxFuture<'_, ()>;
+    /// before all other methods.
+    fn resume(&self, tasks: Vec<(Arc<Assignment>, Option<u32>)>) -> BoxFuture<'_, ()>;
 
     /// Chooses the address that a task has until `release`.
     fn allocate(&self, task: TaskId) -> BoxFuture<'_, Result<Ipv4Addr, String>>;

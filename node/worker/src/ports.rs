@@ -10,7 +10,6 @@ use super::process::temporary_error;
 use super::task_types::{ExecutorError, Listening};
 use base::types::TaskId;
 use fleet::assignment::{Assignment, ContainerAddress};
-use proxy::Proxy;
 use rt::Net;
 use service::check::LIST_LEN_MAX;
 use std::collections::BTreeMap;
@@ -58,7 +57,7 @@ impl TaskPorts {
     }
 
     /// Records the ports and addresses of tasks from an earlier run of the worker.
-    pub(super) async fn resume(&self, worker: &Worker, proxy: &Proxy) {
+    pub(super) async fn resume(&self, worker: &Worker) {
         let mut containers = Vec::new();
         for task in worker.tasks().filter(|task| !task.state.is_end()) {
             let assignment = task.assignment();
@@ -71,7 +70,7 @@ impl TaskPorts {
             }
         }
         if let Some(network) = self.networking.own() {
-            network.resume(proxy.clone(), containers).await;
+            network.resume(containers).await;
         }
     }
 

@@ -13,6 +13,7 @@ use super::manager_client::{ManagerClient, ManagerClientConfig};
 use super::managers::Managers;
 use super::outbox::Outbox;
 use super::ports::TaskPorts;
+use super::proxy_handle::ProxyHandle;
 use super::security::Security;
 use super::status::Status;
 use super::task_types::Timing;
@@ -62,7 +63,7 @@ pub struct RunningWorker {
     /// For requests to the main loop.
     handle: WorkerHandle,
     executor: Arc<dyn Executor>,
-    proxy: Proxy,
+    proxy: Arc<dyn ProxyHandle>,
     clock: Clock,
     tasks: TaskGroup,
     /// Cancelled when the worker must stop.
@@ -99,12 +100,23 @@ impl WorkerHandle {
 }
 
 /// Starts a worker: opens its file and its HTTP server, then returns. In the background, the worker
-/// lists the running processes, adopts them, and connects to the managers.
+/// lists the running processes, adopts them, and connects to the managers. Its proxy is a part of it.
 pub async fn start(
     env: Env,
     config: WorkerConfig,
     knobs: Knobs,
     executor: Arc<dyn Executor>,
+) -> Result<RunningWorker, StartError> {
+    start_with_proxy(env, config, knobs, executor, None).await
+}
+
+/// As [`start`], with a proxy that runs elsewhere if one is given.
+pub async fn start_with_proxy(
+    env: Env,
+    config: WorkerConfig,
+    knobs: Knobs,
+    executor: Arc<dyn Executor>,
+    proxy: Option<Arc<dyn ProxyHandle>>,
 ) -> Result<RunningWorker, StartError> {
     config.validate().map_err(StartError::Config)?;
     let listener = env.net.listen(&config.listen).await;
@@ -139,6 +151,7 @@ pub async fn start(
             managers,
             security,
             catalog,
+            proxy,
         },
     ))
 }
@@ -169,6 +182,7 @@ struct StartArgs {
     security: Security,
     /// The last known tasks behind published ports.
     catalog: Catalog,
+    proxy: Option<Arc<dyn ProxyHandle>>,
 }
 
 /// Spawns the worker's tasks.
@@ -200,7 +214,9 @@ fn begin(
     let (serving, healthy) = watch::channel(traffic::Local::default());
     let (tables, followed) = watch::channel(Arc::default());
     let host = config.publish_host;
-    let proxy = Proxy::new(env, &tasks, host.clone(), Limits::default());
+    let proxy = opening
+        .proxy
+        .unwrap_or_else(|| Arc::new(Proxy::new(env, &tasks, host.clone(), Limits::default())));
     tasks.spawn(traffic::save_changes(
         env.clock.clone(),
         opening.disk.clone(),
@@ -208,7 +224,7 @@ fn begin(
     ));
     let certificates = Certificates::new(Arc::clone(&opening.pair));
     tasks.spawn(traffic::make_tables(known, healthy, certificates, tables));
-    tasks.spawn(proxy.clone().run(followed));
+    tasks.spawn(proxy.run(followed));
     let around = Context {
         clock: env.clock.clone(),
         tasks: tasks.clone(),
@@ -224,7 +240,7 @@ fn begin(
             config.task_ports,
         ),
         serving,
-        proxy: proxy.clone(),
+        proxy: Arc::clone(&proxy),
         stop: stop.clone(),
         name: machine.name.clone(),
         retry: knobs.worker_save_retry,
@@ -257,7 +273,7 @@ fn begin(
         clock: env.clock.clone(),
         guard,
         security: opening.security,
-        proxy: proxy.clone(),
+        proxy: Arc::clone(&proxy),
     };
     tasks.spawn(http_server::serve(&tasks, opening.listener, server));
     tasks.spawn(tidy(
@@ -292,12 +308,6 @@ impl RunningWorker {
         self.handle.status().await
     }
 
-    /// Allows as many connections to published ports as fit into a process with `open_files` file
-    /// descriptors.
-    pub fn set_open_files(&self, open_files: u64) {
-        self.proxy.set_open_files(open_files);
-    }
-
     /// Completes when the worker has ended, for whatever reason.
     pub async fn ended(&self) {
         self.loop_ended.cancelled().await;
@@ -312,7 +322,8 @@ impl RunningWorker {
         self.executor.networking().close().await;
     }
 
-    /// Stops all tasks, each with its grace period but at most `grace_max`, and then the worker.
+    /// Stops all tasks, each with its grace period but at most `grace_max`, and then the worker and
+    /// its proxy.
     pub async fn stop_with_tasks(self, grace_max: Duration) {
         self.stop_tasks(true, grace_max).await;
         self.stop_loop().await;
@@ -320,6 +331,7 @@ impl RunningWorker {
         for found in self.executor.list_running().await.unwrap_or_default() {
             self.executor.end_orphan(found.task, found.attempt).await;
         }
+        self.proxy.stop().await;
         self.executor.networking().close().await;
     }
 

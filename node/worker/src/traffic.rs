@@ -9,7 +9,7 @@ use super::task::Task;
 use base::types::{ClusterId, ServiceId, TaskId, WorkerId};
 use fleet::assignment::Assignment;
 use fleet::worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
-use proxy::{Backend, Named, Service, Table};
+use proxy::{Backend, Named, Service, Table, WorkerState};
 use rt::Clock;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +26,7 @@ const SAVE_PAUSE: Duration = Duration::from_millis(1_000);
 /// What the proxy must know about the tasks of this worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Local {
+    worker: WorkerState,
     /// The healthy tasks.
     serving: Vec<(ServiceId, TaskId, Backend)>,
     /// See [`Table::upstreams`].
@@ -37,8 +38,14 @@ pub(super) struct Local {
 }
 
 impl Local {
-    pub(super) fn of<'a>(tasks: impl Iterator<Item = &'a Task>) -> Self {
-        let mut local = Local::default();
+    pub(super) fn of<'a>(tasks: impl Iterator<Item = &'a Task>, is_removed: bool) -> Self {
+        let mut local = Local {
+            worker: match is_removed {
+                true => WorkerState::Removed,
+                false => WorkerState::Running,
+            },
+            ..Local::default()
+        };
         for task in tasks.filter(|task| !task.state.is_end()) {
             let own = task.assignment();
             if task.is_serving() {
@@ -156,6 +163,7 @@ impl Catalog {
             (*id, service)
         };
         Table {
+            worker: local.worker,
             services: self.services.iter().map(service).collect(),
             upstreams: local.upstreams.clone(),
             containers: local.containers.clone(),

@@ -100,6 +100,7 @@ fn containers_reach_each_other_by_name_across_machines() {
     for (machine, worker) in [(one, "w1"), (two, "w2")] {
         machine.stop(worker, "QUIT");
         assert_eq!(machine.run(LEFTOVERS), "");
+        machine.wait("! cat /proc/[0-9]*/comm | grep seaworthy-proxy", "");
     }
 }
 
@@ -251,8 +252,17 @@ fn restarts_without_managers_change_nothing(one: &Machine, two: &Machine) {
         "without its worker"
     );
     one.stop("w1", "KILL");
-    one.start("w1", &worker(1));
+    // No worker runs. This name has no address on the second machine yet.
+    assert_eq!(one.run(&app_gets("my-db")), "shop-my-db-1");
+    assert!(one.run(&app_gets("outside.test")).starts_with("web-"));
+    assert!(one.run(&https()).starts_with("web-"));
+    let unknown = inside("192.0.2.2", "wget -qO- http://1.shop-my-db");
+    assert_eq!(two.run(&unknown), "shop-my-db-1");
+    // With another option the first worker replaces its proxy, as after an upgrade.
+    one.start("w1", &format!("{} --log info,node=info", worker(1)));
     two.start("w2", &worker(2));
+    one.wait("cat w1.log", "the replaced proxy keeps");
+    assert_eq!(one.run(&format!("{CURL} 127.0.0.1:81")), "shop-app-1");
     one.wait(&app_gets(&address), "web-2");
     assert_eq!(one.run(&app_gets("my-db")), "shop-my-db-1");
     one.wait(&https(), "web-");

@@ -72,7 +72,8 @@ async fn serve(
     let served = async {
         let leader = wait_for_leader(&handles[0], clock).await;
         let (count, base) = (options.workers, options.port_base);
-        workers = dev_workers::start(count, base, &handles[0], members, home.path()).await?;
+        workers = dev_workers::start(count, base, &handles[0], members, home.path(), &options.log)
+            .await?;
         // After the workers have started: they record the original limit for their tasks.
         real::raise_open_files();
         print_text(&welcome_text(members, options, home, leader.as_deref()));

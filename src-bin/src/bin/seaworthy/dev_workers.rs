@@ -1,5 +1,5 @@
-//! The workers of `dev`: creates a token and runs workers w1..wN in this process. Their tasks end
-//! with the process, however it ends.
+//! The workers of `dev`: creates a token and runs workers w1..wN in this process. Their tasks and
+//! proxies end with the process, however it ends.
 
 use crate::worker::{self, ExecutorOptions};
 use ::worker::{RunningWorker, WorkerConfig};
@@ -37,6 +37,7 @@ pub(crate) async fn start(
     handle: &Handle,
     members: &[MemberConfig],
     home: &Path,
+    log: &str,
 ) -> Result<Vec<RunningWorker>, Error> {
     if count == 0 {
         return Ok(Vec::new());
@@ -48,6 +49,7 @@ pub(crate) async fn start(
     // no owner.
     let means = ExecutorOptions {
         ends_with_program: true,
+        log: log.to_owned(),
         ..ExecutorOptions::default()
     };
     let mut workers = Vec::new();
@@ -71,7 +73,7 @@ pub(crate) async fn start(
             task_ports: ::worker::config::TASK_PORTS,
         };
         let worker = worker::start(config, Knobs::default(), &means).await?;
-        worker.set_open_files(real::raise_open_files() / u64::from(count + 1));
+        real::raise_open_files();
         workers.push(worker);
     }
     Ok(workers)

@@ -25,7 +25,9 @@ pub(crate) fn init(filter: &str, format: LogFormat) -> Result<(), Error> {
     })?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(io::stderr);
+        .with_writer(io::stderr)
+        // Reporting that standard error is closed would panic. A proxy can outlive its reader.
+        .log_internal_errors(false);
     let begun = match format {
         LogFormat::Text => builder.with_ansi(io::stderr().is_terminal()).try_init(),
         LogFormat::Json => builder.json().flatten_event(true).try_init(),

@@ -66,6 +66,12 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     if std::process::id() == 1 && has_command(&args, &["worker", "dev"]) {
         return runtime.block_on(init::run(&args));
     }
+    #[cfg(not(madsim))]
+    if args.get(1).is_some_and(|word| word == bridge::RUN_PROXY) {
+        let ended = runtime.block_on(worker::run_proxy(&args[2..]));
+        runtime.shutdown_background();
+        return ended.map(|()| 0);
+    }
     let world = Context::new(
         real::env("cli")?,
         TaskGroup::default(),
@@ -121,7 +127,7 @@ const SINGLE_THREAD_CORES_MAX: usize = 2;
 /// Nodes use all cores. Other commands use one thread, to leave the cores to a node on the same
 /// machine.
 fn runtime(args: &[String]) -> io::Result<Runtime> {
-    let runs_nodes = has_command(args, &["server", "worker", "dev"]);
+    let runs_nodes = has_command(args, &["server", "worker", "dev", "run-proxy"]);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut builder = match runs_nodes && cores > SINGLE_THREAD_CORES_MAX {
         true => Builder::new_multi_thread(),

@@ -2,7 +2,7 @@
 //!
 //! TERM and INT stop it gracefully; its tasks keep running unless `--stop-tasks` is set. QUIT stops
 //! the tasks, too. A second TERM or INT ends the process immediately. The tasks survive that, too:
-//! the worker takes them over at the next start.
+//! the worker takes them over at the next start. The same holds for its proxy.
 
 use crate::logs;
 use base::config::LogFormat;
@@ -20,7 +20,7 @@ use worker::container::{ContainerConfig, ContainerExecutor};
 use worker::executor::Executor;
 use worker::network::{NetworkConfig, Networking};
 use worker::process::ProcessExecutor;
-use worker::{RunningWorker, WorkerConfig};
+use worker::{ProxyHandle, RunningWorker, WorkerConfig};
 
 /// Runs a worker until a signal stops it.
 pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
@@ -41,12 +41,12 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
         image_bytes_max: run.image_bytes_max,
         secrets_dir: run.secrets_dir,
         ends_with_program: false,
+        log: run.log,
     };
     let worker = start(run.config, Knobs::default(), &means).await?;
     // After the start, which has recorded the original limit for the tasks. A task uses up to three
     // file descriptors of its worker.
     let open_files = real::raise_open_files();
-    worker.set_open_files(open_files);
     tracing::info!(http = worker.http_address, open_files, "worker started");
     let stop_tasks = tokio::select! {
         biased; // A worker that has ended needs no signal.
@@ -82,8 +82,10 @@ pub(crate) struct ExecutorOptions {
     pub(crate) image_bytes_max: u64,
     /// Directory for the secrets of tasks.
     pub(crate) secrets_dir: PathBuf,
-    /// Whether tasks end with this process, however it ends.
+    /// Whether tasks and proxy end with this process, however it ends.
     pub(crate) ends_with_program: bool,
+    /// Log filter of the proxy.
+    pub(crate) log: String,
 }
 
 impl Default for ExecutorOptions {
@@ -95,6 +97,7 @@ impl Default for ExecutorOptions {
             image_bytes_max: worker::container::IMAGE_BYTES_MAX,
             secrets_dir: worker::secret_files::BASE.into(),
             ends_with_program: false,
+            log: "info".to_owned(),
         }
     }
 }
@@ -123,6 +126,7 @@ pub(crate) async fn start(
         memory_bytes: given(machine.capacity.memory_bytes, host.memory_bytes),
     };
     config.data_dir = dir.clone();
+    let linux = Linux::new(&env, &config, means).map_err(|error| wrong(&error))?;
     let executor: Arc<dyn Executor> = match runtime {
         None => {
             let executor = ProcessExecutor::new(&env, dir, &knobs);
@@ -134,7 +138,7 @@ pub(crate) async fn start(
         }
         Some(runtime) => {
             tracing::info!(program = %runtime.program.display(), "using container runtime");
-            let networking = networking(&env, &config, &means.network).await;
+            let networking = linux.networking(&env, &config, &means.network).await;
             let containers = ContainerConfig {
                 runtime,
                 images: images(means.registry_credentials.as_deref())
@@ -151,7 +155,7 @@ pub(crate) async fn start(
             }
         }
     };
-    let started = worker::start(env, config, knobs, executor).await;
+    let started = worker::start_with_proxy(env, config, knobs, executor, linux.proxy()).await;
     started.map_err(|error| Error::local(format!("the worker in {name} cannot start: {error}"), ""))
 }
 
@@ -176,23 +180,62 @@ fn images(_: Option<&Path>) -> Result<Images, String> {
     Ok(Images::none())
 }
 
-/// The network of containers. A simulation build has none.
+/// The proxy's process and the network of containers. A simulation build has neither.
+struct Linux(#[cfg(not(madsim))] bridge::Supervisor);
+
 #[cfg(not(madsim))]
-async fn networking(
-    env: &rt::Env,
-    worker: &WorkerConfig,
-    config: &NetworkConfig,
-) -> Result<Networking, String> {
-    bridge::networking(env, worker, config).await
+impl Linux {
+    fn new(env: &rt::Env, worker: &WorkerConfig, means: &ExecutorOptions) -> std::io::Result<Self> {
+        let options = bridge::ProxyOptions {
+            dir: worker.data_dir.clone(),
+            publish_host: worker.publish_host.clone(),
+            log: means.log.clone(),
+            ends_with_worker: means.ends_with_program,
+        };
+        bridge::Supervisor::new(env, options).map(Linux)
+    }
+
+    fn proxy(self) -> Option<Arc<dyn ProxyHandle>> {
+        Some(Arc::new(self.0))
+    }
+
+    async fn networking(
+        &self,
+        env: &rt::Env,
+        worker: &WorkerConfig,
+        config: &NetworkConfig,
+    ) -> Result<Networking, String> {
+        bridge::networking(env, worker, config, &self.0).await
+    }
 }
 
 #[cfg(madsim)]
-async fn networking(
-    _: &rt::Env,
-    _: &WorkerConfig,
-    _: &NetworkConfig,
-) -> Result<Networking, String> {
-    Ok(Networking::default())
+impl Linux {
+    fn new(_: &rt::Env, _: &WorkerConfig, _: &ExecutorOptions) -> std::io::Result<Self> {
+        Ok(Linux())
+    }
+
+    fn proxy(self) -> Option<Arc<dyn ProxyHandle>> {
+        None
+    }
+
+    async fn networking(
+        &self,
+        _: &rt::Env,
+        _: &WorkerConfig,
+        _: &NetworkConfig,
+    ) -> Result<Networking, String> {
+        Ok(Networking::default())
+    }
+}
+
+/// Runs the proxy of the worker that has started this process.
+#[cfg(not(madsim))]
+pub(crate) async fn run_proxy(arguments: &[String]) -> std::io::Result<()> {
+    let options = bridge::ProxyOptions::parse(arguments)?;
+    let logging = logs::init(&options.log, LogFormat::Text);
+    logging.map_err(|error| std::io::Error::other(error.to_string()))?;
+    bridge::run_proxy(options, arguments).await
 }
 
 fn forced_stop() -> Error {

@@ -1,0 +1,429 @@
+//! The process of a proxy and its name server. It binds no port and keeps no table on the disk: its
+//! worker sends both. Without a worker it goes on with what it has.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "a process of the operating system, with its files on an I/O thread; never simulated"
+)]
+
+use crate::control::{
+    self, Channel, PROTOCOL, Request, Response, SOCKET_FILE, Setup, invalid, is_lost,
+};
+use crate::gateway::{self, Context, ERROR_PAUSE, Gateway, lock};
+use crate::host::Host;
+use crate::sockets::{self, InUse, Role, Sockets};
+use crate::subnet::Subnet;
+use proxy::{Certificate, Limits, Named, Proxy, Table};
+use rt::net::{BoxFuture, Listener, NetDriver};
+use rt::{Env, IoThread, Net, Stream, real};
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{fs, io};
+use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use worker::ProxyHandle;
+use zeroize::Zeroizing;
+
+/// First argument of a program that must act as a proxy.
+pub const RUN_PROXY: &str = "run-proxy";
+/// Pause between two checks whether the socket file still exists.
+const FILE_CHECK_PAUSE: Duration = Duration::from_secs(1);
+/// Longest wait until a socket is not used any more, and the pause between two checks.
+const CLOSE_WAIT: (Duration, Duration) = (Duration::from_secs(3), Duration::from_millis(1));
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProxyOptions {
+    /// The worker's directory, as an absolute path.
+    pub dir: PathBuf,
+    /// Address on which published ports answer.
+    pub publish_host: String,
+    /// Log filter.
+    pub log: String,
+    /// Whether the proxy ends with the worker's process, however that ends.
+    pub ends_with_worker: bool,
+}
+
+impl ProxyOptions {
+    /// Reads the arguments after [`RUN_PROXY`].
+    pub fn parse(arguments: &[String]) -> io::Result<Self> {
+        let [dir, publish_host, log, lifetime, _program] = arguments else {
+            return Err(invalid("only a worker starts a proxy: use `worker start`"));
+        };
+        Ok(ProxyOptions {
+            dir: dir.into(),
+            publish_host: publish_host.clone(),
+            log: log.clone(),
+            ends_with_worker: lifetime == "tied",
+        })
+    }
+
+    /// The arguments after [`RUN_PROXY`]. The last one identifies the file of this program, so
+    /// they differ whenever a proxy must be replaced.
+    pub(crate) fn arguments(&self) -> io::Result<Vec<String>> {
+        let program = fs::metadata("/proc/self/exe")?;
+        let lifetime = if self.ends_with_worker {
+            "tied"
+        } else {
+            "free"
+        };
+        Ok(vec![
+            self.dir.display().to_string(),
+            self.publish_host.clone(),
+            self.log.clone(),
+            lifetime.to_owned(),
+            format!("{}.{}", program.dev(), program.ino()),
+        ])
+    }
+}
+
+/// Runs a proxy until it must end. Its standard input is the connection to its first worker.
+pub async fn run_proxy(options: ProxyOptions, arguments: &[String]) -> io::Result<()> {
+    // The name is only for people, who would see `exe`.
+    fs::write("/proc/self/comm", "seaworthy-proxy").ok();
+    // A core dump would write the keys of routes to the disk.
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+    real::make_files_private();
+    let env = real::env("proxy")?;
+    let first = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    first.set_nonblocking(true)?;
+    let channel = Channel::new(UnixStream::from_std(first)?)?;
+    let process = Process::new(&env, options, arguments);
+    let orphaned = process.orphaned.clone();
+    tokio::select! {
+        biased; // Any order: the process ends.
+        ended = process.run(channel) => ended,
+        () = orphaned.cancelled() => {
+            tracing::info!("the proxy ends: its socket file was removed");
+            Ok(())
+        }
+    }
+}
+
+struct Process {
+    context: Context,
+    io_thread: IoThread,
+    arguments: Vec<String>,
+    ends_with_worker: bool,
+    sockets: Arc<Mutex<Sockets>>,
+    /// Notified when there are new sockets.
+    sockets_changed: watch::Sender<()>,
+    /// None while it drains.
+    tables: Option<watch::Sender<Arc<Table>>>,
+    /// The running servers, which stop when they are dropped.
+    gateway: Option<(Ipv4Addr, DropGuard)>,
+    host_ports: BTreeMap<String, (Named, DropGuard)>,
+    /// For later workers. None before the first table.
+    listener: Option<UnixListener>,
+    /// Cancelled when it drains.
+    draining: CancellationToken,
+    /// Cancelled when no worker can find it any more.
+    orphaned: CancellationToken,
+}
+
+/// What a worker has asked for at last.
+enum End {
+    Drain,
+    Stop,
+}
+
+impl Process {
+    fn new(env: &Env, options: ProxyOptions, arguments: &[String]) -> Self {
+        let (tasks, sockets_changed) = (env.tasks(), watch::Sender::default());
+        let sockets = Arc::default();
+        let net = Net::new(GivenSockets {
+            net: env.net.clone(),
+            sockets: Arc::clone(&sockets),
+            changed: sockets_changed.subscribe(),
+        });
+        let own = Env { net, ..env.clone() };
+        let proxy = Proxy::new(&own, &tasks, options.publish_host, Limits::default());
+        proxy.set_open_files(real::raise_open_files());
+        let (tables, followed) = watch::channel(Arc::default());
+        tasks.spawn(proxy.clone().run(followed));
+        Process {
+            context: Context {
+                clock: env.clock.clone(),
+                tasks,
+                host: Host::new(env, &options.dir),
+                dir: options.dir,
+                proxy,
+                callers: Arc::default(),
+            },
+            io_thread: env.io_threads.open("proxy"),
+            arguments: arguments.to_vec(),
+            ends_with_worker: options.ends_with_worker,
+            sockets,
+            sockets_changed,
+            tables: Some(tables),
+            gateway: None,
+            host_ports: BTreeMap::new(),
+            listener: None,
+            draining: CancellationToken::new(),
+            orphaned: CancellationToken::new(),
+        }
+    }
+
+    /// Serves one worker after the other.
+    async fn run(mut self, mut channel: Channel) -> io::Result<()> {
+        loop {
+            match self.serve(&mut channel).await {
+                Ok(End::Stop) => return Ok(()),
+                Ok(End::Drain) => break,
+                Err(error) if is_lost(&error) => {}
+                Err(error) => return Err(error), // The worker starts another proxy.
+            }
+            let Some(listener) = self.listener.as_ref().filter(|_| !self.ends_with_worker) else {
+                return Ok(());
+            };
+            if lock(&self.sockets).is_empty() {
+                self.drain().await;
+                break;
+            }
+            tracing::info!("the worker is gone: the proxy goes on with the last known tasks");
+            channel = loop {
+                let accepted = listener.accept().await;
+                match accepted.and_then(|(stream, _)| Channel::new(stream)) {
+                    Ok(next) => break next,
+                    Err(_) => self.context.clock.sleep(ERROR_PAUSE).await,
+                }
+            };
+        }
+        self.context.tasks.finish().await;
+        tracing::info!("the proxy ends after its last connection");
+        Ok(())
+    }
+
+    async fn serve(&mut self, channel: &mut Channel) -> io::Result<End> {
+        loop {
+            match channel.receive().await? {
+                (Request::Hello {}, _) => {
+                    self.hello(channel).await?;
+                    continue;
+                }
+                (Request::Socket { name }, socket) => {
+                    let socket = socket.ok_or_else(|| invalid(format!("{name} is missing")))?;
+                    lock(&self.sockets).insert(name, Arc::new(socket));
+                }
+                (
+                    Request::Configure {
+                        setup,
+                        table,
+                        certificates,
+                    },
+                    _,
+                ) => self.configure(setup, *table, certificates).await?,
+                (Request::Ping {}, _) => {}
+                (Request::Traffic {}, _) => {
+                    let traffic = self.context.proxy.traffic().await.map_err(invalid)?;
+                    channel.send(&Response::Traffic(traffic), None).await?;
+                    continue;
+                }
+                (Request::Drain {}, _) => {
+                    self.drain().await;
+                    // It drains even if the worker has just died.
+                    channel.send(&Response::Done {}, None).await.ok();
+                    return Ok(End::Drain);
+                }
+                (Request::Stop {}, _) => return Ok(End::Stop),
+            }
+            channel.send(&Response::Done {}, None).await?;
+        }
+    }
+
+    async fn hello(&self, channel: &mut Channel) -> io::Result<()> {
+        let sockets = lock(&self.sockets).clone();
+        let hello = Response::Hello {
+            protocol: PROTOCOL,
+            arguments: self.arguments.clone(),
+            sockets: sockets.len(),
+        };
+        channel.send(&hello, None).await?;
+        for (name, socket) in sockets {
+            let message = Response::Socket { name };
+            channel.send(&message, Some(socket.as_fd())).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns when the table is in effect, and the sockets that are no longer wanted are closed.
+    async fn configure(
+        &mut self,
+        setup: Setup,
+        mut table: Table,
+        certificates: BTreeMap<String, String>,
+    ) -> io::Result<()> {
+        let before = self.context.proxy.table();
+        for (name, pem) in certificates {
+            let (pem, known) = (Zeroizing::new(pem), before.certificates.get(&name));
+            // A known one has the TLS sessions of its clients.
+            let certificate = match known.filter(|known| known.pem() == *pem) {
+                Some(known) => known.clone(),
+                None => Certificate::parse(pem.as_bytes()).map_err(invalid)?,
+            };
+            table.certificates.insert(name, certificate);
+        }
+        let (wanted, table) = (setup.sockets(), Arc::new(table));
+        *lock(&self.context.callers) = setup.callers;
+        if let Some(tables) = &self.tables {
+            tables.send_replace(Arc::clone(&table));
+        }
+        let mut in_effect = self.context.proxy.tables();
+        let is_new = |known: &Arc<Table>| Arc::ptr_eq(known, &table);
+        in_effect.wait_for(is_new).await.ok();
+        self.sockets_changed.send_replace(());
+        let sockets = lock(&self.sockets).clone();
+        self.serve_host_ports(setup.host_ports, &sockets)?;
+        self.gateway.take_if(|(own, _)| Some(*own) != setup.gateway);
+        if let (None, Some(address)) = (&self.gateway, setup.gateway) {
+            let servers = Gateway::start(self.context.clone(), Subnet::of(address), &sockets);
+            self.gateway = Some((address, servers.await?));
+        }
+        drop(sockets);
+        self.close_sockets(|name| !wanted.contains(name)).await;
+        if self.listener.is_none() {
+            self.listen().await?;
+        }
+        Ok(())
+    }
+
+    fn serve_host_ports(
+        &mut self,
+        wanted: BTreeMap<String, Named>,
+        sockets: &Sockets,
+    ) -> io::Result<()> {
+        self.host_ports
+            .retain(|address, (named, _)| wanted.get(address) == Some(named));
+        for (address, named) in wanted {
+            if self.host_ports.contains_key(&address) {
+                continue;
+            }
+            let tcp = sockets::use_tcp(sockets, &Role::HostTcp.name(&address))?;
+            let (context, stop) = (self.context.clone(), CancellationToken::new());
+            let running = (named.clone(), stop.clone().drop_guard());
+            self.host_ports.insert(address, running);
+            self.context.tasks.spawn_unfinished(async move {
+                while let Some(accepted) = stop.run_until_cancelled(TcpListener::accept(&tcp)).await
+                {
+                    match accepted {
+                        Ok((client, from)) => {
+                            gateway::adopt(&context.proxy, named.clone(), from.ip(), client)
+                        }
+                        Err(_) => context.clock.sleep(ERROR_PAUSE).await,
+                    }
+                }
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns when it accepts nothing more.
+    async fn drain(&mut self) {
+        self.draining.cancel();
+        (self.tables, self.gateway, self.listener) = (None, None, None);
+        self.host_ports.clear();
+        self.close_sockets(|_| true).await;
+    }
+
+    /// Waits until the stopped servers of these sockets have closed their copies.
+    async fn close_sockets(&self, is_unwanted: impl Fn(&str) -> bool) {
+        let mut closing = Vec::new();
+        lock(&self.sockets).retain(|name, socket| {
+            // Responses to forwarded queries may still use that of the name server.
+            if is_unwanted(name) && !name.starts_with(&Role::DnsUdp.name("")) {
+                closing.push(Arc::downgrade(socket));
+            }
+            !is_unwanted(name)
+        });
+        let clock = &self.context.clock;
+        let closed = async {
+            while closing.iter().any(|socket| socket.strong_count() > 0) {
+                clock.sleep(CLOSE_WAIT.1).await;
+            }
+        };
+        clock.timeout(CLOSE_WAIT.0, closed).await.ok();
+    }
+
+    /// Takes the socket file over, and watches it.
+    async fn listen(&mut self) -> io::Result<()> {
+        let dir = self.context.dir.clone();
+        let bound = self.io_thread.run(move || bind(&dir)).await;
+        let (listener, inode) = bound.map_err(io::Error::other)??;
+        self.listener = Some(UnixListener::from_std(listener)?);
+        let (clock, io_thread) = (self.context.clock.clone(), self.io_thread.clone());
+        let (draining, orphaned) = (self.draining.clone(), self.orphaned.clone());
+        let path = self.context.dir.join(SOCKET_FILE);
+        self.context.tasks.spawn(async move {
+            loop {
+                clock.sleep(FILE_CHECK_PAUSE).await;
+                let path = path.clone();
+                let is_gone = match io_thread.run(move || fs::metadata(path)).await {
+                    Ok(Ok(found)) => found.ino() != inode && !draining.is_cancelled(),
+                    Ok(Err(error)) => error.kind() == io::ErrorKind::NotFound,
+                    Err(_) => false,
+                };
+                if is_gone {
+                    return orphaned.cancel();
+                }
+            }
+        });
+        Ok(())
+    }
+}
+
+/// Replaces the socket file at once: a draining proxy ends if it is missing. Returns its inode.
+fn bind(dir: &Path) -> io::Result<(std::os::unix::net::UnixListener, u64)> {
+    let (_open, new) = control::short_path(dir, "proxy.sock.tmp")?;
+    fs::remove_file(&new).ok(); // Usually there is none.
+    let listener = std::os::unix::net::UnixListener::bind(&new)?;
+    listener.set_nonblocking(true)?;
+    let inode = fs::metadata(&new)?.ino();
+    fs::rename(&new, dir.join(SOCKET_FILE))?;
+    Ok((listener, inode))
+}
+
+/// The network of the proxy: to listen, it waits for the worker to send the socket.
+#[derive(Clone)]
+struct GivenSockets {
+    net: Net,
+    sockets: Arc<Mutex<Sockets>>,
+    changed: watch::Receiver<()>,
+}
+
+impl NetDriver for GivenSockets {
+    fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
+        let (mut this, name) = (self.clone(), Role::Port.name(address));
+        Box::pin(async move {
+            while !lock(&this.sockets).contains_key(&name) {
+                this.changed.changed().await.map_err(io::Error::other)?;
+            }
+            let listener = sockets::use_tcp(&lock(&this.sockets), &name)?;
+            Ok(Box::new(listener) as Box<dyn Listener>)
+        })
+    }
+
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
+        let (net, address) = (self.net.clone(), address.to_owned());
+        Box::pin(async move { net.connect(&address).await })
+    }
+}
+
+impl Listener for InUse<TcpListener> {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Stream, String)>> {
+        Box::pin(async move {
+            let (stream, from) = TcpListener::accept(self).await?;
+            stream.set_nodelay(true)?;
+            Ok((Box::new(stream) as Stream, from.to_string()))
+        })
+    }
+
+    fn local_address(&self) -> String {
+        let address = self.local_addr();
+        address.map(|own| own.to_string()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,429 @@
+//! The worker's side of the proxy's process: finds, starts, replaces and stops it, and binds its
+//! sockets.
+//!
+//! Both processes keep each listening socket open. While one of them lives, clients wait in its
+//! queue and are not refused. The next worker gets the sockets from the proxy, and the next proxy
+//! from the worker.
+
+use crate::control::{Caller, SOCKET_FILE, Setup};
+use crate::gateway::lock;
+use crate::proxy_client::ProxyClient;
+use crate::proxy_process::ProxyOptions;
+use crate::sockets::{self, Role, Sockets};
+use crate::subnet::Subnet;
+use api_types::traffic::WorkerTraffic;
+use proxy::{Named, Table, WorkerState};
+use rt::net::BoxFuture;
+use rt::{Clock, Env, Instant, IoThread, TaskGroup};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio_util::sync::CancellationToken;
+use worker::ProxyHandle;
+
+/// Pause between two checks of the proxy, and between attempts to bind a port that is in use.
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
+/// Shortest time between two starts of a proxy.
+const START_PAUSE: Duration = Duration::from_millis(250);
+/// How long other parts of the worker wait for the proxy.
+const ASK_MAX: Duration = Duration::from_secs(5);
+const ASKS_LEN_MAX: usize = 64;
+
+/// Clones share everything.
+#[derive(Clone)]
+pub struct Supervisor(Arc<Shared>);
+
+struct Shared {
+    clock: Clock,
+    /// Not the worker's group: the proxy is told about the worker's end after that has stopped.
+    tasks: TaskGroup,
+    io_thread: IoThread,
+    options: ProxyOptions,
+    /// Those of a proxy that this worker starts.
+    arguments: Vec<String>,
+    state: Mutex<State>,
+    /// Notified when the setup has changed.
+    changed: Notify,
+    /// Cancelled when the sockets of an earlier proxy are in the state.
+    adopted: CancellationToken,
+    asks: mpsc::Sender<Ask>,
+}
+
+struct State {
+    /// Taken by the loop.
+    asks: Option<mpsc::Receiver<Ask>>,
+    tables: watch::Receiver<Arc<Table>>,
+    setup: Setup,
+    /// Also those that the proxy has not closed yet, although the setup lacks them.
+    sockets: Sockets,
+    /// Why ports cannot be bound, by address.
+    unbound: BTreeMap<String, String>,
+    /// Why no current proxy runs.
+    failure: Option<String>,
+}
+
+/// The loop answers when the proxy has what was wanted before.
+enum Ask {
+    Flush(oneshot::Sender<()>),
+    Traffic(oneshot::Sender<WorkerTraffic>),
+    Stop(oneshot::Sender<()>),
+}
+
+/// A host port of a container, until this value is dropped.
+pub(crate) struct HostPort {
+    supervisor: Supervisor,
+    address: String,
+}
+
+impl Drop for HostPort {
+    fn drop(&mut self) {
+        self.supervisor
+            .change(|setup| drop(setup.host_ports.remove(&self.address)));
+    }
+}
+
+impl Supervisor {
+    /// Does nothing before [`ProxyHandle::run`]. This program must call [`crate::run_proxy`] if its
+    /// first argument is [`crate::RUN_PROXY`].
+    pub fn new(env: &Env, options: ProxyOptions) -> io::Result<Self> {
+        let (asks, queue) = mpsc::channel(ASKS_LEN_MAX);
+        Ok(Supervisor(Arc::new(Shared {
+            clock: env.clock.clone(),
+            tasks: env.tasks(),
+            io_thread: env.io_threads.open("proxy"),
+            arguments: options.arguments()?,
+            options,
+            state: Mutex::new(State {
+                asks: Some(queue),
+                tables: watch::Sender::default().subscribe(),
+                setup: Setup::default(),
+                sockets: Sockets::new(),
+                unbound: BTreeMap::new(),
+                failure: None,
+            }),
+            changed: Notify::new(),
+            adopted: CancellationToken::new(),
+            asks,
+        })))
+    }
+
+    /// The newest table of the worker.
+    pub(crate) fn table(&self) -> Arc<Table> {
+        Arc::clone(&lock(&self.0.state).tables.borrow())
+    }
+
+    pub(crate) fn tables(&self) -> watch::Receiver<Arc<Table>> {
+        lock(&self.0.state).tables.clone()
+    }
+
+    pub(crate) fn set_callers(&self, callers: BTreeMap<Ipv4Addr, Caller>) {
+        self.change(|setup| setup.callers = callers);
+    }
+
+    /// Lets the proxy serve the gateway of `subnet`. Fails if another worker has it.
+    pub(crate) async fn open_gateway(&self, subnet: Subnet) -> io::Result<()> {
+        self.0.adopted.cancelled().await;
+        let mut state = lock(&self.0.state);
+        if !state
+            .sockets
+            .contains_key(&Role::Names.name(subnet.gateway()))
+        {
+            state.sockets.extend(sockets::bind_gateway(subnet)?);
+        }
+        state.setup.gateway = Some(subnet.gateway());
+        self.0.changed.notify_one();
+        Ok(())
+    }
+
+    pub(crate) async fn close_gateway(&self) {
+        self.change(|setup| setup.gateway = None);
+        self.flush().await;
+    }
+
+    /// Takes a port of the machine, with TCP and UDP. The proxy forwards connections to `named`.
+    pub(crate) async fn hold_host_port(&self, named: Named) -> io::Result<HostPort> {
+        self.0.adopted.cancelled().await;
+        let address = format!("{}:{}", self.0.options.publish_host, named.port);
+        let roles = [Role::HostTcp, Role::HostUdp];
+        let mut both = Sockets::new();
+        for role in roles {
+            let name = role.name(&address);
+            let known = lock(&self.0.state).sockets.get(&name).cloned();
+            let socket = match known {
+                Some(socket) => socket,
+                None => Arc::new(sockets::bind(role, &address).await?),
+            };
+            both.insert(name, socket);
+        }
+        let mut state = lock(&self.0.state);
+        if state.setup.host_ports.contains_key(&address) {
+            return Err(io::Error::other("another task has it"));
+        }
+        state.sockets.extend(both);
+        state.setup.host_ports.insert(address.clone(), named);
+        self.0.changed.notify_one();
+        let supervisor = self.clone();
+        Ok(HostPort {
+            supervisor,
+            address,
+        })
+    }
+
+    /// Waits until the proxy has all earlier changes, but not for one that hangs or fails.
+    pub(crate) async fn flush(&self) {
+        self.ask(Ask::Flush).await;
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Setup)) {
+        change(&mut lock(&self.0.state).setup);
+        self.0.changed.notify_one();
+    }
+
+    async fn ask<T>(&self, ask: fn(oneshot::Sender<T>) -> Ask) -> Option<T> {
+        let (reply, answer) = oneshot::channel();
+        let asking = async {
+            self.0.asks.send(ask(reply)).await.ok()?;
+            answer.await.ok()
+        };
+        self.0.clock.timeout(ASK_MAX, asking).await.ok()?
+    }
+}
+
+impl ProxyHandle for Supervisor {
+    fn run(&self, tables: watch::Receiver<Arc<Table>>) -> BoxFuture<'static, ()> {
+        let mut state = lock(&self.0.state);
+        state.tables = tables.clone();
+        let asks = state.asks.take().expect("`run` is called once");
+        let supervision = Loop {
+            shared: Arc::clone(&self.0),
+            tables,
+            proxy: None,
+            next_start: Instant::default(),
+            has_file: true,
+        };
+        self.0.tasks.spawn(supervision.run(asks));
+        Box::pin(async {})
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let (table, state) = (self.table(), lock(&self.0.state));
+        let all = state.failure.iter().chain(state.unbound.values());
+        all.chain(&table.problems).cloned().collect()
+    }
+
+    fn traffic(&self) -> BoxFuture<'_, Result<WorkerTraffic, String>> {
+        Box::pin(async {
+            let silent = "the proxy does not respond: see the worker's log and /health";
+            self.ask(Ask::Traffic).await.ok_or(silent.to_owned())
+        })
+    }
+
+    fn stop(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            // A proxy that does not respond ends when it misses its socket file.
+            self.0.remove_socket_file().await;
+            self.ask(Ask::Stop).await;
+        })
+    }
+}
+
+impl Shared {
+    /// This ends all proxies of the worker within a second, also those that drain.
+    async fn remove_socket_file(&self) {
+        let path = self.options.dir.join(SOCKET_FILE);
+        #[expect(clippy::disallowed_methods, reason = "on an I/O thread")]
+        let removed = self.io_thread.run(move || std::fs::remove_file(path));
+        removed.await.ok(); // It may be missing.
+    }
+}
+
+/// Owns the connection to the proxy.
+struct Loop {
+    shared: Arc<Shared>,
+    tables: watch::Receiver<Arc<Table>>,
+    proxy: Option<ProxyClient>,
+    next_start: Instant,
+    /// Whether the socket file may exist.
+    has_file: bool,
+}
+
+impl Loop {
+    async fn run(mut self, mut asks: mpsc::Receiver<Ask>) {
+        self.adopt().await;
+        self.shared.adopted.cancel();
+        let shared = Arc::clone(&self.shared);
+        let mut ask = None;
+        loop {
+            if let Some(Ask::Stop(reply)) = ask {
+                self.stop_proxies().await;
+                reply.send(()).ok(); // The caller may have stopped waiting.
+                return;
+            }
+            let result = self.reconcile().await;
+            self.record(result);
+            self.answer(ask.take()).await;
+            tokio::select! {
+                biased; // Each one leads to the same work, and a dead proxy must be known first.
+                () = ended(&mut self.proxy) => self.lost(&"it has ended"),
+                asked = asks.recv() => ask = asked,
+                Ok(()) = self.tables.changed() => {}
+                () = shared.changed.notified() => {}
+                () = shared.clock.sleep(CHECK_PAUSE) => {
+                    if let Some(proxy) = &mut self.proxy
+                        && let Err(error) = proxy.ping().await
+                    {
+                        self.lost(&error);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Takes over the proxy of an earlier run of the worker, with its sockets.
+    async fn adopt(&mut self) {
+        match ProxyClient::find(&self.shared.clock, &self.shared.options.dir).await {
+            Ok(None) => {}
+            Ok(Some((proxy, sockets))) => {
+                tracing::info!(pid = proxy.pid, "found the running proxy");
+                let mut state = lock(&self.shared.state);
+                // Containers need their name server before the worker has checked the bridge.
+                state.setup.gateway = sockets::gateway_of(&sockets);
+                (state.sockets, self.proxy) = (sockets, Some(proxy));
+            }
+            Err(error) => tracing::warn!(%error, "cannot take over the running proxy"),
+        }
+    }
+
+    /// Makes the proxy match the table and the setup.
+    async fn reconcile(&mut self) -> io::Result<()> {
+        let table = Arc::clone(&self.tables.borrow_and_update());
+        let addresses = match table.worker {
+            // A proxy from an earlier run knows more than this table.
+            WorkerState::Starting => return Ok(()),
+            WorkerState::Running => table.addresses(&self.shared.options.publish_host),
+            WorkerState::Removed => Vec::new(),
+        };
+        let (setup, sockets) = self.bind(addresses).await;
+        let has_work = !setup.ports.is_empty() || !setup.callers.is_empty();
+        // An idle proxy stays for its counts, and for connections to ports that were closed.
+        let may_stay = self.proxy.is_some() && !table.services.is_empty();
+        if table.worker == WorkerState::Running && (has_work || may_stay) {
+            let mut proxy = self.current_proxy().await?;
+            proxy.configure(setup, table, &sockets).await?;
+            self.proxy = Some(proxy);
+        } else {
+            self.stop_proxies().await;
+        }
+        let mut state = lock(&self.shared.state);
+        let wanted = state.setup.sockets();
+        state
+            .sockets
+            .retain(|name, _| wanted.contains(name) || sockets.contains_key(name));
+        Ok(())
+    }
+
+    /// Binds what is missing. Returns the setup for the proxy, and its sockets.
+    async fn bind(&self, addresses: Vec<String>) -> (Setup, Sockets) {
+        let (mut ports, mut unbound) = (BTreeSet::new(), BTreeMap::new());
+        for address in addresses {
+            let name = Role::Port.name(&address);
+            if !lock(&self.shared.state).sockets.contains_key(&name) {
+                match sockets::bind(Role::Port, &address).await {
+                    Ok(socket) => lock(&self.shared.state).sockets.insert(name, socket.into()),
+                    Err(error) => {
+                        let (_, port) = address.rsplit_once(':').unwrap_or_default();
+                        let problem = format!(
+                            "the published port {port} does not answer here: cannot listen on {address}: {error}"
+                        );
+                        unbound.insert(address, problem);
+                        continue;
+                    }
+                };
+            }
+            ports.insert(address);
+        }
+        let mut state = lock(&self.shared.state);
+        for (address, problem) in &unbound {
+            if state.unbound.get(address) != Some(problem) {
+                tracing::warn!("{problem}");
+            }
+        }
+        (state.setup.ports, state.unbound) = (ports, unbound);
+        let (wanted, mut sockets) = (state.setup.sockets(), state.sockets.clone());
+        sockets.retain(|name, _| wanted.contains(name));
+        (state.setup.clone(), sockets)
+    }
+
+    /// Takes the proxy if it runs this program with these options. Otherwise starts one. The old
+    /// one drains only when the new one has responded.
+    async fn current_proxy(&mut self) -> io::Result<ProxyClient> {
+        let Shared {
+            clock, arguments, ..
+        } = &*self.shared;
+        if let Some(proxy) = self.proxy.take_if(|proxy| proxy.arguments == *arguments) {
+            return Ok(proxy);
+        }
+        clock.sleep_until(self.next_start).await;
+        (self.next_start, self.has_file) = (clock.now().plus(START_PAUSE), true);
+        let new = ProxyClient::start(clock, arguments).await?;
+        tracing::info!(pid = new.pid, "started the proxy");
+        if let Some(old) = self.proxy.take() {
+            let pid = old.pid;
+            match old.drain().await {
+                Ok(()) => tracing::info!(pid, "the replaced proxy keeps its open connections"),
+                Err(error) => tracing::warn!(pid, %error, "the replaced proxy has failed"),
+            }
+        }
+        Ok(new)
+    }
+
+    async fn stop_proxies(&mut self) {
+        if std::mem::take(&mut self.has_file) {
+            self.shared.remove_socket_file().await;
+        }
+        if let Some(proxy) = self.proxy.take() {
+            proxy.stop().await;
+        }
+    }
+
+    async fn answer(&mut self, ask: Option<Ask>) {
+        // The caller may have stopped waiting.
+        match ask {
+            Some(Ask::Flush(reply)) => reply.send(()).unwrap_or(()),
+            Some(Ask::Traffic(reply)) => match &mut self.proxy {
+                None => drop(reply.send(WorkerTraffic::default())),
+                Some(proxy) => match proxy.traffic().await {
+                    Ok(traffic) => drop(reply.send(traffic)),
+                    Err(error) => self.lost(&error),
+                },
+            },
+            Some(Ask::Stop(_)) | None => {}
+        }
+    }
+
+    fn lost(&mut self, why: &dyn std::fmt::Display) {
+        let pid = self.proxy.take().map(|proxy| proxy.pid);
+        tracing::error!(pid, %why, "the proxy has failed, and its connections have ended");
+        self.shared.changed.notify_one();
+    }
+
+    fn record(&self, result: io::Result<()>) {
+        let failure = result.err();
+        let failure = failure.map(|error| format!("cannot start or update the proxy: {error}"));
+        let before = std::mem::replace(&mut lock(&self.shared.state).failure, failure.clone());
+        if let Some(why) = failure.filter(|why| before.as_ref() != Some(why)) {
+            tracing::error!("{why}");
+        }
+    }
+}
+
+/// Pending forever if there is no proxy.
+async fn ended(proxy: &mut Option<ProxyClient>) {
+    match proxy {
+        Some(proxy) => proxy.ended().await,
+        None => std::future::pending().await,
+    }
+}
