@@ -137,12 +137,11 @@ impl Process {
         let (tasks, sockets_changed) = (env.tasks(), watch::Sender::default());
         let sockets = Arc::default();
         let net = Net::new(GivenSockets {
-            net: env.net.clone(),
             sockets: Arc::clone(&sockets),
             changed: sockets_changed.subscribe(),
         });
-        let own = Env { net, ..env.clone() };
-        let proxy = Proxy::new(&own, &tasks, options.publish_host, Limits::default());
+        let proxy = Proxy::new(env, &tasks, options.publish_host, Limits::default());
+        let proxy = proxy.listening_on(net);
         proxy.set_open_files(real::raise_open_files());
         let (tables, followed) = watch::channel(Arc::default());
         tasks.spawn(proxy.clone().run(followed));
@@ -387,10 +386,9 @@ fn bind(dir: &Path) -> io::Result<(std::os::unix::net::UnixListener, u64)> {
     Ok((listener, inode))
 }
 
-/// The network of the proxy: to listen, it waits for the worker to send the socket.
+/// The listeners of the proxy: each one waits for the worker to send the socket.
 #[derive(Clone)]
 struct GivenSockets {
-    net: Net,
     sockets: Arc<Mutex<Sockets>>,
     changed: watch::Receiver<()>,
 }
@@ -407,9 +405,8 @@ impl NetDriver for GivenSockets {
         })
     }
 
-    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
-        let (net, address) = (self.net.clone(), address.to_owned());
-        Box::pin(async move { net.connect(&address).await })
+    fn connect(&self, _: &str) -> BoxFuture<'static, io::Result<Stream>> {
+        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
     }
 }
 

@@ -330,7 +330,8 @@ impl Loop {
         let (mut ports, mut unbound) = (BTreeSet::new(), BTreeMap::new());
         for address in addresses {
             let name = Role::Port.name(&address);
-            if !lock(&self.shared.state).sockets.contains_key(&name) {
+            let is_bound = lock(&self.shared.state).sockets.contains_key(&name);
+            if !is_bound {
                 match sockets::bind(Role::Port, &address).await {
                     Ok(socket) => lock(&self.shared.state).sockets.insert(name, socket.into()),
                     Err(error) => {

@@ -131,6 +131,8 @@ type Services = Arc<Mutex<BTreeMap<ServiceId, Arc<Shared>>>>;
 pub struct Proxy {
     pub(crate) clock: Clock,
     pub(crate) net: Net,
+    /// The network on which it listens.
+    listeners: Net,
     pub(crate) tasks: TaskGroup,
     /// The table that is in effect.
     table: watch::Sender<Arc<Table>>,
@@ -156,6 +158,7 @@ impl Proxy {
         Proxy {
             clock: env.clock.clone(),
             net: env.net.clone(),
+            listeners: env.net.clone(),
             tasks: tasks.clone(),
             table: watch::Sender::default(),
             host,
@@ -168,6 +171,11 @@ impl Proxy {
             draining: CancellationToken::new(),
             rng: Arc::new(Mutex::new(env.rngs.stream("proxy"))),
         }
+    }
+
+    /// The same proxy, but it gets its listeners from `listeners`.
+    pub fn listening_on(self, listeners: Net) -> Self {
+        Proxy { listeners, ..self }
     }
 
     /// Follows `tables` until their sender is dropped. Then the proxy drains: it closes its
@@ -388,7 +396,7 @@ impl Proxy {
         let (host, port) = key;
         let address = format!("{host}:{port}");
         loop {
-            let error = match self.net.listen(&address).await {
+            let error = match self.listeners.listen(&address).await {
                 Ok(listener) => {
                     self.lock_problems().remove(key);
                     return listener;

@@ -100,7 +100,7 @@ impl WorkerHandle {
 }
 
 /// Starts a worker: opens its file and its HTTP server, then returns. In the background, the worker
-/// lists the running processes, adopts them, and connects to the managers. Its proxy is a part of it.
+/// lists the running processes, adopts them, and connects to the managers. It contains its proxy.
 pub async fn start(
     env: Env,
     config: WorkerConfig,

@@ -85,6 +85,7 @@ pub(crate) struct ExecutorOptions {
     /// Whether tasks and proxy end with this process, however it ends.
     pub(crate) ends_with_program: bool,
     /// Log filter of the proxy.
+    #[cfg_attr(madsim, expect(dead_code, reason = "it has no process of its own"))]
     pub(crate) log: String,
 }
 
