@@ -12,11 +12,11 @@ mod common;
 
 use common::{PROGRAM, Server, ask, free_ports, logged, signal, three, until, whole};
 use serde_json::{Value, json};
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
@@ -378,6 +378,95 @@ fn the_proxy_outlives_its_worker_and_is_replaced_without_a_failed_call() {
     w1.stop("QUIT");
     assert!(TcpStream::connect(w1.published).is_err());
     w1.proxies(0);
+}
+
+#[test]
+fn etcdctl_reaches_an_etcd_task_through_routes() {
+    if !shell(
+        Path::new("/"),
+        "command -v etcd; command -v etcdctl; command -v openssl",
+    )
+    .0
+    {
+        let why = "needs etcd, etcdctl and openssl";
+        assert!(std::env::var("TEST_CONTAINERS").is_err(), "{why}");
+        return eprintln!("not tested: {why}");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let mut servers = three(dir.path());
+    servers.iter_mut().for_each(Server::start);
+    whole(&servers);
+    let http = servers[0].http;
+    let token: Value = ask(http, "POST", "/v1/tokens", "{}").unwrap();
+    let ports: Vec<u16> = free_ports(3).iter().map(SocketAddr::port).collect();
+    let [plain, tls, peer] = ports[..] else {
+        panic!("three ports")
+    };
+    let token = token["token"].as_str().unwrap();
+    let mut worker = Worker::start(dir.path(), 1, &servers, token, plain);
+    let run = |script: &str| {
+        let (is_good, output) = shell(dir.path(), script);
+        assert!(is_good, "{script}: {output}");
+        output
+    };
+    run(&format!(
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=etcd -addext subjectAltName=DNS:localhost -keyout key -out cert
+        cat cert key | {PROGRAM} --endpoints {http} secret create pem --from-stdin"
+    ));
+    let url = "http://127.0.0.1:$PORT";
+    let spec = json!({
+        "name": "etcd",
+        "command": ["sh", "-c", format!(
+            "exec etcd --listen-client-urls {url} --advertise-client-urls {url} --listen-peer-urls http://127.0.0.1:{peer}"
+        )],
+        "routes": [
+            { "host": "*", "path": "/etcdserverpb.KV", "port": plain, "target": 2379 },
+            { "host": "localhost", "port": tls, "target": 2379, "certificate": "pem" },
+        ],
+    });
+    let _: Value = ask(http, "POST", "/v1/services", &spec.to_string()).unwrap();
+    let plain = format!("etcdctl --command-timeout 30s --endpoints 127.0.0.1:{plain}");
+    let tls =
+        format!("etcdctl --command-timeout 30s --cacert cert --endpoints https://localhost:{tls}");
+    until(WAIT_TIMEOUT, "a response of etcd", || {
+        shell(dir.path(), &format!("{plain} put a one"))
+            .0
+            .then_some(())
+    });
+    assert_eq!(run(&format!("{tls} get a")), "a\none\n");
+    // An error of etcd, and a method without a route.
+    for (command, error) in [
+        ("get a --rev 99", "future"),
+        ("lease list", "Unimplemented"),
+    ] {
+        let (is_good, output) = shell(dir.path(), &format!("{plain} {command}"));
+        assert!(!is_good && output.contains(error), "{output}");
+    }
+
+    // A watch is a stream in both directions. It outlives the worker.
+    let mut watch = Command::new("timeout");
+    watch.arg("90").args(tls.split(' ')).current_dir(dir.path());
+    watch.args(["watch", "a", "--rev", "1"]);
+    let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
+    let mut events = BufReader::new(watch.stdout.take().unwrap()).lines();
+    assert!(events.any(|line| line.unwrap() == "one"));
+    worker.stop("KILL");
+    let (is_written, _) = shell(dir.path(), &format!("{plain} put a two"));
+    let is_seen = is_written && events.any(|line| line.unwrap() == "two");
+    worker.restart();
+    signal(watch.id(), "TERM");
+    watch.wait().unwrap();
+    assert!(is_seen);
+    run("! grep -rF -e \"$(sed -n 3p key)\" w1");
+}
+
+/// Runs a script in `dir`. Returns whether it succeeded, and its output.
+fn shell(dir: &Path, script: &str) -> (bool, String) {
+    let mut command = Command::new("sh");
+    command.args(["-ec", &format!("exec 2>&1; {script}")]);
+    let output = command.current_dir(dir).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    (output.status.success(), text)
 }
 
 /// Opens a connection to a task that stays open.

@@ -250,7 +250,7 @@ async fn half_closed(place: &ConnectionGuard, server_ended: &AtomicBool) {
 }
 
 /// Completes when the task was out before and after an idle time.
-async fn lost(place: &ConnectionGuard, longest: Duration) {
+pub(crate) async fn lost(place: &ConnectionGuard, longest: Duration) {
     let is_out = || place.shared.pool().is_out(place.choice.task);
     loop {
         let was_out = is_out();

@@ -11,11 +11,12 @@ use crate::connection::{self, ConnectionGuard};
 use crate::listener::{Proxy, Shared};
 use crate::metered::Metered;
 use crate::pool::Target;
-use crate::{http_headers, tls};
+use crate::{http_headers, http2_routes, tls};
 use base::types::{ServiceId, TaskId};
 use bytes::Bytes;
 use http::header::CONNECTION;
 use http::request::Parts;
+use http::uri::Authority;
 use http::{HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
@@ -23,6 +24,7 @@ use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http1::SendRequest;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use identity::first_bytes::FirstBytes;
 use rt::Stream;
 use rt::net::{Accepted, BoxFuture};
 use std::collections::BTreeSet;
@@ -33,23 +35,23 @@ use std::time::Duration;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Time for a client to send its handshake, its next head, or a body that is kept for retries.
-const READ_MAX: Duration = Duration::from_secs(30);
+pub(crate) const READ_MAX: Duration = Duration::from_secs(30);
 /// Time for a task to accept the next request on a connection.
 const REUSE_MAX: Duration = Duration::from_millis(100);
 /// Maximum size of a head, and of a body that is kept for retries.
-const BUFFER_BYTES_MAX: usize = 64 << 10;
+pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// Attempts of an idempotent request.
-const ATTEMPTS_MAX: usize = 3;
+pub(crate) const ATTEMPTS_MAX: usize = 3;
 
 type Body = BoxBody<Bytes, hyper::Error>;
-type Error = Box<dyn std::error::Error + Send + Sync>;
+pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 /// A service and its target.
-type Destination = (ServiceId, u16);
+pub(crate) type Destination = (ServiceId, u16);
 /// A response of the proxy itself.
-type Refusal = (StatusCode, &'static str);
+pub(crate) type Refusal = (StatusCode, &'static str);
 
 const BAD_HOST: Refusal = (StatusCode::BAD_REQUEST, "send one valid Host header");
-const BAD_PATH: Refusal = (StatusCode::BAD_REQUEST, "send a path without . and ..");
+pub(crate) const BAD_PATH: Refusal = (StatusCode::BAD_REQUEST, "send a path without . and ..");
 const BAD_BODY: Refusal = (StatusCode::REQUEST_TIMEOUT, "the body is incomplete");
 const NO_ROUTE: Refusal = (StatusCode::NOT_FOUND, "no route has this host and path");
 const MISDIRECTED: Refusal = (
@@ -57,8 +59,8 @@ const MISDIRECTED: Refusal = (
     "this route has another certificate",
 );
 const LIMITED: Refusal = (StatusCode::TOO_MANY_REQUESTS, "the service is at its limit");
-const FAILED: Refusal = (StatusCode::BAD_GATEWAY, "the task sent no valid response");
-const NO_TASK: Refusal = (
+pub(crate) const FAILED: Refusal = (StatusCode::BAD_GATEWAY, "the task sent no valid response");
+pub(crate) const NO_TASK: Refusal = (
     StatusCode::SERVICE_UNAVAILABLE,
     "the service has no healthy task",
 );
@@ -68,8 +70,8 @@ const SILENT: Refusal = (
 );
 
 /// The connection of a client.
-struct Client {
-    proxy: Proxy,
+pub(crate) struct Client {
+    pub(crate) proxy: Proxy,
     port: u16,
     peer: String,
     caller: Caller,
@@ -83,7 +85,7 @@ struct Client {
 struct State {
     upstream: Option<Upstream>,
     /// Both sides of a WebSocket.
-    upgrade: Option<(OnUpgrade, OnUpgrade, Admitted)>,
+    upgrade: Option<(OnUpgrade, OnUpgrade, Option<Admitted>)>,
 }
 
 /// A connection to a task. Dropping it closes it.
@@ -95,14 +97,17 @@ struct Upstream {
 }
 
 /// A request that has its service. It is an error of its caller unless it was served.
-struct Call<'a> {
-    shared: &'a Shared,
+pub(crate) struct Call {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) destination: Destination,
     caller: Caller,
     /// Whether a task has responded with a status below 500.
-    is_served: bool,
+    pub(crate) is_served: bool,
+    /// Its place within the limits of the service.
+    admitted: Option<Admitted>,
 }
 
-impl Drop for Call<'_> {
+impl Drop for Call {
     fn drop(&mut self) {
         if !self.is_served {
             self.shared.callers().fail(self.caller);
@@ -154,6 +159,12 @@ impl Client {
             let (secured, secret) = clock.timeout(READ_MAX, handshake).await??;
             (stream, self.certificate) = (secured, Some(secret));
         }
+        let stream = clock.timeout(READ_MAX, FirstBytes::read(stream)).await??;
+        let is_http2 = stream.is_http2();
+        let stream: Stream = Box::new(stream);
+        if is_http2 {
+            return Box::pin(http2_routes::serve(self, stream)).await;
+        }
         let client = Arc::new(self);
         let shared = Arc::clone(&client);
         let service = hyper::service::service_fn(move |request| {
@@ -190,23 +201,11 @@ impl Client {
     async fn forward(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
         let near = hyper::upgrade::on(&mut request);
         let (mut head, body) = request.into_parts();
-        let host = http_headers::authority(&head).ok_or(BAD_HOST)?;
-        let destination = self.route(host.host(), head.uri.path())?;
-        let shared = self.proxy.service(destination.0).ok_or(NO_ROUTE)?;
-        shared.callers().begin(self.caller);
-        // Counts also if the client gives up, and this future is dropped.
-        let mut call = Call {
-            shared: &shared,
-            caller: self.caller,
-            is_served: false,
-        };
-        let entering = shared
-            .admission
-            .enter(&self.proxy.clock, self.proxy.limits.wait_max);
-        let admitted = entering.await.ok_or(LIMITED)?;
+        let (host, mut call) = self.admit(&head).await?;
+        let admitted = call.admitted.take();
         let is_websocket = http_headers::remove_hop_by_hop(&mut head.headers);
-        http_headers::set_origin(&mut head, &host, &self.peer, self.certificate.is_some());
-        let mut response = self.send(&shared, destination, head, body).await?;
+        self.set_origin(&mut head, &host);
+        let mut response = self.send(&call, head, body).await?;
         let is_agreed = http_headers::remove_hop_by_hop(response.headers_mut());
         *response.version_mut() = Version::HTTP_11;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -226,6 +225,30 @@ impl Client {
         Ok(response.map(|body| body.map_err(hold).boxed()))
     }
 
+    /// Finds the service of a request, and waits until its limits let the request in.
+    pub(crate) async fn admit(&self, head: &Parts) -> Result<(Authority, Call), Refusal> {
+        let host = http_headers::authority(head).ok_or(BAD_HOST)?;
+        let destination = self.route(host.host(), head.uri.path())?;
+        let shared = self.proxy.service(destination.0).ok_or(NO_ROUTE)?;
+        shared.callers().begin(self.caller);
+        // Counts also if the client gives up, and this future is dropped.
+        let mut call = Call {
+            shared,
+            destination,
+            caller: self.caller,
+            is_served: false,
+            admitted: None,
+        };
+        let (clock, wait_max) = (&self.proxy.clock, self.proxy.limits.wait_max);
+        let entering = call.shared.admission.enter(clock, wait_max);
+        call.admitted = Some(entering.await.ok_or(LIMITED)?);
+        Ok((host, call))
+    }
+
+    pub(crate) fn set_origin(&self, head: &mut Parts, host: &Authority) {
+        http_headers::set_origin(head, host, &self.peer, self.certificate.is_some());
+    }
+
     fn route(&self, host: &str, path: &str) -> Result<Destination, Refusal> {
         let host = host.trim_end_matches('.').to_ascii_lowercase();
         let path = http_headers::route_path(path).ok_or(BAD_PATH)?;
@@ -242,8 +265,7 @@ impl Client {
     /// sent again only if it is idempotent and small.
     async fn send(
         &self,
-        shared: &Arc<Shared>,
-        destination: Destination,
+        call: &Call,
         head: Parts,
         body: Incoming,
     ) -> Result<Response<Incoming>, Refusal> {
@@ -262,9 +284,9 @@ impl Client {
         for _ in 0..ATTEMPTS_MAX {
             let request = unsent.take().or_else(|| Some(copy.clone()?.map(full)));
             let request = request.ok_or(FAILED)?;
-            let mut upstream = match self.reuse(shared, destination).await {
+            let mut upstream = match self.reuse(&call.shared, call.destination).await {
                 Some(upstream) => upstream,
-                None => self.connect(shared, destination, failed.clone()).await?,
+                None => self.connect(call, failed.clone()).await?,
             };
             let result = tokio::select! {
                 biased; // The response before the timeout.
@@ -312,13 +334,13 @@ impl Client {
         Some(last)
     }
 
-    async fn connect(
+    /// Connects to a task. The stream counts its bytes there.
+    pub(crate) async fn open(
         &self,
-        shared: &Arc<Shared>,
-        destination: Destination,
+        call: &Call,
         failed: BTreeSet<TaskId>,
-    ) -> Result<Upstream, Refusal> {
-        let target = Target::any(destination.1);
+    ) -> Result<(Arc<ConnectionGuard>, Stream), Refusal> {
+        let (shared, target) = (&call.shared, Target::any(call.destination.1));
         let Some((place, stream)) = connection::connect(&self.proxy, shared, target, failed).await
         else {
             shared.unserved.fetch_add(1, Ordering::Relaxed);
@@ -330,7 +352,11 @@ impl Client {
             counted.sent.fetch_add(read, Ordering::Relaxed);
             counted.received.fetch_add(written, Ordering::Relaxed);
         };
-        let stream: Stream = Box::new(Metered { stream, count });
+        Ok((place, Box::new(Metered { stream, count })))
+    }
+
+    async fn connect(&self, call: &Call, failed: BTreeSet<TaskId>) -> Result<Upstream, Refusal> {
+        let (place, stream) = self.open(call, failed).await?;
         let (sender, driver) = hyper::client::conn::http1::Builder::new()
             .max_buf_size(BUFFER_BYTES_MAX)
             .preserve_header_case(true)
@@ -345,7 +371,7 @@ impl Client {
             closed.run_until_cancelled(driver).await;
         });
         Ok(Upstream {
-            destination,
+            destination: call.destination,
             sender,
             place,
             _close,

@@ -19,20 +19,21 @@
 //! Reading order: [`table`], what the proxy knows. The pure machines: [`pool`], the choice of a
 //! task, with [`breaker`], [`retry`] and [`share`]; [`rate`] and [`gate`], the limits of a service.
 //! [`callers`] counts who calls a service. Then `listener`, the ports; `admission`, the wait for a
-//! place; `connection`, the life of one connection. For HTTP: `http_routes`, with `http_headers`,
-//! `metered` and `tls`.
+//! place; `connection`, the life of one connection. For HTTP: `http_routes` and `http2_routes`,
+//! with `http_headers`, `metered` and `tls`.
 //!
 //! The proxy knows neither workers nor managers, so it can be a process of its own (crate
 //! `bridge`). It uses only the runtime interface ([`rt`]).
 //!
-//! Caveats: only TCP, and HTTP/1 for routes. Tasks see the address of the proxy. If a task resets
-//! its connection, the client sees an ordinary end, because the runtime interface cannot reset.
+//! Caveats: only TCP. Tasks see the address of the proxy. If a task resets its connection, the
+//! client sees an ordinary end, because the runtime interface cannot reset.
 
 mod admission;
 pub mod breaker;
 pub mod callers;
 mod connection;
 pub mod gate;
+mod http2_routes;
 mod http_headers;
 mod http_routes;
 mod listener;
@@ -48,6 +49,8 @@ pub use listener::{Limits, Proxy, ServiceCounts};
 pub use table::{Backend, Named, Service, Table, WorkerState};
 pub use tls::Certificate;
 
+#[cfg(test)]
+mod http2_tests;
 #[cfg(test)]
 mod http_tests;
 #[cfg(test)]

@@ -65,6 +65,10 @@ impl World {
         tables.wait_for(|table| *table == wanted).await.unwrap();
     }
 
+    pub(crate) fn drain(&mut self) {
+        self.tables = watch::Sender::default();
+    }
+
     /// The id of each caller, with its calls and errors.
     pub(crate) fn callers(&self) -> Vec<(Option<u64>, u64, u64)> {
         let callers = self.proxy.counts().remove(0).callers.into_iter();

@@ -32,7 +32,9 @@ impl Certificate {
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
             .map_err(|error| format!("{error}; the key must belong to the first certificate"))?;
-        config.alpn_protocols = vec![b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+        // Tasks get the version that the client speaks, and most tasks have only HTTP/1. So HTTP/2
+        // is for clients that offer nothing else, as those of gRPC do.
+        config.alpn_protocols = ["http/1.1", "http/1.0", "h2"].map(Vec::from).to_vec();
         Ok(Certificate {
             config: Arc::new(config),
             // Only text around the sections of PEM can be anything but ASCII.

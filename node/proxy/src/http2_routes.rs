@@ -1,0 +1,306 @@
+//! Serves HTTP routes to clients that speak HTTP/2, as those of gRPC do. Their tasks get HTTP/2,
+//! too, without TLS.
+//!
+//! Each request is routed, admitted and counted by itself. Both bodies stream at the same time,
+//! with their trailers. A connection of a client has one connection for new requests to each
+//! destination. If its task is taken out, the next request opens another one.
+//!
+//! A request that a task may have received is never sent again: those of gRPC are not idempotent.
+//! There is no timeout for a response either, because a stream may begin with a long silence.
+
+use crate::breaker::Outcome;
+use crate::connection::{self, ConnectionGuard};
+use crate::http_headers;
+use crate::http_routes::{
+    ATTEMPTS_MAX, BAD_PATH, BUFFER_BYTES_MAX, Call, Client, Destination, Error, FAILED, NO_TASK,
+    READ_MAX, Refusal,
+};
+use base::types::TaskId;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use h2::client::{ResponseFuture, SendRequest};
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream, SendStream};
+use http::header::{CONTENT_TYPE, HOST, TE};
+use http::request::Parts;
+use http::uri::Authority;
+use http::{HeaderMap, HeaderValue, Request, Response, Uri, Version};
+use rt::Stream;
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::{pending, poll_fn};
+use std::sync::{Arc, Mutex};
+use std::task::Poll;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// Requests of one connection at the same time.
+const STREAMS_MAX: u32 = 128;
+/// Bytes that a peer may send ahead on one connection. Each stream may use 64 KiB of them.
+const WINDOW_BYTES: u32 = 1 << 20;
+const GRPC_STATUS: &str = "grpc-status";
+/// The status after which clients of gRPC try again.
+const GRPC_UNAVAILABLE: &str = "14";
+
+/// A connection to a task. Its requests share it, and dropping it closes it.
+struct Upstream {
+    sender: SendRequest<Bytes>,
+    place: Arc<ConnectionGuard>,
+    _close: DropGuard,
+}
+
+/// Locked while a request connects, so that the others use the same connection.
+type Slot = tokio::sync::Mutex<Option<Arc<Upstream>>>;
+
+/// The connection of a client.
+struct Relay {
+    client: Client,
+    upstreams: Mutex<BTreeMap<Destination, Arc<Slot>>>,
+}
+
+/// A request whose head is on its way to a task.
+struct Sent {
+    upstream: Arc<Upstream>,
+    body: SendStream<Bytes>,
+    response: ResponseFuture,
+}
+
+/// Serves a connection until it ends.
+pub(crate) async fn serve(client: Client, stream: Stream) -> Result<(), Error> {
+    let handshake = h2::server::Builder::new()
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(BUFFER_BYTES_MAX as u32)
+        .max_send_buffer_size(BUFFER_BYTES_MAX)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .handshake(stream);
+    let mut connection = client.proxy.clock.timeout(READ_MAX, handshake).await??;
+    let relay = Relay {
+        client,
+        upstreams: Mutex::default(),
+    };
+    let (mut calls, mut is_draining) = (FuturesUnordered::new(), false);
+    loop {
+        tokio::select! {
+            biased; // Requests that were reset end before new ones begin.
+            () = relay.client.proxy.draining.cancelled(), if !is_draining => {
+                is_draining = true;
+                connection.graceful_shutdown();
+            }
+            Some(()) = calls.next() => {}
+            accepted = connection.accept() => match accepted.transpose()? {
+                Some((request, respond)) => calls.push(relay.answer(request, respond)),
+                None => return Ok(()),
+            },
+        }
+    }
+}
+
+impl Relay {
+    async fn answer(&self, request: Request<RecvStream>, mut respond: SendResponse<Bytes>) {
+        if let Err((status, why)) = self.forward(request, &mut respond).await {
+            // Clients of gRPC translate the status.
+            let mut response = Response::new(());
+            *response.status_mut() = status;
+            let text = HeaderValue::from_static("text/plain");
+            response.headers_mut().insert(CONTENT_TYPE, text);
+            if let Ok(mut body) = respond.send_response(response, false) {
+                body.send_data(format!("{why}\n").into(), true).ok(); // The client may be gone.
+            }
+        }
+    }
+
+    /// An error if nothing of a response was sent. If the client resets its stream, dropping the
+    /// stream to the task resets that one.
+    async fn forward(
+        &self,
+        request: Request<RecvStream>,
+        respond: &mut SendResponse<Bytes>,
+    ) -> Result<(), Refusal> {
+        let (mut head, mut body) = request.into_parts();
+        let has_body = !body.is_end_stream();
+        let sending = async {
+            let (host, call) = self.client.admit(&head).await?;
+            self.rewrite(&mut head, host)?;
+            Ok((self.send(&call, &head, has_body).await?, call))
+        };
+        let (mut sent, mut call) = tokio::select! {
+            biased; // A request that was reset is not sent.
+            _ = poll_fn(|context| respond.poll_reset(context)) => return Ok(()),
+            sent = sending => sent?,
+        };
+        let requests = async {
+            if has_body {
+                // An error shows in the response, too, unless the task needs no more of the body.
+                pipe(&mut body, &mut sent.body).await.ok();
+            }
+            pending().await
+        };
+        tokio::select! {
+            biased; // The end of the response is the end of the call.
+            ended = respond_with(sent.response, &sent.upstream, &mut call, respond) => ended,
+            never = requests => never,
+        }
+    }
+
+    /// Makes the head that the task gets.
+    fn rewrite(&self, head: &mut Parts, host: Authority) -> Result<(), Refusal> {
+        // In HTTP/2 its only value is `trailers`, which some servers of gRPC require.
+        let te = head.headers.remove(TE);
+        http_headers::remove_hop_by_hop(&mut head.headers);
+        self.client.set_origin(head, &host);
+        head.headers.remove(HOST);
+        head.headers.extend(te.map(|te| (TE, te)));
+        let path = head.uri.path_and_query().ok_or(BAD_PATH)?.clone();
+        let uri = Uri::builder().scheme("http").authority(host);
+        head.uri = uri.path_and_query(path).build().map_err(|_| BAD_PATH)?;
+        head.version = Version::HTTP_2;
+        Ok(())
+    }
+
+    /// Sends a head on the connection to the destination, or on a new one if that has ended.
+    async fn send(&self, call: &Call, head: &Parts, has_body: bool) -> Result<Sent, Refusal> {
+        let slot = {
+            let upstreams = self.upstreams.lock();
+            let mut upstreams = upstreams.expect("no code panics while it holds this lock");
+            Arc::clone(upstreams.entry(call.destination).or_default())
+        };
+        let proxy = &self.client.proxy;
+        let locking = proxy.clock.timeout(proxy.limits.wait_max, slot.lock());
+        let mut slot = locking.await.map_err(|_| NO_TASK)?;
+        let mut failed = BTreeSet::new();
+        for _ in 0..ATTEMPTS_MAX {
+            let is_serving = |last: &Arc<Upstream>| {
+                let pool = call.shared.pool();
+                pool.is_serving(last.place.choice.task)
+            };
+            let upstream = match slot.take().filter(is_serving) {
+                Some(upstream) => {
+                    call.shared.pool().budget.earn();
+                    upstream
+                }
+                None => Arc::new(self.connect(call, failed.clone()).await?),
+            };
+            let request = Request::from_parts(head.clone(), ());
+            match upstream.sender.clone().send_request(request, !has_body) {
+                Ok((response, body)) => {
+                    *slot = Some(Arc::clone(&upstream));
+                    return Ok(Sent {
+                        upstream,
+                        body,
+                        response,
+                    });
+                }
+                Err(_) => drop(failed.insert(upstream.place.choice.task)),
+            }
+        }
+        Err(FAILED)
+    }
+
+    async fn connect(&self, call: &Call, failed: BTreeSet<TaskId>) -> Result<Upstream, Refusal> {
+        let (place, stream) = self.client.open(call, failed).await?;
+        let handshake = h2::client::Builder::new()
+            .enable_push(false)
+            .max_header_list_size(BUFFER_BYTES_MAX as u32)
+            .max_send_buffer_size(BUFFER_BYTES_MAX)
+            .initial_connection_window_size(WINDOW_BYTES)
+            .handshake(stream);
+        let (sender, driver) = handshake.await.map_err(|_| FAILED)?;
+        let (closed, watched) = (CancellationToken::new(), Arc::clone(&place));
+        let _close = closed.clone().drop_guard();
+        let lost_max = self.client.proxy.limits.lost_max;
+        self.client.proxy.tasks.spawn(async move {
+            // Whoever waits for a response gets the error.
+            tokio::select! {
+                biased; // Data before any other end.
+                _ = driver => {}
+                () = closed.cancelled() => {}
+                () = connection::lost(&watched, lost_max) => {}
+            }
+        });
+        Ok(Upstream {
+            sender,
+            place,
+            _close,
+        })
+    }
+}
+
+/// Passes the response of a task on.
+async fn respond_with(
+    response: ResponseFuture,
+    upstream: &Upstream,
+    call: &mut Call,
+    respond: &mut SendResponse<Bytes>,
+) -> Result<(), Refusal> {
+    let response = tokio::select! {
+        biased; // A client that has given up must not open the breaker of a task.
+        _ = poll_fn(|context| respond.poll_reset(context)) => return Ok(()),
+        response = response => response,
+    };
+    let (head, mut body) = match response {
+        Ok(response) => response.into_parts(),
+        Err(error) => {
+            // With its reason the client knows whether it may send the request again.
+            if let Some(reason) = reset_by_peer(&error) {
+                respond.send_reset(reason);
+                return Ok(());
+            }
+            upstream.place.judge(Outcome::Failure);
+            return Err(FAILED);
+        }
+    };
+    upstream.place.judge(Outcome::Success);
+    call.is_served = !head.status.is_server_error();
+    let kind = head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+    let is_grpc = kind
+        .is_some_and(|kind| kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));
+    let is_end = body.is_end_stream();
+    let Ok(mut to_client) = respond.send_response(Response::from_parts(head, ()), is_end) else {
+        return Ok(());
+    };
+    if !is_end && let Err(error) = pipe(&mut body, &mut to_client).await {
+        match reset_by_peer(&error) {
+            None if is_grpc => {
+                let mut trailers = HeaderMap::new();
+                trailers.insert(GRPC_STATUS, HeaderValue::from_static(GRPC_UNAVAILABLE));
+                to_client.send_trailers(trailers).ok(); // The client may be gone.
+            }
+            reason => to_client.send_reset(reason.unwrap_or(Reason::INTERNAL_ERROR)),
+        }
+    }
+    Ok(())
+}
+
+fn reset_by_peer(error: &h2::Error) -> Option<Reason> {
+    error
+        .reason()
+        .filter(|_| error.is_reset() && error.is_remote())
+}
+
+/// Copies a body with its trailers, no faster than the receiver reads.
+async fn pipe(from: &mut RecvStream, to: &mut SendStream<Bytes>) -> Result<(), h2::Error> {
+    loop {
+        let data = tokio::select! {
+            biased; // A receiver that has reset its stream gets nothing more.
+            reason = poll_fn(|context| to.poll_reset(context)) => return Err(reason?.into()),
+            data = from.data() => data,
+        };
+        let Some(mut data) = data.transpose()? else {
+            break;
+        };
+        let length = data.len();
+        while !data.is_empty() {
+            to.reserve_capacity(data.len());
+            let free = poll_fn(|context| match to.capacity() {
+                0 => to.poll_capacity(context),
+                free => Poll::Ready(Some(Ok(free))),
+            });
+            let free = free.await.ok_or(Reason::CANCEL)??;
+            to.send_data(data.split_to(free.min(data.len())), false)?;
+        }
+        from.flow_control().release_capacity(length)?;
+    }
+    match from.trailers().await? {
+        Some(trailers) => to.send_trailers(trailers),
+        None => to.send_data(Bytes::new(), true),
+    }
+}

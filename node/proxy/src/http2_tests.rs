@@ -1,0 +1,158 @@
+//! HTTP/2 through routes, on real sockets.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "each test builds the runtime it runs on"
+)]
+
+use crate::tests::{World, port};
+use bytes::Bytes;
+use h2::client::SendRequest;
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream, SendStream};
+use http::{HeaderMap, Request, Response};
+use rt::TaskGroup;
+use tokio::sync::mpsc;
+
+/// A request as a task has got it.
+type Received = (Request<RecvStream>, SendResponse<Bytes>);
+
+/// A task whose requests the test answers. It ends with its group.
+struct Task {
+    port: u16,
+    tasks: TaskGroup,
+    requests: mpsc::Receiver<Received>,
+}
+
+impl Task {
+    async fn start(world: &World) -> Self {
+        let mut listener = world.env.net.listen("127.0.0.1:0").await.unwrap();
+        let (port, tasks) = (port(&*listener), world.env.tasks());
+        let (received, requests) = mpsc::channel(16);
+        // It serves one connection: all requests of a client must share it.
+        tasks.spawn(async move {
+            let (stream, _) = listener.accept().await.unwrap();
+            let mut connection = h2::server::handshake(stream).await.unwrap();
+            while let Some(Ok(request)) = connection.accept().await {
+                received.send(request).await.unwrap();
+            }
+        });
+        Task {
+            port,
+            tasks,
+            requests,
+        }
+    }
+}
+
+/// Both ends of a call whose response has begun.
+struct Call {
+    /// What the client sends and receives.
+    client: (SendStream<Bytes>, RecvStream),
+    task: (SendStream<Bytes>, Request<RecvStream>),
+}
+
+async fn begin(world: &mut World) -> (Task, SendRequest<Bytes>) {
+    world.routes = vec![format!("shop:{}/api=80", world.port).parse().unwrap()];
+    let task = Task::start(world).await;
+    world.publish(&[task.port]);
+    let (client, driver) = h2::client::handshake(world.connect().await).await.unwrap();
+    world.tasks.spawn(async move { drop(driver.await) });
+    (task, client)
+}
+
+fn request(path: &str) -> Request<()> {
+    let request = Request::post(format!("http://shop{path}")).header("te", "trailers");
+    request.header("x-forwarded-for", "bad").body(()).unwrap()
+}
+
+async fn call(client: &mut SendRequest<Bytes>, task: &mut Task) -> Call {
+    let (response, to_task) = client.send_request(request("/api/Watch"), false).unwrap();
+    let (request, mut respond) = task.requests.recv().await.unwrap();
+    let head = Response::builder().header("content-type", "application/grpc");
+    let to_client = respond.send_response(head.body(()).unwrap(), false);
+    Call {
+        client: (to_task, response.await.unwrap().into_body()),
+        task: (to_client.unwrap(), request),
+    }
+}
+
+/// Sends more than all windows hold.
+async fn pass(from: &mut SendStream<Bytes>, to: &mut RecvStream) {
+    let sent: Bytes = (0..3 << 20).map(|at: u32| (at % 251) as u8).collect();
+    from.send_data(sent.clone(), false).unwrap();
+    let mut received = Vec::new();
+    while received.len() < sent.len() {
+        let data = to.data().await.unwrap().unwrap();
+        to.flow_control().release_capacity(data.len()).unwrap();
+        received.extend_from_slice(&data);
+    }
+    assert!(received == sent);
+}
+
+async fn status(body: &mut RecvStream) -> String {
+    assert!(body.data().await.is_none());
+    let trailers = body.trailers().await.unwrap().unwrap();
+    trailers["grpc-status"].to_str().unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn both_bodies_stream_at_once_and_trailers_pass() {
+    let mut world = World::new().await;
+    let (mut task, mut client) = begin(&mut world).await;
+    let mut call = call(&mut client, &mut task).await;
+    let (to_client, got) = &mut call.task;
+    assert_eq!(got.uri(), "http://shop/api/Watch");
+    assert_eq!(got.headers()["te"], "trailers");
+    assert_eq!(got.headers()["x-forwarded-for"], "127.0.0.1");
+    pass(&mut call.client.0, got.body_mut()).await;
+    pass(to_client, &mut call.client.1).await;
+    let mut trailers = HeaderMap::new();
+    trailers.insert("grpc-status", "5".parse().unwrap());
+    to_client.send_trailers(trailers).unwrap();
+    assert_eq!(status(&mut call.client.1).await, "5");
+
+    // An error of gRPC is a head that ends its stream, maybe before the request has ended.
+    let (response, _open) = client.send_request(request("/api/Put"), false).unwrap();
+    let (request, mut respond) = task.requests.recv().await.unwrap();
+    respond.send_response(Response::new(()), true).unwrap();
+    drop((request, respond));
+    assert!(response.await.unwrap().body().is_end_stream());
+    assert_eq!(world.callers(), [(None, 2, 0)]);
+}
+
+#[tokio::test]
+async fn each_request_is_routed_and_a_reset_reaches_the_task() {
+    let mut world = World::new().await;
+    let (mut task, mut client) = begin(&mut world).await;
+    let mut call = call(&mut client, &mut task).await;
+    for (path, status) in [("/admin", 404), ("/api/../admin", 400)] {
+        let (response, _) = client.send_request(request(path), true).unwrap();
+        assert_eq!(response.await.unwrap().status(), status);
+    }
+    call.client.0.send_reset(Reason::CANCEL);
+    let reset = std::future::poll_fn(|context| call.task.0.poll_reset(context));
+    assert_eq!(reset.await.unwrap(), Reason::CANCEL);
+}
+
+#[tokio::test]
+async fn new_requests_go_to_a_new_task_while_a_stream_stays_with_the_old_one() {
+    let mut world = World::new().await;
+    let (mut old, mut client) = begin(&mut world).await;
+    let mut first = call(&mut client, &mut old).await;
+    let mut new = Task::start(&world).await;
+    world.publish(&[new.port]);
+    world.change(|_| {}).await;
+    let mut second = call(&mut client, &mut new).await;
+    pass(&mut first.task.0, &mut first.client.1).await;
+    old.tasks.stop().await;
+    assert_eq!(status(&mut first.client.1).await, "14", "unavailable");
+
+    // A proxy that drains takes no more requests, and completes those that it has.
+    world.drain();
+    pass(&mut second.task.0, &mut second.client.1).await;
+    assert!(client.send_request(request("/api"), true).is_err());
+    second.task.0.send_data(Bytes::new(), true).unwrap();
+    drop((first, second.client.0));
+    while second.client.1.data().await.transpose().unwrap().is_some() {}
+    world.tasks.finish().await;
+}
