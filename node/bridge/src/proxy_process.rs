@@ -1,5 +1,5 @@
 //! The process of a proxy and its name server. It binds no port and keeps no table on the disk: its
-//! worker sends both. Without a worker it goes on with what it has.
+//! worker sends both. Without a worker it goes on with what it has, while that has a local task.
 #![expect(
     clippy::disallowed_methods,
     reason = "a process of the operating system, with its files on an I/O thread; never simulated"
@@ -34,6 +34,9 @@ use zeroize::Zeroizing;
 pub const RUN_PROXY: &str = "run-proxy";
 /// Pause between two checks whether the socket file still exists.
 const FILE_CHECK_PAUSE: Duration = Duration::from_secs(1);
+/// Time without a worker after which a proxy without local tasks drains. The worker may be retired,
+/// and nothing else would tell the proxy.
+const ALONE_MAX: Duration = Duration::from_secs(600);
 /// Longest wait until a socket is not used any more, and the pause between two checks.
 const CLOSE_WAIT: (Duration, Duration) = (Duration::from_secs(3), Duration::from_millis(1));
 
@@ -110,6 +113,7 @@ struct Process {
     io_thread: IoThread,
     arguments: Vec<String>,
     ends_with_worker: bool,
+    alone_max: Duration,
     sockets: Arc<Mutex<Sockets>>,
     /// Notified when there are new sockets.
     sockets_changed: watch::Sender<()>,
@@ -157,6 +161,7 @@ impl Process {
             io_thread: env.io_threads.open("proxy"),
             arguments: arguments.to_vec(),
             ends_with_worker: options.ends_with_worker,
+            alone_max: ALONE_MAX,
             sockets,
             sockets_changed,
             tables: Some(tables),
@@ -185,17 +190,43 @@ impl Process {
                 break;
             }
             tracing::info!("the worker is gone: the proxy goes on with the last known tasks");
-            channel = loop {
-                let accepted = listener.accept().await;
-                match accepted.and_then(|(stream, _)| Channel::new(stream)) {
-                    Ok(next) => break next,
-                    Err(_) => self.context.clock.sleep(ERROR_PAUSE).await,
-                }
+            let Some(next) = self.next_worker(listener).await else {
+                tracing::warn!("the proxy closes its ports: it has no worker and no local task");
+                self.drain().await;
+                break;
             };
+            channel = next;
         }
         self.context.tasks.finish().await;
         tracing::info!("the proxy ends after its last connection");
         Ok(())
+    }
+
+    /// None if none has come in time.
+    async fn next_worker(&self, listener: &UnixListener) -> Option<Channel> {
+        let clock = &self.context.clock;
+        let accepting = async {
+            loop {
+                let accepted = listener.accept().await;
+                match accepted.and_then(|(stream, _)| Channel::new(stream)) {
+                    Ok(next) => return next,
+                    Err(_) => clock.sleep(ERROR_PAUSE).await,
+                }
+            }
+        };
+        match self.has_local_tasks() {
+            true => Some(accepting.await),
+            false => clock.timeout(self.alone_max, accepting).await.ok(),
+        }
+    }
+
+    /// Whether a task of this machine is reached through the proxy, or may call through it.
+    fn has_local_tasks(&self) -> bool {
+        let table = self.context.proxy.table();
+        let mut tasks = table.services.values().flat_map(|one| one.tasks.values());
+        tasks.any(|task| task.is_local)
+            || !table.upstreams.is_empty()
+            || !lock(&self.context.callers).is_empty()
     }
 
     async fn serve(&mut self, channel: &mut Channel) -> io::Result<End> {
@@ -422,5 +453,111 @@ impl Listener for InUse<TcpListener> {
     fn local_address(&self) -> String {
         let address = self.local_addr();
         address.map(|own| own.to_string()).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_types, reason = "real sockets")]
+mod tests {
+    use super::*;
+    use crate::Supervisor;
+    use base::types::{ServiceId, TaskId};
+    use proxy::{Backend, Service, WorkerState};
+    use std::net::TcpStream;
+
+    const ALONE_MAX: Duration = Duration::from_millis(100);
+
+    /// A proxy with one published port, whose worker is gone.
+    struct Alone {
+        env: Env,
+        options: ProxyOptions,
+        table: Table,
+        address: String,
+        _dir: tempfile::TempDir,
+    }
+
+    fn free_port() -> u16 {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.local_addr().unwrap().port()
+    }
+
+    async fn start(is_local: bool) -> Alone {
+        let (env, dir) = (real::env("test").unwrap(), tempfile::tempdir().unwrap());
+        let options = ProxyOptions {
+            dir: dir.path().to_owned(),
+            publish_host: "127.0.0.1".to_owned(),
+            log: String::new(),
+            ends_with_worker: false,
+        };
+        let mut process = Process::new(&env, options.clone(), &options.arguments().unwrap());
+        process.alone_max = ALONE_MAX;
+        let port = free_port();
+        let task = Backend {
+            is_local,
+            ..Backend::default()
+        };
+        let service = Service {
+            ports: vec![(port, 80)],
+            tasks: [(TaskId(1), task)].into(),
+            ..Service::default()
+        };
+        let table = Table {
+            worker: WorkerState::Running,
+            services: [(ServiceId(1), service)].into(),
+            ..Table::default()
+        };
+        let address = format!("127.0.0.1:{port}");
+        let socket = sockets::bind(Role::Port, &address).await.unwrap();
+        lock(&process.sockets).insert(Role::Port.name(&address), Arc::new(socket));
+        let setup = Setup {
+            ports: [address.clone()].into(),
+            ..Setup::default()
+        };
+        let configured = process.configure(setup, table.clone(), BTreeMap::new());
+        configured.await.unwrap();
+        let channel = Channel::new(UnixStream::pair().unwrap().0).unwrap();
+        let running = async move { process.run(channel).await.unwrap() };
+        env.tasks().spawn(running);
+        Alone {
+            env,
+            options,
+            table,
+            address,
+            _dir: dir,
+        }
+    }
+
+    #[tokio::test]
+    async fn without_a_worker_only_a_proxy_with_a_local_task_keeps_its_ports() {
+        let (needed, retired) = (start(true).await, start(false).await);
+        let clock = &retired.env.clock;
+        let closed = async {
+            while TcpStream::connect(&retired.address).is_ok() {
+                clock.sleep(ALONE_MAX).await;
+            }
+        };
+        clock.timeout(100 * ALONE_MAX, closed).await.unwrap();
+        clock.sleep(ALONE_MAX).await;
+        TcpStream::connect(&needed.address).unwrap();
+    }
+
+    #[tokio::test]
+    async fn host_ports_stay_open_when_a_stopped_worker_drops_them() {
+        let proxy = start(true).await;
+        let supervisor = Supervisor::new(&proxy.env, proxy.options).unwrap();
+        let (_tables, followed) = watch::channel(Arc::new(proxy.table));
+        supervisor.run(followed).await;
+        let port = free_port();
+        let named = Named {
+            name: "1.web".to_owned(),
+            stack: None,
+            port,
+        };
+        let held = supervisor.hold_host_port(named).await.unwrap();
+        supervisor.detach().await;
+        drop(held);
+        supervisor.flush().await;
+        drop(supervisor);
+        TcpStream::connect(("127.0.0.1", port)).unwrap();
     }
 }

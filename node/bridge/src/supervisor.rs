@@ -221,6 +221,13 @@ impl ProxyHandle for Supervisor {
         })
     }
 
+    fn detach(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            self.flush().await;
+            self.0.tasks.stop().await;
+        })
+    }
+
     fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             // A proxy that does not respond ends when it misses its socket file.

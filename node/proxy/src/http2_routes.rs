@@ -26,7 +26,8 @@ use http::header::{CONTENT_TYPE, HOST, TE};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Request, Response, Uri, Version};
-use rt::Stream;
+use rt::clock::Deadline;
+use rt::{Instant, Stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{pending, poll_fn};
 use std::sync::{Arc, Mutex};
@@ -37,6 +38,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 const STREAMS_MAX: u32 = 128;
 /// Bytes that a peer may send ahead on one connection. Each stream may use 64 KiB of them.
 const WINDOW_BYTES: u32 = 1 << 20;
+/// Maximum size of the head of a request. Each stream can hold one.
+const HEAD_BYTES_MAX: u32 = 16 << 10;
 const GRPC_STATUS: &str = "grpc-status";
 /// The status after which clients of gRPC try again.
 const GRPC_UNAVAILABLE: &str = "14";
@@ -64,11 +67,11 @@ struct Sent {
     response: ResponseFuture,
 }
 
-/// Serves a connection until it ends.
+/// Serves a connection until it ends, or has had no request for too long.
 pub(crate) async fn serve(client: Client, stream: Stream) -> Result<(), Error> {
     let handshake = h2::server::Builder::new()
         .max_concurrent_streams(STREAMS_MAX)
-        .max_header_list_size(BUFFER_BYTES_MAX as u32)
+        .max_header_list_size(HEAD_BYTES_MAX)
         .max_send_buffer_size(BUFFER_BYTES_MAX)
         .initial_connection_window_size(WINDOW_BYTES)
         .handshake(stream);
@@ -77,20 +80,36 @@ pub(crate) async fn serve(client: Client, stream: Stream) -> Result<(), Error> {
         client,
         upstreams: Mutex::default(),
     };
-    let (mut calls, mut is_draining) = (FuturesUnordered::new(), false);
+    let proxy = &relay.client.proxy;
+    let (clock, quiet_max) = (&proxy.clock, proxy.limits.quiet_max);
+    let (mut calls, mut quiet) = (FuturesUnordered::new(), Deadline::new(clock));
+    // Set with GOAWAY. That takes effect only when the client answers a PING, which it may not do.
+    let mut refuses_from: Option<Instant> = None;
     loop {
+        match calls.is_empty() {
+            true => quiet.set_once(quiet_max),
+            false => quiet.clear(),
+        }
         tokio::select! {
             biased; // Requests that were reset end before new ones begin.
-            () = relay.client.proxy.draining.cancelled(), if !is_draining => {
-                is_draining = true;
-                connection.graceful_shutdown();
-            }
-            Some(()) = calls.next() => {}
-            accepted = connection.accept() => match accepted.transpose()? {
-                Some((request, respond)) => calls.push(relay.answer(request, respond)),
-                None => return Ok(()),
+            () = proxy.draining.cancelled(), if refuses_from.is_none() => quiet.clear(),
+            () = quiet.passed() => if refuses_from.is_some() {
+                return Ok(());
             },
+            Some(()) = calls.next() => continue,
+            accepted = connection.accept() => {
+                let Some((request, mut respond)) = accepted.transpose()? else {
+                    return Ok(());
+                };
+                match refuses_from.is_some_and(|from| from <= clock.now()) {
+                    true => respond.send_reset(Reason::REFUSED_STREAM),
+                    false => calls.push(relay.answer(request, respond)),
+                }
+                continue;
+            }
         }
+        connection.graceful_shutdown();
+        refuses_from = Some(clock.now().plus(quiet_max));
     }
 }
 
@@ -232,7 +251,7 @@ async fn respond_with(
     respond: &mut SendResponse<Bytes>,
 ) -> Result<(), Refusal> {
     let response = tokio::select! {
-        biased; // A client that has given up must not open the breaker of a task.
+        biased; // A client that has given up gets nothing more.
         _ = poll_fn(|context| respond.poll_reset(context)) => return Ok(()),
         response = response => response,
     };
@@ -244,7 +263,7 @@ async fn respond_with(
                 respond.send_reset(reason);
                 return Ok(());
             }
-            upstream.place.judge(Outcome::Failure);
+            // No failure for the breaker: any client can send HTTP/2 to a task without it.
             return Err(FAILED);
         }
     };

@@ -10,8 +10,13 @@ use h2::client::SendRequest;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, Request, Response};
-use rt::TaskGroup;
+use rt::{Stream, TaskGroup};
+use service::spec::{Breaker, Traffic};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
+
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// A request as a task has got it.
 type Received = (Request<RecvStream>, SendResponse<Bytes>);
@@ -129,6 +134,11 @@ async fn each_request_is_routed_and_a_reset_reaches_the_task() {
         let (response, _) = client.send_request(request(path), true).unwrap();
         assert_eq!(response.await.unwrap().status(), status);
     }
+    let mut large = request("/admin");
+    let value = "a".repeat(20 << 10).parse().unwrap();
+    large.headers_mut().insert("large", value);
+    let (response, _) = client.send_request(large, true).unwrap();
+    assert_eq!(response.await.unwrap().status(), 431);
     call.client.0.send_reset(Reason::CANCEL);
     let reset = std::future::poll_fn(|context| call.task.0.poll_reset(context));
     assert_eq!(reset.await.unwrap(), Reason::CANCEL);
@@ -154,5 +164,82 @@ async fn new_requests_go_to_a_new_task_while_a_stream_stays_with_the_old_one() {
     second.task.0.send_data(Bytes::new(), true).unwrap();
     drop((first, second.client.0));
     while second.client.1.data().await.transpose().unwrap().is_some() {}
+    world.tasks.finish().await;
+}
+
+#[tokio::test]
+async fn http2_does_not_open_the_breaker_of_a_task_without_it() {
+    let mut world = World::new().await;
+    let (_unused, mut client) = begin(&mut world).await;
+    let mut listener = world.env.net.listen("127.0.0.1:0").await.unwrap();
+    let breaker = Breaker {
+        failures: 1,
+        open_ms: 60_000,
+        probes: 1,
+        successes: 1,
+    };
+    let limits = Traffic {
+        breaker: Some(breaker),
+        ..Traffic::default()
+    };
+    world.publish_with(&[port(&*listener)], limits);
+    world.change(|_| {}).await;
+    world.tasks.spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            stream.read_u8().await.unwrap();
+            let refusal = b"HTTP/1.1 400 Bad Request\r\n\r\n";
+            stream.write_all(refusal).await.unwrap();
+        }
+    });
+    for _ in 0..3 {
+        let (response, _) = client.send_request(request("/api"), true).unwrap();
+        assert_eq!(response.await.unwrap().status(), 502);
+    }
+}
+
+/// A connection whose client has sent the preface and empty settings, and answers no PING.
+async fn connect_without_answers(world: &mut World) -> Stream {
+    world.routes = vec![format!("shop:{}/api=80", world.port).parse().unwrap()];
+    world.publish(&[]);
+    let mut stream = world.connect().await;
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    stream.write_all(preface).await.unwrap();
+    stream.read_u8().await.unwrap();
+    stream
+}
+
+#[tokio::test]
+async fn a_connection_without_requests_is_closed_but_not_one_with_a_silent_stream() {
+    let mut world = World::new().await;
+    let (mut task, mut client) = begin(&mut world).await;
+    let _silent = call(&mut client, &mut task).await;
+    let mut other = World::new().await;
+    let (mut stream, mut frames) = (connect_without_answers(&mut other).await, Vec::new());
+    let reading = stream.read_to_end(&mut frames);
+    let closed = other.env.clock.timeout(WAIT_MAX, reading).await;
+    closed.unwrap().unwrap();
+    call(&mut client, &mut task).await;
+}
+
+#[tokio::test]
+async fn a_client_that_ignores_goaway_does_not_keep_a_draining_proxy() {
+    let mut world = World::new().await;
+    let mut stream = connect_without_answers(&mut world).await;
+    world.drain();
+    let clock = &world.env.clock;
+    let requests = async {
+        for id in (1_u32..).step_by(2) {
+            // One HEADERS frame with `GET http://shop/`.
+            let (head, fields) = (b"\0\0\x09\x01\x05", b"\x82\x86\x84\x01\x04shop");
+            let frame = [&head[..], &id.to_be_bytes(), fields].concat();
+            if stream.write_all(&frame).await.is_err() {
+                return id;
+            }
+            clock.sleep(Duration::from_millis(100)).await;
+        }
+        0
+    };
+    let last = clock.timeout(WAIT_MAX, requests).await.unwrap();
+    assert!(last > 7, "the requests were invalid");
     world.tasks.finish().await;
 }

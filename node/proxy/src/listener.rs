@@ -39,6 +39,9 @@ pub struct Limits {
     pub wait_max: Duration,
     /// A connection without a byte in either direction for this long is closed.
     pub idle_max: Duration,
+    /// A client of HTTP/2 without a request for this long is asked to close its connection. Then
+    /// it has the same time to do so.
+    pub quiet_max: Duration,
     /// An HTTP request fails if nothing is sent for this long before the response begins.
     pub response_max: Duration,
     /// An idle connection to a task that was taken out is closed after this time: its machine may
@@ -53,6 +56,7 @@ impl Default for Limits {
             // Time for one packet to be sent again.
             connect_max: Duration::from_millis(1_500),
             wait_max: Duration::from_secs(10),
+            quiet_max: http_routes::READ_MAX,
             idle_max: Duration::from_secs(3_600),
             lost_max: Duration::from_secs(120),
             response_max: Duration::from_secs(120),

@@ -41,6 +41,7 @@ impl World {
         let (tasks, port) = (env.tasks(), free_port(&env).await);
         let (tables, received) = watch::channel(Arc::default());
         let limits = Limits {
+            quiet_max: Duration::from_secs(2),
             wait_max: Duration::from_millis(1_000),
             lost_max: Duration::from_secs(2),
             ..Limits::default()
@@ -82,7 +83,7 @@ impl World {
         self.publish_with(ports, Traffic::default());
     }
 
-    fn publish_with(&self, ports: &[u16], limits: Traffic) {
+    pub(crate) fn publish_with(&self, ports: &[u16], limits: Traffic) {
         let backend = |(at, port): (usize, &u16)| {
             let backend = Backend {
                 host: "127.0.0.1".to_owned(),

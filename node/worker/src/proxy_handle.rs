@@ -22,6 +22,10 @@ pub trait ProxyHandle: Send + Sync {
     /// The connections to each service.
     fn traffic(&self) -> BoxFuture<'_, Result<WorkerTraffic, String>>;
 
+    /// The worker has stopped without its tasks: the proxy keeps what it has now, whatever the
+    /// worker drops afterwards.
+    fn detach(&self) -> BoxFuture<'_, ()>;
+
     /// The worker has stopped with all its tasks: the proxy must not outlive it.
     fn stop(&self) -> BoxFuture<'_, ()>;
 }
@@ -38,6 +42,10 @@ impl ProxyHandle for Proxy {
 
     fn traffic(&self) -> BoxFuture<'_, Result<WorkerTraffic, String>> {
         Box::pin(async { Ok(traffic_report::report(self)) })
+    }
+
+    fn detach(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
     }
 
     fn stop(&self) -> BoxFuture<'_, ()> {

@@ -320,6 +320,7 @@ impl RunningWorker {
         self.stop_tasks(false, Duration::MAX).await;
         self.stop_loop().await;
         self.executor.networking().close().await;
+        self.proxy.detach().await;
     }
 
     /// Stops all tasks, each with its grace period but at most `grace_max`, and then the worker and
