@@ -119,6 +119,18 @@ class Servers:
         self.wait_until_healthy()
         return list(self.endpoints.values())
 
+    def kubernetes(self, endpoints, token):
+        """Starts an API server of Kubernetes on PORT. `token` has all rights."""
+        key = self.write("accounts.key", output("openssl", "genrsa", "2048"))
+        self.start(
+            "kubernetes", "kube-apiserver", "--etcd-servers", ",".join(f"http://{one}" for one in endpoints),
+            "--etcd-compaction-interval=15s", "--event-ttl=3s", "--cert-dir=.", f"--secure-port={PORT}",
+            "--bind-address=127.0.0.1", "--advertise-address=192.0.2.1", "--authorization-mode=RBAC",
+            "--service-cluster-ip-range=10.96.0.0/24", "--service-account-issuer=https://test",
+            "--service-account-key-file", key, "--service-account-signing-key-file", key,
+            "--token-auth-file", self.write("tokens", f"{token},admin,1,system:masters\n"),
+        )  # fmt: skip
+
     def wait_until_healthy(self):
         for name, endpoint in self.endpoints.items():
             wait_for(name, lambda: urllib.request.urlopen(f"http://{endpoint}/health", timeout=5))

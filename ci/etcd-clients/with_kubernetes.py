@@ -6,7 +6,7 @@ import ssl
 import urllib.error
 import urllib.request
 
-from servers import PORT, Servers, b64, output, post, wait_for
+from servers import PORT, Servers, b64, post, wait_for
 
 TOKEN = secrets.token_hex()
 MAPS = "/api/v1/namespaces/default/configmaps"
@@ -39,15 +39,7 @@ def names(listed):
 
 with Servers() as servers:
     endpoints = servers.managers(3)
-    key = servers.write("accounts.key", output("openssl", "genrsa", "2048"))
-    servers.start(
-        "kubernetes", "kube-apiserver", "--etcd-servers", ",".join(f"http://{one}" for one in endpoints),
-        "--etcd-compaction-interval=15s", "--event-ttl=3s", "--cert-dir=.", f"--secure-port={PORT}",
-        "--bind-address=127.0.0.1", "--advertise-address=192.0.2.1", "--authorization-mode=RBAC",
-        "--service-cluster-ip-range=10.96.0.0/24", "--service-account-issuer=https://test",
-        "--service-account-key-file", key, "--service-account-signing-key-file", key,
-        "--token-auth-file", servers.write("tokens", f"{TOKEN},admin,1,system:masters\n"),
-    )  # fmt: skip
+    servers.kubernetes(endpoints, TOKEN)
     wait_for("the API server", lambda: call("GET", "/readyz").status == 200)
     wait_for("its namespace", lambda: call("GET", "/api/v1/namespaces/default").status == 200)
 
