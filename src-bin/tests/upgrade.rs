@@ -29,9 +29,12 @@ use std::time::Duration;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long writers run between two steps.
 const CALM: Duration = Duration::from_millis(500);
-/// Longest time without an acknowledged write.
-// The aim is 1 s; a busy machine with two cores needs more.
-const GAP_MAX: Duration = Duration::from_secs(5);
+/// Longest time without an acknowledged write in `ci/upgrade`, which has the machine to itself.
+const GAP_MAX: Duration = Duration::from_secs(1);
+/// The same beside other tests and builds.
+const BUSY_GAP_MAX: Duration = Duration::from_secs(5);
+/// Longest time from the start of a manager until it is a voter that has caught up (T-16).
+const REJOIN_MAX: Duration = Duration::from_secs(30);
 /// Number of tasks.
 const TASKS: usize = 2;
 
@@ -123,15 +126,19 @@ fn operate(program: &Path, servers: &[Server], line: &str) -> Output {
 
 /// Replaces the program of the managers `which`, one at a time, as the handbook says.
 fn replace(servers: &mut [Server], which: &[usize], program: &Path, operator: &Path) {
-    for &at in which {
+    let wait_until_may_stop = |servers: &[Server], at: usize| {
         let check = format!("cluster restart --check {}", servers[at].name);
-        until(WAIT_TIMEOUT, "the other managers are healthy", || {
+        until(REJOIN_MAX, "the other managers have caught up", || {
             let checked = operate(operator, servers, &check);
             checked.status.success().then_some(())
         });
+    };
+    for &at in which {
+        wait_until_may_stop(servers, at);
         servers[at].stop();
         program.clone_into(&mut servers[at].program);
         servers[at].start();
+        wait_until_may_stop(servers, (at + 1) % servers.len());
         whole(servers);
         thread::sleep(CALM);
     }
@@ -254,5 +261,6 @@ fn upgrades_and_downgrades_lose_no_write_and_restart_no_task() {
         gap.as_millis()
     );
     assert!(acknowledged > 500, "too few writes to prove anything");
-    assert!(gap < GAP_MAX, "writes paused for {gap:?}");
+    let gap_max = if old == new { BUSY_GAP_MAX } else { GAP_MAX };
+    assert!(gap < gap_max, "writes paused for {gap:?}");
 }
