@@ -246,6 +246,15 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the workers' CPUs or memory is reserved"
           description: "If a worker fails, its tasks may not fit elsewhere. Add a worker."
           runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyworkersfull
+      - alert: SeaworthyBreakerOpen
+        expr: >-
+          count by (cluster, service) (min by (cluster, service, task) (seaworthy_traffic_is_reachable) == 0) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} tasks of {{ $labels.service }} get no connections"
+          description: "Connections to them have failed. `seaworthy service traffic NAME` names the tasks."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthybreakeropen
   - name: seaworthy-monitoring
     rules:
       - alert: SeaworthyNotMonitored

@@ -346,6 +346,18 @@ tests:
         exp_samples:
           - { labels: '{cluster="memory"}', value: 1 }
           - { labels: '{cluster="over"}', value: 1 }
+  # One worker that cannot reach a task is enough. In a rollout, tasks drain for a moment.
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_traffic_is_reachable{cluster="over",instance="w1",service="web",task="1"}', values: '1+0x9' }
+      - { series: 'seaworthy_traffic_is_reachable{cluster="over",instance="w2",service="web",task="1"}', values: '0+0x9' }
+      - { series: 'seaworthy_traffic_is_reachable{cluster="at",instance="w1",service="web",task="1"}', values: '1+0x9' }
+      - { series: 'seaworthy_traffic_is_reachable{cluster="new",instance="w1",service="web",task="1"}', values: '1+0x2 0+0x6' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyBreakerOpen",alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }
   # Prometheus has targets, but none in the right job.
   - interval: 1m
     input_series:
