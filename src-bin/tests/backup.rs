@@ -286,6 +286,14 @@ fn lost_majority_is_recovered_from_the_best_log() {
         "{code} {message}"
     );
     assert!(!moved.join("wal").exists());
+    let committed = &compared["directories"][0]["committed"];
+    let warning = format!("writes after entry {committed} may be lost");
+    assert!(message.contains(&warning), "{message}");
+    json(&[], &[&one[..], &["--yes", "--accept-loss"]].concat());
+    let report = fs::read(moved.join("recovery.json")).unwrap();
+    let report: Value = serde_json::from_slice(&report).unwrap();
+    assert_eq!(&report["possible_loss"]["after_index"], committed);
+    fs::remove_dir_all(&moved).unwrap();
     let two = [
         &recover[..],
         &[text(&dirs[lagging]), text(&dirs[kept]), "--yes"],

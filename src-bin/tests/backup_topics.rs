@@ -281,8 +281,15 @@ fn partitions_are_recovered_from_the_replicas_that_are_left() {
     let config = servers[1].home.join("node.toml");
     let recover = format!("cluster recover --yes --config {}", config.display());
 
-    // A majority, of which the first directory lags.
-    let created = json(&servers, &format!("{recover} {} {}", old[0], old[1]));
+    // A majority, of which the first directory lags. The third has a partition of `single`.
+    let majority = format!("{recover} {} {}", old[0], old[1]);
+    let (code, printed) = run(&servers, &majority);
+    let is_listed = printed.contains("topic single: ") && !printed.contains("topic orders");
+    assert!(code == 7 && is_listed, "{printed}");
+    let created = json(&servers, &format!("{majority} --accept-loss"));
+    let report = fs::read(servers[1].home.join("data/recovery.json")).unwrap();
+    let report: Value = serde_json::from_slice(&report).unwrap();
+    assert_eq!(report["partition_losses"][0]["topic"], "single");
     let partitions = created["created"]["partitions"].as_array().unwrap().iter();
     for one in partitions.filter(|one| one["topic"] == "orders") {
         assert!(
@@ -291,6 +298,17 @@ fn partitions_are_recovered_from_the_replicas_that_are_left() {
         );
     }
     wipe(&mut servers[1]);
+
+    // All directories, but the only replica of a partition is damaged.
+    let all = format!("{majority} {}", old[2]);
+    let groups = fs::read_dir(Path::new(&old[2]).join("groups")).unwrap();
+    let mut groups = groups.map(|one| one.unwrap());
+    let is_shared = |name| Path::new(&old[1]).join("groups").join(name).exists();
+    let single = groups.find(|one| !is_shared(one.file_name())).unwrap();
+    fs::write(single.path().join("partition/state"), "damaged").unwrap();
+    let (code, printed) = run(&servers, &all);
+    let is_listed = printed.contains("not usable") && printed.contains("topic single: ");
+    assert!(code == 7 && is_listed, "{printed}");
 
     let printed = succeed(&servers, &format!("{recover} --accept-loss {}", old[1]));
     let (may_lack, empty) = printed.split_once("are empty").unwrap();

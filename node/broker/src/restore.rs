@@ -10,7 +10,7 @@ use crate::broker::ClusterBroker;
 use crate::files;
 use crate::machine::{self, Failure, Saved};
 use base::knobs::Knobs;
-use base::types::GroupId;
+use base::types::{GroupId, NodeId};
 use fleet::streams::{OFFSETS, Partition};
 use kafka::Broker;
 use raft::eraftpb::ConfState;
@@ -50,6 +50,16 @@ pub enum Contents {
     Incomplete,
     /// There was no copy. It begins empty.
     Missing,
+}
+
+/// A partition that has lost records, or may have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionLoss {
+    /// Name of its topic, or [`OFFSETS`].
+    pub topic: String,
+    pub number: u32,
+    /// Never [`Contents::Complete`].
+    pub contents: Contents,
 }
 
 /// Takes the partitions one after the other, the one of the committed offsets first.
@@ -99,6 +109,22 @@ impl Restorer {
         written.map_err(|failure| self.describe(group, &failure))
     }
 
+    /// What [`Restorer::recover`] loses even if it can read all `replicas`. Copies nothing.
+    pub fn expected_losses(
+        &self,
+        replicas: &BTreeMap<GroupId, Vec<SurvivingReplica>>,
+    ) -> Vec<PartitionLoss> {
+        self.losses_by(|group| Some(self.rank(group, replicas).first()?.1))
+    }
+
+    /// The partitions that lack records, or may, if the cluster is finished now.
+    pub fn losses(&self) -> Vec<PartitionLoss> {
+        self.losses_by(|group| match self.partition(group).topic == OFFSETS {
+            true => self.coordinator.as_ref().map(|(_, contents)| *contents),
+            false => self.done.get(&group).map(|one| one.contents),
+        })
+    }
+
     /// Takes each partition from the best of its `replicas` that can be read. Returns why others
     /// could not.
     pub fn recover(
@@ -107,14 +133,7 @@ impl Restorer {
     ) -> Result<Vec<String>, String> {
         let mut unusable = Vec::new();
         for group in self.groups() {
-            let replicas = replicas.get(&group).map_or(&[][..], Vec::as_slice);
-            let former = self.new.former_streams.partitions.get(&group);
-            let has_majority = former.is_some_and(|former| is_majority(former, replicas));
-            for replica in replicas {
-                let contents = match has_majority && replica.last == replicas[0].last {
-                    true => Contents::Complete,
-                    false => Contents::Incomplete,
-                };
+            for (replica, contents) in self.rank(group, replicas) {
                 let dir = self.new.group_dir(group)?;
                 let completed = match survivor::copy(replica, (group, &dir), self.options) {
                     Ok((checkpoint, log)) => {
@@ -134,6 +153,17 @@ impl Restorer {
             }
         }
         Ok(unusable)
+    }
+
+    /// The cluster that is being created.
+    pub fn unfinished(&self) -> &Unfinished {
+        &self.new
+    }
+
+    /// Creates no cluster, and removes what was written.
+    pub fn cancel(self) -> Result<(), String> {
+        drop(self.log);
+        self.new.cancel()
     }
 
     /// Creates the remaining partitions without records, and makes the data directory usable.
@@ -158,6 +188,30 @@ impl Restorer {
             saved.map_err(|failure| self.describe(group, &failure))?;
         }
         Ok((self.new.finish()?, self.done.into_values().collect()))
+    }
+
+    fn rank<'a>(
+        &self,
+        group: GroupId,
+        replicas: &'a BTreeMap<GroupId, Vec<SurvivingReplica>>,
+    ) -> Vec<(&'a SurvivingReplica, Contents)> {
+        let replicas = replicas.get(&group).map_or(&[][..], Vec::as_slice);
+        let former = self.new.former_streams.partitions.get(&group);
+        survivor::rank(replicas, |members| {
+            former.is_some_and(|former| is_majority(former, members))
+        })
+    }
+
+    /// `contents` returns none for a partition without a copy.
+    fn losses_by(&self, contents: impl Fn(GroupId) -> Option<Contents>) -> Vec<PartitionLoss> {
+        let all = self.new.streams.partitions.iter();
+        let all = all.map(|(group, one)| PartitionLoss {
+            topic: one.topic.clone(),
+            number: one.number,
+            contents: contents(*group).unwrap_or(Contents::Missing),
+        });
+        all.filter(|one| one.contents != Contents::Complete)
+            .collect()
     }
 
     fn partition(&self, group: GroupId) -> &Partition {
@@ -286,11 +340,10 @@ fn take_records(
     }
 }
 
-/// Whether one of these logs has every acknowledged entry. While replicas move, the voters may be
-/// others than the cluster knows.
-fn is_majority(partition: &Partition, replicas: &[SurvivingReplica]) -> bool {
-    !partition.is_moving()
-        && partition.survives(|node| replicas.iter().all(|one| one.member != node))
+/// Whether one of the logs of `members` has every acknowledged entry. While replicas move, the
+/// voters may be others than the cluster knows.
+fn is_majority(partition: &Partition, members: &[NodeId]) -> bool {
+    !partition.is_moving() && partition.survives(|node| !members.contains(&node))
 }
 
 impl ClusterBroker {

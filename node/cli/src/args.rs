@@ -592,7 +592,7 @@ pub struct Recover {
     /// Create the cluster; without this, only compare
     #[arg(long)]
     pub yes: bool,
-    /// Create it although acknowledged writes may be lost
+    /// Create it although acknowledged writes or records may be lost
     #[arg(long, requires = "yes")]
     pub accept_loss: bool,
 }

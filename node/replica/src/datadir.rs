@@ -166,6 +166,7 @@ fn is_own_file(name: &str) -> bool {
         "identity.json",
         "identity.json.new",
         "lock",
+        crate::restore::RECOVERY_FILE,
     ];
     let keys = [secrets::keyfile::NAME, identity::credentials_file::NAME];
     parts.contains(&name)

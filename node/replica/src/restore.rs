@@ -13,10 +13,10 @@ mod recover;
 mod replay;
 mod unfinished;
 
-pub use recover::{Candidate, RecoverySource, SurvivingReplica, compare};
+pub use recover::{Candidate, PossibleLoss, RecoverySource, SurvivingReplica, compare};
 use replay::Replay;
 pub use replay::{Replayed, RestoreEnd};
-pub use unfinished::{GROUP_POSITION, Unfinished};
+pub use unfinished::{GROUP_POSITION, RECOVERY_FILE, Unfinished};
 
 use crate::bootstrap::ClusterIdentity;
 use crate::datadir::{DirLock, Dirs, find_member_traces, lock_dir, read_identity_file};
@@ -91,7 +91,7 @@ pub fn begin_from_snapshot<R: RngCore>(
         .map_err(|error| error.to_string())
         .and_then(|_| replay(&store, log, &new));
     match replayed {
-        Ok(replayed) => Ok((begin((dirs, lock), store, new)?, replayed)),
+        Ok(replayed) => Ok((begin((dirs, lock), store, new, None)?, replayed)),
         Err(error) => {
             drop(store);
             Store::destroy(&dirs.store).map_err(|error| error.to_string())?;
@@ -176,6 +176,7 @@ fn begin<R: RngCore>(
     (dirs, lock): (Dirs, DirLock),
     store: Store,
     mut new: NewCluster<'_, R>,
+    recovery: Option<String>,
 ) -> Result<Unfinished, String> {
     let describe_error = |error: base::view::Error| error.to_string();
     let cluster = ClusterId(new.rng.next_u64() | 1);
@@ -194,6 +195,7 @@ fn begin<R: RngCore>(
         time_ms: new.now_ms,
         data_key,
         adopts_workers: new.adopts_workers,
+        recovery,
     };
     let Restarted {
         writes,

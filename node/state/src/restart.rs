@@ -72,6 +72,8 @@ pub struct Restart {
     pub data_key: Option<Holder>,
     /// Whether workers of the old cluster may register at once.
     pub adopts_workers: bool,
+    /// For a forced recovery: the message of its event.
+    pub recovery: Option<String>,
 }
 
 /// The first position and members of a new cluster.
@@ -128,7 +130,12 @@ pub fn restart(view: &dyn View, new: Restart) -> Result<Restarted, Error> {
         time_ms: new.time_ms,
     };
     let manager = (NodeId(first), new.data_key);
-    batch.change_fleet(|fleet| fleet.restart(restored, gaps.task, manager, at))?;
+    batch.change_fleet(|fleet| {
+        fleet.restart(restored, gaps.task, manager, at);
+        if let Some(message) = new.recovery {
+            fleet.record_recovery(message, at);
+        }
+    })?;
 
     let meta = &mut batch.meta;
     meta.cluster_id = new.cluster_id.0;
@@ -226,6 +233,7 @@ mod tests {
             time_ms: 5,
             data_key: None,
             adopts_workers: false,
+            recovery: None,
         };
         let restarted = restart(memory, restart_with).unwrap();
         memory.write(&restarted.writes);

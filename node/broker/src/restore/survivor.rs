@@ -1,10 +1,11 @@
-//! Copies a replica from the data directory of a stopped manager, with all entries of its log.
+//! Ranks the replicas in the data directories of stopped managers, and copies one with all entries
+//! of its log.
 
-use super::{append, take_records};
+use super::{Contents, append, take_records};
 use crate::files;
 use crate::local::{LocalPartition, lock};
 use crate::machine::{self, Failure, Machine, Saved, Sizes};
-use base::types::{ClusterId, GroupId};
+use base::types::{ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::{ConfState, Entry, EntryType};
 use replica::BOOTSTRAP_POSITION;
 use replica::restore::SurvivingReplica;
@@ -17,6 +18,38 @@ use stream_log::{Options, StreamLog, batch};
 
 /// Bytes of batches that are copied at a time.
 const COPY_BYTES: usize = 4 << 20;
+
+/// The replicas of one partition, the best one first, each with what a copy of it contains.
+///
+/// A replica whose saved state is newer than its log has lost the end of that log. It ranks by the
+/// state, and does not count for a majority: it may have acknowledged still later entries.
+pub(super) fn rank(
+    replicas: &[SurvivingReplica],
+    is_majority: impl FnOnce(&[NodeId]) -> bool,
+) -> Vec<(&SurvivingReplica, Contents)> {
+    let mut ranked: Vec<_> = replicas.iter().map(|one| (one, position(one))).collect();
+    ranked.sort_by_key(|(_, position)| std::cmp::Reverse(*position));
+    let intact = ranked.iter().filter(|(one, at)| one.last == *at);
+    let intact: Vec<NodeId> = intact.map(|(one, _)| one.member).collect();
+    let best = ranked.first().map(|(_, position)| *position);
+    let complete = best.filter(|_| is_majority(&intact));
+    let ranked = ranked
+        .into_iter()
+        .map(|(one, at)| match complete == Some(at) {
+            true => (one, Contents::Complete),
+            false => (one, Contents::Incomplete),
+        });
+    ranked.collect()
+}
+
+/// Term and index of the last entry in the log or the saved state. [`copy`] reports a state that
+/// cannot be read.
+fn position(replica: &SurvivingReplica) -> (Term, Index) {
+    match files::load::<Saved>(&replica.dir.join(machine::DIR)) {
+        Ok(Some(saved)) => replica.last.max((Term(saved.term), Index(saved.index))),
+        Ok(None) | Err(_) => replica.last,
+    }
+}
 
 /// Returns the last state of `replica`, and its records in `group_dir`.
 pub(super) fn copy(
@@ -137,7 +170,6 @@ mod tests {
     use super::*;
     use crate::command::Op;
     use crate::snapshot::tests::{open, target};
-    use base::types::{Index, NodeId, Term};
     use stream::partition::{self, Append};
     use stream_log::records::{ProducerStamp, Record, encode};
 
@@ -155,6 +187,35 @@ mod tests {
             data: Op::Partition(command).into_command().into(),
             ..Entry::default()
         }
+    }
+
+    #[test]
+    fn a_replica_that_lost_the_end_of_its_log_ranks_by_its_state_and_makes_no_majority() {
+        let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let (mut machine, _) = open(dirs[1].path());
+        let saved = (2..=9).map(entry);
+        let saved = saved.map(|entry| Committed { entry, conf: None });
+        machine.apply(saved.collect()).unwrap();
+        machine.answer(()).unwrap();
+        let replicas = [(0, 6), (1, 4), (2, 9)].map(|(at, last)| SurvivingReplica {
+            member: NodeId(at as u64),
+            dir: dirs[at].path().to_owned(),
+            snapshots: dirs[at].path().join("snapshots"),
+            last: (Term(1), Index(last)),
+            entries: (2..=last).map(entry).collect(),
+        });
+        let ranked = |replicas: &[SurvivingReplica]| -> Vec<(u64, bool)> {
+            let ranked = rank(replicas, |members| members.len() >= 2).into_iter();
+            let ranked = ranked.map(|(one, has)| (one.member.0, has == Contents::Complete));
+            ranked.collect()
+        };
+        assert_eq!(ranked(&replicas[..2]), [(1, false), (0, false)]);
+        assert_eq!(ranked(&replicas), [(1, true), (2, true), (0, false)]);
+        let (to, segment_bytes) = (tempfile::tempdir().unwrap(), 1_000);
+        let options = Options { segment_bytes };
+        let copied = copy(&replicas[1], (GroupId(5), to.path()), options);
+        let (checkpoint, _) = copied.map_err(|failure| failure.to_string()).unwrap();
+        assert_eq!(checkpoint.partition.end, 8);
     }
 
     #[test]

@@ -60,6 +60,11 @@ impl Fleet {
         Ok(CommandResult::Nothing)
     }
 
+    /// Records how a forced recovery chose the state. Follows [`Fleet::restart`].
+    pub fn record_recovery(&mut self, message: String, at: EntryContext) {
+        self.emit("cluster.recovered", EventSubject::default(), message, at);
+    }
+
     /// Makes the fleet that of a new cluster, restored from the state of another one. It skips
     /// `task_gap` task ids, which the other cluster may have used after this state. The manager
     /// `first` gets all partitions, and the data key; without it, the values of secrets are lost.

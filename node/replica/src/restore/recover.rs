@@ -3,9 +3,13 @@
 //! A committed entry is on a majority of the voters. So the best log of a majority has everything
 //! that was acknowledged; the best log of fewer may lack entries. Logs are compared as Raft does
 //! it: by the last entry's term, then by its index. Time stamps of files say nothing.
+//!
+//! Without a majority, only the entries that the best log knows to be committed are certain. The
+//! missing voters may have elected another leader, and committed other entries in place of the
+//! later ones.
 
-use super::replay::{Replay, RestoreEnd, change_conf};
-use super::{NewCluster, Unfinished, begin, check_level, claim, give_to_owner};
+use super::replay::{Replay, RestoreEnd, change_conf, time_of};
+use super::{NewCluster, RECOVERY_FILE, Unfinished, begin, check_level, claim, give_to_owner};
 use crate::datadir::{DirLock, Dirs, lock_dir};
 use crate::host::log_writer::from_wal;
 use crate::startup::{MemberData, RecoveredData, recover, wal_options};
@@ -30,6 +34,19 @@ pub struct Candidate {
     pub last: (Term, Index),
     /// Last entry that this member knows to be committed.
     pub committed: Index,
+}
+
+/// What a recovery without a majority may lose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PossibleLoss {
+    /// Acknowledged writes after this entry may be missing.
+    pub after: Index,
+    /// Time of the last command up to that entry, milliseconds since the Unix epoch; zero if
+    /// unknown.
+    pub after_ms: u64,
+    /// Number of later entries in the best log. They are applied, but may never have been
+    /// committed.
+    pub uncertain_entries: u64,
 }
 
 /// A replica of a group besides the control group, in one of the data directories.
@@ -66,6 +83,21 @@ impl RecoverySource {
         present.count() > self.voters.len() / 2
     }
 
+    /// What may be lost of the control group; none with a majority.
+    pub fn possible_loss(&self) -> Option<PossibleLoss> {
+        if self.is_majority() {
+            return None;
+        }
+        let best = &self.candidates[0];
+        let earlier = (1..=best.committed.0).rev();
+        let earlier = earlier.map_while(|index| self.best.log.entry(Index(index)));
+        Some(PossibleLoss {
+            after: best.committed,
+            after_ms: earlier.map(time_of).find(|ms| *ms != 0).unwrap_or(0),
+            uncertain_entries: best.last.1.0.saturating_sub(best.committed.0),
+        })
+    }
+
     /// Begins a cluster from the best directory, which stays as it is. Uses the data key of any
     /// of the managers.
     pub fn begin<R: RngCore>(&self, mut new: NewCluster<'_, R>) -> Result<Unfinished, String> {
@@ -88,11 +120,32 @@ impl RecoverySource {
                 new.data_key = new.data_key.or(own);
             }
         }
-        begin((dirs, lock), store, new)
+        let message = self.event_message(&new.config.name);
+        begin((dirs, lock), store, new, Some(message))
     }
 
-    /// Calls `read` with the replicas of the other groups, each group's best log first. It may open
-    /// their files as their managers would. Logs that cannot be read are added to `unusable`.
+    /// Says where the cluster of the first manager `name` comes from, and what may be lost.
+    fn event_message(&self, name: &str) -> String {
+        let dirs = self.candidates.iter();
+        let dirs: Vec<String> = dirs
+            .map(|one| format!("{} (member {})", one.dir.display(), one.member))
+            .collect();
+        let (dirs, voters) = (dirs.join(", "), self.voters.len());
+        let loss = match self.possible_loss() {
+            None => {
+                format!("a majority of {voters} voters, so no write to keys or services is lost")
+            }
+            Some(PossibleLoss { after, .. }) => format!(
+                "no majority of {voters} voters, and the loss of writes after entry {after} was accepted"
+            ),
+        };
+        format!(
+            "cluster recovered from {dirs}: {loss}; {RECOVERY_FILE} in the data directory of {name} lists the losses of partitions"
+        )
+    }
+
+    /// Calls `read` with the replicas of the other groups. It may open their files as their
+    /// managers would. Logs that cannot be read are added to `unusable`.
     pub fn with_replicas<T>(
         &self,
         knobs: &Knobs,
@@ -107,9 +160,6 @@ impl RecoverySource {
                 }),
                 Err(why) => unusable.push(format!("{}: {why}", one.dir.display())),
             }
-        }
-        for replicas in groups.values_mut() {
-            replicas.sort_by_key(|one| std::cmp::Reverse(one.last));
         }
         let result = read(&groups);
         for one in &self.candidates {

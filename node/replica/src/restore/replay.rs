@@ -97,7 +97,7 @@ impl<'a> Replay<'a> {
 }
 
 /// When a leader proposed the command of an entry; zero for all other entries.
-fn time_of(entry: &Entry) -> u64 {
+pub(super) fn time_of(entry: &Entry) -> u64 {
     if entry.get_entry_type() != EntryType::EntryNormal || entry.data.is_empty() {
         return 0;
     }

@@ -7,10 +7,10 @@ use crate::testing::{Running, start};
 use base::config::Config;
 use base::feature_level::MAX;
 use base::knobs::Knobs;
-use base::types::{Index, Role};
+use base::types::{CONTROL_GROUP, Index, Role};
 use handle::{Consistency, Handle};
 use prost::Message;
-use raft::eraftpb::Entry;
+use raft::eraftpb::{ConfChange, Entry, EntryType};
 use rand_chacha::ChaCha8Rng;
 use rt::{Rngs, real};
 use state::command::{Command, Get, Op, Put, RaiseLevel};
@@ -189,12 +189,14 @@ async fn recovery_uses_the_whole_log_and_leaves_the_old_directory_usable() {
 
     let empty = home.path().join("empty");
     let source = compare(&[empty.clone(), dir.clone()]).unwrap();
-    assert!(source.is_majority());
+    assert_eq!(source.possible_loss(), None);
     assert_eq!(
         (source.candidates.len(), &source.unusable[0].0),
         (1, &empty)
     );
     let config = Config::single_node(home.path());
+    let cancelled = source.begin(new(&config, &knobs)).unwrap();
+    cancelled.cancel().unwrap();
     let unfinished = source.begin(new(&config, &knobs)).unwrap();
     let created = unfinished.finish().unwrap();
     drop(source);
@@ -210,6 +212,60 @@ async fn recovery_uses_the_whole_log_and_leaves_the_old_directory_usable() {
         mixed.contains("only the directories of one cluster"),
         "{mixed}"
     );
+}
+
+/// The missing voters may have committed other entries in place of the last ones.
+#[tokio::test]
+async fn without_a_majority_the_loss_begins_after_the_last_committed_entry() {
+    let home = tempfile::tempdir().unwrap();
+    let old = leader(home.path()).await;
+    let began_ms = old.handle.clock().wall_ms();
+    for key in ["a", "b"] {
+        put(&old.handle, key).await;
+    }
+    stop(old).await;
+    let (dirs, knobs) = ([home.path().join("n1")], Knobs::default());
+    let journal = real::env("test").unwrap().journal;
+    let (term, last) = compare(&dirs, &knobs, &journal).unwrap().candidates[0].last;
+
+    // An entry that is not committed. It adds a voter, so this log is no majority any more.
+    let change = ConfChange {
+        node_id: 99,
+        ..ConfChange::default()
+    };
+    let entries = vec![wal::Entry {
+        index: Index(last.0 + 1),
+        term,
+        kind: EntryType::EntryConfChange as u8,
+        context: bytes::Bytes::new(),
+        data: change.encode_to_vec().into(),
+    }];
+    let options = crate::startup::wal_options(&knobs);
+    let (mut log, _) = wal::Wal::open(&Dirs::new(&dirs[0]).wal, options).unwrap();
+    let group = CONTROL_GROUP;
+    log.append_and_sync(&[wal::Record::Entries { group, entries }])
+        .unwrap();
+    drop(log);
+
+    let source = compare(&dirs, &knobs, &journal).unwrap();
+    let loss = source.possible_loss().unwrap();
+    assert_eq!(loss.after, source.candidates[0].committed);
+    assert!(loss.after <= last && loss.after_ms >= began_ms, "{loss:?}");
+    assert_eq!(loss.after.0 + loss.uncertain_entries, last.0 + 1);
+
+    let new_home = tempfile::tempdir().unwrap();
+    let config = Config::single_node(new_home.path());
+    let unfinished = source.begin(new(&config, &knobs)).unwrap();
+    unfinished.finish().unwrap();
+    let recovered = leader(new_home.path()).await;
+    assert_eq!(keys(&recovered.handle).await, 2);
+    let fleet = recovered.handle.fleet();
+    let mut events = fleet.events.values();
+    let event = events.find(|one| one.kind == "cluster.recovered").unwrap();
+    let accepted = format!("writes after entry {} was accepted", loss.after);
+    let message = &event.message;
+    assert!(message.contains(&accepted) && message.contains(dirs[0].to_str().unwrap()));
+    stop(recovered).await;
 }
 
 /// Copies parts of a data directory.

@@ -10,11 +10,15 @@ use crate::startup::{BOOTSTRAP_POSITION, persist_identity};
 use base::types::{GroupId, Incarnation, Index, NodeId, Term};
 use fleet::streams::Streams;
 use std::path::PathBuf;
+use store::Store;
 use wal::{HardState, Record, SnapshotMark, Wal};
 
 /// The entry at which the saved state of a restored group must be. It is after the beginning of new
 /// groups, so that a manager never takes a missing state for an empty one.
 pub const GROUP_POSITION: (Index, Term) = (Index(BOOTSTRAP_POSITION.0.0 + 1), BOOTSTRAP_POSITION.1);
+
+/// The file in the data directory that says what a forced recovery may have lost.
+pub const RECOVERY_FILE: &str = "recovery.json";
 
 pub struct Unfinished {
     pub created: Created,
@@ -35,6 +39,36 @@ impl Unfinished {
         let dir = self.dirs.of_group(group);
         create_dir_durably(&dir).map_err(|error| format!("creating {}: {error}", dir.display()))?;
         Ok(dir)
+    }
+
+    /// Writes [`RECOVERY_FILE`], durably.
+    pub fn record_recovery(&self, report: &str) -> Result<(), String> {
+        let path = self.dirs.root.join(RECOVERY_FILE);
+        let written = base::files::replace(&path, &path.with_extension("new"), report.as_bytes());
+        written.map_err(|error| format!("writing {}: {error}", path.display()))
+    }
+
+    /// Removes what was written, so that another attempt can use the data directory.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "runs on an I/O thread, inside the data directory"
+    )]
+    pub fn cancel(self) -> Result<(), String> {
+        let dirs = &self.dirs;
+        let describe_error = |error| format!("emptying {}: {error}", dirs.root.display());
+        Store::destroy(&dirs.store).map_err(|error| error.to_string())?;
+        let key_file = dirs.root.join(secrets::keyfile::NAME);
+        if key_file.exists() {
+            std::fs::remove_file(key_file).map_err(describe_error)?;
+        }
+        // The snapshots last: until then, no manager takes the directory for a new one.
+        for dir in [&dirs.groups, &dirs.snapshots] {
+            if dir.exists() {
+                std::fs::remove_dir_all(dir).map_err(describe_error)?;
+            }
+        }
+        sync_dir(&dirs.root).map_err(describe_error)?;
+        give_to_owner(&dirs.root)
     }
 
     /// Makes the data directory usable. Each partition must have a durable state by now.

@@ -7,14 +7,14 @@ use backup::log::decode_entries;
 use base::config::Config;
 use base::knobs::Knobs;
 use base::types::{Index, Term};
-use broker::restore::{RestoredPartition, Restorer};
+use broker::restore::{PartitionLoss, RestoredPartition, Restorer};
 use cli::args::{Output, Recover};
 use cli::backup::FetchedBackup;
 use cli::{Error, Exit, table};
 use fleet::access::AuthMode;
 use replica::restore::{
-    ArchivedLog, Created, NewCluster, RecoverySource, Replayed, RestoreEnd, begin_from_snapshot,
-    compare,
+    ArchivedLog, Created, NewCluster, RECOVERY_FILE, RecoverySource, Replayed, RestoreEnd,
+    Unfinished, begin_from_snapshot, compare,
 };
 use rt::{Env, IoThread, real};
 use serde_json::{Value, json};
@@ -24,6 +24,17 @@ use std::path::PathBuf;
 
 /// API keys, and topics, that are listed after a restore.
 const NAMES_SHOWN_MAX: usize = 20;
+
+const LOSS_NOT_ACCEPTED: &str = "no cluster was created; to accept this loss, add --accept-loss\n";
+
+/// What became of the partitions in a recovery.
+struct Recovered {
+    /// None: the operator has not accepted the losses.
+    cluster: Option<(Created, Vec<RestoredPartition>)>,
+    losses: Vec<PartitionLoss>,
+    /// Why replicas could not be used.
+    unusable: Vec<String>,
+}
 
 /// Opens a storage of backups.
 #[cfg(not(madsim))]
@@ -146,7 +157,7 @@ pub(crate) async fn recover(
     let (mut json, mut text) = (comparison_json(&source), comparison(&source));
     let refusal = match (options.yes, source.is_majority() || options.accept_loss) {
         (false, _) => Some("no cluster was created; to create it, add --yes\n"),
-        (true, false) => Some("no cluster was created; to accept this loss, add --accept-loss\n"),
+        (true, false) => Some(LOSS_NOT_ACCEPTED),
         (true, true) => None,
     };
     if let Some(refusal) = refusal {
@@ -159,32 +170,75 @@ pub(crate) async fn recover(
     }
     let (rng, now_ms) = (env.rngs.stream("restore"), env.clock.wall_ms());
     let target = config.clone();
-    let created = on_disk(&thread, move || {
-        let knobs = &Knobs::default();
+    let recovered = on_disk(&thread, move || {
         let unfinished = source.begin(NewCluster {
             config: &target,
-            knobs,
+            knobs: &Knobs::default(),
             now_ms,
             data_key: None,
             adopts_workers: false,
             rng,
         })?;
-        let (mut restorer, mut unusable) = (Restorer::new(unfinished, knobs), Vec::new());
-        let unread = source.with_replicas(knobs, &mut unusable, |all| restorer.recover(all))??;
-        Ok((restorer.finish()?, [unusable, unread].concat()))
+        recover_partitions(&source, unfinished, options.accept_loss)
     });
-    let ((created, partitions), unusable) = created.await?;
+    let recovered = recovered.await?;
+    json["partition_losses"] = restore_topics::losses_json(&recovered.losses);
+    json["unusable_replicas"] = json!(recovered.unusable);
+    let unusable = recovered.unusable.iter();
+    let mut losses: String = unusable.map(|why| format!("not usable: {why}\n")).collect();
+    let missing = "no usable replica is in these directories";
+    losses += &restore_topics::describe_losses(&recovered.losses, missing);
+    let Some((created, partitions)) = recovered.cluster else {
+        print(output, &json, &(text + &losses + LOSS_NOT_ACCEPTED))?;
+        return Ok(Exit::CheckFailed);
+    };
     json["created"] = to_json(&created, &partitions);
-    json["unusable_replicas"] = json!(unusable);
     text += &summary(&created, &partitions);
     text += &restore_topics::remote_storage(&partitions, &created);
-    for why in unusable {
-        text += &format!("not usable: {why}\n");
-    }
-    text += &restore_topics::losses(&partitions, "no usable replica is in these directories");
+    text += &losses;
+    let file = config.data_dir.join(RECOVERY_FILE);
+    text += &format!("What may be lost is recorded in {}.\n", file.display());
     text += &next_steps(&config, &created, &partitions);
     print(output, &json, &text)?;
     Ok(Exit::Ok)
+}
+
+/// Copies the partitions, records what may be lost, and finishes the cluster.
+fn recover_partitions(
+    source: &RecoverySource,
+    unfinished: Unfinished,
+    accepts_loss: bool,
+) -> Result<Recovered, String> {
+    let knobs = &Knobs::default();
+    let (mut restorer, mut unusable) = (Restorer::new(unfinished, knobs), Vec::new());
+    let (losses, unread) = source.with_replicas(knobs, &mut unusable, |all| {
+        // A refusal that is certain must not cost a copy of all records.
+        let expected = restorer.expected_losses(all);
+        if !accepts_loss && !expected.is_empty() {
+            return Ok((expected, Vec::new()));
+        }
+        let unread = restorer.recover(all)?;
+        Ok::<_, String>((restorer.losses(), unread))
+    })??;
+    unusable.extend(unread);
+    let cluster = if accepts_loss || losses.is_empty() {
+        let unfinished = restorer.unfinished();
+        let mut report = comparison_json(source);
+        report["cluster_id"] = json!(unfinished.created.cluster);
+        report["restored_from"] = json!(unfinished.created.from);
+        report["partition_losses"] = restore_topics::losses_json(&losses);
+        report["unusable_replicas"] = json!(unusable);
+        unfinished.record_recovery(&format!("{report:#}\n"))?;
+        Some(restorer.finish()?)
+    } else {
+        restorer.cancel()?;
+        None
+    };
+    Ok(Recovered {
+        cluster,
+        losses,
+        unusable,
+    })
 }
 
 /// The logs in the directories, and what may be lost.
@@ -215,20 +269,29 @@ fn comparison(source: &RecoverySource) -> String {
     text + &format!("\n{}\n", loss(source))
 }
 
-const TOPICS: &str = "Partitions of topics have majorities of their own. With --yes, this command lists those that may have lost records.";
+const TOPICS: &str = "Partitions of topics have majorities of their own. With --yes, this command lists those that may have lost records, and asks for --accept-loss.";
 
 fn loss(source: &RecoverySource) -> String {
     let (given, voters) = (source.candidates.len(), source.voters.len());
-    match source.is_majority() {
-        true => format!(
-            "These are logs of a majority of the {voters} voters: no acknowledged write is lost, if they are the current disks, not older copies. {TOPICS}"
-        ),
-        false => format!(
-            "WARNING: {given} of {voters} voters are no majority. Writes that the missing managers acknowledged after entry {} may be lost. \
-             Look for the data directories of the other managers first. {TOPICS}",
-            source.candidates[0].last.1
-        ),
+    let Some(loss) = source.possible_loss() else {
+        return format!(
+            "These are logs of a majority of the {voters} voters: no acknowledged write to keys or services is lost, if they are the current disks, not older copies. {TOPICS}"
+        );
+    };
+    let mut text = format!(
+        "WARNING: {given} of {voters} voters are no majority. Acknowledged writes after entry {} may be lost: it is the last one that the best log knows to be committed",
+        loss.after
+    );
+    if loss.after_ms != 0 {
+        text += &format!(" ({})", table::time(loss.after_ms));
     }
+    if loss.uncertain_entries > 0 {
+        text += &format!(
+            ". Its {} later entries are applied, but the missing managers may have committed others in their place",
+            loss.uncertain_entries
+        );
+    }
+    text + &format!(". Look for the data directories of the other managers first. {TOPICS}")
 }
 
 fn comparison_json(source: &RecoverySource) -> Value {
@@ -240,11 +303,18 @@ fn comparison_json(source: &RecoverySource) -> Value {
     });
     let unusable = source.unusable.iter();
     let unusable = unusable.map(|(dir, why)| json!({ "dir": dir, "reason": why }));
+    let loss = source.possible_loss().map(|loss| {
+        json!({
+            "after_index": loss.after, "after_ms": loss.after_ms,
+            "uncertain_entries": loss.uncertain_entries,
+        })
+    });
     json!({
         "directories": candidates.collect::<Vec<Value>>(),
         "unusable": unusable.collect::<Vec<Value>>(),
         "voters": source.voters,
         "majority": source.is_majority(),
+        "possible_loss": loss,
     })
 }
 

@@ -2,7 +2,7 @@
 
 use crate::restore::on_disk;
 use backup::topics::StoredTopics;
-use broker::restore::{Contents, RestoredPartition, Restorer};
+use broker::restore::{Contents, PartitionLoss, RestoredPartition, Restorer};
 use cli::Error;
 use fleet::streams::OFFSETS;
 use replica::restore::Created;
@@ -43,6 +43,17 @@ pub(crate) fn names(partitions: &[RestoredPartition]) -> Vec<String> {
 
 /// Lists the partitions that may lack records. `missing` says why some have none.
 pub(crate) fn losses(partitions: &[RestoredPartition], missing: &str) -> String {
+    let all = partitions.iter().map(|one| PartitionLoss {
+        topic: one.topic.clone(),
+        number: one.number,
+        contents: one.contents,
+    });
+    let lossy = all.filter(|one| one.contents != Contents::Complete);
+    describe_losses(&lossy.collect::<Vec<_>>(), missing)
+}
+
+/// As [`losses`], also before the partitions are written.
+pub(crate) fn describe_losses(partitions: &[PartitionLoss], missing: &str) -> String {
     let incomplete =
         "may have lost their last records: no intact majority of their replicas is left";
     let empty = format!("are empty and begin at offset 0: {missing}");
@@ -84,16 +95,27 @@ pub(crate) fn remote_storage(partitions: &[RestoredPartition], created: &Created
 
 pub(crate) fn to_json(partitions: &[RestoredPartition]) -> Value {
     let partitions = partitions.iter().map(|one| {
-        let contents = match one.contents {
-            Contents::Complete => "complete",
-            Contents::Incomplete => "incomplete",
-            Contents::Missing => "missing",
-        };
         json!({
-            "topic": one.topic, "partition": one.number, "contents": contents,
+            "topic": one.topic, "partition": one.number, "contents": word(one.contents),
             "start_offset": one.start, "end_offset": one.end,
             "has_remote_segments": one.has_remote_segments,
         })
     });
     partitions.collect()
+}
+
+pub(crate) fn losses_json(losses: &[PartitionLoss]) -> Value {
+    let to_json = |one: &PartitionLoss| {
+        let contents = word(one.contents);
+        json!({ "topic": one.topic, "partition": one.number, "contents": contents })
+    };
+    losses.iter().map(to_json).collect()
+}
+
+fn word(contents: Contents) -> &'static str {
+    match contents {
+        Contents::Complete => "complete",
+        Contents::Incomplete => "incomplete",
+        Contents::Missing => "missing",
+    }
 }
