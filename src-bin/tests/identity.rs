@@ -1,5 +1,5 @@
-//! Authentication with real processes: a cluster that requires it from the beginning, and one that
-//! moves to it while a task runs.
+//! Authentication with real processes: a cluster that requires it from the beginning, one that
+//! moves to it while a task runs, and one that is restored while tasks run.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -365,4 +365,85 @@ fn new_cluster_is_closed_from_the_beginning_and_opened_on_a_managers_host() {
     });
     servers.remove(0).kill();
     operator.eventually("kv put a 2");
+}
+
+/// Writes the configuration of a single manager that requires auth, and marks workers down soon.
+fn single_manager(dir: &Path) -> Server {
+    let server = three(dir).remove(0);
+    let file = server.home.join("node.toml");
+    let text = fs::read_to_string(&file).unwrap();
+    let parts: Vec<&str> = text.split("[[cluster.members]]").collect();
+    let settings = "[workers]\ndown_after_ms = 3000\n[cluster]\nauth = \"required\"\n";
+    let text = format!("{}{settings}[[cluster.members]]{}", parts[0], parts[1]);
+    fs::write(file, text).unwrap();
+    server
+}
+
+#[test]
+fn late_adoption_after_a_restore_restarts_no_task() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut servers = [single_manager(dir.path())];
+    servers[0].start();
+    let mut operator = Operator::new(&servers);
+    let (shown, home) = (dir.path().display(), servers[0].home.display().to_string());
+    let admin = operator.eventually(&format!("key admin --data-dir {home}/data --ttl 10m"));
+    operator.set("SEAWORTHY_API_KEY", &admin["key"]);
+    operator.set("SEAWORTHY_AUTHORITY", &admin["authority"]);
+    let key = operator.eventually("key create ann --all");
+    operator.set("SEAWORTHY_API_KEY", &key["key"]);
+    let key = operator.eventually("backup key");
+    operator.set("SEAWORTHY_RECOVERY_KEY", &key["recovery_key"]);
+    let token = operator.eventually("cluster token");
+    let _workers = ["w1", "w2"].map(|name| Worker::start(dir.path(), &servers, name, &token));
+    let wait_for_workers = |count: usize| {
+        until(WAIT_TIMEOUT, "ready workers", || {
+            let nodes = operator.run("node ls").ok()?.to_string();
+            (nodes.matches("\"ready\"").count() == count).then_some(())
+        });
+    };
+    wait_for_workers(2);
+    let script = format!("echo started >> {shown}/starts; exec sleep 1000");
+    let spec = json!({ "name": "web", "replicas": 2, "command": ["sh", "-c", script] });
+    fs::write(dir.path().join("web.json"), spec.to_string()).unwrap();
+    operator.eventually(&format!("service create {shown}/web.json"));
+    let kept = tasks(&operator, 2);
+    operator.eventually(&format!("backup create --storage {shown}/backups"));
+    operator.eventually("service scale web 3");
+    tasks(&operator, 3);
+    let restore = format!("backup restore --storage {shown}/backups --config {home}/node.toml");
+    servers[0].kill();
+    fs::remove_dir_all(servers[0].home.join("data")).unwrap();
+    operator.run(&restore).unwrap();
+    servers[0].start();
+
+    // A new worker could take all tasks. The old ones stay silent for longer than their timeout,
+    // which is at least 10 s for workers that the leader has never heard.
+    let token = operator.eventually("cluster token");
+    let _new = Worker::start(dir.path(), &servers, "new", &token);
+    std::thread::sleep(Duration::from_secs(11));
+    wait_for_workers(3);
+    let preview = operator.eventually("backup adopt");
+    assert_eq!(preview["no_response"], json!([]), "{preview}");
+    let listed = |then: &str| -> Vec<Value> {
+        let all = preview["tasks"].as_array().unwrap().iter();
+        let found = all.filter(|row| row["then"] == then);
+        found.map(|row| row["task"].clone()).collect()
+    };
+    let continued = listed("continues");
+    assert!(kept.iter().all(|id| continued.contains(id)), "{preview}");
+    assert_eq!((continued.len(), listed("stops").len()), (2, 1));
+
+    operator.eventually("backup adopt --yes");
+    until(WAIT_TIMEOUT, "the end of the newer task", || {
+        let after = operator.run("backup adopt").ok()?;
+        (after["tasks"].as_array()?.len() == 2).then_some(())
+    });
+    // Managers read logs only from workers that have a certificate of their own cluster.
+    for id in &kept {
+        operator.eventually(&format!("service logs {id}"));
+    }
+    assert_eq!(tasks(&operator, 2), kept);
+    assert_eq!(starts(dir.path()).lines().count(), 3, "no task has started");
+    operator.eventually("service rm web");
+    tasks(&operator, 0);
 }

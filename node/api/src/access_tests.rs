@@ -195,6 +195,30 @@ async fn certificate_of_a_worker_permits_nothing_but_to_be_that_worker() {
     world.stop().await;
 }
 
+/// After two restores, workers may still have certificates of the first cluster.
+#[tokio::test]
+async fn workers_of_all_former_clusters_may_ask_to_register() {
+    let mut world = TestServer::new().await;
+    load_sample_fleet(&world).await;
+    set_up(&world, AuthMode::Required, &[]);
+    world.fleet(|fleet| {
+        let known = fleet.worker_details.get_mut(&WorkerId(1)).unwrap();
+        known.incarnation = Incarnation(7);
+    });
+    world.certify(Subject::Worker(WorkerId(1)));
+    let first = world.status.borrow().cluster_id;
+    world
+        .status
+        .send_modify(|status| status.cluster_id.0 += 100);
+    let (target, body) = sample(Id::RegisterWorker);
+    let (status, text) = world.request("POST", &target, body.as_bytes()).await;
+    assert_eq!(status, 403, "{text}");
+    world.fleet(|fleet| fleet.backup.former.extend([first]));
+    let (status, text) = world.request("POST", &target, body.as_bytes()).await;
+    assert_eq!(status, 200, "{text}");
+    world.stop().await;
+}
+
 #[tokio::test]
 async fn refusals_name_the_missing_right() {
     let world = TestServer::new().await;

@@ -12,12 +12,13 @@ use api_types::operations::{ListTasks, ShowTaskLogs};
 use api_types::params::{NODE, SINCE_MS_AGO, SINCE_OFFSET, STREAM, TAIL, TASK};
 use api_types::text::to_text;
 use base::error::{Code, Error};
-use base::types::{TaskId, WorkerId};
+use base::types::{ClusterId, TaskId, WorkerId};
 use bytes::Bytes;
 use fleet::access::AuthMode;
+use handle::certificates::Issuer;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use identity::Expected;
+use identity::{Expected, Rejection, tls};
 use rt::connection::{Connection, Outgoing};
 use serde::de::DeserializeOwned;
 use std::time::Duration;
@@ -31,6 +32,14 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 pub(super) struct WorkerRequest {
     pub(super) head: http::request::Builder,
     pub(super) body: Bytes,
+}
+
+/// The clusters to which a worker may belong that gets a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Clusters {
+    Own,
+    /// Also others with the same authority. Only to list tasks before an adoption.
+    SameAuthority,
 }
 
 /// A `GET` of this path and query.
@@ -68,7 +77,8 @@ pub(super) async fn logs(call: ApiRequest) -> Result<Reply<LogsAnswer>, Error> {
         let message = format!("the output of task {id} is gone: its node {node} was removed");
         return Err(Error::new(Code::NotFound, message));
     };
-    let page = ask(&call, worker, (&node, &address), target(&call, id).into()).await?;
+    let target = target(&call, id).into();
+    let page = ask(&call, (worker, &node, &address), target, Clusters::Own).await?;
     answer(id, node, page)
 }
 
@@ -80,7 +90,12 @@ pub(super) async fn worker_tasks(call: ApiRequest) -> Result<Reply<WorkerTasksAn
     let address = details.map_or("", |details| details.address.as_str());
     // The worker's list has the same path as that of managers.
     let target = Call::<ListTasks>::new().into_parts().target;
-    reply(ask_json(&call, (worker, &name, address), target).await?)
+    let clusters = match fleet.backup.restored {
+        Some(_) => Clusters::SameAuthority,
+        None => Clusters::Own,
+    };
+    let response = ask(&call, (worker, &name, address), target.into(), clusters).await?;
+    reply(decode(&name, address, response)?)
 }
 
 /// Reads JSON from a worker, given with its name and address.
@@ -89,11 +104,16 @@ pub(super) async fn ask_json<T: DeserializeOwned>(
     (worker, name, address): (WorkerId, &str, &str),
     target: impl Into<WorkerRequest>,
 ) -> Result<T, Error> {
-    let response = check(
-        name,
-        ask(call, worker, (name, address), target.into()).await?,
-    )?;
-    serde_json::from_slice(&response.body).map_err(|error| {
+    let response = ask(call, (worker, name, address), target.into(), Clusters::Own).await?;
+    decode(name, address, response)
+}
+
+fn decode<T: DeserializeOwned>(
+    name: &str,
+    address: &str,
+    response: NodeResponse,
+) -> Result<T, Error> {
+    serde_json::from_slice(&check(name, response)?.body).map_err(|error| {
         let reason = format!("its response cannot be decoded: {error}");
         worker_unreachable(name, address, &reason)
     })
@@ -102,11 +122,11 @@ pub(super) async fn ask_json<T: DeserializeOwned>(
 /// Sends a request to a worker, given with its name and address.
 async fn ask(
     call: &ApiRequest,
-    worker: WorkerId,
-    (node, address): (&str, &str),
+    (worker, node, address): (WorkerId, &str, &str),
     target: WorkerRequest,
+    clusters: Clusters,
 ) -> Result<NodeResponse, Error> {
-    let asking = request(call, (worker, address), target);
+    let asking = request(call, (worker, address), target, clusters);
     match call.api.clock.timeout(WORKER_TIMEOUT, asking).await {
         Ok(Ok(page)) => Ok(page),
         Ok(Err(reason)) => Err(worker_unreachable(node, address, &reason)),
@@ -130,8 +150,9 @@ async fn request(
     call: &ApiRequest,
     (worker, address): (WorkerId, &str),
     target: WorkerRequest,
+    clusters: Clusters,
 ) -> Result<NodeResponse, String> {
-    let connection = connect(call, Expected::Worker(worker), address).await?;
+    let connection = connect_in(call, Expected::Worker(worker), address, clusters).await?;
     let request = target
         .head
         .header(http::header::HOST, address)
@@ -163,12 +184,26 @@ pub(super) async fn connect(
     node: Expected,
     address: &str,
 ) -> Result<Connection, String> {
+    connect_in(call, node, address, Clusters::Own).await
+}
+
+async fn connect_in(
+    call: &ApiRequest,
+    node: Expected,
+    address: &str,
+    clusters: Clusters,
+) -> Result<Connection, String> {
     let (env, handle) = (&call.api.dialer, &call.api.handle);
     if let Some(tls) = handle.tls().filter(|tls| tls.has_certificate()) {
         let stream = env.net.connect(address).await;
         let stream = stream.map_err(|error| error.to_string())?;
         match tls.connect(stream, node).await {
             Ok((stream, _)) => return Connection::over(stream, &env.tasks).await,
+            Err(tls::Error::Rejected(Rejection::OtherCluster(cluster)))
+                if clusters == Clusters::SameAuthority =>
+            {
+                return connect_as(call, cluster, node, address).await;
+            }
             Err(error) if handle.auth_mode() == AuthMode::Required => {
                 return Err(error.to_string());
             }
@@ -176,6 +211,25 @@ pub(super) async fn connect(
         }
     }
     Connection::open(&env.net, &env.tasks, address).await
+}
+
+/// Connects to a node of another cluster with the same authority, as a manager of that cluster.
+async fn connect_as(
+    call: &ApiRequest,
+    cluster: ClusterId,
+    node: Expected,
+    address: &str,
+) -> Result<Connection, String> {
+    let (env, handle) = (&call.api.dialer, &call.api.handle);
+    let vault = handle.vault().map_err(|error| error.message)?;
+    let issuer = Issuer::new(handle, vault.clone());
+    let tls = issuer.tls_for_cluster(cluster).await;
+    let tls = tls.map_err(|error| error.message)?;
+    let stream = env.net.connect(address).await;
+    let stream = stream.map_err(|error| error.to_string())?;
+    let connected = tls.connect(stream, node).await;
+    let (stream, _) = connected.map_err(|error| error.to_string())?;
+    Connection::over(stream, &env.tasks).await
 }
 
 fn worker_unreachable(node: &str, address: &str, reason: &str) -> Error {

@@ -139,9 +139,9 @@ fn check_registration(fleet: &Fleet, call: &ApiRequest) -> Result<(), Error> {
     // removed worker that it was removed.
     let changed = known.filter(has_incarnation);
     let changed = changed.map_or(identity.worker, |worker| worker.id);
-    // The workers of the cluster from which this one was restored may ask whether it adopts them.
-    let restored = fleet.backup.restored.map(|from| from.cluster);
-    let mut clusters = restored.into_iter().chain([own_cluster(call)]);
+    // The workers of former clusters may ask whether this one adopts them.
+    let former = fleet.backup.former.iter().copied();
+    let mut clusters = former.chain([own_cluster(call)]);
     let is_own = |peer: &Peer| clusters.any(|cluster| holds(peer, cluster, changed));
     match call.connected.peer.as_ref().is_some_and(is_own) {
         true => Ok(()),

@@ -11,8 +11,9 @@ use api_types::Call;
 use api_types::nodes::{NodeRole, WorkerTaskInfo};
 use api_types::operations::{
     AdoptWorkers, ListNodes, ListTasks, ListVolumes, ListWorkerTasks, ShowBackupSettings,
+    ShowService,
 };
-use api_types::params::{ALSO_FROM, NODE, OF_ROLE, ON_NODE};
+use api_types::params::{ALSO_FROM, NODE, OF_ROLE, ON_NODE, SERVICE};
 use api_types::services::TaskInfo;
 use api_types::volumes::VolumeInfo;
 use base::error::{self, Code};
@@ -27,6 +28,8 @@ use std::collections::{BTreeMap, BTreeSet};
 enum TaskOutcome {
     /// It runs on.
     Continues,
+    /// It runs now, but its lease may end first, or the cluster had given it up.
+    MayBeReplaced,
     /// The cluster does not know it, or does not want it any more.
     Stops,
     /// It has ended, but the cluster expects it: another one starts.
@@ -37,6 +40,7 @@ impl TaskOutcome {
     fn word(self) -> &'static str {
         match self {
             TaskOutcome::Continues => "continues",
+            TaskOutcome::MayBeReplaced => "may be replaced",
             TaskOutcome::Stops => "stops",
             TaskOutcome::IsReplaced => "is replaced",
         }
@@ -74,7 +78,8 @@ pub(super) async fn run(
                 let (known, _) = remote.list(call).await?;
                 let dirs = unused_dirs(&running, &volumes.volumes).into_iter();
                 unused.extend(dirs.map(|dir| (node.name.clone(), dir)));
-                rows.extend(compare(&node.name, running, &known.tasks));
+                let writers = single_writers(&running, remote).await?;
+                rows.extend(compare(&node.name, running, &known.tasks, &writers));
             }
             Err(error) => silent.push((node.name.clone(), error.to_string())),
         }
@@ -92,7 +97,9 @@ pub(super) async fn run(
         false => table::table(&["worker", "service", "task", "then"], listed),
     };
     for (worker, why) in &silent {
-        text += &format!("worker {worker} does not respond ({why}): its tasks are unknown\n");
+        text += &format!(
+            "worker {worker} does not respond ({why}): its tasks are replaced if it does not register in time after the adoption\n"
+        );
     }
     for (worker, dir) in &unused {
         text += &format!(
@@ -132,15 +139,46 @@ fn unused_dirs(running: &[WorkerTaskInfo], known: &[VolumeInfo]) -> BTreeSet<Str
     dirs.filter(|dir| !known.contains(*dir)).cloned().collect()
 }
 
+/// The services of these tasks that have a single-writer volume.
+async fn single_writers(
+    running: &[WorkerTaskInfo],
+    remote: &Remote,
+) -> Result<BTreeSet<String>, Error> {
+    let with_volumes = running.iter().filter(|task| !task.volumes.is_empty());
+    let names: BTreeSet<&String> = with_volumes.map(|task| &task.service_name).collect();
+    let mut writers = BTreeSet::new();
+    for name in names {
+        let call = Call::<ShowService>::new().with(&SERVICE, name.clone());
+        match remote.call(call).await {
+            Ok((answer, _)) if answer.service.spec.is_single_writer() => {
+                writers.insert(name.clone());
+            }
+            // A service that is newer than the backup is unknown, and its tasks stop.
+            Err(Error::Remote(error)) if error.code == Code::NotFound => {}
+            Err(error) => return Err(error),
+            Ok(_) => {}
+        }
+    }
+    Ok(writers)
+}
+
 /// Compares the tasks that a worker has with those that the cluster expects there.
-fn compare(worker: &str, running: Vec<WorkerTaskInfo>, known: &[TaskInfo]) -> Vec<Row> {
+fn compare(
+    worker: &str,
+    running: Vec<WorkerTaskInfo>,
+    known: &[TaskInfo],
+    single_writers: &BTreeSet<String>,
+) -> Vec<Row> {
     let expected = known.iter().filter(|task| !task.state.is_end());
     let mut expected: BTreeMap<u64, &TaskInfo> = expected.map(|task| (task.id.0, task)).collect();
     let mut rows = Vec::new();
     for task in running {
         let known = expected.remove(&task.task.0);
         let wanted = known.is_some_and(|known| known.desired == Desired::Run);
+        let is_lost = known.is_some_and(|known| known.lost_ms.is_some());
+        let is_uncertain = is_lost || single_writers.contains(&task.service_name);
         let outcome = match (task.state.is_end(), wanted) {
+            (false, true) if is_uncertain => TaskOutcome::MayBeReplaced,
             (false, true) => TaskOutcome::Continues,
             (false, false) => TaskOutcome::Stops,
             (true, true) => TaskOutcome::IsReplaced,
@@ -169,6 +207,44 @@ mod tests {
     use super::*;
     use base::types::TaskId;
     use service::State;
+
+    #[test]
+    fn only_a_task_that_nothing_can_end_is_said_to_continue() {
+        let on_worker = |(id, service, state): (u64, &str, State)| WorkerTaskInfo {
+            task: TaskId(id),
+            service_name: service.to_owned(),
+            slot: id,
+            state,
+            volumes: BTreeMap::new(),
+        };
+        let running = [
+            (1, "web", State::Running),
+            (2, "web", State::Running),
+            (3, "db", State::Running),
+            (4, "db", State::Failed),
+            (9, "web", State::Running),
+        ];
+        let known = [1, 2, 3, 4, 5].map(|id| {
+            let task = json!({
+                "id": id, "service": "any", "service_id": 1, "slot": id, "version": 1,
+                "state": "running", "desired": "run", "lost_ms": (id == 2).then_some(5),
+                "created_ms": 1, "changed_ms": 1, "attempts": 1,
+            });
+            serde_json::from_value(task).unwrap()
+        });
+        let writers = ["db".to_owned()].into();
+        let rows = compare("w1", running.map(on_worker).into(), &known, &writers);
+        let rows: Vec<_> = rows.iter().map(|row| (row.task, row.outcome)).collect();
+        let expected = [
+            (1, TaskOutcome::Continues),
+            (2, TaskOutcome::MayBeReplaced),
+            (3, TaskOutcome::MayBeReplaced),
+            (4, TaskOutcome::IsReplaced),
+            (9, TaskOutcome::Stops),
+            (5, TaskOutcome::IsReplaced),
+        ];
+        assert_eq!(rows, expected);
+    }
 
     #[test]
     fn volumes_that_were_first_used_after_the_backup_are_listed() {

@@ -10,13 +10,15 @@ use crate::rotation::managers_without_certificate;
 use crate::vault::Vault;
 use crate::{Condition, Handle, Status};
 use base::error::{Code, Error};
-use base::types::Role;
+use base::types::{ClusterId, Role};
 use fleet::access::{AuthMode, StoredAuthority};
 use fleet::streams::Broker;
 use fleet::{Command, Fleet};
 use identity::credentials::answer_pem;
 use identity::request::Host;
-use identity::{Credentials, Identity, SigningRequest, Subject, Tls};
+use identity::{
+    Authority, AuthorityRecord, Credentials, Identity, Peer, SigningRequest, Subject, Tls,
+};
 use rt::Clock;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,24 +85,44 @@ impl Issuer {
     pub async fn issue(&self, subject: Subject, request: &[u8]) -> Result<String, Error> {
         let request = SigningRequest::verify(request)
             .map_err(|error| Error::new(Code::InvalidArgument, error.to_string()))?;
-        let (id, cluster) = {
-            let status = self.status.borrow();
-            (status.id, status.cluster_id)
-        };
+        let (authority, record) = self.open_authority().await?;
+        let cluster = self.status.borrow().cluster_id;
+        let identity = Identity { cluster, subject };
+        let now_ms = self.clock.wall_ms();
+        let certificate = self.vault.certify(&authority, &request, &identity, now_ms);
+        Ok(answer_pem(&certificate, &record.trust(cluster)))
+    }
+
+    /// TLS for this manager under the id of another cluster with the same authority. Workers accept
+    /// only managers of their own cluster, and a restored cluster must ask them for their tasks
+    /// before it adopts them. The certificate stays in memory.
+    pub async fn tls_for_cluster(&self, cluster: ClusterId) -> Result<Tls, Error> {
+        let (authority, record) = self.open_authority().await?;
+        let subject = Subject::Manager(self.status.borrow().id);
+        let identity = Identity { cluster, subject };
+        let (trust, now_ms) = (record.trust(cluster), self.clock.wall_ms());
+        let fleet = self.fleet();
+        let is_revoked = move |peer: &Peer| fleet.is_revoked(peer);
+        let tls = Tls::new(self.clock.clone(), Arc::new(is_revoked));
+        self.vault
+            .issue_certificate(&authority, trust, &identity, &[], now_ms)
+            .and_then(|issued| tls.install(&issued.credentials))
+            .map_err(|error| Error::new(Code::Internal, error.to_string()))?;
+        Ok(tls)
+    }
+
+    async fn open_authority(&self) -> Result<(Authority, AuthorityRecord), Error> {
         let not_ready = || {
             let message = "this manager cannot issue certificates yet";
             Error::new(Code::TooStale, message).hint("try again, or use another manager")
         };
+        let id = self.status.borrow().id;
         let pair = self.vault.pair().await?;
         let fleet = self.fleet();
         let record = fleet.usable_authority().ok_or_else(not_ready)?;
         let key = self.vault.data_key(&pair, &fleet, id);
         let authority = key.and_then(|key| record.open(&key));
-        let authority = authority.ok_or_else(not_ready)?;
-        let identity = Identity { cluster, subject };
-        let now_ms = self.clock.wall_ms();
-        let certificate = self.vault.certify(&authority, &request, &identity, now_ms);
-        Ok(answer_pem(&certificate, &record.trust(cluster)))
+        Ok((authority.ok_or_else(not_ready)?, record.clone()))
     }
 }
 

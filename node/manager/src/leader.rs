@@ -9,7 +9,7 @@ mod passes;
 
 use super::jobs::{self, Heartbeat, Job, JobResult, PendingReport};
 use super::leases::Leases;
-use super::liveness::Liveness;
+use super::liveness::{Liveness, unadopted_contacts};
 use super::registration::{self, Decision};
 use super::{Context, leading_term, not_leader};
 use base::error::{Code, Error};
@@ -191,7 +191,8 @@ impl LeaderState {
         let knobs = &self.context.knobs;
         let longest =
             knobs.worker_down / CHECKS_PER_TIMEOUT + 2 * knobs.worker_heartbeat_interval();
-        let has_changed = !(fleet.view.workers).is_shared(&self.fleet.view.workers);
+        let has_changed = !(fleet.view.workers).is_shared(&self.fleet.view.workers)
+            || fleet.backup.restored != self.fleet.backup.restored;
         let expected_ms = self.time_ms(now);
         self.fleet = fleet;
         self.time = (now, self.time_ms(now));
@@ -213,7 +214,7 @@ impl LeaderState {
         }
         self.updated_at = now;
         if has_changed {
-            self.liveness.update_workers(&self.fleet.view, now);
+            self.liveness.update_workers(&self.fleet, now);
         }
     }
 
@@ -224,7 +225,9 @@ impl LeaderState {
             Call::LastContacts => {
                 // A new leader has no data yet and returns an empty list immediately.
                 let heartbeat = self.context.knobs.worker_heartbeat_interval();
-                let workers = self.liveness.last_contacts(self.now(), heartbeat);
+                let now = self.now();
+                let mut workers = self.liveness.last_contacts(now, heartbeat);
+                workers.extend(unadopted_contacts(&self.fleet, self.time_ms(now)));
                 answer(Ok(Reply::LastContacts { workers }));
             }
             call if !self.caught_up => {
@@ -366,7 +369,7 @@ impl LeaderState {
                 self.caught_up = self.succeeded("catch up with the log", result);
                 if self.caught_up {
                     self.counted_index = self.fleet.index;
-                    self.liveness.update_workers(&self.fleet.view, now);
+                    self.liveness.update_workers(&self.fleet, now);
                     let early = std::mem::take(&mut self.early_calls);
                     early.into_iter().for_each(|asked| self.on_call(asked));
                 }

@@ -6,10 +6,11 @@
 //! ([`Liveness::is_mass_failure`], [`decide`]; kubernetes/kubernetes#105617).
 
 use super::failure_detector::Intervals;
+use super::registration::awaits_adoption;
 use base::types::{Epoch, NodeId, WorkerId};
+use fleet::Fleet;
 use fleet::worker_protocol::LastContact;
 use rt::Instant;
-use scheduler::ClusterView;
 use scheduler::model::Status;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -65,10 +66,13 @@ impl Liveness {
     }
 
     /// Updates the set of ready workers. New ones count as heard from at `now` plus the extra time.
-    pub(super) fn update_workers(&mut self, view: &ClusterView, now: Instant) {
+    /// The timeout of a worker of a former cluster begins with its adoption.
+    pub(super) fn update_workers(&mut self, fleet: &Fleet, now: Instant) {
+        let view = &fleet.view;
         let ready = |id: &WorkerId| {
             let worker = view.workers.get(id)?;
-            (worker.status == Status::Ready).then_some(worker.epoch)
+            let is_watched = worker.status == Status::Ready && !awaits_adoption(fleet, *id);
+            is_watched.then_some(worker.epoch)
         };
         let by_time = &mut self.by_time;
         self.by_worker.retain(|id, contact| {
@@ -220,6 +224,23 @@ impl Liveness {
     }
 }
 
+/// The ready workers that await their adoption. They are silent at least since the restore.
+pub(super) fn unadopted_contacts(fleet: &Fleet, now_ms: u64) -> Vec<LastContact> {
+    let Some(from) = fleet.backup.restored else {
+        return Vec::new();
+    };
+    let workers = fleet.view.workers.values();
+    let ready = workers.filter(|worker| worker.status == Status::Ready);
+    let unadopted = ready.filter(|worker| awaits_adoption(fleet, worker.id));
+    let contacts = unadopted.map(|worker| LastContact {
+        worker: worker.id,
+        ago_ms: now_ms.saturating_sub(from.time_ms),
+        suspected: true,
+        authority: 0,
+    });
+    contacts.collect()
+}
+
 /// What another manager has heard from workers.
 #[derive(Clone, Debug)]
 pub(super) struct PeerView {
@@ -277,7 +298,7 @@ mod tests {
     #[test]
     fn worker_is_suspect_after_two_missed_heartbeats_or_an_unusual_delay() {
         let mut liveness = Liveness::default();
-        liveness.update_workers(&view(2), at(0));
+        liveness.update_workers(&fleet(2), at(0));
         for second in 1..=20 {
             liveness.on_heartbeat(WorkerId(1), 0, at(second));
         }
@@ -306,7 +327,7 @@ mod tests {
         Instant(Duration::from_secs(secs))
     }
 
-    fn view(count: u64) -> ClusterView {
+    fn fleet(count: u64) -> Fleet {
         let workers = (1..=count).map(|id| {
             let worker = Worker {
                 id: WorkerId(id),
@@ -316,15 +337,14 @@ mod tests {
             };
             (WorkerId(id), worker)
         });
-        ClusterView {
-            workers: workers.collect(),
-            ..ClusterView::default()
-        }
+        let mut fleet = Fleet::default();
+        fleet.view.workers = workers.collect();
+        fleet
     }
 
     fn liveness_of(count: u64) -> Liveness {
         let mut liveness = Liveness::default();
-        liveness.update_workers(&view(count), at(0));
+        liveness.update_workers(&fleet(count), at(0));
         liveness
     }
 
@@ -343,13 +363,35 @@ mod tests {
     #[test]
     fn only_workers_never_heard_from_get_extra_time() {
         let mut liveness = Liveness::new(Duration::from_secs(4));
-        liveness.update_workers(&view(2), at(0));
+        liveness.update_workers(&fleet(2), at(0));
         liveness.on_heartbeat(WorkerId(1), 0, at(1));
         let bound = Duration::from_secs(1);
         assert_eq!(liveness.next_expiry(bound), Some(at(2)));
         assert_eq!(ids(&liveness.expired(at(2), bound)), [1]);
         assert_eq!(ids(&liveness.expired(at(4), bound)), [1]);
         assert_eq!(ids(&liveness.expired(at(5), bound)), [1, 2]);
+    }
+
+    #[test]
+    fn timeout_of_a_worker_of_the_old_cluster_begins_with_its_adoption() {
+        let (mut liveness, mut fleet) = (Liveness::default(), fleet(3));
+        fleet.backup.restored = Some(fleet::backup::RestoredFrom {
+            cluster: base::types::ClusterId(8),
+            index: base::types::Index(2),
+            time_ms: 1_000,
+            adopts_workers: false,
+        });
+        liveness.update_workers(&fleet, at(0));
+        let expired = liveness.expired(at(1_000), BOUND);
+        assert_eq!(ids(&expired), [3], "it has joined after the restore");
+        let contacts = unadopted_contacts(&fleet, 5_000).into_iter();
+        let contacts = contacts.map(|one| (one.worker.0, one.ago_ms));
+        assert!(contacts.eq([(1, 4_000), (2, 4_000)]));
+        fleet.backup.restored.as_mut().unwrap().adopts_workers = true;
+        liveness.update_workers(&fleet, at(1_000));
+        assert!(unadopted_contacts(&fleet, 5_000).is_empty());
+        assert_eq!(ids(&liveness.expired(at(1_029), BOUND)), [3]);
+        assert_eq!(ids(&liveness.expired(at(1_030), BOUND)), [3, 1, 2]);
     }
 
     #[test]
@@ -385,9 +427,9 @@ mod tests {
 
     #[test]
     fn only_ready_workers_are_watched_and_a_new_epoch_resets_them() {
-        let (mut liveness, mut fleet) = (liveness_of(3), view(3));
-        let set = |fleet: &mut ClusterView, id, status, epoch| {
-            let worker = fleet.workers.get_mut(&WorkerId(id)).unwrap();
+        let (mut liveness, mut fleet) = (liveness_of(3), fleet(3));
+        let set = |fleet: &mut Fleet, id, status, epoch| {
+            let worker = fleet.view.workers.get_mut(&WorkerId(id)).unwrap();
             (worker.status, worker.epoch) = (status, Epoch(epoch));
         };
         set(&mut fleet, 1, Status::Down, 1);
@@ -405,7 +447,7 @@ mod tests {
             [].into(),
             "reports of the previous epoch do not count"
         );
-        fleet.workers = PersistentMap::new();
+        fleet.view.workers = PersistentMap::new();
         liveness.update_workers(&fleet, at(60));
         assert_eq!(
             (liveness.next_expiry(BOUND), liveness.ready().len()),
@@ -424,8 +466,8 @@ mod tests {
         let mut nine = liveness_of(9);
         assert!(!nine.is_mass_failure(3, at(0), BOUND));
         nine.on_marked_down(3, at(0));
-        let mut six = view(9);
-        (1..=3).for_each(|id| drop(six.workers.remove(&WorkerId(id))));
+        let mut six = fleet(9);
+        (1..=3).for_each(|id| drop(six.view.workers.remove(&WorkerId(id))));
         nine.update_workers(&six, at(0));
         assert!(
             nine.is_mass_failure(1, at(10), BOUND),

@@ -30,6 +30,14 @@ pub(super) enum Decision {
     Propose(Box<WorkerRegistration>),
 }
 
+/// Whether `worker` comes from the state of a former cluster, and may not register until an
+/// operator adopts it. Its silence says nothing about its tasks, so it is not marked down. Ids of
+/// workers are indexes of entries.
+pub(super) fn awaits_adoption(fleet: &Fleet, worker: WorkerId) -> bool {
+    let restored = fleet.backup.restored;
+    restored.is_some_and(|from| !from.adopts_workers && worker.0 <= from.index.0)
+}
+
 /// Checks a registration. A worker's name is not given to another data directory while the old one
 /// may hold a lease.
 pub(super) fn check_registration(
@@ -127,6 +135,14 @@ fn check_replacement(
         error
     };
     let name = &worker.name;
+    if worker.status == Status::Ready && awaits_adoption(fleet, worker.id) {
+        return Err(later(
+            format!(
+                "worker {name} of the old cluster has another data directory, and may still run"
+            ),
+            "if its disk is lost, remove it with `seaworthy node rm --force`, or run `seaworthy backup adopt --yes` and wait until it is marked down",
+        ));
+    }
     if worker.status == Status::Ready {
         return Err(later(
             format!("a worker named {name} is already running with another data directory"),
