@@ -360,9 +360,22 @@ fn archived_log_restores_any_moment_after_a_backup() {
         let hint = format!("--to-entry {}", first["last_entry"]);
         assert!(message.contains(&hint), "{message}");
     }
+    let verify = [&["backup", "verify"], &from[..]].concat();
+    let (code, message) = refused(&[], &verify);
+    let end = format!("restored up to entry {} (20", first["last_entry"]);
+    let is_reported = message.contains("lacks the entries") && message.contains(&end);
+    assert!(code == 7 && is_reported, "{code} {message}");
     fs::rename(&aside, &middle).unwrap();
+    assert_eq!(json(&[], &verify)["log"]["last_entry"], last["last_entry"]);
     let restored = json(&[], &[&restore[..], &["--to-entry", &entry]].concat());
     assert_eq!(restored["restored_from"]["index"], second["last_entry"]);
+    let [newest, kept] = [&last, &second].map(|one| one["last_entry"].as_u64().unwrap());
+    assert_eq!(restored["discarded_entries"], newest - kept, "{restored}");
+    let [discarded, age] = ["discarded_ms", "loss_ms"].map(|name| restored[name].as_u64().unwrap());
+    assert!(
+        0 < discarded && discarded < age && age < 600_000,
+        "{restored}"
+    );
     servers[0].start();
     assert_eq!(value_of(&servers[..1], "a"), "1");
     wipe(&mut servers[0]);

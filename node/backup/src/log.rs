@@ -9,13 +9,17 @@
 //! Numbers are little-endian. The name of a part has its cluster, first and last entry. Two
 //! archivers may store parts that overlap: committed entries never change, so either part is right.
 
-use super::Error;
+use super::archive::list;
 use super::storage::{Object, Storage};
+use super::{Error, Manifest};
 use base::types::{ClusterId, Index};
 use bytes::Bytes;
+use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 use prost::Message;
-use raft::eraftpb::Entry;
+use raft::eraftpb::{Entry, EntryType};
+use state::command::Command;
+use std::collections::BTreeMap;
 
 /// The last bytes of every part; the last one is the version.
 const MAGIC: [u8; 8] = *b"SEALOG\x00\x01";
@@ -23,6 +27,8 @@ const MAGIC: [u8; 8] = *b"SEALOG\x00\x01";
 const FOOTER_BYTES: usize = 12;
 /// Suffix of the names of parts.
 const SUFFIX: &str = ".log";
+/// Parts that are downloaded at the same time. A day can have 43,200 small ones.
+const DOWNLOADS_MAX: usize = 8;
 
 /// A stored part of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +54,116 @@ impl LogPart {
     }
 }
 
+/// The archived log after a backup, verified.
+#[derive(Debug)]
+pub struct VerifiedLog {
+    /// The last entry that a restore of the backup can reach.
+    pub last: Index,
+    /// Time of the state at that entry, milliseconds since the Unix epoch.
+    pub last_ms: u64,
+    pub gaps: Vec<Gap>,
+    /// One error for each damaged part.
+    pub damaged: Vec<Error>,
+}
+
+/// Entries that are in no part, although later ones are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gap {
+    pub first: Index,
+    pub last: Index,
+    /// Whether a newer backup has their changes, as after an interruption of the archive.
+    pub is_in_backup: bool,
+}
+
+impl VerifiedLog {
+    /// Whether the last archived entry can be restored, from this backup or a newer one.
+    pub fn is_intact(&self) -> bool {
+        self.damaged.is_empty() && self.gaps.iter().all(|gap| gap.is_in_backup)
+    }
+}
+
+/// Downloads and verifies all parts after a backup.
+pub async fn verify_log(storage: &Storage, backup: &Manifest) -> Result<VerifiedLog, Error> {
+    let mut parts = list_log(storage).await?;
+    parts.retain(|part| part.cluster == backup.cluster && part.last > backup.index);
+    let (newest_backup, _) = newest_backup(storage, backup).await?;
+    let mut log = VerifiedLog {
+        last: backup.index,
+        last_ms: backup.time_ms,
+        gaps: Vec::new(),
+        damaged: Vec::new(),
+    };
+    // The time of the last command in each intact part.
+    let mut times = BTreeMap::new();
+    let mut end = backup.index;
+    let mut downloads = fetch_parts(storage, parts.clone());
+    while let Some((part, fetched)) = downloads.next().await {
+        if part.first.0 > end.0 + 1 {
+            let last = Index(part.first.0 - 1);
+            log.gaps.push(Gap {
+                first: Index(end.0 + 1),
+                last,
+                is_in_backup: newest_backup >= last,
+            });
+        }
+        end = end.max(part.last);
+        match fetched {
+            Ok(entries) => {
+                times.insert(part.object.name, last_time_ms(&entries));
+            }
+            Err(error @ Error::Damaged { .. }) => log.damaged.push(error),
+            Err(error) => return Err(error),
+        }
+    }
+    // The parts that a restore reads.
+    for part in after(&parts, backup.cluster, backup.index) {
+        let Some(time_ms) = times.get(&part.object.name) else {
+            break;
+        };
+        (log.last, log.last_ms) = (part.last, log.last_ms.max(*time_ms));
+    }
+    Ok(log)
+}
+
+/// The last entry of the cluster of `backup` in any object of the storage, and the last time that
+/// these objects name, milliseconds since the Unix epoch.
+pub async fn newest_stored(storage: &Storage, backup: &Manifest) -> Result<(Index, u64), Error> {
+    let (index, time_ms) = newest_backup(storage, backup).await?;
+    let parts = list_log(storage).await?.into_iter();
+    let later = parts.filter(|part| part.cluster == backup.cluster && part.last > index);
+    let Some(part) = later.max_by_key(|part| part.last) else {
+        return Ok((index, time_ms));
+    };
+    match fetch_part(storage, &part).await {
+        Ok(entries) => Ok((part.last, time_ms.max(last_time_ms(&entries)))),
+        // A restore may end before it.
+        Err(Error::Damaged { .. }) => Ok((part.last, time_ms)),
+        Err(error) => Err(error),
+    }
+}
+
+/// The last entry and the time of the newest backup of the cluster of `backup`.
+async fn newest_backup(storage: &Storage, backup: &Manifest) -> Result<(Index, u64), Error> {
+    let listed = list(storage).await?.into_iter();
+    let all = listed.filter_map(|one| one.manifest.ok());
+    let own = all.filter(|one| one.cluster == backup.cluster);
+    let own = own.map(|one| (one.index, one.time_ms));
+    Ok(own.fold((backup.index, backup.time_ms), Ord::max))
+}
+
+/// The latest time of a command in verified entries; zero if they have none.
+fn last_time_ms(encoded: &[u8]) -> u64 {
+    let entries = decode_entries(encoded).unwrap_or_default();
+    entries.iter().filter_map(time_of).max().unwrap_or(0)
+}
+
+/// When a leader proposed the command of an entry; none for all other entries.
+fn time_of(entry: &Entry) -> Option<u64> {
+    let is_command = entry.get_entry_type() == EntryType::EntryNormal;
+    let command = is_command.then(|| Command::decode(entry.data.clone()))?;
+    Some(command.ok()?.time_ms)
+}
+
 /// The parts of all logs in the storage, by cluster and first entry.
 pub async fn list_log(storage: &Storage) -> Result<Vec<LogPart>, Error> {
     let objects = storage.list().await?.into_iter();
@@ -56,14 +172,15 @@ pub async fn list_log(storage: &Storage) -> Result<Vec<LogPart>, Error> {
     Ok(parts)
 }
 
-/// The parts that continue after entry `from` without a gap, in order.
+/// The parts that continue after entry `from` without a gap, in order. `parts` are sorted as
+/// [`list_log`] returns them.
 pub fn after(parts: &[LogPart], cluster: ClusterId, from: Index) -> Vec<LogPart> {
+    let mut own = parts.iter().filter(|one| one.cluster == cluster).peekable();
     let (mut chain, mut last) = (Vec::new(), from);
     loop {
-        let next = parts.iter().filter(|part| {
-            part.cluster == cluster && part.first.0 <= last.0 + 1 && part.last > last
-        });
-        let Some(next) = next.max_by_key(|part| part.last) else {
+        let begun = std::iter::from_fn(|| own.next_if(|part| part.first.0 <= last.0 + 1));
+        let longest = begun.max_by_key(|part| part.last);
+        let Some(next) = longest.filter(|part| part.last > last) else {
             return chain;
         };
         last = next.last;
@@ -93,6 +210,22 @@ pub async fn store_part(
     Ok(name)
 }
 
+/// As [`fetch_part`] for each of `parts`, in order. Several downloads run at a time.
+pub fn fetch_parts(
+    storage: &Storage,
+    parts: Vec<LogPart>,
+) -> BoxStream<'static, (LogPart, Result<Bytes, Error>)> {
+    let storage = storage.clone();
+    let downloads = stream::iter(parts).map(move |part| {
+        let storage = storage.clone();
+        async move {
+            let fetched = fetch_part(&storage, &part).await;
+            (part, fetched)
+        }
+    });
+    downloads.buffered(DOWNLOADS_MAX).boxed()
+}
+
 /// Downloads and verifies a part. Returns its encoded entries.
 pub async fn fetch_part(storage: &Storage, part: &LogPart) -> Result<Bytes, Error> {
     let damaged = |why: &str| Error::Damaged {
@@ -100,7 +233,11 @@ pub async fn fetch_part(storage: &Storage, part: &LogPart) -> Result<Bytes, Erro
         why: why.to_owned(),
     };
     let object = &part.object;
-    let content = storage.read(&object.name, 0..object.bytes).await?;
+    // A storage refuses to read an empty range.
+    let content = match object.bytes {
+        0 => Bytes::new(),
+        bytes => storage.read(&object.name, 0..bytes).await?,
+    };
     let Some(at) = content.len().checked_sub(FOOTER_BYTES) else {
         return Err(damaged("it is too short"));
     };

@@ -4,6 +4,7 @@
     reason = "damages files on purpose, and each test builds the runtime it runs on"
 )]
 
+mod log;
 mod topics;
 
 use super::archive::{fetch_snapshot, list, newest_of_each_cluster, remove_old, store};

@@ -37,7 +37,8 @@ entries. A restore applies the archived log after the backup. The log has no rec
 const ADOPT_HELP: &str = "\
 After a restore, the workers of the old cluster keep their tasks but are refused. This command asks
 them for their tasks and shows which ones continue. With --yes it lets them register. Tasks that
-were created after the backup are unknown to this cluster, and stop.";
+were created after the backup are unknown to this cluster, and stop. Until then, no old worker is
+marked down, and the tasks of lost machines are not replaced.";
 
 /// A time in UTC, in milliseconds since the Unix epoch.
 fn utc(text: &str) -> Result<u64, String> {
@@ -82,7 +83,7 @@ pub enum Backup {
         #[command(flatten)]
         place: StorageArgs,
         /// Upload interval; a restore loses at most this much
-        #[arg(long, value_name = "TIME", default_value = "10s", value_parser = nonzero_duration)]
+        #[arg(long, value_name = "TIME", default_value = "2s", value_parser = nonzero_duration)]
         interval: Duration,
         /// Store what is new, then end
         #[arg(long)]
@@ -99,7 +100,8 @@ pub enum Backup {
         #[command(flatten)]
         place: StorageArgs,
     },
-    /// Download a backup and verify every byte; exit code 7 if it is damaged
+    /// Download a backup and the archived log after it, and verify every byte; exit code 7 for
+    /// damage or a gap
     Verify {
         /// Name of the backup [default: the newest one]
         name: Option<String>,

@@ -6,11 +6,12 @@
 
 use super::args::Output;
 use super::args_backup::{Backup, KeySource, StorageArgs, TopicChoice};
+use super::backup_output::{keys_of, listing, to_json, verified};
 use super::backup_topics;
 use super::context::{CommandOutput, Context, HostCommand};
 use super::exit::{Error, Exit};
 use super::private_dir::PrivateDir;
-use super::remote::Remote;
+use super::remote::{Remote, is_of_leader};
 use super::table;
 use api_types::Call;
 use api_types::backup::{BackupSnapshot, RecoveryKeyRequest, SnapshotPart};
@@ -21,18 +22,18 @@ use api_types::params::{FROM_OFFSET, SNAPSHOT_INDEX, SNAPSHOT_TERM};
 use backup::archive::{
     ListedBackup, fetch_snapshot, list, newest_of_each_cluster, remove_old, store,
 };
-use backup::log::{LogPart, after, fetch_part, list_log};
+use backup::log::{LogPart, after, fetch_parts, list_log, verify_log};
 use backup::topics::StoredTopics;
 use backup::{Manifest, Storage};
 use base::types::Index;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use futures::StreamExt;
 use rt::IoThread;
 use secrets::recovery::RecoveryKey;
 use secrets::seal::DataKey;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -44,6 +45,8 @@ const STORAGE_VARIABLE: &str = "SEAWORTHY_BACKUP_STORAGE";
 const KEY_VARIABLE: &str = "SEAWORTHY_RECOVERY_KEY";
 /// Timeout of the snapshot; the node itself waits as long.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a restore waits for the old cluster to name its last entry.
+const OLD_CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A backup that was downloaded and verified.
 #[derive(Clone)]
@@ -56,6 +59,10 @@ pub struct FetchedBackup {
     /// Why the log ends early. An error for a restore that does not end before.
     pub gap: Option<String>,
     pub until: Until,
+    /// The last entry of its cluster in any object of the storage, and its time in milliseconds.
+    pub stored: (Index, u64),
+    /// The last committed entry of its cluster, if that has responded.
+    pub cluster_entry: Option<u64>,
     /// The chosen partitions. They are verified when they are read.
     pub topics: Arc<StoredTopics>,
     /// The data key of the secrets; none if the backup has none or the operator gave it up.
@@ -138,7 +145,11 @@ pub async fn run(
             };
             // The configuration first: an error in it must not cost a download.
             let config = Box::new(super::config::of_file(config, context)?);
-            let backup = fetch((name, until), &place, (&key, &topics), context).await?;
+            let mut backup = fetch((name, until), &place, (&key, &topics), context).await?;
+            // A restore needs no endpoints.
+            if let Ok(remote) = remote() {
+                backup.cluster_entry = newest_entry(remote, &backup.manifest).await;
+            }
             return context
                 .host(HostCommand::Restore {
                     config,
@@ -155,14 +166,14 @@ pub async fn run(
             topics,
         } => {
             let began = context.env.clock.now();
-            let backup = fetch((name, Until::default()), &place, (&key, &topics), context).await?;
+            let mut backup =
+                fetch((name, Until::default()), &place, (&key, &topics), context).await?;
             let fetch_time = context.env.clock.now().since(began);
-            let newest = newest_entry(remote()?, &backup.manifest).await;
+            backup.cluster_entry = newest_entry(remote()?, &backup.manifest).await;
             return context
                 .host(HostCommand::Drill {
                     backup,
                     fetch_time,
-                    newest,
                     output,
                 })
                 .await;
@@ -453,7 +464,10 @@ async fn fetch(
     let manifest = fetched.map_err(local)?;
     let log = fetch_log(&storage, (&manifest, until), dir.path(), &io_thread).await?;
     let gap = find_gap(&storage, &manifest, until).await.map_err(local)?;
+    let stored = backup::log::newest_stored(&storage, &manifest).await;
     Ok(FetchedBackup {
+        stored: stored.map_err(local)?,
+        cluster_entry: None,
         gap,
         manifest,
         snapshot,
@@ -503,8 +517,9 @@ async fn fetch_log(
     let mut files = Vec::new();
     let parts = after(&parts, manifest.cluster, manifest.index).into_iter();
     let is_needed = |part: &LogPart| until.entry.is_none_or(|last| part.first <= last);
-    for part in parts.take_while(is_needed) {
-        let entries = fetch_part(storage, &part).await.map_err(|error| {
+    let mut downloads = fetch_parts(storage, parts.take_while(is_needed).collect());
+    while let Some((part, fetched)) = downloads.next().await {
+        let entries = fetched.map_err(|error| {
             let hint = format!("to end before it: --to-entry {}", part.first.0 - 1);
             Error::local(error.to_string(), hint)
         })?;
@@ -579,16 +594,8 @@ async fn verify(
     let (exit, answer) = match fetch_snapshot(&storage, &io_thread, &found.object, &path).await {
         Ok(manifest) => {
             let damaged = backup_topics::verify(&storage, &manifest).await?;
-            if damaged.is_empty() {
-                let (index, topics) = (manifest.index, backup_topics::summary(&manifest));
-                let text = format!("backup {name} is intact: entry {index}, topics: {topics}\n");
-                let json = to_json(&manifest, found.object.bytes);
-                (Exit::Ok, CommandOutput { json, text })
-            } else {
-                let json = json!({ "name": name, "damaged": damaged.join("; ") });
-                let text = damaged.join("\n") + "\n";
-                (Exit::CheckFailed, CommandOutput { json, text })
-            }
+            let log = verify_log(&storage, &manifest).await.map_err(local)?;
+            verified((&manifest, found.object.bytes), &damaged, &log)
         }
         Err(error @ (backup::Error::Damaged { .. } | backup::Error::OtherFormat(_))) => {
             let json = json!({ "name": name, "damaged": error.to_string() });
@@ -603,10 +610,12 @@ async fn verify(
 
 /// The last entry of the cluster that made the backup, if it can be reached.
 async fn newest_entry(remote: Remote, manifest: &Manifest) -> Option<u64> {
-    let (cluster, _) = remote.members().await.ok()?;
+    let asked = remote.clock.timeout(OLD_CLUSTER_TIMEOUT, remote.members());
+    let (cluster, _) = asked.await.ok()?.ok()?;
     let is_same = table::field(&cluster, "cluster_id") == manifest.cluster.to_string();
+    // Only a leader knows that no other manager has more.
     let newest = cluster.get("commit_index").and_then(Value::as_u64);
-    newest.filter(|_| is_same)
+    newest.filter(|_| is_same && is_of_leader(&cluster))
 }
 
 /// Creates a recovery key. Only its public part is sent.
@@ -637,86 +646,6 @@ async fn create_key(
     );
     let json = json!({ "recovery_key": *shown, "public_key": public_key });
     Ok(CommandOutput { json, text })
-}
-
-fn listing(listed: &[ListedBackup], log: &[LogPart]) -> CommandOutput {
-    let row = |one: &ListedBackup| {
-        let name = one.object.name.clone();
-        let size = table::size(one.object.bytes);
-        match &one.manifest {
-            Ok(manifest) => vec![
-                name,
-                table::time(manifest.time_ms),
-                manifest.index.to_string(),
-                size,
-                backup_topics::summary(manifest),
-                keys_of(manifest),
-                manifest.tag.clone().unwrap_or_else(|| "-".to_owned()),
-            ],
-            Err(error) => {
-                let dash = || "-".to_owned();
-                vec![
-                    name,
-                    dash(),
-                    dash(),
-                    size,
-                    dash(),
-                    dash(),
-                    error.to_string(),
-                ]
-            }
-        }
-    };
-    let heading = [
-        "name",
-        "taken",
-        "last entry",
-        "size",
-        "topics",
-        "secrets",
-        "tag",
-    ];
-    let json = listed.iter().map(|one| match &one.manifest {
-        Ok(manifest) => to_json(manifest, one.object.bytes),
-        Err(error) => json!({ "name": one.object.name, "damaged": error.to_string() }),
-    });
-    let mut text = table::table(&heading, listed.iter().map(row));
-    // The last archived entry after the newest backup of each cluster.
-    let mut newest = BTreeMap::new();
-    for manifest in listed.iter().filter_map(|one| one.manifest.as_ref().ok()) {
-        let known = newest.entry(manifest.cluster).or_insert(manifest.index);
-        *known = manifest.index.max(*known);
-    }
-    let mut logs = Vec::new();
-    for (cluster, index) in newest {
-        if let Some(last) = after(log, cluster, index).last() {
-            text += &format!(
-                "the log of {cluster} is archived up to entry {}\n",
-                last.last
-            );
-            logs.push(json!({ "cluster": cluster, "last_entry": last.last }));
-        }
-    }
-    CommandOutput {
-        json: json!({ "backups": json.collect::<Vec<Value>>(), "logs": logs }),
-        text,
-    }
-}
-
-fn to_json(manifest: &Manifest, bytes: u64) -> Value {
-    let mut json = serde_json::to_value(manifest).unwrap_or_default();
-    json["name"] = json!(manifest.object_name());
-    json["bytes"] = json!(bytes);
-    json
-}
-
-/// Whether the backup contains the key of the secrets.
-fn keys_of(manifest: &Manifest) -> String {
-    let text = match manifest.sealed.is_empty() {
-        true => "no key",
-        false => "sealed",
-    };
-    text.to_owned()
 }
 
 pub(super) fn local(error: impl fmt::Display) -> Error {

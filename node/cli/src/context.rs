@@ -61,8 +61,6 @@ pub enum HostCommand {
         backup: FetchedBackup,
         /// How long the download took.
         fetch_time: Duration,
-        /// Last entry of the cluster that made the backup, if it can be reached.
-        newest: Option<u64>,
         output: Output,
     },
     /// Compare data directories after the loss of a majority, and create a cluster from the best.

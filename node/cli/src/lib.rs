@@ -24,6 +24,8 @@ pub mod args_site;
 pub mod args_stack;
 pub mod args_stream;
 pub mod backup;
+pub mod backup_loss;
+mod backup_output;
 mod backup_topics;
 pub mod bench;
 mod broker;

@@ -274,7 +274,7 @@ fn member_addresses(cluster: &Value) -> impl Iterator<Item = String> {
 }
 
 /// Whether the node that reported `cluster` is its leader.
-fn is_of_leader(cluster: &Value) -> bool {
+pub(super) fn is_of_leader(cluster: &Value) -> bool {
     let leader = cluster.get("leader");
     leader.is_some() && leader == cluster.get("id")
 }

@@ -9,6 +9,7 @@ use base::knobs::Knobs;
 use base::types::Consistency;
 use cli::args::Output;
 use cli::backup::FetchedBackup;
+use cli::backup_loss::Loss;
 use cli::{Error, Exit, table};
 use handle::Handle;
 use replica::restore::Created;
@@ -22,7 +23,6 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) async fn run(
     backup: FetchedBackup,
     fetch_time: Duration,
-    newest: Option<u64>,
     output: Output,
 ) -> Result<Exit, Error> {
     let env = env()?;
@@ -48,18 +48,11 @@ pub(crate) async fn run(
     node.ended().await;
 
     let (manifest, now_ms) = (&backup.manifest, env.clock.wall_ms());
-    let last_ms = manifest.time_ms.max(replayed.last_ms);
-    let restored = manifest.index.0 + replayed.entries;
-    let age_s = now_ms.saturating_sub(last_ms) / 1000;
-    let entries = newest.map(|newest| newest.saturating_sub(restored));
+    let loss = Loss::new(&backup, (replayed.entries, replayed.last_ms), now_ms);
     let passed = check.is_ok();
     let result = match &check {
         Ok(()) => "the restored cluster works".to_owned(),
         Err(why) => format!("FAILED: {why}"),
-    };
-    let loss = match entries {
-        Some(entries) => format!("{age_s} s, {entries} entries"),
-        None => format!("{age_s} s (the cluster does not respond, so entries are unknown)"),
     };
     let text = table::pairs(&[
         ("backup", manifest.object_name()),
@@ -67,7 +60,7 @@ pub(crate) async fn run(
             "recovery time (RTO)",
             format!("{:.1} s", recovery.as_secs_f64()),
         ),
-        ("loss if it happened now (RPO)", loss),
+        ("loss if it happened now (RPO)", loss.describe()),
         ("keys", created.keys.to_string()),
         ("secrets", created.secrets.0.to_string()),
         (
@@ -76,17 +69,16 @@ pub(crate) async fn run(
         ),
         ("result", result),
     ]) + &restore_topics::losses(&partitions, "they are not in the backup");
-    let json = json!({
+    let mut json = json!({
         "backup": manifest.object_name(),
         "recovery_ms": u64::try_from(recovery.as_millis()).unwrap_or(u64::MAX),
-        "loss_ms": now_ms.saturating_sub(last_ms),
-        "loss_entries": entries,
         "keys": created.keys,
         "secrets": created.secrets.0,
         "partitions": restore_topics::to_json(&partitions),
         "passed": passed,
         "reason": check.err(),
     });
+    loss.add_to(&mut json);
     print(output, &json, &text)?;
     Ok(if passed { Exit::Ok } else { Exit::CheckFailed })
 }

@@ -202,9 +202,8 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
         HostCommand::Drill {
             backup,
             fetch_time,
-            newest,
             output,
-        } => drill::run(backup, fetch_time, newest, output).await,
+        } => drill::run(backup, fetch_time, output).await,
         HostCommand::Recover {
             config,
             options,

@@ -10,6 +10,7 @@ use base::types::{Index, Term};
 use broker::restore::{PartitionLoss, RestoredPartition, Restorer};
 use cli::args::{Output, Recover};
 use cli::backup::FetchedBackup;
+use cli::backup_loss::Loss;
 use cli::{Error, Exit, table};
 use fleet::access::AuthMode;
 use replica::restore::{
@@ -67,8 +68,10 @@ pub(crate) async fn run(
     adopts_workers: bool,
     output: Output,
 ) -> Result<Exit, Error> {
-    let (created, partitions, replayed) =
-        restore(&env()?, &config, &backup, adopts_workers).await?;
+    let env = env()?;
+    let (created, partitions, replayed) = restore(&env, &config, &backup, adopts_workers).await?;
+    let now_ms = env.clock.wall_ms();
+    let loss = Loss::new(&backup, (replayed.entries, replayed.last_ms), now_ms);
     let mut log = match replayed.entries {
         0 => "The state is that of the backup.\n".to_owned(),
         count => format!(
@@ -79,9 +82,18 @@ pub(crate) async fn run(
     if replayed.entries > 0 && !partitions.is_empty() {
         log += "Records of topics and offsets of consumer groups are not archived: they are those of the backup.\n";
     }
+    log += &format!("Lost: {}.\n", loss.describe());
+    if loss.discarded_entries > 0 {
+        log += &format!(
+            "The storage has {} later entries, which cover {} s. This restore discards them; they stay in the storage.\n",
+            loss.discarded_entries,
+            loss.discarded_ms.div_ceil(1000)
+        );
+    }
     let missing = "they were left out, or created after the backup";
     log += &restore_topics::losses(&partitions, missing);
     let mut json = to_json(&created, &partitions);
+    loss.add_to(&mut json);
     json["archived_entries"] = json!(replayed.entries);
     json["last_write_ms"] = json!(replayed.last_ms);
     let text = summary(&created, &partitions) + &log + &next_steps(&config, &created, &partitions);
