@@ -466,6 +466,9 @@ operations! {
     /// Promotes a learner that has caught up to a voter.
     PromoteMember: POST "/v1/cluster/members/{id}/promote" -> Json<MemberAnswer>,
         Write, Admin + Tokens, [MEMBER], [NotFound, Conflict];
+    /// Makes a voter a learner, until it is promoted. A leader first transfers its leadership.
+    DemoteMember: POST "/v1/cluster/members/{id}/demote" -> Json<MemberAnswer>,
+        Write, Admin + Tokens, [MEMBER], [NotFound, Conflict];
     /// Transfers leadership to another member.
     TransferLeadership: POST "/v1/cluster/transfer" (Optional<TransferRequest>) -> Json<MemberAnswer>,
         Write, Admin, [], [NotFound, Conflict];

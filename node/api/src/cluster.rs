@@ -23,6 +23,8 @@ use std::time::Duration;
 const UNREACHABLE_MAX: Duration = Duration::from_secs(5);
 /// Pause between looks at replicas that move.
 const MOVE_CHECK_PAUSE: Duration = Duration::from_millis(100);
+/// Pause between two attempts to demote a leader that transfers its leadership.
+const TRANSFER_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) async fn show(call: ApiRequest) -> Result<Reply<ClusterAnswer>, Error> {
     reply(cluster_answer(&call.api.handle.status()))
@@ -152,6 +154,26 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
 pub(super) async fn promote(call: ApiRequest) -> Result<Reply<MemberAnswer>, Error> {
     let id = member_id(&call)?;
     change(&call, MemberChange::Promote { id }).await
+}
+
+pub(super) async fn demote(call: ApiRequest) -> Result<Reply<MemberAnswer>, Error> {
+    let (id, handle) = (member_id(&call)?, &call.api.handle);
+    let (clock, deadline) = (handle.clock(), handle.deadline(call.timeout()));
+    loop {
+        let left = Some(deadline.since(clock.now()));
+        match handle
+            .change_members(MemberChange::Demote { id }, left)
+            .await
+        {
+            // The last attempt needs time, too.
+            Err(error)
+                if error.code == Code::Conflict
+                    && error.retryable
+                    && clock.now().plus(TRANSFER_PAUSE * 2) < deadline => {}
+            result => return reply(MemberAnswer { id: result? }),
+        }
+        clock.sleep(TRANSFER_PAUSE).await;
+    }
 }
 
 pub(super) async fn transfer(

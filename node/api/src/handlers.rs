@@ -194,6 +194,7 @@ handlers! {
     AddMember => cluster::add,
     RemoveMember => cluster::remove,
     PromoteMember => cluster::promote,
+    DemoteMember => cluster::demote,
     TransferLeadership => cluster::transfer,
     UpgradeCluster => upgrade::upgrade,
     RestartManager => upgrade::restart,

@@ -356,7 +356,9 @@ async fn run(
             Request::Change { change, reply, .. } => {
                 let id = match &change {
                     MemberChange::Add { .. } => Ok(NodeId(9)),
-                    MemberChange::Promote { id } | MemberChange::Remove { id } => Ok(*id),
+                    MemberChange::Promote { id }
+                    | MemberChange::Demote { id }
+                    | MemberChange::Remove { id } => Ok(*id),
                     MemberChange::Transfer { to } if to.0 == 4 => {
                         Err(Error::new(Code::Conflict, "4 has not caught up"))
                     }

@@ -20,6 +20,8 @@ pub const ALIASES: &[(&[&str], &[&str])] = &[
     (&["cluster", "health-score"], &["cluster", "health"]),
     (&["cluster", "check-partition"], &["cluster", "health"]),
     (&["site", "set-readonly"], &["cluster", "read-only", "on"]),
+    (&["node", "demote"], &["cluster", "members", "demote"]),
+    (&["node", "promote"], &["cluster", "members", "promote"]),
     (&["exec"], &["service", "exec"]),
     (&["raft", "status"], &["cluster", "info"]),
     (&["raft", "leader"], &["cluster", "info"]),

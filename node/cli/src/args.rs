@@ -488,6 +488,7 @@ Examples:
   seaworthy cluster members
   seaworthy cluster members add n4 --peer 10.0.0.4:8101 --http 10.0.0.4:8001
   seaworthy cluster members promote 4
+  seaworthy cluster members demote n2
   seaworthy cluster members remove 2
 
 A new member starts as a learner; promote it when it has caught up. A manager that joins with a

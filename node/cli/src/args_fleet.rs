@@ -510,4 +510,12 @@ pub enum Members {
         /// Id or name of the member
         member: String,
     },
+    /// Demote a voter to a learner, until you promote it
+    #[command(after_help = "\
+A leader first transfers its leadership. The member keeps its data and its replicas of topics, and
+serves clients. The command is refused if the other voters would have no majority.")]
+    Demote {
+        /// Id or name of the member
+        member: String,
+    },
 }

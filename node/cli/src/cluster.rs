@@ -9,7 +9,7 @@ use super::table;
 use api_types::Call;
 use api_types::cluster::{MemberRequest, TransferRequest};
 use api_types::operations::{
-    AddMember, PromoteMember, RemoveMember, TakeSnapshot, TransferLeadership,
+    AddMember, DemoteMember, PromoteMember, RemoveMember, TakeSnapshot, TransferLeadership,
 };
 use api_types::params::{LOSE_RECORDS, MEMBER};
 use base::error;
@@ -182,6 +182,15 @@ async fn members(
                 .send(Call::<PromoteMember>::new().with(&MEMBER, id))
                 .await?;
             let text = format!("member {id} is now a voter\n");
+            Ok(CommandOutput { json, text })
+        }
+        Members::Demote { member } => {
+            let id = resolve_member(&member, remote).await?;
+            let call = Call::<DemoteMember>::new().with(&MEMBER, id);
+            let json = remote.send(call).await?;
+            let text = format!(
+                "member {id} is now a learner; to undo this, run: seaworthy cluster members promote {id}\n"
+            );
             Ok(CommandOutput { json, text })
         }
     }

@@ -101,6 +101,8 @@ async fn cluster_is_shown_and_changed() {
         .await;
     assert!(add.out.contains("promote 9"), "{}", add.out);
     assert_eq!(terminal.run("cluster members promote n2").await.code, 0);
+    let demoted = terminal.run("node demote n2").await;
+    assert!(demoted.out.starts_with("member 2 is now a learner"));
     assert_eq!(
         terminal.run("cluster transfer n2").await.out,
         "member 2 is now the leader\n"

@@ -407,7 +407,7 @@ pub struct Member {
     #[serde(skip)]
     pub replaces: u64,
     /// Id of the token with which it joined; zero for none. A learner with a token becomes a voter
-    /// automatically once it has caught up.
+    /// automatically once it has caught up. A demotion sets it to zero.
     #[prost(uint64, tag = "7")]
     #[serde(skip)]
     pub token: u64,

@@ -51,6 +51,10 @@ pub enum MemberChange {
     Promote {
         id: NodeId,
     },
+    /// Makes a voter a learner, until an operator promotes it.
+    Demote {
+        id: NodeId,
+    },
     Remove {
         id: NodeId,
     },
@@ -152,7 +156,12 @@ impl Batch<'_> {
         {
             return Err(refuse(Refusal::Invalid, "another member has that name"));
         }
-        let mut update = update.clone();
+        // The update may be older than a demotion, and must not undo it.
+        let mut update = Member {
+            replaces: known.replaces,
+            token: known.token,
+            ..update.clone()
+        };
         if update.incarnation == 0 {
             update.incarnation = known.incarnation;
         }

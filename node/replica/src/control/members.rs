@@ -132,6 +132,7 @@ impl Control {
                 self.plan_add(name.clone(), peer.clone(), http.clone())
             }
             MemberChange::Promote { id } => self.plan_promote(host, *id),
+            MemberChange::Demote { id } => self.plan_demote(host, *id),
             MemberChange::Remove { id } => self.plan_remove(host, *id),
             MemberChange::Transfer { to } => return self.transfer(host, *to, responder),
         };
@@ -233,25 +234,31 @@ impl Control {
             );
         }
         if voters.contains(&id.0) {
-            let progress = self.progress(host);
-            let rest = voters.len() - 1;
-            let alive = voters
-                .iter()
-                .filter(|one| **one != id.0)
-                .filter(|one| **one == host.identity.id.0 || is_active(&progress, NodeId(**one)))
-                .count();
-            if alive * 2 <= rest {
-                let message = format!(
-                    "without member {id} only {alive} of {rest} voters would be alive: the cluster would stop"
-                );
-                return Err(Error::new(Code::Conflict, message)
-                    .hint("restart other members, or add and promote a new one first"));
-            }
+            self.check_majority_without(host, id)?;
         }
         Ok(conf_change(ConfChangeType::RemoveNode, member))
     }
 
-    fn member(&self, id: NodeId) -> Result<&Member, Error> {
+    /// Checks that a majority of the voters other than the voter `id` is alive.
+    pub(super) fn check_majority_without(&self, host: &Host, id: NodeId) -> Result<(), Error> {
+        let (voters, progress) = (self.raft().configuration().voters, self.progress(host));
+        let rest = voters.len() - 1;
+        let alive = voters
+            .iter()
+            .filter(|one| **one != id.0)
+            .filter(|one| **one == host.identity.id.0 || is_active(&progress, NodeId(**one)))
+            .count();
+        if alive * 2 <= rest {
+            let message = format!(
+                "without member {id} only {alive} of {rest} voters would be alive: the cluster would stop"
+            );
+            return Err(Error::new(Code::Conflict, message)
+                .hint("restart other members, or add and promote a new one first"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn member(&self, id: NodeId) -> Result<&Member, Error> {
         let known = self.members.all.iter().find(|one| one.id == id.0);
         known.ok_or_else(|| {
             Error::new(Code::NotFound, format!("there is no member {id}"))
@@ -635,7 +642,7 @@ fn with_new_addresses(member: &Member, named: &Addresses) -> Option<Member> {
 }
 
 /// Builds a configuration change that contains the member's record.
-fn conf_change(kind: ConfChangeType, member: &Member) -> ConfChange {
+pub(super) fn conf_change(kind: ConfChangeType, member: &Member) -> ConfChange {
     let mut change = ConfChange::default();
     change.set_change_type(kind);
     change.node_id = member.id;

@@ -2,10 +2,11 @@
 //! and the status of the node.
 //!
 //! Reading order: [`Control`], here; `control_state`, the state machine; `requests` with
-//! `responder`; `reads` and `long_reads`; `members` with `removal`; `leases` and `periodic`;
-//! `status`.
+//! `responder`; `reads` and `long_reads`; `members` with `demotion` and `removal`; `leases` and
+//! `periodic`; `status`.
 
 pub(crate) mod control_state;
+mod demotion;
 mod leases;
 mod level;
 mod long_reads;

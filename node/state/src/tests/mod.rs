@@ -545,8 +545,10 @@ fn members_follow_the_configuration() {
         (conf, 1, 5)
     );
     let mut update = some_member(4);
-    update.incarnation = 5;
+    (update.incarnation, update.token, update.replaces) = (5, 7, 2);
     assert_eq!(refusal(&m.op(Op::MemberUpdate(update.clone()))), None);
+    let updated = members(&m.0).unwrap().remove(2);
+    assert_eq!((updated.token, updated.replaces), (0, 0));
     update.incarnation = 6;
     let outcome = m.op(Op::MemberUpdate(update.clone()));
     assert_eq!(refusal(&outcome), Some(Refusal::Precondition));

@@ -87,7 +87,7 @@ pub enum WireAsk {
 /// The wire format of a [`MemberChange`].
 #[derive(Clone, PartialEq, Message)]
 pub struct WireChange {
-    /// 1 add, 2 promote, 3 remove, 4 transfer.
+    /// 1 add, 2 promote, 3 remove, 4 transfer, 5 demote.
     #[prost(uint32, tag = "1")]
     pub verb: u32,
     /// Id of the member, for all but add.
@@ -121,6 +121,7 @@ impl From<MemberChange> for WireChange {
             MemberChange::Promote { id } => of(2, id),
             MemberChange::Remove { id } => of(3, id),
             MemberChange::Transfer { to } => of(4, to),
+            MemberChange::Demote { id } => of(5, id),
         }
     }
 }
@@ -137,6 +138,7 @@ impl WireChange {
             2 => MemberChange::Promote { id },
             3 => MemberChange::Remove { id },
             4 => MemberChange::Transfer { to: id },
+            5 => MemberChange::Demote { id },
             _ => return None,
         })
     }
@@ -331,6 +333,7 @@ mod tests {
             }),
             change(MemberChange::Add { name, peer, http }),
             change(MemberChange::Promote { id }),
+            change(MemberChange::Demote { id }),
             change(MemberChange::Remove { id }),
             change(MemberChange::Transfer { to: id }),
         ] {

@@ -164,6 +164,28 @@ fn a_leader_removed_by_the_previous_leader_steps_down() {
 }
 
 #[test]
+fn a_leader_demoted_by_the_previous_leader_steps_down() {
+    let mut demoted = 0;
+    for seed in 0..30 {
+        let mut cluster = Cluster::new(3, seed);
+        cluster.run(100);
+        let leader = cluster.leader().unwrap();
+        let successor = leader % 3 + 1;
+        cluster.change(ConfChangeType::AddLearnerNode, successor);
+        cluster.round();
+        cluster.round();
+        cluster.crash(leader, 0);
+        cluster.run(100);
+        cluster.start(leader);
+        cluster.run(300);
+        assert_eq!(role(&cluster, successor), Some(Role::Learner), "{seed}");
+        assert!(cluster.leader().is_some(), "{seed}");
+        demoted += usize::from(cluster.led_later(successor));
+    }
+    assert!(demoted > 3, "{demoted} leaders were demoted");
+}
+
+#[test]
 fn a_leader_can_apply_its_own_removal_during_a_sync() {
     let (mut cluster, successor) = (0..100)
         .find_map(|seed| {
