@@ -85,6 +85,9 @@ pub struct NodeAnswer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WorkerTasksAnswer {
     pub tasks: Vec<WorkerTaskInfo>,
+    /// Time since the start of the worker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uptime_ms: Option<u64>,
 }
 
 /// A task, as its worker reports it.

@@ -305,6 +305,10 @@ operations! {
     /// Lets a drained worker receive tasks again.
     ActivateNode: POST "/v1/nodes/{name}/activate" -> Json<WriteHeader>,
         Write, Admin, [NODE], [NotFound, Conflict];
+    /// Restarts a worker with the program that is installed on its machine. Its tasks keep running,
+    /// except those with a single-writer volume.
+    RestartWorker: POST "/v1/nodes/{name}/restart" -> Json<RestartAnswer>,
+        Write, Admin, [NODE], [NotFound, Conflict, Unreachable];
     /// Sets and removes labels of a worker. Labels that are not in the request stay unchanged.
     LabelNode: PUT "/v1/nodes/{name}/labels" (Json<LabelsRequest>) -> Json<WriteHeader>,
         Write, Admin, [NODE], [NotFound, Conflict];

@@ -1,7 +1,10 @@
-//! Upgrades: the feature level of the cluster, and restarts of managers.
+//! Upgrades: the feature level of the cluster, and restarts of nodes.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+/// The path at which a worker accepts the request of a manager to restart.
+pub const WORKER_RESTART_PATH: &str = "/v1/restart";
 
 /// Raises the feature level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -23,7 +26,7 @@ pub struct UpgradeAnswer {
     pub feature_level: u32,
 }
 
-/// The manager stops now and starts again.
+/// The node stops now and starts again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RestartAnswer {
     /// Always true: otherwise the response is an error.

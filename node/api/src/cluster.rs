@@ -159,19 +159,21 @@ pub(super) async fn promote(call: ApiRequest) -> Result<Reply<MemberAnswer>, Err
 pub(super) async fn demote(call: ApiRequest) -> Result<Reply<MemberAnswer>, Error> {
     let (id, handle) = (member_id(&call)?, &call.api.handle);
     let (clock, deadline) = (handle.clock(), handle.deadline(call.timeout()));
+    // A new leader needs a moment to hear from all voters, so its first refusal is not final.
+    let mut was_retryable = false;
     loop {
         let left = Some(deadline.since(clock.now()));
-        match handle
-            .change_members(MemberChange::Demote { id }, left)
-            .await
-        {
-            // The last attempt needs time, too.
-            Err(error)
-                if error.code == Code::Conflict
-                    && error.retryable
-                    && clock.now().plus(TRANSFER_PAUSE * 2) < deadline => {}
-            result => return reply(MemberAnswer { id: result? }),
+        let demoted = handle.change_members(MemberChange::Demote { id }, left);
+        let error = match demoted.await {
+            Ok(id) => return reply(MemberAnswer { id }),
+            Err(error) => error,
+        };
+        let may_pass = error.code == Code::Conflict && (error.retryable || was_retryable);
+        // The next attempt needs time, too.
+        if !may_pass || clock.now().plus(TRANSFER_PAUSE * 2) >= deadline {
+            return Err(error);
         }
+        was_retryable = error.retryable;
         clock.sleep(TRANSFER_PAUSE).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use super::access::user;
 use super::fleet_responses::worker_name;
-use super::logs::{WorkerRequest, ask_json};
+use super::logs::{WorkerRequest, ask_json, once_only};
 use super::reply::{Reply, reply};
 use super::request::{ApiRequest, invalid};
 use super::services::{find_task, read};
@@ -31,14 +31,8 @@ pub(super) async fn start(
     // Without the arguments, which may contain passwords.
     tracing::info!(user = user(&call), %task, ?program, "starting a program in a task");
     let request = Call::<StartExec>::new().with(&TASK, task).body(&body);
-    match forward(&call, &fleet, request.into_parts()).await {
-        // The worker may have started it, so a client must not repeat the request.
-        Err(error) if error.code == Code::Unreachable => Err(Error {
-            retryable: false,
-            ..error.with_unknown_outcome()
-        }),
-        started => reply(started?),
-    }
+    let started = forward(&call, &fleet, request.into_parts()).await;
+    reply(started.map_err(once_only)?)
 }
 
 pub(super) async fn output(call: ApiRequest) -> Result<Reply<ExecOutput>, Error> {

@@ -42,6 +42,9 @@ pub(super) async fn load_sample_fleet(world: &TestServer) {
             let asked = String::from_utf8_lossy(&part[..count]).into_owned();
             let line = match asked.lines().next().unwrap_or_default() {
                 list if list.starts_with("GET /v1/tasks HTTP") => r#"{"tasks":[]}"#.to_owned(),
+                post if post.starts_with("POST /v1/restart ") => {
+                    r#"{"restarting":true}"#.to_owned()
+                }
                 start if start.contains("/exec ") => r#"{"exec":1}"#.to_owned(),
                 read if read.contains("/exec/") => {
                     r#"{"stdout_base64":"","stderr_base64":""}"#.to_owned()

@@ -139,6 +139,7 @@ handlers! {
     RemoveNode => nodes::remove,
     DrainNode => nodes::drain,
     ActivateNode => nodes::activate,
+    RestartWorker => upgrade::restart_worker,
     LabelNode => nodes::label,
     CreateVolume => volumes::create,
     ListVolumes => volumes::list,

@@ -99,6 +99,18 @@ pub(super) async fn ask_json<T: DeserializeOwned>(
     })
 }
 
+/// The error of a request that changes something. A worker that has not responded may have carried
+/// it out, so a client must not repeat it.
+pub(super) fn once_only(error: Error) -> Error {
+    match error.code {
+        Code::Unreachable => Error {
+            retryable: false,
+            ..error.with_unknown_outcome()
+        },
+        _ => error,
+    }
+}
+
 /// Sends a request to a worker, given with its name and address.
 async fn ask(
     call: &ApiRequest,

@@ -1,10 +1,16 @@
-//! Routes for upgrades: raise the feature level, restart this manager.
+//! Routes for upgrades: raise the feature level, restart this manager or a worker.
 
 use super::kv::{commit_outside_session, unexpected_outcome};
+use super::logs::{WorkerRequest, ask_json, once_only};
 use super::reply::{Reply, reply};
 use super::request::ApiRequest;
-use api_types::upgrade::{RestartAnswer, UpgradeAnswer, UpgradeRequest};
-use base::error::Error;
+use super::{access, nodes};
+use api_types::exec::INCARNATION_HEADER;
+use api_types::params::NODE;
+use api_types::upgrade::{RestartAnswer, UpgradeAnswer, UpgradeRequest, WORKER_RESTART_PATH};
+use base::error::{Code, Error};
+use bytes::Bytes;
+use handle::Consistency;
 use state::command::{Done, Op, RaiseLevel};
 
 pub(super) async fn upgrade(
@@ -29,4 +35,27 @@ pub(super) async fn upgrade(
 pub(super) async fn restart(call: ApiRequest) -> Result<Reply<RestartAnswer>, Error> {
     call.api.handle.restart().await?;
     reply(RestartAnswer { restarting: true })
+}
+
+pub(super) async fn restart_worker(call: ApiRequest) -> Result<Reply<RestartAnswer>, Error> {
+    let (name, handle) = (call.required(&NODE), &call.api.handle);
+    let (fleet, _) = handle
+        .read_fleet(Consistency::Linearizable, call.timeout())
+        .await?;
+    let worker = nodes::worker(&fleet, &handle.status(), &name)?.id;
+    let details = fleet.worker_details.get(&worker);
+    let details =
+        details.ok_or_else(|| Error::new(Code::Conflict, format!("{name} has no address")))?;
+    tracing::info!(
+        user = access::user(&call),
+        worker = name,
+        "restarting a worker"
+    );
+    let head = http::Request::post(WORKER_RESTART_PATH);
+    let request = WorkerRequest {
+        head: head.header(INCARNATION_HEADER, details.incarnation.0),
+        body: Bytes::new(),
+    };
+    let asked = ask_json(&call, (worker, &name, &details.address), request).await;
+    reply(asked.map_err(once_only)?)
 }

@@ -507,18 +507,22 @@ token (seaworthy cluster token create --role manager) needs neither add nor prom
 Examples:
   seaworthy cluster upgrade --dry-run   show which nodes do not run the new version yet
   seaworthy cluster upgrade
+  seaworthy cluster upgrade --restart   first restart all nodes with the installed program
 
 Until then, every node can go back to its previous version.")]
-    Upgrade(super::upgrade::Upgrade),
-    /// Restart managers one at a time, the leader last
+    Upgrade(super::restart_workers::UpgradeNodes),
+    /// Restart managers one at a time, the leader last, and then workers
     #[command(after_help = "\
 Examples:
-  seaworthy cluster restart              all managers, with the installed program
-  seaworthy cluster restart --check n2   before you stop n2 yourself
+  seaworthy cluster restart                      all managers, with the installed program
+  seaworthy cluster restart --workers in-place   all managers, then all workers
+  seaworthy cluster restart --workers drain w1   only w1, after its tasks have moved
+  seaworthy cluster restart --check n2           before you stop the manager n2 yourself
 
 Each manager transfers its leadership, stops and starts. The next one follows when all others are
-alive and have caught up.")]
-    Restart(super::upgrade::Restart),
+alive and have caught up. The next worker follows when the last one is ready, and all services have
+as many tasks as before.")]
+    Restart(super::restart_workers::RestartNodes),
     /// Take a snapshot on the contacted node
     Snapshot,
     /// Manage join tokens; without a subcommand, create one for workers, valid for 24 hours

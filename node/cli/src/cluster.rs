@@ -40,9 +40,11 @@ pub async fn run(
             members(verb.unwrap_or(Members::List), remote, context).await?
         }
         Cluster::Transfer { to } => transfer(to.as_deref(), remote).await?,
-        Cluster::Upgrade(command) => super::upgrade::upgrade(command, remote).await?,
+        Cluster::Upgrade(command) => {
+            super::restart_workers::upgrade(command, remote, context).await?
+        }
         Cluster::Restart(command) => {
-            let (answer, exit) = super::upgrade::restart(command, remote, context).await?;
+            let (answer, exit) = super::restart_workers::restart(command, remote, context).await?;
             context.print(output, &answer)?;
             return Ok(exit);
         }

@@ -52,6 +52,7 @@ mod produce;
 mod quota;
 pub mod remote;
 mod restart_lock;
+mod restart_workers;
 pub mod secret;
 pub mod service;
 mod site;

@@ -204,7 +204,7 @@ async fn drain(
 }
 
 /// Waits until a worker has no tasks, and prints how many are left.
-async fn wait_until_empty(
+pub(super) async fn wait_until_empty(
     name: &str,
     most: Duration,
     remote: &Remote,

@@ -11,7 +11,7 @@ use base::types::LeaseId;
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The key that exists while managers are being restarted.
+/// The key that exists while nodes are being restarted.
 pub(super) const LOCK: &str = "seaworthy/cluster-restart";
 /// Time after which the lock of a command that was killed expires.
 const TTL: Duration = Duration::from_secs(60);
@@ -51,13 +51,27 @@ impl<'a> RestartLock<'a> {
                         let hint = format!(
                             "wait until it has ended; if it was killed, try again after {seconds} s"
                         );
-                        let text = "another `cluster restart` is running; no manager was stopped";
+                        let text = "another `cluster restart` is running";
                         Error::new(Code::Conflict, text).hint(hint).into()
                     }
                     _ => error.into(),
                 })
             }
         }
+    }
+
+    /// Runs `restart` while the lock is held, and then removes the lock.
+    pub(super) async fn hold(
+        self,
+        restart: impl Future<Output = Result<(), super::exit::Error>>,
+    ) -> Result<(), super::exit::Error> {
+        let result = tokio::select! {
+            biased; // A completed restart counts, even if the lock was lost at the same time.
+            result = restart => result,
+            error = self.lost() => Err(error.into()),
+        };
+        self.release().await;
+        result
     }
 
     /// Renews the lock, and returns when that has failed for too long.

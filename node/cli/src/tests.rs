@@ -718,7 +718,7 @@ async fn a_second_restart_is_refused_while_the_first_one_has_the_lock() {
     .await;
     let refused = fake.run("cluster restart").await;
     assert_ne!(refused.code, 0);
-    let expected = "another `cluster restart` is running; no manager was stopped";
+    let expected = "another `cluster restart` is running";
     assert!(refused.err.contains(expected), "{}", refused.err);
     let requests = fake.requests.lock().unwrap();
     assert_eq!(requests.last().unwrap().line, "DELETE /v1/leases/77");

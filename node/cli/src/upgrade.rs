@@ -30,22 +30,23 @@ pub struct Upgrade {
 
 #[derive(Clone, Debug, Args)]
 pub struct Restart {
-    /// Ids or names of managers [default: all]
-    #[arg(value_name = "MANAGER")]
+    /// Ids or names of managers, or names of workers [default: all]
+    #[arg(value_name = "NODE")]
     pub managers: Vec<String>,
     /// Only check whether the cluster keeps its majority without this manager; exit code 7 if not
     #[arg(long, requires = "managers")]
     pub check: bool,
-    /// Restart managers even if the cluster has no majority meanwhile, as with one or two managers
+    /// Restart managers even if the cluster has no majority meanwhile, as with one or two managers;
+    /// drain a worker even if it is the only active one
     #[arg(long, conflicts_with = "check")]
     pub force: bool,
 }
 
 /// Pause between two looks at the cluster.
-const PAUSE: Duration = Duration::from_millis(250);
+pub(super) const PAUSE: Duration = Duration::from_millis(250);
 
 /// Longest time for one step of a restart: a manager with much data may have to rebuild its state.
-const STEP_MAX: Duration = Duration::from_secs(300);
+pub(super) const STEP_MAX: Duration = Duration::from_secs(300);
 
 /// Maximum number of entries that a manager may lack when the next one stops.
 const LAG_MAX: u64 = 100;
@@ -104,13 +105,8 @@ pub(super) async fn restart(
         restart_all(&members, false, remote, context).await?;
     } else {
         let lock = RestartLock::take(remote).await?;
-        let result = tokio::select! {
-            biased; // A completed restart counts, even if the lock was lost at the same time.
-            result = restart_all(&members, false, remote, context) => result,
-            error = lock.lost() => Err(error.into()),
-        };
-        lock.release().await;
-        result?;
+        lock.hold(restart_all(&members, false, remote, context))
+            .await?;
     }
     let names: Vec<&str> = members.iter().map(|one| one.name.as_str()).collect();
     let text = format!("restarted {}\n", names.join(", "));

@@ -1,7 +1,7 @@
 //! The worker's routes for programs in tasks. Only managers may use them.
 
-use super::http_server::{Server, worker_status};
-use api_types::exec::{ExecRequest, ExecStarted, INCARNATION_HEADER};
+use super::http_server::{Server, check_manager, worker_status};
+use api_types::exec::{ExecRequest, ExecStarted};
 use base::error::{Code, Error};
 use base::types::TaskId;
 use http::{Method, Request};
@@ -35,16 +35,7 @@ pub(super) async fn serve(
     (task, exec): (TaskId, Option<u64>),
     request: Request<Incoming>,
 ) -> Result<Value, Error> {
-    server.security.check_reader(peer)?;
-    // Without auth, this port may be open to those who cannot reach a manager, such as containers.
-    let status = worker_status(server).await?;
-    let shown = request.headers().get(INCARNATION_HEADER);
-    if shown.and_then(|value| value.to_str().ok()?.parse().ok())
-        != Some(status.identity.incarnation.0)
-    {
-        let error = Error::new(Code::Forbidden, "only managers may run programs in tasks");
-        return Err(error.hint("use `seaworthy service exec`"));
-    }
+    check_manager(server, peer, request.headers(), "seaworthy service exec").await?;
     if let Some(exec) = exec {
         let offsets = ["stdout_offset=", "stderr_offset="].map(|name| {
             let mut pairs = request.uri().query().unwrap_or_default().split('&');

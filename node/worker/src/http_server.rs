@@ -7,16 +7,19 @@
 
 use super::executor::Executor;
 use super::logs::{LogPage, LogQuery, LogStream, Since};
+use super::restart_request::RestartRequest;
 use super::running::WorkerHandle;
 use super::security::Security;
 use super::status::Status;
 use super::{exec_routes, traffic_report, usage};
+use api_types::exec::INCARNATION_HEADER;
+use api_types::upgrade::{RestartAnswer, WORKER_RESTART_PATH};
 use base::browsers::CrossSiteGuard;
 use base::error::{Code, Error};
 use base::types::TaskId;
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -26,7 +29,7 @@ use identity::Peer;
 use proxy::Proxy;
 use rt::http::Timer;
 use rt::net::{LimitedListener, Listener};
-use rt::{Clock, Stream, TaskGroup};
+use rt::{Clock, Instant, Stream, TaskGroup};
 use serde_json::json;
 use service::State;
 use std::convert::Infallible;
@@ -58,6 +61,8 @@ pub(super) struct Server {
     pub(super) security: Security,
     /// Counts the connections to published ports.
     pub(super) proxy: Proxy,
+    pub(super) started_at: Instant,
+    pub(super) restart: Arc<RestartRequest>,
 }
 
 /// Accepts connections on `listener` for as long as the worker runs.
@@ -119,6 +124,10 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         return served.map_or_else(|error| refused(&error), |json| json_answer(&json));
     }
     let path = request.uri().path();
+    if request.method() == Method::POST && path == WORKER_RESTART_PATH {
+        let served = restart(server, peer, request.headers()).await;
+        return served.unwrap_or_else(|error| refused(&error));
+    }
     if request.method() != Method::GET {
         let error = Error::new(
             Code::InvalidArgument,
@@ -154,6 +163,35 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
     served.unwrap_or_else(|error| refused(&error))
 }
 
+/// Checks that a manager has sent a request. `command` is what people use instead.
+pub(super) async fn check_manager(
+    server: &Server,
+    peer: Option<&Peer>,
+    headers: &HeaderMap,
+    command: &str,
+) -> Result<(), Error> {
+    server.security.check_reader(peer)?;
+    // Without auth, this port may be open to those who cannot reach a manager, such as containers.
+    let own = worker_status(server).await?.identity.incarnation;
+    let shown = headers.get(INCARNATION_HEADER);
+    if shown.and_then(|value| value.to_str().ok()?.parse().ok()) != Some(own.0) {
+        let error = Error::new(Code::Forbidden, "only managers may send this request");
+        return Err(error.hint(format!("use `{command}`")));
+    }
+    Ok(())
+}
+
+/// `POST /v1/restart`.
+async fn restart(
+    server: &Server,
+    peer: Option<&Peer>,
+    headers: &HeaderMap,
+) -> Result<HttpResponse, Error> {
+    check_manager(server, peer, headers, "seaworthy cluster restart NAME").await?;
+    server.restart.request()?;
+    Ok(json_answer(&json!(RestartAnswer { restarting: true })))
+}
+
 /// `GET /health`: 200 while the worker manages its tasks; the body lists problems.
 async fn health(server: &Server) -> Result<HttpResponse, Error> {
     let status = worker_status(server).await?;
@@ -179,7 +217,10 @@ async fn health(server: &Server) -> Result<HttpResponse, Error> {
 
 async fn tasks(server: &Server) -> Result<HttpResponse, Error> {
     let status = worker_status(server).await?;
-    Ok(json_answer(&json!({ "tasks": status.tasks })))
+    let uptime = server.clock.now().since(server.started_at);
+    let uptime_ms = u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX);
+    let answer = json!({ "tasks": status.tasks, "uptime_ms": uptime_ms });
+    Ok(json_answer(&answer))
 }
 
 /// `GET /metrics`, in the Prometheus text format.

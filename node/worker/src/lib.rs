@@ -78,7 +78,7 @@
 //! `manager_client` with `outbox`, `managers` and `security`, the connections to managers; `ports`
 //! and `traffic`, the tasks behind published ports, for the proxy (crate `proxy`), with
 //! `certificates`; [`network`], the interface to the network of containers;
-//! `http_server` with [`status`], the HTTP server.
+//! `http_server` with [`status`] and `restart_request`, the HTTP server.
 //!
 //! # Caveats
 //!
@@ -125,6 +125,7 @@ mod ports;
 pub mod process;
 mod report;
 mod restart;
+mod restart_request;
 mod running;
 pub mod secret_files;
 mod security;

@@ -13,6 +13,7 @@ use super::manager_client::{ManagerClient, ManagerClientConfig};
 use super::managers::Managers;
 use super::outbox::Outbox;
 use super::ports::TaskPorts;
+use super::restart_request::RestartRequest;
 use super::security::Security;
 use super::status::Status;
 use super::task_types::Timing;
@@ -37,6 +38,8 @@ use zeroize::Zeroizing;
 const ASKS_LEN_MAX: usize = 64;
 /// Pause between two checks whether stopped tasks have ended.
 const END_LOOK: Duration = Duration::from_millis(50);
+/// Time for the response to a request to restart, before the HTTP server stops.
+const RESPONSE_PAUSE: Duration = Duration::from_millis(200);
 
 /// Why a worker could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -71,6 +74,7 @@ pub struct RunningWorker {
     loop_ended: CancellationToken,
     /// Upper bound of a graceful stop.
     stop_timeout: Duration,
+    restart: Arc<RestartRequest>,
 }
 
 /// A handle for requests to the worker's main loop.
@@ -251,6 +255,7 @@ fn begin(
         drop((ends, claim));
     });
     tasks.spawn(ManagerClient::new(env, &tasks, knobs, plan).run());
+    let restart = Arc::<RestartRequest>::default();
     let server = http_server::Server {
         worker: view.clone(),
         executor: Arc::clone(&executor),
@@ -258,6 +263,8 @@ fn begin(
         guard,
         security: opening.security,
         proxy: proxy.clone(),
+        started_at: env.clock.now(),
+        restart: Arc::clone(&restart),
     };
     tasks.spawn(http_server::serve(&tasks, opening.listener, server));
     tasks.spawn(tidy(
@@ -275,6 +282,7 @@ fn begin(
         stop,
         loop_ended: gone,
         stop_timeout: knobs.stop_timeout,
+        restart,
     }
 }
 
@@ -301,6 +309,13 @@ impl RunningWorker {
     /// Completes when the worker has ended, for whatever reason.
     pub async fn ended(&self) {
         self.loop_ended.cancelled().await;
+    }
+
+    /// Completes when a manager has requested a restart. The caller must then stop the worker and
+    /// start it again. If nobody calls this, such requests are refused.
+    pub async fn restart_requested(&self) {
+        self.restart.wait().await;
+        self.clock.sleep(RESPONSE_PAUSE).await;
     }
 
     /// Stops the worker gracefully. Its tasks keep running, except those with a single-writer

@@ -4,7 +4,7 @@
 //! Reading order: this file; [`server`], a manager and its signals; [`worker`], a worker and its
 //! signals; [`init`], process 1 of a container; [`dev`] with [`dev_workers`], a development
 //! cluster; [`start`], the start of a node; [`restore`] and [`drill`], new clusters from backups;
-//! [`logs`]; [`wal`]. Every command that a scenario can run is in the crate `cli`.
+//! [`restart`]; [`logs`]; [`wal`]. Every command that a scenario can run is in the crate `cli`.
 #![expect(
     clippy::disallowed_methods,
     reason = "only the program uses the operating system directly: runtime, files, environment"
@@ -15,6 +15,7 @@ mod dev_workers;
 mod drill;
 mod init;
 mod logs;
+mod restart;
 mod restore;
 mod restore_topics;
 mod server;

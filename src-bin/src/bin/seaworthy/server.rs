@@ -5,15 +5,14 @@
 //! immediately with exit code 1. Acknowledged writes survive that, too. USR1 takes a snapshot. A
 //! client can request a restart: the process stops gracefully, and then runs the installed program.
 
-use crate::logs;
 use crate::start::{Ended, start};
+use crate::{logs, restart};
 use base::config::Config;
 use base::knobs::Knobs;
 use cli::{Error, Exit};
 use handle::Handle;
 use rt::{TaskGroup, real};
 use std::io;
-use std::os::unix::process::CommandExt;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -65,7 +64,10 @@ pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
         tokio::select! {
             biased; // A node that has ended needs no signal.
             ended = &mut ended => return match handle.is_restart_requested() {
-                true if !ended.poisoned => Err(run_installed_program()),
+                true if !ended.poisoned => {
+                    let hint = "all acknowledged writes are on disk; start the manager";
+                    Err(restart::run_installed_program(std::env::args().skip(1), hint))
+                }
                 _ => exit_result(&ended),
             },
             meaning = signals.next() => match meaning {
@@ -148,27 +150,6 @@ fn snapshot(tasks: &TaskGroup, handle: Handle) {
             Err(error) => tracing::error!(%error, "SIGUSR1: snapshot failed"),
         }
     });
-}
-
-/// Replaces this process by the program that is installed now, with the same arguments. Returns
-/// only if that fails. Supervisors such as systemd see no end of the process.
-fn run_installed_program() -> Error {
-    let failed = |error: io::Error| {
-        Error::local(
-            format!("the program cannot start again: {error}"),
-            "all acknowledged writes are on disk; start the manager",
-        )
-    };
-    let running = match std::env::current_exe() {
-        Ok(running) => running,
-        Err(error) => return failed(error),
-    };
-    // Linux adds this to the name of a program whose file was replaced.
-    let name = running.to_string_lossy();
-    let installed = name.strip_suffix(" (deleted)").unwrap_or(&name);
-    tracing::info!(program = installed, "restarting");
-    let mut command = std::process::Command::new(installed);
-    failed(command.args(std::env::args_os().skip(1)).exec())
 }
 
 /// The result of the command after the node has ended.

@@ -2,15 +2,17 @@
 //!
 //! TERM and INT stop it gracefully; its tasks keep running unless `--stop-tasks` is set. QUIT stops
 //! the tasks, too. A second TERM or INT ends the process immediately. The tasks survive that, too:
-//! the worker takes them over at the next start.
+//! the worker takes them over at the next start. A manager can request a restart: the worker stops
+//! gracefully without its tasks, and then runs the installed program.
 
-use crate::logs;
+use crate::{logs, restart};
 use base::config::LogFormat;
 use base::knobs::Knobs;
 use cli::worker::WorkerOptions;
 use cli::{Error, Exit};
 use rt::process::ContainerRuntime;
 use rt::{Images, real};
+use rustix::process::{Resource, WaitOptions, getrlimit, setrlimit, wait};
 use service::spec::Amounts;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,20 +44,25 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
         secrets_dir: run.secrets_dir,
         ends_with_program: false,
     };
+    // After a restart, the children of the previous program are children of this one. The worker
+    // awaits only the tasks that it takes over.
+    while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
+    let files_at_start = getrlimit(Resource::Nofile);
     let worker = start(run.config, Knobs::default(), &means).await?;
     // After the start, which has recorded the original limit for the tasks. A task uses up to three
     // file descriptors of its worker.
     let open_files = real::raise_open_files();
     worker.set_open_files(open_files);
     tracing::info!(http = worker.http_address, open_files, "worker started");
-    let stop_tasks = tokio::select! {
+    let (stop_tasks, restarts) = tokio::select! {
         biased; // A worker that has ended needs no signal.
         () = worker.ended() => return Err(Error::local("the worker has stopped", "see its log")),
-        _ = terminate.recv() => run.stop_tasks,
-        _ = interrupt.recv() => run.stop_tasks,
-        _ = quit.recv() => true,
+        _ = terminate.recv() => (run.stop_tasks, false),
+        _ = interrupt.recv() => (run.stop_tasks, false),
+        _ = quit.recv() => (true, false),
+        () = worker.restart_requested() => (false, true),
     };
-    tracing::info!(stop_tasks, "stopping");
+    tracing::info!(stop_tasks, restarts, "stopping");
     let stopping = async {
         match stop_tasks {
             true => worker.stop_with_tasks(Duration::MAX).await,
@@ -64,10 +71,31 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
     };
     tokio::select! {
         biased; // A graceful stop counts.
-        () = stopping => Ok(Exit::Ok),
-        _ = terminate.recv() => Err(forced_stop()),
-        _ = interrupt.recv() => Err(forced_stop()),
+        () = stopping => {}
+        _ = terminate.recv() => return Err(forced_stop()),
+        _ = interrupt.recv() => return Err(forced_stop()),
     }
+    if !restarts {
+        return Ok(Exit::Ok);
+    }
+    // The next program gives its tasks the limit that it finds. Lowering a limit does not fail.
+    setrlimit(Resource::Nofile, files_at_start).ok();
+    let args = without_token_file(std::env::args().skip(1)).into_iter();
+    let hint = "its tasks keep running; start the worker";
+    Err(restart::run_installed_program(args, hint))
+}
+
+/// A worker that has joined needs no token, and the file may be gone, or be standard input.
+fn without_token_file(mut args: impl Iterator<Item = String>) -> Vec<String> {
+    let mut kept = Vec::new();
+    while let Some(word) = args.next() {
+        if word == "--token-file" {
+            args.next();
+        } else if !word.starts_with("--token-file=") {
+            kept.push(word);
+        }
+    }
+    kept
 }
 
 /// How a worker runs tasks.
@@ -200,4 +228,18 @@ fn forced_stop() -> Error {
         "a second signal stopped the worker before it had shut down",
         "its tasks keep running; the worker takes them over at the next start",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::without_token_file;
+
+    #[test]
+    fn a_restart_does_not_read_the_token_file_again() {
+        for flag in ["--token-file -", "--token-file=/run/token"] {
+            let line = format!("worker start {flag} --name w1");
+            let kept = without_token_file(line.split(' ').map(str::to_owned));
+            assert_eq!(kept.join(" "), "worker start --name w1");
+        }
+    }
 }
