@@ -69,6 +69,7 @@ impl SimWorld {
             io_threads: IoThreads::new(SimIoThreads::new(rngs.clone(), self.take_debt)),
             rngs,
             journal: Journal::new(journal),
+            recent_log: rt::RecentLog::default(),
             process: ResourceUsage::unknown(),
             processes: Processes::none(),
             spawner: Spawner::default(),

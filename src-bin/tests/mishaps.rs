@@ -316,12 +316,27 @@ fn manager_joins_with_a_token_and_a_dead_one_is_removed() {
             (members.len() == many && members.iter().all(is_voter)).then_some(info)
         })
     };
-    let leader = voters(4)["leader"].as_u64().unwrap();
+    voters(4);
     let tokens = done(&all, &["cluster", "token", "ls"]);
     let mut tokens = tokens["tokens"].as_array().unwrap().iter();
     let own = tokens.find(|one| one["id"] == made["id"]).unwrap();
     assert_eq!((&own["role"], &own["used"]), (&"manager".into(), &1.into()));
     done(&all, &["cluster", "token", "rm", &made["id"].to_string()]);
+    // A demoted leader hands over, and its token does not make it a voter again.
+    let id_of = |info: &Value| info["members"][3]["id"].clone();
+    until(WAIT_TIMEOUT, "n3 leads", || {
+        ask(&all, &["cluster", "transfer", "n3"]);
+        let (_, info) = ask(&all, &["cluster", "info"]);
+        (info["members"][3]["role"] == "leader" && info["id"] == id_of(&info)).then_some(())
+    });
+    let demote = ["node", "demote", "n3", "--timeout", "30s"];
+    assert_eq!(ask(&all, &demote).0, 0);
+    std::thread::sleep(Duration::from_secs(2));
+    let info = done(&all, &["cluster", "info"]);
+    assert_eq!(info["members"][3]["role"], "learner");
+    assert_eq!(ask(&all, &demote).0, 4);
+    done(&all, &["node", "promote", "n3"]);
+    let leader = voters(4)["leader"].as_u64().unwrap();
     // Founding members get their ids in the order of their names: n0 is 1.
     let dead = usize::try_from(leader % 3).unwrap();
     nodes[dead].kill();
@@ -332,6 +347,18 @@ fn manager_joins_with_a_token_and_a_dead_one_is_removed() {
     let at_fourth = format!("http://{}", addresses[6]);
     assert_eq!(done(&at_fourth, &["kv", "get", "a"])["value"], "3");
     assert!(!fourth.log().contains(token));
+    let case = dir.path().join("case");
+    let diagnose = [
+        "cluster",
+        "diagnose",
+        case.to_str().unwrap(),
+        "--profile",
+        "200ms",
+    ];
+    assert_eq!(ask(&all, &diagnose).0, 0);
+    let saved = |name: &str| fs::read_to_string(case.join(name)).unwrap();
+    assert!(saved("n3-log.txt").contains("membership changed"));
+    assert!(saved("n3-profile.json").contains("\"store\""));
 }
 
 #[test]

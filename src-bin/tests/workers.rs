@@ -179,11 +179,27 @@ fn tasks_survive_their_worker_and_restart_after_a_kill() {
     assert_eq!(first, again, "a healthy task is not restarted");
     assert!(again.iter().all(|process| is_alive(process)));
 
+    let unproven = ask::<Value>(worker.http, "POST", "/v1/restart", "").unwrap_err();
+    assert!(unproven.to_string().contains("only managers"), "{unproven}");
+    let open_files = |process: &String| {
+        let pid = process.split('.').next().unwrap();
+        let limits = std::fs::read_to_string(format!("/proc/{pid}/limits")).unwrap();
+        let mut lines = limits.lines().map(str::to_owned);
+        lines.find(|line| line.contains("open files")).unwrap()
+    };
+    let limit = open_files(&first[0]);
+    let restart = format!("cluster restart w1 --endpoints {http}");
+    assert!(program(dir.path(), &restart).status().unwrap().success());
+    let log = std::fs::read_to_string(dir.path().join("log")).unwrap();
+    assert_eq!(log.matches("worker started").count(), 3);
+    assert_eq!(worker.running(2), Some(again));
+
     signal(&first[0], "KILL");
     let next = until(WAIT_TIMEOUT, "another process", || {
         worker.running(2).filter(|now| now[0] != first[0])
     });
     assert_eq!(next[1], first[1]);
+    assert_eq!(open_files(&next[0]), limit);
 
     let _: Value = ask(http, "DELETE", "/v1/services/web", "").unwrap();
     until(WAIT_TIMEOUT, "no task", || {

@@ -32,6 +32,7 @@ use crate::cluster::{
     RaftState, ReadyAnswer, RunbookLeader, RunbookLeave, RunbookNodes, SlowRequestsAnswer,
     SnapshotAnswer, StatsAnswer, TransferRequest,
 };
+use crate::diagnostics::{ManagerLogAnswer, ProfileAnswer};
 use crate::events::EventsAnswer;
 use crate::exec::{ExecOutput, ExecRequest, ExecStarted};
 use crate::explain::{ExplainAnswer, PlanAnswer};
@@ -583,6 +584,12 @@ operations! {
     /// Lists the latest requests to this node that took at least half a second, the newest first.
     ListSlowRequests: GET "/v1/requests/slow" -> Json<SlowRequestsAnswer>,
         Node, Admin, [], [];
+    /// Returns the latest lines of this node's log, which it keeps in memory.
+    ShowManagerLog: GET "/v1/admin/log" -> Json<ManagerLogAnswer>,
+        Node, Admin, [], [];
+    /// Measures the processor time of each thread of this node. One profile runs at a time.
+    ShowProfile: GET "/v1/admin/profile" -> Json<ProfileAnswer>,
+        Node, Admin, [PROFILE_MS], [Conflict, ShuttingDown];
     /// Returns this document.
     ShowOpenapi: GET "/openapi.json" -> Json<serde_json::Value>,
         Node, Anyone, [], [];

@@ -452,6 +452,9 @@ params! {
     /// Maximum number of events to return; 1000 by default and at most.
     EVENTS_LIMIT: NonZeroU64 = Query "limit";
 
+    /// How long to measure, milliseconds; at most 30000.
+    PROFILE_MS: NonZeroU64 = Query "duration_ms", required(), example("100");
+
     /// Name of the topic.
     TOPIC: String = Path "name", example("orders");
     /// Number of the partition.

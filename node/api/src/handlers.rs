@@ -227,6 +227,8 @@ handlers! {
     CheckLive => health::live,
     ShowMetrics => health::metrics,
     ShowStats => health::stats,
+    ShowManagerLog => super::diagnostics::log,
+    ShowProfile => super::diagnostics::profile,
     ShowOpenapi => health::openapi,
 
     RunbookListNodes => cluster::nodes,

@@ -34,6 +34,7 @@ mod backup;
 mod backup_topics;
 mod brokers;
 mod cluster;
+mod diagnostics;
 mod disk_forecast;
 mod events;
 mod exec;
@@ -163,6 +164,7 @@ struct Api {
     /// When a request without the necessary rights was last logged.
     unauthorized_at: Mutex<Option<Instant>>,
     slow_requests: slow_requests::SlowRequests,
+    diagnostics: diagnostics::Diagnostics,
     disk_forecast: Mutex<disk_forecast::DiskForecast>,
     /// Cancelled when the node is stopping.
     closing: CancellationToken,
@@ -225,6 +227,7 @@ pub fn serve(
         token_rng: Mutex::new(rng),
         unauthorized_at: Mutex::new(None),
         slow_requests: slow_requests::SlowRequests::default(),
+        diagnostics: diagnostics::Diagnostics::new(env),
         disk_forecast: Mutex::default(),
         closing: CancellationToken::new(),
         dialer: Dialer {

@@ -29,7 +29,7 @@ const PATHS: &[(&str, &str)] = &[
     ),
     (
         "/debug/pprof",
-        "use `perf record --pid PID` on the node: its program has symbols",
+        "for processor time by thread, use GET /v1/admin/profile with `duration_ms`; by function, `perf record --pid PID` on the node; for memory, GET /stats",
     ),
 ];
 

@@ -33,7 +33,8 @@ impl SlowRequests {
         (status, took): (u16, Duration),
         now_ms: u64,
     ) {
-        let waits = || route.has(&WAIT_MS.info) || route.id == Id::ReadSiteKeys;
+        let waits =
+            || route.has(&WAIT_MS.info) || [Id::ReadSiteKeys, Id::ShowProfile].contains(&route.id);
         if took < SLOW || route.class == Class::Stream || waits() {
             return;
         }

@@ -475,12 +475,17 @@ pub enum Cluster {
     #[command(after_help = "\
 Examples:
   seaworthy cluster diagnose case-17
+  seaworthy cluster diagnose case-17 --profile 10s
 
-The files have status, metrics, nodes, services, tasks and events. They contain no values of keys,
-secrets and environment variables, but the commands of services.")]
+The files have status, metrics and recent log of each manager, and nodes, services, tasks and
+events. They contain no values of keys, secrets and environment variables, but the commands of
+services. Logs, slow requests and profiles need the role admin.")]
     Diagnose {
-        /// Existing directory for the files
+        /// Directory for the files
         dir: String,
+        /// Also measure the processor time of each thread of the managers, for at most 30s
+        #[arg(long, value_name = "TIME", value_parser = super::diagnose::profile_duration)]
+        profile: Option<Duration>,
     },
     /// List or change the members
     #[command(after_help = "\

@@ -35,7 +35,9 @@ pub async fn run(
     let answer = match verb {
         Cluster::Info => info(remote).await?,
         Cluster::Health => return super::health::run(remote, output, context).await,
-        Cluster::Diagnose { dir } => return super::diagnose::run(dir, remote, context).await,
+        Cluster::Diagnose { dir, profile } => {
+            return super::diagnose::run(dir, profile, remote, context).await;
+        }
         Cluster::Members { verb } => {
             members(verb.unwrap_or(Members::List), remote, context).await?
         }

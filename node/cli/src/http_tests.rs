@@ -142,12 +142,15 @@ async fn health_names_services_with_missing_tasks() {
 
 #[tokio::test]
 async fn diagnose_saves_everything_but_values() {
-    let (_world, terminal) = set_up().await;
+    let (world, terminal) = set_up().await;
+    world.env.recent_log.push("INFO key swk-hunter2 refused\n");
     terminal
         .run("service create web --env PASSWORD=hunter2 -- sleep 5")
         .await;
     terminal.run("kv put a hunter2").await;
-    let saved = terminal.run("cluster diagnose out --timeout 2s").await;
+    let saved = terminal
+        .run("cluster diagnose out --timeout 2s --profile 50ms")
+        .await;
     assert_eq!(saved.code, 0, "{saved:?}");
     let files = terminal.written.lock().unwrap();
     for name in [
@@ -164,6 +167,9 @@ async fn diagnose_saves_everything_but_values() {
         "{}",
         files["services.json"]
     );
+    assert_eq!(files["n1-log.txt"], "INFO key swk-(hidden) refused\n");
+    assert!(files["n1-profile.json"].contains("user_ms"));
+    assert!(saved.out.contains("error instead: n2-cluster.json"));
     assert!(files.values().all(|text| !text.contains("hunter2")));
 }
 

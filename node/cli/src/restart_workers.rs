@@ -51,6 +51,9 @@ pub struct UpgradeNodes {
     /// How to restart workers [default: in-place]
     #[arg(long, value_enum, value_name = "MODE", requires = "restart")]
     pub workers: Option<Mode>,
+    /// Restart even if the cluster or its services stop meanwhile, as with one manager
+    #[arg(long, requires = "restart")]
+    pub force: bool,
 }
 
 pub(super) async fn upgrade(
@@ -63,7 +66,7 @@ pub(super) async fn upgrade(
             nodes: Restart {
                 managers: Vec::new(),
                 check: false,
-                force: false,
+                force: command.force,
             },
             workers: Some(command.workers.unwrap_or_default()),
             only_workers: false,

@@ -1,4 +1,4 @@
-//! Tests of a removal that is committed, but not confirmed.
+//! Tests of a removal that is committed, but not confirmed, and of demotions.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
 use crate::cluster_tests::{WAIT_TIMEOUT, founder, free, stop, wait_for_status};
@@ -63,18 +63,26 @@ async fn start(
 
 /// Repeats the removal of `id` until its result `is_final`.
 async fn remove(node: &Running, id: NodeId, is_final: fn(&Error) -> bool) -> Result<NodeId, Error> {
-    let clock = real::env("remove").unwrap().clock;
-    let removal = async {
+    change(node, MemberChange::Remove { id }, is_final).await
+}
+
+/// Repeats a change until its result `is_final`.
+async fn change(
+    node: &Running,
+    change: MemberChange,
+    is_final: fn(&Error) -> bool,
+) -> Result<NodeId, Error> {
+    let clock = real::env("change").unwrap().clock;
+    let attempts = async {
         loop {
-            let change = MemberChange::Remove { id };
-            match node.handle.change_members(change, None).await {
+            match node.handle.change_members(change.clone(), None).await {
                 Err(error) if !is_final(&error) => clock.sleep(Duration::from_millis(20)).await,
                 result => return result,
             }
         }
     };
-    let ended = clock.timeout(WAIT_TIMEOUT, removal).await;
-    ended.expect("the removal ends in time")
+    let ended = clock.timeout(WAIT_TIMEOUT, attempts).await;
+    ended.expect("the change ends in time")
 }
 
 #[tokio::test]
@@ -114,4 +122,48 @@ async fn a_removed_member_is_not_found_only_after_the_confirmation() {
     for (node, _) in nodes {
         stop(node).await;
     }
+}
+
+#[tokio::test]
+async fn a_demotion_keeps_a_majority_and_a_voter() {
+    let home = tempfile::tempdir().unwrap();
+    let mut members = Vec::new();
+    for name in ["n1", "n2", "n3"] {
+        members.push(founder(name, &free().await));
+    }
+    let mut nodes = Vec::new();
+    for one in &members {
+        nodes.push(start(home.path(), one, &members).await.0);
+    }
+    for node in &nodes {
+        wait_for_status(node, |status| {
+            status.applied_index.0 > 0 && status.leader.0 != 0
+        })
+        .await;
+    }
+    let id = |node: &Running| node.handle.status().id;
+    nodes.sort_by_key(|node| node.handle.status().leader == id(node));
+    let (dead, follower, leader) = (nodes.remove(0), nodes.remove(0), nodes.remove(0));
+    let dead_id = id(&dead);
+    stop(dead).await;
+    wait_for_status(&leader, |status| {
+        let mut members = status.members.iter();
+        members.any(|one| one.member.id == dead_id.0 && one.active == Some(false))
+    })
+    .await;
+    let demote = |id| {
+        change(&leader, MemberChange::Demote { id }, |error| {
+            !error.retryable
+        })
+    };
+    for alive in [id(&follower), id(&leader)] {
+        let refusal = demote(alive).await.unwrap_err();
+        assert!(refusal.message.contains("only 1 of 2"), "{refusal}");
+    }
+    assert_eq!(demote(dead_id).await, Ok(dead_id));
+    assert_eq!(demote(id(&follower)).await, Ok(id(&follower)));
+    let refusal = demote(id(&leader)).await.unwrap_err();
+    assert!(refusal.message.contains("last voter"), "{refusal}");
+    stop(follower).await;
+    stop(leader).await;
 }

@@ -7,9 +7,9 @@
 //! files, but only inside [`IoThread::run`].) Nothing here has a `cfg` for the simulator.
 //!
 //! Reading order: [`clock`], [`net`], [`io_thread`], [`rng`], [`journal`], [`tasks`], [`process`],
-//! [`processes`], [`images`], [`objects`]; then [`real`], and `real_processes` with the other
-//! `real_` modules. [`connection`] and `http` are for HTTP/1.1 over [`net`], [`backoff`] for all
-//! reconnects.
+//! [`processes`], [`images`], [`objects`], [`recent_log`]; then [`real`], and `real_processes` with
+//! the other `real_` modules. [`connection`] and `http` are for HTTP/1.1 over [`net`], [`backoff`]
+//! for all reconnects.
 
 pub mod backoff;
 pub mod clock;
@@ -28,6 +28,7 @@ mod real_keeper;
 mod real_proc;
 mod real_processes;
 mod real_watchdog;
+pub mod recent_log;
 pub mod rng;
 pub mod tasks;
 pub mod timeout_stream;
@@ -40,6 +41,7 @@ pub use journal::{Event, Journal};
 pub use net::{Net, Stream};
 pub use process::ResourceUsage;
 pub use processes::Processes;
+pub use recent_log::RecentLog;
 pub use rng::Rngs;
 pub use tasks::{Spawner, TaskGroup};
 
@@ -56,6 +58,8 @@ pub struct Env {
     pub rngs: Rngs,
     /// Records what happens to the node.
     pub journal: Journal,
+    /// The latest lines of this process's log.
+    pub recent_log: RecentLog,
     /// Resource usage of this process.
     pub process: ResourceUsage,
     /// The processes of tasks.

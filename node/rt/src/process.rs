@@ -23,6 +23,18 @@ pub struct Usage {
     pub rss_bytes: Option<u64>,
 }
 
+/// Processor time of a thread since it started.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ThreadUsage {
+    pub id: u32,
+    /// At most 15 bytes. Threads may have the same name.
+    pub name: String,
+    pub user_ms: u64,
+    pub system_ms: u64,
+    /// Time in which it could run, but had no processor. Zero if the system does not report it.
+    pub delayed_ms: u64,
+}
+
 /// The resources of a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostInfo {
@@ -58,12 +70,30 @@ impl ContainerRuntime {
 
 /// Returns the resource usage of a node's process.
 #[derive(Clone)]
-pub struct ResourceUsage(Arc<dyn Fn() -> Option<Usage> + Send + Sync>);
+pub struct ResourceUsage {
+    process: Arc<dyn Fn() -> Option<Usage> + Send + Sync>,
+    threads: Option<fn() -> Vec<ThreadUsage>>,
+}
 
 impl ResourceUsage {
     /// Calls `ask` for the resource usage.
     pub fn new(ask: impl Fn() -> Option<Usage> + Send + Sync + 'static) -> Self {
-        ResourceUsage(Arc::new(ask))
+        ResourceUsage {
+            process: Arc::new(ask),
+            threads: None,
+        }
+    }
+
+    /// Also calls `ask` for the threads.
+    pub fn with_threads(mut self, ask: fn() -> Vec<ThreadUsage>) -> Self {
+        self.threads = Some(ask);
+        self
+    }
+
+    /// The function that lists the threads, if they are known. It reads files, so it belongs into a
+    /// job of an I/O thread.
+    pub fn threads(&self) -> Option<fn() -> Vec<ThreadUsage>> {
+        self.threads
     }
 
     /// A process without resource usage.
@@ -73,7 +103,7 @@ impl ResourceUsage {
 
     /// Resource usage, if known.
     pub fn get(&self) -> Option<Usage> {
-        (self.0)()
+        (self.process)()
     }
 }
 

@@ -13,12 +13,12 @@ use super::clock::{ClockDriver, Instant, Sleep};
 use super::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
 use super::journal::{Event, JournalSink};
 use super::net::{BoxFuture, Listener, NetDriver, Stream};
-use super::process::{ContainerRuntime, HostInfo, ResourceUsage, Usage};
+use super::process::{ContainerRuntime, HostInfo, ResourceUsage, ThreadUsage, Usage};
 use super::processes::Processes;
 pub use super::real_keeper::{KEEP, keep};
 use super::real_processes::OsProcesses;
 use super::real_watchdog::boot_time;
-use super::{Clock, Env, IoThreads, Journal, Net, Rngs, Spawner};
+use super::{Clock, Env, IoThreads, Journal, Net, RecentLog, Rngs, Spawner};
 use base::types::NodeId;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
@@ -61,7 +61,8 @@ fn env_of(name: &str, has_keeper: bool) -> io::Result<Env> {
         journal: Journal::new(Log {
             node: name.to_owned(),
         }),
-        process: ResourceUsage::new(usage),
+        recent_log: RecentLog::default(),
+        process: ResourceUsage::new(usage).with_threads(threads),
         processes: Processes::new(OsProcesses::new(origin, has_keeper)),
         spawner: Spawner::default(),
     })
@@ -366,7 +367,7 @@ impl JournalSink for Log {
 
 /// Clock ticks per second in `/proc/self/stat`. Linux always reports 100 to programs, whatever the
 /// kernel's own rate.
-const TICKS_PER_SECOND: f64 = 100.0;
+const TICKS_PER_SECOND: u64 = 100;
 
 /// Resource usage of this process from `/proc`; `None` on systems without it.
 fn usage() -> Option<Usage> {
@@ -383,15 +384,37 @@ fn usage() -> Option<Usage> {
     })
 }
 
-/// User and system time in a line of `/proc/PID/stat`, seconds.
+/// The threads of this process from `/proc`. One that ends meanwhile is left out.
+fn threads() -> Vec<ThreadUsage> {
+    let of_thread = |entry: std::fs::DirEntry| {
+        let text = |name: &str| std::fs::read_to_string(entry.path().join(name)).ok();
+        let (user_ms, system_ms) = cpu_ms(&text("stat")?)?;
+        let delayed_ns = text("schedstat").and_then(|line| line.split(' ').nth(1)?.parse().ok());
+        Some(ThreadUsage {
+            id: entry.file_name().to_str()?.parse().ok()?,
+            name: text("comm")?.trim_end().to_owned(),
+            user_ms,
+            system_ms,
+            delayed_ms: delayed_ns.unwrap_or(0_u64) / 1_000_000,
+        })
+    };
+    let entries = std::fs::read_dir("/proc/self/task").into_iter().flatten();
+    entries.flatten().filter_map(of_thread).collect()
+}
+
+/// The sum of user and system time in a line of `/proc/PID/stat`, seconds.
 fn cpu_seconds(stat: &str) -> Option<f64> {
+    cpu_ms(stat).map(|(user, system)| (user + system) as f64 / 1_000.0)
+}
+
+/// User and system time in a line of `/proc/PID/stat`.
+fn cpu_ms(stat: &str) -> Option<(u64, u64)> {
     // The second field, the name, may contain anything and ends at the last bracket. The times are
     // the 12th and 13th field after it.
     let (_, after) = stat.rsplit_once(") ")?;
     let mut times = after.split(' ').skip(11);
-    let user: f64 = times.next()?.parse().ok()?;
-    let system: f64 = times.next()?.parse().ok()?;
-    Some((user + system) / TICKS_PER_SECOND)
+    let mut next_ms = || Some(times.next()?.parse::<u64>().ok()? * 1_000 / TICKS_PER_SECOND);
+    Some((next_ms()?, next_ms()?))
 }
 
 /// The number after `label` at the beginning of a line.

@@ -28,12 +28,12 @@ const STOP_GRACE: Duration = Duration::from_secs(2);
 
 /// Runs the cluster until Ctrl-C, or until all managers have stopped.
 pub(crate) async fn run(options: &Dev) -> Result<Exit, Error> {
-    logs::init(&options.log, LogFormat::Text)?;
+    let env = real_env("dev")?;
+    logs::init(&options.log, LogFormat::Text, Some(env.recent_log.clone()))?;
     let home = DataDir::new(options.data_dir.as_deref())?;
     let members: Vec<MemberConfig> = (1..=options.managers)
         .map(|number| member(number, options.port_base))
         .collect();
-    let env = real_env("dev")?;
     for member in &members {
         check_free(&env, &member.http, options).await?;
         check_free(&env, &member.peer, options).await?;
@@ -52,7 +52,16 @@ pub(crate) async fn run(options: &Dev) -> Result<Exit, Error> {
     }
     let mut nodes = Vec::new();
     for own in (1..).zip(&members) {
-        nodes.push(start_node(own, &members, home.path(), options.port_base).await?);
+        nodes.push(
+            start_node(
+                own,
+                &members,
+                home.path(),
+                options.port_base,
+                &env.recent_log,
+            )
+            .await?,
+        );
     }
     serve(nodes, &members, &home, &env.clock, options).await
 }
@@ -205,14 +214,15 @@ async fn start_node(
     members: &[MemberConfig],
     home: &Path,
     port_base: u16,
+    recent_log: &rt::RecentLog,
 ) -> Result<Running, Error> {
     let config = config((number, own), members, home, port_base);
-    start(real_env(&own.name)?, config, Knobs::default())
-        .await
-        .map_err(|error| {
-            let message = format!("manager {} cannot start: {error}", own.name);
-            Error::local(message, format!("its data is in {}", home.display()))
-        })
+    let mut env = real_env(&own.name)?;
+    env.recent_log = recent_log.clone();
+    start(env, config, Knobs::default()).await.map_err(|error| {
+        let message = format!("manager {} cannot start: {error}", own.name);
+        Error::local(message, format!("its data is in {}", home.display()))
+    })
 }
 
 fn real_env(name: &str) -> Result<Env, Error> {

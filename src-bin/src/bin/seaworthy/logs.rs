@@ -1,9 +1,15 @@
-//! Logging with `tracing` to standard error, as text or as JSON.
+//! Logging with `tracing` to standard error, as text or as JSON. Managers also keep the latest
+//! lines in memory.
 
 use base::config::LogFormat;
 use cli::Error;
+use rt::RecentLog;
 use std::io::{self, IsTerminal};
-use tracing_subscriber::EnvFilter;
+use tracing::Level;
+use tracing_subscriber::fmt::writer::MakeWriterExt;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer, fmt};
 
 /// Libraries whose info messages do not concern operators. A filter that names them overrides this.
 const QUIET: &str = "fjall=warn,lsm_tree=warn";
@@ -14,8 +20,13 @@ const NODE_CRATES: [&str; 13] = [
     "secrets", "site", "worker",
 ];
 
-/// Starts logging. Call it once per process.
-pub(crate) fn init(filter: &str, format: LogFormat) -> Result<(), Error> {
+/// Starts logging. Call it once per process. `recent` gets no debug messages: those of libraries
+/// may contain requests.
+pub(crate) fn init(
+    filter: &str,
+    format: LogFormat,
+    recent: Option<RecentLog>,
+) -> Result<(), Error> {
     let whole = format!("{QUIET},{}{filter}", for_crates(filter));
     let filter = EnvFilter::try_new(whole).map_err(|error| {
         Error::usage(
@@ -23,14 +34,32 @@ pub(crate) fn init(filter: &str, format: LogFormat) -> Result<(), Error> {
             "use a level such as info, or a filter such as info,node=debug",
         )
     })?;
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(io::stderr);
-    let begun = match format {
-        LogFormat::Text => builder.with_ansi(io::stderr().is_terminal()).try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).try_init(),
+    let stderr = fmt::layer().with_writer(io::stderr);
+    let stderr = match format {
+        LogFormat::Text => stderr.with_ansi(io::stderr().is_terminal()).boxed(),
+        LogFormat::Json => stderr.json().flatten_event(true).boxed(),
     };
+    let memory = recent.map(|recent| {
+        let writer = (move || LineWriter(recent.clone())).with_max_level(Level::INFO);
+        fmt::layer().with_ansi(false).with_writer(writer)
+    });
+    let layers = tracing_subscriber::registry().with(stderr).with(memory);
+    let begun = layers.with(filter).try_init();
     begun.map_err(|error| Error::local(format!("cannot start logging: {error}"), ""))
+}
+
+/// Gets each message in one write.
+struct LineWriter(RecentLog);
+
+impl io::Write for LineWriter {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.push(&String::from_utf8_lossy(line));
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// What `filter` says about `node`, for each of its crates. It belongs before `filter`, so that a

@@ -11,7 +11,7 @@ use base::config::Config;
 use base::knobs::Knobs;
 use cli::{Error, Exit};
 use handle::Handle;
-use rt::{TaskGroup, real};
+use rt::{Env, RecentLog, TaskGroup, real};
 use std::io;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -25,7 +25,12 @@ const RESERVED_FILES: u64 = 512;
 
 /// Runs a node until it ends.
 pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
-    logs::init(&config.log.filter, config.log.format)?;
+    let recent_log = RecentLog::default();
+    logs::init(
+        &config.log.filter,
+        config.log.format,
+        Some(recent_log.clone()),
+    )?;
     real::make_files_private();
     let open_files = real::raise_open_files();
     let optional = [&config.listen.etcd, &config.listen.kafka];
@@ -47,7 +52,7 @@ pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
     let stop_bound = knobs.stop_timeout + STOP_GRACE;
     let env = real::env(&config.name).map_err(|error| Error::local(error.to_string(), ""))?;
     let clock = env.clock.clone();
-    let running = start(env, config, knobs)
+    let running = start(Env { recent_log, ..env }, config, knobs)
         .await
         .map_err(|error| Error::local(format!("the node cannot start: {error}"), ""))?;
     tracing::info!(

@@ -26,7 +26,7 @@ use worker::{RunningWorker, WorkerConfig};
 
 /// Runs a worker until a signal stops it.
 pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
-    logs::init(&run.log, LogFormat::Text)?;
+    logs::init(&run.log, LogFormat::Text, None)?;
     let listen = |kind| {
         signal(kind)
             .map_err(|error| Error::local(format!("cannot listen for signals: {error}"), ""))

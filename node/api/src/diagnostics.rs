@@ -1,0 +1,130 @@
+//! The recent log and the processor profile of this manager, for `cluster diagnose`.
+
+use super::reply::{Reply, reply};
+use super::request::{ApiRequest, invalid};
+use api_types::diagnostics::{ManagerLogAnswer, PROFILE_MS_MAX, ProfileAnswer, ThreadProfile};
+use api_types::params::PROFILE_MS;
+use base::error::{Code, Error};
+use rt::process::ThreadUsage;
+use rt::{Env, IoThreads, RecentLog};
+use std::cmp::Reverse;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+pub(super) struct Diagnostics {
+    log: RecentLog,
+    io_threads: IoThreads,
+    /// One profile runs at a time, because each has a thread.
+    profile_permit: Semaphore,
+}
+
+impl Diagnostics {
+    pub(super) fn new(env: &Env) -> Self {
+        Diagnostics {
+            log: env.recent_log.clone(),
+            io_threads: env.io_threads.clone(),
+            profile_permit: Semaphore::new(1),
+        }
+    }
+}
+
+pub(super) async fn log(call: ApiRequest) -> Result<Reply<ManagerLogAnswer>, Error> {
+    let lines = call.api.diagnostics.log.lines();
+    reply(ManagerLogAnswer { lines })
+}
+
+/// Reads the counters of the operating system twice. In between it costs nothing.
+pub(super) async fn profile(call: ApiRequest) -> Result<Reply<ProfileAnswer>, Error> {
+    let (api, duration_ms) = (&call.api, call.required(&PROFILE_MS).get());
+    if duration_ms > PROFILE_MS_MAX {
+        let message = format!("`duration_ms` must be at most {PROFILE_MS_MAX}");
+        return Err(invalid(message));
+    }
+    let Some(threads) = api.process.threads() else {
+        let message = "this system does not report the processor time of threads";
+        return Err(Error::new(Code::Conflict, message));
+    };
+    let Ok(_permit) = api.diagnostics.profile_permit.try_acquire() else {
+        let error = Error::new(Code::Conflict, "another profile of this node is running");
+        return Err(error.hint("retry when it has ended"));
+    };
+    let stopping = || Error::new(Code::ShuttingDown, "this node is stopping");
+    let io_thread = api.diagnostics.io_threads.open("profile");
+    let before = io_thread.run(threads).await.map_err(|_| stopping())?;
+    let began = api.clock.now();
+    tokio::select! {
+        biased; // Shutdown first.
+        () = api.closing.cancelled() => return Err(stopping()),
+        () = api.clock.sleep(Duration::from_millis(duration_ms)) => {}
+    }
+    let after = io_thread.run(threads).await.map_err(|_| stopping())?;
+    let took = api.clock.now().since(began);
+    reply(ProfileAnswer {
+        duration_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+        threads: difference(&before, after),
+    })
+}
+
+/// What each thread has used between two measurements, the busiest first.
+fn difference(before: &[ThreadUsage], after: Vec<ThreadUsage>) -> Vec<ThreadProfile> {
+    let used = |thread: ThreadUsage| {
+        let old = before.iter().find(|old| old.id == thread.id);
+        let since = |ms: fn(&ThreadUsage) -> u64| ms(&thread).saturating_sub(old.map_or(0, ms));
+        ThreadProfile {
+            id: thread.id,
+            user_ms: since(|one| one.user_ms),
+            system_ms: since(|one| one.system_ms),
+            delayed_ms: since(|one| one.delayed_ms),
+            name: thread.name,
+        }
+    };
+    let mut threads: Vec<ThreadProfile> = after.into_iter().map(used).collect();
+    threads.sort_by_key(|one| (Reverse(one.user_ms + one.system_ms), one.id));
+    threads
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+mod tests {
+    use super::*;
+    use crate::test_server::TestServer;
+
+    #[test]
+    fn a_profile_has_only_the_time_between_its_measurements() {
+        let thread = |id, user_ms| ThreadUsage {
+            id,
+            name: String::new(),
+            user_ms,
+            system_ms: 0,
+            delayed_ms: 0,
+        };
+        let before = [thread(1, 900), thread(2, 50)];
+        let threads = difference(&before, vec![thread(1, 910), thread(3, 40)]);
+        let used: Vec<_> = threads.iter().map(|one| (one.id, one.user_ms)).collect();
+        assert_eq!(used, [(3, 40), (1, 10)]);
+    }
+
+    #[tokio::test]
+    async fn profiles_are_limited_in_length_and_number() {
+        let world = TestServer::new().await;
+        let profile = async |ms: u64| {
+            let target = format!("/v1/admin/profile?duration_ms={ms}");
+            world.request("GET", &target, b"").await.0
+        };
+        assert_eq!(profile(PROFILE_MS_MAX + 1).await, 400);
+        let (first, second) = futures::join!(profile(1_000), profile(1_000));
+        assert_eq!((first.min(second), first.max(second)), (200, 409));
+        world.stop().await;
+    }
+
+    #[test]
+    fn the_recent_log_knows_all_kinds_of_credentials() {
+        let prefixes = [
+            identity::token::PREFIX,
+            identity::api_key::PREFIX,
+            identity::admin_key::PREFIX,
+            ::secrets::recovery::PREFIX,
+        ];
+        assert_eq!(prefixes, rt::recent_log::CREDENTIAL_PREFIXES);
+    }
+}
