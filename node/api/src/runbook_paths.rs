@@ -14,6 +14,10 @@ const PATHS: &[(&str, &str)] = &[
         "/replication/status",
         "use GET /v1/cluster: `members` have their lag",
     ),
+    (
+        "/resilience/circuit-breakers",
+        "use GET /v1/services/{name}/traffic",
+    ),
     ("/admin/brokers", "use GET /v1/brokers"),
     (
         "/admin/storage/compact",

@@ -2,11 +2,12 @@
 //! that do not exist here.
 //!
 //! An alias is expanded before clap parses the line. Only the first words are compared, so a key
-//! named `raft` is safe. An answer is only given if clap does not know the command.
+//! named `raft` is safe. An answer is only given if clap does not know the command or the flag.
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Aliases and the commands that they stand for.
 pub const ALIASES: &[(&[&str], &[&str])] = &[
-    (&["cluster", "join"], &["cluster", "members", "add"]),
     (
         &["cluster", "join-token", "worker"],
         &["cluster", "token", "create"],
@@ -22,6 +23,7 @@ pub const ALIASES: &[(&[&str], &[&str])] = &[
     (&["site", "set-readonly"], &["cluster", "read-only", "on"]),
     (&["node", "demote"], &["cluster", "members", "demote"]),
     (&["node", "promote"], &["cluster", "members", "promote"]),
+    (&["service", "dependency-map"], &["service", "traffic"]),
     (&["exec"], &["service", "exec"]),
     (&["raft", "status"], &["cluster", "info"]),
     (&["raft", "leader"], &["cluster", "info"]),
@@ -42,7 +44,7 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["manager", "join"],
-        "start the manager with a token: seaworthy server --join ADDRESS --token-file FILE",
+        "start the manager with a token: seaworthy server --config node.toml --join --token-file FILE",
     ),
     (
         &["cluster", "scale"],
@@ -54,7 +56,7 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["node", "restart"],
-        "restart managers one at a time with `seaworthy cluster restart`; a worker keeps its tasks while `systemctl restart seaworthy-worker` runs",
+        "seaworthy cluster restart NAME; a worker keeps its tasks meanwhile",
     ),
     (
         &["node", "replace"],
@@ -104,14 +106,164 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
         &["replication"],
         "`seaworthy cluster members` shows how far each manager is behind, `seaworthy site status` a standby site",
     ),
+    (
+        &["cluster", "join"],
+        "start the manager with a token: seaworthy server --config node.toml --join --token-file FILE; or a worker: seaworthy worker start --join ADDRESS --token-file FILE",
+    ),
+    (
+        &["node", "resize"],
+        "change --cpu and --memory in /etc/seaworthy/worker.env, then run `systemctl restart seaworthy-worker`: its tasks keep running",
+    ),
+    (
+        &["service", "find-root-failure"],
+        "`seaworthy service traffic` shows which calls fail, `seaworthy service explain NAME` why tasks do",
+    ),
+    (
+        &["circuit-breaker"],
+        "`seaworthy service traffic NAME` shows which tasks the workers avoid. Breakers close by themselves; to turn them off: seaworthy service update NAME --breaker off",
+    ),
+    (
+        &["rate-limit"],
+        "seaworthy service update NAME --connection-rate 100 --connection-burst 200; `seaworthy service traffic NAME` shows what was refused",
+    ),
+    (
+        &["bulkhead"],
+        "each service has its own limit: seaworthy service update NAME --connections-max 100; `seaworthy service traffic NAME` shows the connections",
+    ),
+    (
+        &["load-shed"],
+        "a service refuses connections above its limits: seaworthy service update NAME --connections-max 100 --connections-waiting 0",
+    ),
+    (
+        &["degradation"],
+        "there are no levels; to stop a service that can wait: seaworthy service scale NAME 0; to stop writes: seaworthy cluster read-only on",
+    ),
+    (
+        &["feature"],
+        "Seaworthy has no switches for features of services; to stop a service: seaworthy service scale NAME 0",
+    ),
+    (
+        &["traffic"],
+        "to limit the connections to a service: seaworthy service update NAME --connection-rate 100; for the share of a new version: --current-share PERCENT; to see them: seaworthy service traffic NAME",
+    ),
+    (
+        &["error-budget"],
+        "the alert SeaworthyErrorBudget watches the errors of the API; `seaworthy service traffic` counts those of services",
+    ),
+    (
+        &["memory", "profile"],
+        "`seaworthy top` shows the memory of tasks; `seaworthy cluster diagnose DIR` saves that of managers. There is no profile of the heap",
+    ),
+    (&["site", "promote"], "seaworthy site failover --to CONTEXT"),
+    (
+        &["site", "activate"],
+        "a restored cluster works when it starts; to give it the old workers: seaworthy backup adopt; for a standby: seaworthy site failover --to CONTEXT",
+    ),
+    (
+        &["site", "prepare"],
+        "a restore needs only an empty data directory: seaworthy backup restore --config node.toml; to make a standby: seaworthy site pair --primary CONTEXT --standby CONTEXT",
+    ),
+    (
+        &["site", "verify"],
+        "`seaworthy site status` and `seaworthy cluster health`, each with --context CONTEXT",
+    ),
+    (
+        &["dns"],
+        "Seaworthy changes no DNS records; a load balancer finds the primary site by GET /health/primary",
+    ),
+    (
+        &["data", "verify"],
+        "`seaworthy cluster health` reports managers whose data differs; `seaworthy backup verify` checks a backup",
+    ),
+    (
+        &["test", "run"],
+        "`seaworthy backup drill` restores a backup to a temporary cluster, checks it, and removes it",
+    ),
+    (
+        &["backup", "schedule"],
+        "systemctl enable --now seaworthy-backup.timer; to lose only seconds: seaworthy backup archive",
+    ),
 ];
 
-/// What to do instead of a command that does not exist.
-pub fn answer(args: &[String]) -> Option<&'static str> {
+/// Flags that do not exist here, each with the first words of its command, and what to do instead.
+const FLAG_ANSWERS: &[(&[&str], &str, &str)] = &[
+    (&[], "--manager", "--endpoints http://HOST:PORT"),
+    (&[], "--format", "--output json, and jq to select fields"),
+    (
+        &["--config"],
+        "--config",
+        "seaworthy server --config FILE; with --validate it only checks the file",
+    ),
+    (
+        &[],
+        "--validate-config",
+        "seaworthy server --config FILE --validate",
+    ),
+    (
+        &["cluster", "recover"],
+        "--force",
+        "stop all managers, then: seaworthy cluster recover DIR --config new.toml; it says what may be lost before it needs --yes",
+    ),
+    (
+        &["cluster", "info"],
+        "--node",
+        "`seaworthy cluster info` lists all managers; to ask one of them, add --endpoints http://HOST:PORT",
+    ),
+    (
+        &["cluster", "health"],
+        "--node",
+        "`seaworthy cluster health` asks all managers",
+    ),
+    (
+        &["cluster", "health"],
+        "--strict",
+        "`seaworthy cluster health` has the exit code 7 if any manager is not healthy",
+    ),
+    (
+        &["cluster", "read-only"],
+        "--site",
+        "seaworthy cluster read-only on --context CONTEXT",
+    ),
+    (
+        &["node"],
+        "--unhealthy",
+        "`seaworthy cluster health` names the nodes that have a problem",
+    ),
+    (&["node", "drain"], "--node", "seaworthy node drain NAME"),
+    (
+        &["backup"],
+        "--type",
+        "every backup is a full one: leave the flag out",
+    ),
+    (
+        &["backup"],
+        "--limit",
+        "`seaworthy backup ls` lists all backups; without a name, `seaworthy backup restore` takes the newest",
+    ),
+    (
+        &["backup"],
+        "--id",
+        "give the name of the backup: seaworthy backup restore NAME --config node.toml, or seaworthy backup verify NAME",
+    ),
+];
+
+/// The message for a command line that clap has refused, if a runbook has its command or flag.
+pub fn answer(args: &[String], error: &clap::Error) -> Option<String> {
     let typed = args.get(1..)?;
-    let fits = |words: &&[&str]| typed.len() >= words.len() && typed.iter().zip(*words).all(same);
-    let found = ANSWERS.iter().find(|(words, _)| fits(words));
-    found.map(|(_, answer)| *answer)
+    let fits = |words: &[&str]| typed.len() >= words.len() && typed.iter().zip(words).all(same);
+    match (error.kind(), error.get(ContextKind::InvalidArg)) {
+        (ErrorKind::InvalidSubcommand, _) => {
+            let (_, answer) = ANSWERS.iter().find(|(words, _)| fits(words))?;
+            Some(format!("there is no such command. Instead: {answer}\n"))
+        }
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(unknown))) => {
+            let mut answers = FLAG_ANSWERS.iter();
+            let (_, flag, answer) =
+                answers.find(|(words, flag, _)| flag == unknown && fits(words))?;
+            Some(format!("there is no flag {flag} here. Instead: {answer}\n"))
+        }
+        _ => None,
+    }
 }
 
 /// `args` (the program's name first) with a leading alias replaced.
@@ -162,9 +314,6 @@ mod tests {
         for (typed, _) in ANSWERS {
             assert!(!exists(typed), "{typed:?} exists");
         }
-        let answered = answer(&words("seaworthy node fence --force n1"));
-        assert!(answered.unwrap().contains("without a majority"));
-        assert_eq!(answer(&words("seaworthy node")), None);
     }
 
     #[test]

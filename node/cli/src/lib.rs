@@ -81,6 +81,8 @@ mod http_tests;
 #[cfg(test)]
 mod mentioned_commands_tests;
 #[cfg(test)]
+mod runbook_tests;
+#[cfg(test)]
 mod stream_tests;
 #[cfg(test)]
 pub(crate) mod test_terminal;
@@ -91,7 +93,6 @@ pub use context::{Context, Host, HostCommand};
 pub use exit::{Error, Exit};
 
 use args::{Cli, Command, Debug, Output};
-use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use context::CommandOutput;
 use rt::net::BoxFuture;
@@ -108,14 +109,13 @@ async fn parse_and_run(args: Vec<String>, context: &Context) -> u8 {
     let parsed = daemon_args::parse(&args).map_or_else(|| Cli::try_parse_from(&args), Ok);
     let cli = match parsed {
         Ok(cli) => cli,
-        Err(error) if error.kind() == ErrorKind::InvalidSubcommand => {
-            let Some(answer) = alias::answer(&args) else {
+        Err(error) => {
+            let Some(answer) = alias::answer(&args, &error) else {
                 return print_clap_message(&error, context).code();
             };
-            context.err(&format!("there is no such command. Instead: {answer}\n"));
+            context.err(&answer);
             return Exit::Usage.code();
         }
-        Err(error) => return print_clap_message(&error, context).code(),
     };
     let output = match args::output_format(&cli.global, &context.variables) {
         Ok(output) => output,

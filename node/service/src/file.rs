@@ -1,10 +1,10 @@
-//! Specifications in files: our own format in TOML, JSON or YAML, and Compose files.
+//! Specifications in files: our own format in TOML, JSON or YAML, Warren's, and Compose files.
 //!
 //! An unknown key is an error that has its line.
 
 use super::project::{Project, Stack};
 use super::spec::Spec;
-use super::{compose, yaml};
+use super::{compose, warren, yaml};
 
 /// The contents of a file.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -70,7 +70,7 @@ pub fn read_in(name: &str, text: &str, project: &Project<'_>) -> Result<ParsedFi
             if compose::is_compose(&root) {
                 return compose::read(name, root, project);
             }
-            yaml::read(&root)
+            warren::read(root)
                 .map(one)
                 .map_err(|fault| named(fault.to_string()))
         }

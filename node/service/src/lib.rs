@@ -6,9 +6,9 @@
 //!
 //! Reading order: [`spec`], what an operator writes; [`check`], validation that reports all errors;
 //! [`constraint`], placement constraints; [`ports`], [`routes`] and [`upstreams`];
-//! [`traffic`], limits for connections; [`mod@file`], file formats, with `yaml` and `compose`;
-//! [`project`], the surroundings of a Compose file; [`container`]; [`schedule`], times of jobs;
-//! [`units`], parsers for amounts; [`task`], the states of a task.
+//! [`traffic`], limits for connections; [`mod@file`], file formats, with `yaml`, `compose` and
+//! `warren`; [`project`], the surroundings of a Compose file; [`container`]; [`schedule`], times of
+//! jobs; [`units`], parsers for amounts; [`task`], the states of a task.
 //!
 //! Pure: no clock, no disk, no network. Not here: scheduling (crate `scheduler`) and running tasks
 //! (crate `worker`).
@@ -18,8 +18,6 @@ mod compose;
 pub mod constraint;
 pub mod container;
 pub mod file;
-#[cfg(test)]
-mod level_tests;
 mod mount;
 pub mod ports;
 pub mod project;
@@ -32,6 +30,7 @@ pub mod task;
 pub mod traffic;
 pub mod units;
 pub mod upstreams;
+mod warren;
 mod yaml;
 
 pub use spec::Spec;

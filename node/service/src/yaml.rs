@@ -110,7 +110,7 @@ pub(super) fn parse(text: &str) -> Result<Node, ParseError> {
     reader.root.ok_or(nothing)
 }
 
-fn error(line: usize, message: impl Into<String>) -> ParseError {
+pub(super) fn error(line: usize, message: impl Into<String>) -> ParseError {
     ParseError {
         line,
         message: message.into(),
