@@ -8,6 +8,7 @@ mod fleet_tests;
 mod levels;
 mod model;
 mod site;
+mod spec_levels;
 mod versions;
 
 use super::command::*;

@@ -1,0 +1,135 @@
+//! A new field of a service needs the next feature level: a manager of an older version cannot
+//! apply an entry that has it.
+//!
+//! `spec-level-1.txt` lists the fields and values that level 1 allows. Every other one needs a row
+//! in [`LATER`], and [`needed`] must return a later level for each command that carries it. Only
+//! while `ci/previous-release` names no release, `SEAWORTHY_GOLDEN=1 cargo test -p state
+//! spec_levels` adds it to level 1 instead.
+
+use crate::command::{Command, FleetCommand, Op};
+use crate::level::needed;
+use crate::site::SiteCommand;
+use base::feature_level::MAX;
+use fleet::site::SiteChange;
+use serde_json::Value;
+use service::Spec;
+use std::collections::BTreeSet;
+
+/// A field or value as the test names it, and a change of a specification that uses it.
+type Later = (&'static str, fn(&mut Spec));
+
+/// The fields and values that came after level 1.
+const LATER: &[Later] = &[];
+
+/// Adds the fields and fixed values below `schema`, each with the type that has it.
+fn collect(owner: &str, schema: &Value, found: &mut BTreeSet<String>) {
+    let fields = schema.get("properties").and_then(Value::as_object);
+    for (name, field) in fields.into_iter().flatten() {
+        found.insert(format!("{owner}.{name}"));
+        collect(&format!("{owner}.{name}"), field, found);
+    }
+    for key in ["oneOf", "anyOf", "allOf"] {
+        let choices = schema.get(key).and_then(Value::as_array);
+        for choice in choices.into_iter().flatten() {
+            collect(owner, choice, found);
+        }
+    }
+    let values = schema.get("enum").and_then(Value::as_array);
+    for value in values.into_iter().flatten().chain(schema.get("const")) {
+        found.insert(format!("{owner} = {value}"));
+    }
+}
+
+/// The fields and values that a specification has in this version.
+fn fields() -> BTreeSet<String> {
+    let schema = schemars::schema_for!(Spec);
+    let schema = schema.as_value();
+    let mut found = BTreeSet::new();
+    collect("Spec", schema, &mut found);
+    let types = schema.get("$defs").and_then(Value::as_object);
+    for (name, schema) in types.into_iter().flatten() {
+        collect(name, schema, &mut found);
+    }
+    found
+}
+
+/// The levels of the commands that carry a specification.
+fn levels(spec: &Spec) -> [u32; 3] {
+    let of_fleet = |command: fleet::Command| {
+        let json = command.to_json();
+        Op::Fleet(FleetCommand { json })
+    };
+    let copy = SiteCommand {
+        step: Some(SiteChange::PutService(Box::new(spec.clone())).into()),
+        ..SiteCommand::default()
+    };
+    let ops = [
+        of_fleet(fleet::Command::ServiceCreate { spec: spec.clone() }),
+        of_fleet(fleet::Command::ServicePut {
+            spec: spec.clone(),
+            condition: Default::default(),
+        }),
+        Op::Site(copy),
+    ];
+    ops.map(|op| {
+        needed(&Command {
+            op: Some(op),
+            ..Command::default()
+        })
+    })
+}
+
+/// What is wrong with the levels of the fields, one sentence each.
+fn faults(level_1: &str, later: &[Later]) -> Vec<String> {
+    let (fields, level_1) = (fields(), level_1.lines().map(str::to_owned).collect());
+    let mut faults = Vec::new();
+    for field in fields.difference(&level_1) {
+        let Some((_, set)) = later.iter().find(|(name, _)| name == field) else {
+            faults.push(format!("{field} has no feature level"));
+            continue;
+        };
+        let mut spec = Spec::new("web", &["true"]);
+        set(&mut spec);
+        if levels(&spec)
+            .iter()
+            .any(|level| *level == 1 || *level > MAX)
+        {
+            faults.push(format!("`needed` lacks the level of {field}"));
+        }
+    }
+    let gone = level_1.difference(&fields);
+    faults.extend(gone.map(|field| format!("{field} is gone, but logs may contain it")));
+    faults
+}
+
+#[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "files of the repository, and the variable that records one"
+)]
+fn every_field_of_a_service_has_a_feature_level() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/spec-level-1.txt");
+    let previous = concat!(env!("CARGO_MANIFEST_DIR"), "/../../ci/previous-release");
+    let previous = std::fs::read_to_string(previous).unwrap();
+    if std::env::var("SEAWORTHY_GOLDEN").is_ok() && previous.lines().any(|line| line == "none") {
+        let text: String = fields().iter().map(|line| format!("{line}\n")).collect();
+        std::fs::write(path, text).unwrap();
+    }
+    let faults = faults(&std::fs::read_to_string(path).unwrap(), LATER);
+    assert!(
+        faults.is_empty(),
+        "see the comment of this file: {faults:?}"
+    );
+    assert_eq!(levels(&Spec::new("web", &["true"])), [1; 3]);
+}
+
+#[test]
+fn a_field_without_a_level_is_found() {
+    let older = fields()
+        .into_iter()
+        .filter(|field| field != "Spec.restarts");
+    let older = older.collect::<Vec<_>>().join("\n");
+    assert_eq!(faults(&older, &[]), ["Spec.restarts has no feature level"]);
+    let listed = faults(&older, &[("Spec.restarts", |spec| spec.restarts = 1)]);
+    assert_eq!(listed, ["`needed` lacks the level of Spec.restarts"]);
+}
