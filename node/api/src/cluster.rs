@@ -23,6 +23,8 @@ use std::time::Duration;
 const UNREACHABLE_MAX: Duration = Duration::from_secs(5);
 /// Pause between looks at replicas that move.
 const MOVE_CHECK_PAUSE: Duration = Duration::from_millis(100);
+/// Pause between two attempts to demote a leader that transfers its leadership.
+const TRANSFER_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) async fn show(call: ApiRequest) -> Result<Reply<ClusterAnswer>, Error> {
     reply(cluster_answer(&call.api.handle.status()))
@@ -152,6 +154,28 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
 pub(super) async fn promote(call: ApiRequest) -> Result<Reply<MemberAnswer>, Error> {
     let id = member_id(&call)?;
     change(&call, MemberChange::Promote { id }).await
+}
+
+pub(super) async fn demote(call: ApiRequest) -> Result<Reply<MemberAnswer>, Error> {
+    let (id, handle) = (member_id(&call)?, &call.api.handle);
+    let (clock, deadline) = (handle.clock(), handle.deadline(call.timeout()));
+    // A new leader needs a moment to hear from all voters, so its first refusal is not final.
+    let mut was_retryable = false;
+    loop {
+        let left = Some(deadline.since(clock.now()));
+        let demoted = handle.change_members(MemberChange::Demote { id }, left);
+        let error = match demoted.await {
+            Ok(id) => return reply(MemberAnswer { id }),
+            Err(error) => error,
+        };
+        let may_pass = error.code == Code::Conflict && (error.retryable || was_retryable);
+        // The next attempt needs time, too.
+        if !may_pass || clock.now().plus(TRANSFER_PAUSE * 2) >= deadline {
+            return Err(error);
+        }
+        was_retryable = error.retryable;
+        clock.sleep(TRANSFER_PAUSE).await;
+    }
 }
 
 pub(super) async fn transfer(

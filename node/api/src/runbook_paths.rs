@@ -14,6 +14,10 @@ const PATHS: &[(&str, &str)] = &[
         "/replication/status",
         "use GET /v1/cluster: `members` have their lag",
     ),
+    (
+        "/resilience/circuit-breakers",
+        "use GET /v1/services/{name}/traffic",
+    ),
     ("/admin/brokers", "use GET /v1/brokers"),
     (
         "/admin/storage/compact",
@@ -29,7 +33,7 @@ const PATHS: &[(&str, &str)] = &[
     ),
     (
         "/debug/pprof",
-        "use `perf record --pid PID` on the node: its program has symbols",
+        "for processor time by thread, use GET /v1/admin/profile with `duration_ms`; by function, `perf record --pid PID` on the node; for memory, GET /stats",
     ),
 ];
 
