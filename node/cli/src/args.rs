@@ -475,12 +475,17 @@ pub enum Cluster {
     #[command(after_help = "\
 Examples:
   seaworthy cluster diagnose case-17
+  seaworthy cluster diagnose case-17 --profile 10s
 
-The files have status, metrics, nodes, services, tasks and events. They contain no values of keys,
-secrets and environment variables, but the commands of services.")]
+The files have status, metrics and recent log of each manager, and nodes, services, tasks and
+events. They contain no values of keys, secrets and environment variables, but the commands of
+services. Logs, slow requests and profiles need the role admin.")]
     Diagnose {
-        /// Existing directory for the files
+        /// Directory for the files
         dir: String,
+        /// Also measure the processor time of each thread of the managers, for at most 30s
+        #[arg(long, value_name = "TIME", value_parser = super::diagnose::profile_duration)]
+        profile: Option<Duration>,
     },
     /// List or change the members
     #[command(after_help = "\
@@ -488,6 +493,7 @@ Examples:
   seaworthy cluster members
   seaworthy cluster members add n4 --peer 10.0.0.4:8101 --http 10.0.0.4:8001
   seaworthy cluster members promote 4
+  seaworthy cluster members demote n2
   seaworthy cluster members remove 2
 
 A new member starts as a learner; promote it when it has caught up. A manager that joins with a
@@ -506,18 +512,22 @@ token (seaworthy cluster token create --role manager) needs neither add nor prom
 Examples:
   seaworthy cluster upgrade --dry-run   show which nodes do not run the new version yet
   seaworthy cluster upgrade
+  seaworthy cluster upgrade --restart   first restart all nodes with the installed program
 
 Until then, every node can go back to its previous version.")]
-    Upgrade(super::upgrade::Upgrade),
-    /// Restart managers one at a time, the leader last
+    Upgrade(super::restart_workers::UpgradeNodes),
+    /// Restart managers one at a time, the leader last, and then workers
     #[command(after_help = "\
 Examples:
-  seaworthy cluster restart              all managers, with the installed program
-  seaworthy cluster restart --check n2   before you stop n2 yourself
+  seaworthy cluster restart                      all managers, with the installed program
+  seaworthy cluster restart --workers in-place   all managers, then all workers
+  seaworthy cluster restart --workers drain w1   only w1, after its tasks have moved
+  seaworthy cluster restart --check n2           before you stop the manager n2 yourself
 
 Each manager transfers its leadership, stops and starts. The next one follows when all others are
-alive and have caught up.")]
-    Restart(super::upgrade::Restart),
+alive and have caught up. The next worker follows when the last one is ready, and all services have
+as many tasks as before.")]
+    Restart(super::restart_workers::RestartNodes),
     /// Take a snapshot on the contacted node
     Snapshot,
     /// Manage join tokens; without a subcommand, create one for workers, valid for 24 hours
@@ -592,7 +602,7 @@ pub struct Recover {
     /// Create the cluster; without this, only compare
     #[arg(long)]
     pub yes: bool,
-    /// Create it although acknowledged writes may be lost
+    /// Create it although acknowledged writes or records may be lost
     #[arg(long, requires = "yes")]
     pub accept_loss: bool,
 }
