@@ -6,7 +6,7 @@ use super::Shared;
 use base::error::{Code, Error};
 use base::types::{Incarnation, NodeId};
 use bytes::Bytes;
-use fleet::token_hash;
+use fleet::{Fleet, token_hash};
 use handle::certificates::{Issuer, hosts};
 use identity::{Credentials, JoinToken, PrivateKey, SigningRequest, Subject, credentials_file};
 use rt::net::BoxFuture;
@@ -26,7 +26,7 @@ impl transport::Issuer for JoinIssuer {
         let issuer = self.0.clone();
         Box::pin(async move {
             // A member that repeats its request is admitted without a token.
-            check_token(&issuer, &join)?;
+            check_admission(&issuer.fleet(), &join, id, issuer.clock().wall_ms())?;
             let issuing = issuer.issue(Subject::Manager(id), &join.signing_request);
             issuing.await
         })
@@ -44,15 +44,22 @@ pub(super) async fn use_saved(shared: &Shared) {
     }
 }
 
-/// Checks that a joining node has a valid manager token, as far as this manager knows.
-fn check_token(issuer: &Issuer, join: &Join) -> Result<(), Error> {
-    let fleet = issuer.fleet();
+/// Checks that the token of `join` is valid and has admitted this node, and that the member `id`
+/// has no certificate yet. Names and incarnations of members are public, so they prove nothing.
+fn check_admission(fleet: &Fleet, join: &Join, id: NodeId, wall_ms: u64) -> Result<(), Error> {
     let (hash, incarnation) = (token_hash(&join.token), Incarnation(join.incarnation));
-    let now_ms = issuer.clock().wall_ms().max(fleet.newest_ms());
-    let checked = fleet.may_join(&join.name, incarnation, &hash, now_ms);
-    checked
-        .map(drop)
-        .map_err(|refused| Error::new(Code::Forbidden, refused.message))
+    let (name, now_ms) = (&join.name, wall_ms.max(fleet.newest_ms()));
+    let checked = fleet.may_join(name, incarnation, &hash, now_ms);
+    let token = checked.map_err(|refused| Error::new(Code::Forbidden, refused.message))?;
+    let holder = fleet.keyring.managers.get(&id);
+    let message = if fleet.admission(&hash, name, incarnation).is_none() {
+        format!("manager {name} is a member, but token {token} has not admitted it")
+    } else if holder.is_some_and(|holder| holder.has_certificate) {
+        format!("manager {name} has its certificate already")
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(Code::Forbidden, message).hint("start it with an empty data directory"))
 }
 
 impl PendingCertificate {
@@ -77,5 +84,51 @@ impl PendingCertificate {
         let saving = thread.run(move || credentials_file::save(&dir, &credentials));
         let saved = saving.await.map_err(|closed| broken(closed.to_string()))?;
         saved.map_err(|error| broken(format!("cannot save this manager's certificate: {error}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use fleet::secret::Holder;
+    use fleet::{Admission, Token, TokenRole};
+    use secrets::seal::KeyPair;
+    use std::sync::Arc;
+
+    #[test]
+    fn a_token_gets_only_the_first_certificate_of_a_manager_that_it_has_admitted() {
+        let admission = Admission {
+            name: "n2".to_owned(),
+            incarnation: Incarnation(22),
+        };
+        let token = Token {
+            hash: token_hash("secret"),
+            expires_ms: 9,
+            role: TokenRole::Manager,
+            admitted: vec![admission],
+            ..Token::default()
+        };
+        let mut fleet = Fleet::default();
+        fleet.tokens.insert(5, token);
+        let check = |fleet: &Fleet, id: u64| {
+            let join = Join {
+                name: format!("n{id}"),
+                incarnation: 11 * id,
+                token: "secret".to_owned(),
+                ..Join::default()
+            };
+            check_admission(fleet, &join, NodeId(id), 1).map_err(|error| error.message)
+        };
+        assert!(check(&fleet, 1).unwrap_err().contains("has not admitted"));
+        assert_eq!(check(&fleet, 2), Ok(()));
+        let holder = Holder {
+            public_key: KeyPair::from_private(&[1; 32]).public(),
+            share: None,
+            has_certificate: true,
+        };
+        Arc::make_mut(&mut fleet.keyring)
+            .managers
+            .insert(NodeId(2), holder);
+        assert!(check(&fleet, 2).unwrap_err().contains("already"));
     }
 }

@@ -225,9 +225,7 @@ impl Fleet {
                 token.admitted.remove(0);
             }
         }
-        let message = format!(
-            "manager {name} admitted with token {id}: it joins as a learner and becomes a voter once it has caught up"
-        );
+        let message = format!("manager {name} admitted with token {id}: it joins as a learner");
         self.emit("manager.joined", EventSubject::default(), message, at);
         Ok(CommandResult::Token { id, expires_ms })
     }

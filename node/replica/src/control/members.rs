@@ -329,6 +329,11 @@ impl Control {
             .iter()
             .find(|one| one.incarnation == join.incarnation);
         if let Some(known) = known {
+            if known.name != join.name {
+                let message = format!("this data directory belongs to member '{}'", known.name);
+                let error = Error::new(Code::Conflict, message).hint("use that name");
+                return drop(reply.send(Err(error)));
+            }
             let created = host.shared.status.borrow().created.clone();
             let created = created.unwrap_or_default();
             // Until the new member has applied the log, it follows this.
@@ -465,7 +470,12 @@ impl Control {
             .iter()
             .find(|one| one.name == join.name && one.incarnation == 0)
             .cloned();
+        // Only an admission lets a token get a certificate.
+        let needs_admission = !join.signing_request.is_empty();
         if let Some(expected) = expected {
+            if needs_admission && self.admission(host, join)?.is_none() {
+                return Ok(());
+            }
             let member = Member {
                 incarnation: join.incarnation,
                 peer: join.peer.clone(),
@@ -490,7 +500,11 @@ impl Control {
         }
         let token = if named().any(|one| one.peer == join.peer) {
             // A node that lost its disk before it became a voter still becomes one.
-            named().map(|one| one.token).find(|token| *token != 0)
+            let earlier = named().map(|one| one.token).find(|token| *token != 0);
+            if needs_admission && self.admission(host, join)?.is_none() {
+                return Ok(());
+            }
+            earlier
         } else {
             // A node on another machine may be a copy of one that is only restarting: its name
             // alone is not enough.
@@ -534,6 +548,11 @@ impl Control {
             );
             return Err(Error::new(Code::Conflict, message).hint("remove it first"));
         }
+        self.admission(host, join)
+    }
+
+    /// Returns the token of `join` once the log has recorded its use; proposes that if necessary.
+    fn admission(&mut self, host: &mut Host, join: &Join) -> Result<Option<u64>, Error> {
         let (hash, incarnation) = (token_hash(&join.token), Incarnation(join.incarnation));
         let fleet = host.shared.fleet.fleet();
         if let Some(token) = fleet.admission(&hash, &join.name, incarnation) {
