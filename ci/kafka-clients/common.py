@@ -33,6 +33,8 @@ def start(node, host="127.0.0.1", advertised="localhost"):
     command += ["--kafka", f"{host}:{PORT + node}"]
     # Another host than that of HTTP: the certificate must name it, too.
     settings = os.environ | {"SEAWORTHY_LISTEN__ADVERTISE_KAFKA": f"{advertised}:{PORT + node}"}
+    if host != "127.0.0.1":
+        settings["SEAWORTHY_CLUSTER__AUTH"] = "off"
     for one in NODES:
         command += ["--member", f"n{one}={peer(one)}/{http(one)}"]
     with open(os.path.join(DIR, f"n{node}.log"), "a") as log:

@@ -61,6 +61,10 @@ pub(super) fn own_health(api: &Api) -> HealthAnswer {
         *storage = component(HealthStatus::Degraded, message);
         answer.status = answer.status.max(HealthStatus::Degraded);
     }
+    if let Some(message) = super::exposure::problem(api) {
+        answer.components.api = component(HealthStatus::Degraded, message);
+        answer.status = answer.status.max(HealthStatus::Degraded);
+    }
     answer
 }
 

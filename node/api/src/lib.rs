@@ -4,7 +4,8 @@
 //! the permission check; `handlers`, the handler of each operation; `reply`, responses; `kv` with
 //! `txn`, `leases`, `watch`, `cluster` and `health`, the handlers; `http_server`, connections and
 //! their limits; `openapi`, the OpenAPI document; `web_page`, the files of the web page, and
-//! `managers`, which it needs. The operations and their JSON types are in [`api_types`].
+//! `managers`, which it needs; `exposure`, warnings about open listeners. The operations and their
+//! JSON types are in [`api_types`].
 //!
 //! Handlers of orchestration: `services`, `nodes`, `volumes`, `secrets`, `tokens`, `api_keys`,
 //! `events`, `explain`, `plan`, `logs`, with `lists`, pages and filters, and `fleet_watch`, watches
@@ -38,6 +39,7 @@ mod disk_forecast;
 mod events;
 mod exec;
 mod explain;
+mod exposure;
 mod fleet_responses;
 mod fleet_stream;
 mod fleet_watch;
@@ -135,6 +137,8 @@ const ANONYMOUS_KIB_MAX: usize = 32 << 10;
 pub struct Options {
     /// The node's name, sent in every response (`Seaworthy-Node`).
     pub name: String,
+    /// See [`base::config::Config::addresses_that_need_auth`].
+    pub addresses_that_need_auth: Vec<String>,
     pub limits: Limits,
     /// Refuses requests of web pages of other sites.
     pub guard: CrossSiteGuard,
@@ -237,6 +241,9 @@ pub fn serve(
         endpoints: Mutex::default(),
     });
     tasks.spawn(http_server::upkeep_metrics(Arc::clone(&api)));
+    if !api.options.addresses_that_need_auth.is_empty() {
+        tasks.spawn(exposure::log_problem(Arc::clone(&api)));
+    }
     if let Some(broker) = api.streams.clone() {
         tasks.spawn(stream_metrics::run(Arc::clone(&api), broker));
     }

@@ -162,6 +162,7 @@ impl TestServer {
         ));
         let options = Options {
             name: "n1".to_owned(),
+            addresses_that_need_auth: Vec::new(),
             limits,
             guard: base::browsers::CrossSiteGuard::default(),
             watch_progress: Duration::from_millis(100),

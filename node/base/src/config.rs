@@ -12,7 +12,7 @@ mod listeners;
 pub mod load;
 
 pub use check::{Finding, Level};
-pub use check::{is_loopback_address, is_unspecified_address};
+pub use check::{is_forbidden_ip, is_loopback_address, is_unspecified_address};
 pub use listeners::KafkaListener;
 pub use load::{Loaded, Origin, Sources, load};
 
@@ -92,11 +92,17 @@ impl Config {
 
     /// Whether a cluster that this node creates requires authentication.
     pub fn requires_auth(&self) -> bool {
-        let is_local =
-            is_loopback_address(&self.listen.http) && is_loopback_address(&self.listen.peer);
         match self.cluster.auth {
             Some(auth) => auth == NewClusterAuth::Required,
-            None => !is_local,
+            None => !self.listen.public_addresses().is_empty(),
+        }
+    }
+
+    /// The listeners that other machines reach, unless the operator wants them to be open.
+    pub fn addresses_that_need_auth(&self) -> Vec<String> {
+        match self.cluster.auth {
+            Some(NewClusterAuth::Off) => Vec::new(),
+            Some(NewClusterAuth::Required) | None => self.listen.public_addresses(),
         }
     }
 
@@ -200,7 +206,8 @@ pub struct Cluster {
     #[serde(default)]
     pub token_file: Option<String>,
     /// Whether a new cluster requires authentication. By default it does, unless its nodes listen
-    /// only on this machine. Without effect on a cluster that exists: use `cluster auth`.
+    /// only on this machine. It does not change a cluster that exists: use `cluster auth`. `off`
+    /// also says that the network may use this manager without a key, so it does not warn.
     #[serde(default)]
     pub auth: Option<NewClusterAuth>,
     /// Failure domain of this manager. The replicas of a partition are spread over zones.

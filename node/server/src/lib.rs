@@ -144,6 +144,7 @@ pub async fn start_with_remote(
         (peer_listener.local_address(), http_listener.local_address());
     let options = api::Options {
         name: config.name.clone(),
+        addresses_that_need_auth: config.addresses_that_need_auth(),
         limits: config.limits.clone(),
         guard: config.guard(),
         watch_progress: knobs.watch_progress,

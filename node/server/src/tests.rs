@@ -4,7 +4,7 @@
     reason = "each test builds the runtime it runs on"
 )]
 
-use base::config::Config;
+use base::config::{Config, MemberConfig, NewClusterAuth, TokenText};
 use base::knobs::Knobs;
 use base::types::{Role, TaskId};
 use fleet::Command;
@@ -15,6 +15,7 @@ use identity::{Expected, Peer, Tls};
 use rt::{Env, real};
 use serde_json::{Value, json};
 use service::{Spec, State};
+use state::MemberChange;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -237,4 +238,83 @@ async fn clients_use_tls_as_soon_as_auth_is_not_off() {
     assert_eq!(&answer, b"HTTP/1.1 200");
     handle.stop("test").await;
     assert!(!running.ended().await.poisoned);
+}
+
+/// Starts a manager, and waits until it knows a leader.
+async fn start_until_led(config: Config) -> (Env, crate::Running) {
+    let env = real::env(&config.name).unwrap();
+    let running = crate::start(env.clone(), config, Knobs::default());
+    let running = running.await.unwrap();
+    let mut status = running.handle.subscribe_status();
+    let is_led = status.wait_for(|status| status.leader.0 != 0);
+    let limit = Duration::from_secs(20);
+    env.clock.timeout(limit, is_led).await.unwrap().unwrap();
+    running.handle.wait_until_loaded(None).await.unwrap();
+    (env, running)
+}
+
+#[tokio::test]
+async fn an_open_cluster_that_gets_a_public_listener_is_degraded() {
+    let home = tempfile::tempdir().unwrap();
+    for (etcd, auth, wanted) in [
+        ("127.0.0.1:0", None, "healthy"),
+        ("0.0.0.0:0", None, "degraded"),
+        ("0.0.0.0:0", Some(NewClusterAuth::Off), "healthy"),
+    ] {
+        let mut config = Config::single_node(home.path());
+        config.listen.etcd = Some(etcd.to_owned());
+        config.listen.advertise_etcd = Some("n1:2379".to_owned());
+        config.cluster.auth = auth;
+        let (env, running) = start_until_led(config).await;
+        let (code, health) = ask(&env, &running.http_address, "GET", "/health", &Value::Null).await;
+        let api = &health["components"]["api"];
+        assert_eq!((code, &api["status"]), (200, &json!(wanted)), "{health}");
+        running.handle.stop("test").await;
+        running.ended().await;
+    }
+}
+
+/// An operator has added the manager by name, so it needs the token only for its certificate.
+#[tokio::test]
+async fn a_token_that_gets_a_certificate_is_counted() {
+    let home = tempfile::tempdir().unwrap();
+    let (env, first) = start_until_led(Config::single_node(home.path())).await;
+    let mode = AuthMode::Warn;
+    let warn = Command::AuthModeSet { mode };
+    first.handle.command(&warn, None).await.unwrap();
+    let mut fleets = first.handle.subscribe_fleet();
+    let has_certificate = |fleet: &Arc<fleet::Fleet>| {
+        let mut managers = fleet.keyring.managers.values();
+        managers.any(|holder| holder.has_certificate)
+    };
+    let saved = fleets.wait_for(has_certificate);
+    let limit = Duration::from_secs(20);
+    env.clock.timeout(limit, saved).await.unwrap().unwrap();
+    let role = json!({ "role": "manager" });
+    let (_, made) = ask(&env, &first.http_address, "POST", "/v1/tokens", &role).await;
+    let peer = env.net.listen("127.0.0.1:0").await.unwrap().local_address();
+    let add = MemberChange::Add {
+        name: "n2".to_owned(),
+        peer: peer.clone(),
+        http: "127.0.0.1:1".to_owned(),
+    };
+    first.handle.change_members(add, None).await.unwrap();
+
+    let mut config = Config::single_node(&home.path().join("second"));
+    (config.name, config.listen.peer) = ("n2".to_owned(), peer);
+    config.cluster.join = true;
+    config.cluster.token = Some(TokenText(made["token"].as_str().unwrap().to_owned()));
+    config.cluster.members = vec![MemberConfig {
+        name: "n1".to_owned(),
+        peer: first.peer_address.clone(),
+        http: first.http_address.clone(),
+    }];
+    let (_, second) = start_until_led(config).await;
+    assert!(second.handle.tls().unwrap().has_certificate());
+    let token = made["id"].as_u64().unwrap();
+    assert_eq!(first.handle.fleet().tokens.get(&token).unwrap().used, 1);
+    for running in [second, first] {
+        running.handle.stop("test").await;
+        running.ended().await;
+    }
 }

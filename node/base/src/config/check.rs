@@ -559,6 +559,18 @@ pub fn is_loopback_address(address: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
+/// Whether no node can have this address: link-local addresses, where clouds serve machine
+/// credentials, and those of several machines.
+pub fn is_forbidden_ip(ip: IpAddr) -> bool {
+    match ip.to_canonical() {
+        IpAddr::V4(ip) => ip.is_link_local() || ip.is_multicast() || ip.is_broadcast(),
+        IpAddr::V6(ip) => {
+            // fd00:ec2::/32 contains the metadata service of one cloud.
+            ip.is_unicast_link_local() || ip.is_multicast() || ip.segments()[..2] == [0xfd00, 0xec2]
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -74,7 +74,7 @@ keys! {
     "cluster.join" Kind::Flag, false, "join an existing cluster instead of creating one";
     "cluster.token" Kind::Secret, false, "manager token to join with; never printed";
     "cluster.token_file" Kind::Text, false, "file that contains the token";
-    "cluster.auth" Kind::Word(&["off", "required"]), false, "whether a new cluster requires authentication";
+    "cluster.auth" Kind::Word(&["off", "required"]), false, "whether a new cluster requires authentication; off also ends the warning about open listeners";
     "cluster.zone" Kind::Text, false, "failure domain of this manager; the replicas of a partition are spread over zones";
     "limits.key_bytes_max" Kind::Number, false, "longest key, bytes";
     "limits.value_bytes_max" Kind::Number, false, "longest value, bytes";

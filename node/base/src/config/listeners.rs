@@ -1,7 +1,7 @@
-//! Named listeners for Kafka clients: reads and checks `listen.kafka_listeners`.
+//! Reads and checks `listen.kafka_listeners`, and finds the listeners that other machines reach.
 
 use super::check::{check_address, check_reachable, port};
-use super::{Finding, Listen, is_unspecified_address};
+use super::{Finding, Listen, is_loopback_address, is_unspecified_address};
 use std::collections::BTreeSet;
 
 const KEY: &str = "listen.kafka_listeners";
@@ -33,6 +33,15 @@ impl Listen {
         };
         let texts = self.kafka_listeners.iter().flat_map(|all| all.split(','));
         texts.map(parse).collect()
+    }
+
+    /// The addresses of all listeners that are not on loopback.
+    pub(super) fn public_addresses(&self) -> Vec<String> {
+        let fixed = [&self.http, &self.peer].into_iter();
+        let fixed = fixed.chain(&self.kafka).chain(&self.etcd).cloned();
+        let named = self.named_kafka_listeners().into_iter();
+        let all = fixed.chain(named.map(|one| one.address));
+        all.filter(|one| !is_loopback_address(one)).collect()
     }
 
     pub(super) fn check_kafka_listeners(&self, found: &mut Vec<Finding>) {
@@ -87,7 +96,7 @@ impl KafkaListener {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::config::{Config, Listen, NewClusterAuth};
 
     fn errors(kafka: Option<&str>, listeners: &str) -> String {
         let mut config = Config::single_node("/tmp".as_ref());
@@ -115,6 +124,39 @@ mod tests {
         ] {
             let errors = errors(Some("h:1"), listeners);
             assert!(errors.contains(expected), "{listeners}: {errors}");
+        }
+    }
+
+    #[test]
+    fn any_public_listener_makes_a_new_cluster_require_auth() {
+        let listeners: [fn(&mut Listen, String); 5] = [
+            |listen, address| listen.http = address,
+            |listen, address| listen.peer = address,
+            |listen, address| listen.kafka = Some(address),
+            |listen, address| listen.etcd = Some(address),
+            |listen, address| listen.kafka_listeners = Some(format!("a=[::1]:1,b={address}/h:2")),
+        ];
+        let (off, required) = (Some(NewClusterAuth::Off), Some(NewClusterAuth::Required));
+        for (address, auth, requires_auth, needs_auth) in [
+            ("127.0.0.2:1", None, false, false),
+            ("[::1]:1", None, false, false),
+            ("localhost:1", None, false, false),
+            ("localhost:1", required, true, false),
+            ("10.0.0.1:1", None, true, true),
+            ("0.0.0.0:1", None, true, true),
+            ("n1:1", None, true, true),
+            ("10.0.0.1:1", required, true, true),
+            ("10.0.0.1:1", off, false, false),
+        ] {
+            for (at, set) in listeners.iter().enumerate() {
+                let mut config = Config::single_node("/tmp".as_ref());
+                set(&mut config.listen, address.to_owned());
+                config.cluster.auth = auth;
+                let case = format!("listener {at} on {address}, auth {auth:?}");
+                assert_eq!(config.requires_auth(), requires_auth, "{case}");
+                let wanted = Vec::from_iter(needs_auth.then_some(address));
+                assert_eq!(config.addresses_that_need_auth(), wanted, "{case}");
+            }
         }
     }
 }
