@@ -653,7 +653,7 @@ operations! {
     /// Waits for newer assignments of a worker. A `conflict` error means that the worker must
     /// register again.
     PollAssignments: GET "/v1/workers/{id}/assignments" -> Json<AssignmentsAnswer>,
-        Node, Worker, [WORKER, CLUSTER, EPOCH, ASSIGNMENTS_VERSION, WAIT_MS],
+        Node, Worker, [WORKER, CLUSTER, EPOCH, INCARNATION, ASSIGNMENTS_VERSION, WAIT_MS],
         [Conflict, NoLeader, ShuttingDown];
     /// Waits until healthy tasks behind published ports change.
     PollEndpoints: GET "/v1/workers/{id}/endpoints" -> Json<EndpointsAnswer>,

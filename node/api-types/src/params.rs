@@ -8,7 +8,7 @@ use crate::header::ConsistencyName;
 use crate::logs::OutputStream;
 use crate::nodes::NodeRole;
 use base::types::{
-    ClusterId, Epoch, Index, LeaseId, NodeId, Revision, SessionId, TaskId, WorkerId,
+    ClusterId, Epoch, Incarnation, Index, LeaseId, NodeId, Revision, SessionId, TaskId, WorkerId,
 };
 use bytes::Bytes;
 use schemars::JsonSchema;
@@ -203,21 +203,27 @@ numbers!(
     Epoch, Index, LeaseId, NodeId, Revision, SessionId, TaskId, WorkerId
 );
 
-impl ParamValue for ClusterId {
-    const MUST_BE: &'static str = "up to 16 hex digits";
+macro_rules! hex_numbers {
+    ($($name:ident),*) => {$(
+        impl ParamValue for $name {
+            const MUST_BE: &'static str = "up to 16 hex digits";
 
-    fn schema() -> Value {
-        json!({ "type": "string", "pattern": "^[0-9a-f]{1,16}$" })
-    }
+            fn schema() -> Value {
+                json!({ "type": "string", "pattern": "^[0-9a-f]{1,16}$" })
+            }
 
-    fn parse(text: &Bytes) -> Option<Self> {
-        parse_word(text)
-    }
+            fn parse(text: &Bytes) -> Option<Self> {
+                parse_word(text)
+            }
 
-    fn encode(&self) -> Option<Bytes> {
-        encode_word(self)
-    }
+            fn encode(&self) -> Option<Bytes> {
+                encode_word(self)
+            }
+        }
+    )*};
 }
+
+hex_numbers!(ClusterId, Incarnation);
 
 /// Enumerations without fields, written as in JSON.
 macro_rules! words {
@@ -489,6 +495,8 @@ params! {
     CLUSTER: ClusterId = Query "cluster", required(), example("abc");
     /// Epoch of the worker's registration.
     EPOCH: Epoch = Query "epoch", required(), example("1");
+    /// Incarnation of the worker's data directory. Needed if auth is `required`.
+    INCARNATION: Incarnation = Query "incarnation";
     /// Version of the assignments that the worker has; 0 for none.
     ASSIGNMENTS_VERSION: u64 = Query "assignments_version", required(), example("0");
     /// Index of the last answer. 0: everything.

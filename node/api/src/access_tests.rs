@@ -511,6 +511,24 @@ async fn a_new_key_is_valid_at_all_managers_at_once() {
 }
 
 #[tokio::test]
+async fn the_certificate_of_a_replaced_disk_gets_no_assignments() {
+    let mut world = TestServer::new().await;
+    world.fleet(|fleet| {
+        *fleet = super::fleet_tests::sample_fleet();
+        let details = fleet.worker_details.get_mut(&WorkerId(1)).unwrap();
+        (details.incarnation, details.assignments_version) = (Incarnation(8), 1);
+    });
+    set_up(&world, AuthMode::Required, &[]);
+    world.certify(Subject::Worker(WorkerId(1)));
+    let path = "/v1/workers/1/assignments?cluster=abc&epoch=1&assignments_version=0";
+    for (shown, wanted) in [("&incarnation=8", 200), ("&incarnation=7", 409), ("", 409)] {
+        let (status, text) = world.request("GET", &format!("{path}{shown}"), b"").await;
+        assert_eq!(status, wanted, "{shown}: {text}");
+    }
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn a_starting_manager_decides_nothing() {
     let world = TestServer::starting().await;
     let early = world.request("POST", "/v1/api-keys", b"{}");

@@ -6,7 +6,7 @@ use super::access::Scope;
 use super::request::ApiRequest;
 use api_types::Role;
 use api_types::operations::Id;
-use api_types::params::WORKER;
+use api_types::params::{INCARNATION, WORKER};
 use base::error::{Code, Error};
 use base::types::{ClusterId, WorkerId};
 use fleet::access::AuthMode;
@@ -56,6 +56,21 @@ pub(super) fn check_caller(call: &ApiRequest) -> Result<(), Error> {
 pub(super) fn is_anonymous(call: &ApiRequest) -> bool {
     let is_required = || call.api.handle.fleet().access.mode == AuthMode::Required;
     call.route.role == Role::Worker && call.connected.peer.is_none() && is_required()
+}
+
+/// Refuses the certificate of a disk that was replaced, if auth is `required`: the new disk has the
+/// same id, but only it knows its incarnation. `fleet` must have the caller's epoch.
+pub(super) fn check_incarnation(
+    call: &ApiRequest,
+    fleet: &Fleet,
+    worker: WorkerId,
+) -> Result<(), Error> {
+    let known = fleet.worker_details.get(&worker).map(|one| one.incarnation);
+    if call.api.handle.auth_mode() != AuthMode::Required || call.get(&INCARNATION) == known {
+        return Ok(());
+    }
+    let message = format!("the caller does not have the data directory of worker {worker}");
+    Err(not_registered(message))
 }
 
 /// Not retryable: the worker registers again, and learns that it was removed, or gets a

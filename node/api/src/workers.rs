@@ -3,7 +3,7 @@
 
 use super::reply::{Reply, reply};
 use super::request::ApiRequest;
-use super::worker_access::proven_authority;
+use super::worker_access::{check_incarnation, proven_authority};
 use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, ENDPOINTS_INDEX, EPOCH, WAIT_MS, WORKER};
 use base::error::{Code, Error};
 use base::types::WorkerId;
@@ -143,6 +143,7 @@ pub(super) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAns
     let found = match found {
         None => None,
         Some((fleet, mut given)) => {
+            check_incarnation(&call, &fleet, worker)?;
             let node = status.borrow().id;
             if given
                 .tasks

@@ -30,7 +30,9 @@ use super::traffic::Catalog;
 use super::worker_types::Input;
 use api_types::operation::Response as ResponseType;
 use api_types::operations::{PollAssignments, RegisterWorker, SendHeartbeat, SendReports};
-use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, EPOCH, TIMEOUT_MS, WAIT_MS, WORKER};
+use api_types::params::{
+    ASSIGNMENTS_VERSION, CLUSTER, EPOCH, INCARNATION, TIMEOUT_MS, WAIT_MS, WORKER,
+};
 use api_types::{Call, Operation};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
@@ -558,6 +560,7 @@ impl ManagerClient {
             .with(&WORKER, registered.worker)
             .with(&CLUSTER, registered.cluster)
             .with(&EPOCH, registered.epoch)
+            .with(&INCARNATION, registered.incarnation)
             .with(&ASSIGNMENTS_VERSION, assignments_version)
             .with(&WAIT_MS, millis(self.poll_wait));
         let limit = self.poll_wait + self.call_timeout;

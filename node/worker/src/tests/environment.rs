@@ -296,7 +296,7 @@ pub(super) struct TestCluster {
     pub(super) table: TestExecutor,
     pub(super) knobs: Knobs,
     script: Arc<Mutex<Script>>,
-    env: Env,
+    pub(super) env: Env,
     _tasks: TaskGroup,
 }
 
@@ -474,9 +474,11 @@ async fn serve(
 
 /// Waits for newer assignments, as a manager does.
 async fn assignments(clock: &Clock, script: &Mutex<Script>, query: &str) -> Response<Full<Bytes>> {
+    assert!(query.contains("&incarnation="), "{query}");
     let numbers: BTreeMap<&str, u64> = query
         .split('&')
         .map(|pair| pair.split_once('=').unwrap())
+        .filter(|(name, _)| *name != "incarnation")
         .map(|(name, value)| (name, value.parse().unwrap()))
         .collect();
     let end = clock.now().plus(Duration::from_millis(numbers["wait_ms"]));

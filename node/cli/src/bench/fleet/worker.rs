@@ -8,7 +8,7 @@ use super::connection::{Dialer, ManagerConnection};
 use super::worker_pool::WorkerPool;
 use api_types::Call;
 use api_types::operations::{PollAssignments, RegisterWorker, SendHeartbeat, SendReports};
-use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, EPOCH, WAIT_MS, WORKER};
+use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, EPOCH, INCARNATION, WAIT_MS, WORKER};
 use base::error::{Code, Error};
 use base::feature_level::Release;
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
@@ -298,6 +298,7 @@ impl Worker {
                 .with(&WORKER, registered.worker)
                 .with(&CLUSTER, self.identity.cluster)
                 .with(&EPOCH, registered.epoch)
+                .with(&INCARNATION, self.identity.incarnation)
                 .with(&ASSIGNMENTS_VERSION, self.lock().assignments_version)
                 .with(&WAIT_MS, LONG_POLL_MS);
             let more = Duration::from_millis(LONG_POLL_MS);
