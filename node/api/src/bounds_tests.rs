@@ -52,6 +52,40 @@ async fn clients_cannot_keep_workers_out() {
 }
 
 #[tokio::test]
+async fn strangers_cannot_take_all_connections() {
+    let (workers_path, _) = sample(Id::PollEndpoints);
+    for path in [None, Some("/health"), Some(workers_path.as_str())] {
+        let world = TestServer::with(Limits {
+            connections_max: 8,
+            ..Limits::default()
+        })
+        .await;
+        let key = set_up(&world, AuthMode::Required, &["read"]);
+        let headers = format!("authorization: Bearer {key}\r\n");
+        let with_key = format!("GET /v1/cluster HTTP/1.1\r\nhost: x\r\n{headers}");
+        let mut oldest = send(&world, format!("{with_key}\r\n").as_bytes()).await;
+        oldest.read_exact(&mut [0; 12]).await.unwrap();
+        let mut held = Vec::new();
+        for _ in 0..16 {
+            let head = path.map(|path| format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n"));
+            let mut stream = send(&world, head.unwrap_or_default().as_bytes()).await;
+            if path.is_some() {
+                stream.read_exact(&mut [0; 12]).await.unwrap();
+            }
+            held.push(stream);
+        }
+        let asked = world.request_with_headers("GET", "/v1/cluster", &headers, b"");
+        assert_eq!(asked.await.0, 200, "{path:?}");
+        let again = format!("{with_key}connection: close\r\n\r\n");
+        oldest.write_all(again.as_bytes()).await.unwrap();
+        let mut rest = String::new();
+        oldest.read_to_string(&mut rest).await.unwrap();
+        assert!(rest.contains("HTTP/1.1 200"), "it was evicted: {rest}");
+        world.stop().await;
+    }
+}
+
+#[tokio::test]
 async fn large_bodies_wait_for_memory_and_small_ones_do_not() {
     let world = TestServer::with(Limits {
         slow_client_ms: 3_000,

@@ -2,7 +2,8 @@
 //!
 //! One task serves each connection. The connection ends when the client closes it, when the client
 //! sends a request head or reads a response too slowly, or when the node stops (after the current
-//! request).
+//! request). At a limit, the oldest connection that has shown no credentials is closed, so that
+//! strangers cannot keep workers and operators out.
 
 use super::Api;
 use super::routes::{HttpService, is_workers};
@@ -14,14 +15,16 @@ use hyper_util::rt::TokioIo;
 use identity::{AcceptPolicy, Callers};
 use rt::http::Timer;
 use rt::net::Listener;
+use rt::pool::{Pool, Share};
 use rt::timeout_stream::TimeoutStream;
 use rt::{Clock, Stream, TaskGroup};
 use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio_util::sync::CancellationToken;
 
 /// Maximum number of connections over the limit that get an error response at one time. Others are
 /// closed without one.
@@ -55,9 +58,14 @@ pub(super) async fn upkeep_metrics(api: Arc<Api>) {
 pub(super) async fn accept(api: Arc<Api>, tasks: TaskGroup, mut listener: Box<dyn Listener>) {
     let front = HttpService::new(&api);
     let open = Counter::default();
-    let clients = Counter::default();
     let refusing = Counter::default();
     let connections_max = api.options.limits.connections_max;
+    let anonymous = Pool::new(usize::MAX);
+    let clients = Clients {
+        open: Counter::default(),
+        open_max: connections_max - connections_max / 2,
+        anonymous: Pool::new(usize::MAX),
+    };
     let mut stopping = pin!(stopping(Arc::clone(&api)));
     loop {
         let next = tokio::select! {
@@ -72,13 +80,12 @@ pub(super) async fn accept(api: Arc<Api>, tasks: TaskGroup, mut listener: Box<dy
             api.clock.sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        if let Some(permit) = open.try_acquire(connections_max) {
+        if let Some(permit) = open.acquire_or_evict(connections_max, &anonymous) {
             api.metrics.set_connections(open.count());
-            let front = front.for_connection(ClientQuota::new(
-                &clients,
-                connections_max - connections_max / 2,
-            ));
-            tasks.spawn_unfinished(connection(Arc::clone(&api), front, stream, permit));
+            let evicted = CancellationToken::new();
+            let front = front.for_connection(ClientQuota::new(&clients, &anonymous, &evicted));
+            let serving = connection(Arc::clone(&api), front, stream, permit, evicted);
+            tasks.spawn_unfinished(serving);
         } else {
             api.metrics.count_refused_connection();
             if let Some(permit) = refusing.try_acquire(REFUSALS_MAX) {
@@ -103,15 +110,26 @@ async fn stopping(api: Arc<Api>) {
 
 /// Serves one connection. [`Api::closing`] signals that the node is stopping: if each connection
 /// watched the node's status itself, each commit would wake all of them.
-async fn connection(api: Arc<Api>, front: HttpService, stream: Stream, permit: Permit) {
+async fn connection(
+    api: Arc<Api>,
+    front: HttpService,
+    stream: Stream,
+    permit: Permit,
+    evicted: CancellationToken,
+) {
     let timeout = Duration::from_millis(api.options.limits.slow_client_ms);
-    let accepted = tokio::select! {
-        biased; // A stopping node starts no handshake.
-        () = api.closing.cancelled() => None,
-        accepted = accept_tls(&api, stream, timeout) => accepted,
+    let serving = async {
+        let accepted = tokio::select! {
+            biased; // A stopping node starts no handshake.
+            () = api.closing.cancelled() => None,
+            accepted = accept_tls(&api, stream, timeout) => accepted,
+        };
+        if let Some((stream, connected)) = accepted {
+            serve_stream(&api, front.for_caller(connected), stream, timeout).await;
+        }
     };
-    if let Some((stream, connected)) = accepted {
-        serve_stream(&api, front.for_caller(connected), stream, timeout).await;
+    if evicted.run_until_cancelled(serving).await.is_none() {
+        api.metrics.count_refused_connection();
     }
     let open = permit.0.clone();
     drop(permit);
@@ -194,35 +212,69 @@ async fn reject_connection(
     drop(permit);
 }
 
-/// Tracks whether a connection belongs to a client or a worker. Clients get half of all
-/// connections, so that they cannot block workers: a worker that reaches no manager is marked down.
+/// The connections that have requested a route that workers do not use.
+#[derive(Clone)]
+struct Clients {
+    open: Counter,
+    open_max: usize,
+    /// Those that have shown no credentials.
+    anonymous: Pool,
+}
+
+/// Tracks whether a connection belongs to a client or a worker, and whether it may be evicted.
+/// Clients get half of all connections, so that they cannot block workers: a worker that reaches no
+/// manager is marked down.
 pub(super) struct ClientQuota {
-    /// Open connections of clients.
-    clients: Counter,
-    /// Maximum number of connections of clients.
-    clients_max: usize,
-    /// Set once this connection has requested a route that workers do not use.
-    permit: Mutex<Option<Permit>>,
+    clients: Clients,
+    evicted: CancellationToken,
+    held: Mutex<Held>,
+}
+
+struct Held {
+    /// Set once the connection is one of a client.
+    permit: Option<Permit>,
+    /// Its shares in the pools of anonymous connections. Empty once it has shown credentials.
+    anonymous: Vec<Share>,
 }
 
 impl ClientQuota {
-    fn new(clients: &Counter, clients_max: usize) -> Arc<Self> {
+    fn new(clients: &Clients, anonymous: &Pool, evicted: &CancellationToken) -> Arc<Self> {
         Arc::new(ClientQuota {
             clients: clients.clone(),
-            clients_max,
-            permit: Mutex::new(None),
+            evicted: evicted.clone(),
+            held: Mutex::new(Held {
+                permit: None,
+                anonymous: vec![anonymous.take(1, evicted)],
+            }),
         })
     }
 
     /// Refuses a request for `path` if it makes this connection one client connection too many.
     pub(super) fn admit(&self, path: &str) -> Result<(), Error> {
-        let mut permit = self.permit.lock().unwrap_or_else(PoisonError::into_inner);
-        if is_workers(path) || permit.is_some() {
+        let (mut held, clients) = (self.held(), &self.clients);
+        if is_workers(path) || held.permit.is_some() {
             return Ok(());
         }
-        let taken = self.clients.try_acquire(self.clients_max);
-        *permit = Some(taken.ok_or_else(|| too_many_connections(self.clients_max))?);
+        let taken = (clients.open).acquire_or_evict(clients.open_max, &clients.anonymous);
+        held.permit = Some(taken.ok_or_else(|| too_many_connections(clients.open_max))?);
+        if !held.anonymous.is_empty() {
+            held.anonymous
+                .push(clients.anonymous.take(1, &self.evicted));
+        }
         Ok(())
+    }
+
+    pub(super) fn is_anonymous(&self) -> bool {
+        !self.held().anonymous.is_empty()
+    }
+
+    /// The caller has shown credentials, or needs none. From now on it is not evicted.
+    pub(super) fn leave_anonymous(&self) {
+        self.held().anonymous.clear();
+    }
+
+    fn held(&self) -> MutexGuard<'_, Held> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -244,11 +296,17 @@ struct Permit(Counter);
 impl Counter {
     /// Counts one more, unless `max` are counted already.
     fn try_acquire(&self, max: usize) -> Option<Permit> {
-        if self.count() >= max {
-            return None;
-        }
+        (self.count() < max).then(|| self.acquire())
+    }
+
+    /// The same, but at the limit it takes the place of the oldest in `anonymous`, which ends soon.
+    fn acquire_or_evict(&self, max: usize, anonymous: &Pool) -> Option<Permit> {
+        (self.count() < max || anonymous.evict_oldest()).then(|| self.acquire())
+    }
+
+    fn acquire(&self) -> Permit {
         self.0.fetch_add(1, Ordering::Relaxed);
-        Some(Permit(self.clone()))
+        Permit(self.clone())
     }
 
     fn count(&self) -> usize {

@@ -18,6 +18,7 @@ use axum::body::Body;
 use axum::response::Response;
 use axum::routing::{MethodFilter, on};
 use base::error::{Code, Error};
+use fleet::access::AuthMode;
 use futures::StreamExt;
 use http::HeaderValue;
 use hyper::body::Incoming;
@@ -127,6 +128,14 @@ impl hyper::service::Service<http::Request<Incoming>> for HttpService {
             let connected = Arc::clone(&self.connected);
             request.extensions_mut().insert(connected);
         }
+        if let Some(quota) = self.quota.as_ref().filter(|quota| quota.is_anonymous()) {
+            let handle = &self.api.handle;
+            if handle.is_loaded() && handle.auth_mode() != AuthMode::Required {
+                quota.leave_anonymous();
+            } else {
+                request.extensions_mut().insert(Arc::clone(quota));
+            }
+        }
         if let Err(error) = admitted {
             let api = Arc::clone(&self.api);
             return Box::pin(async move { Ok(reject_request(&api, request, error).await) });
@@ -149,8 +158,9 @@ async fn handle_request(
 ) -> Response {
     let began = api.clock.now();
     let uri = request.uri().clone();
+    let anonymous = request.extensions().get::<Arc<ClientQuota>>().cloned();
     let served = match ApiRequest::read(Arc::clone(&api), route, request).await {
-        Ok(call) => serve(call).await,
+        Ok(call) => serve(call, anonymous).await,
         Err(error) => Err(error),
     };
     let mut response = served.unwrap_or_else(|error| error_response(&api, error));
@@ -165,8 +175,8 @@ async fn handle_request(
     response
 }
 
-/// Checks and handles a request.
-async fn serve(call: ApiRequest) -> Result<Response, Error> {
+/// Checks and handles a request. `anonymous` is its connection, if that has shown no credentials.
+async fn serve(call: ApiRequest, anonymous: Option<Arc<ClientQuota>>) -> Result<Response, Error> {
     let route = call.route;
     if let Some(error) = removed_error(&call.api, route) {
         return Err(error);
@@ -175,6 +185,13 @@ async fn serve(call: ApiRequest) -> Result<Response, Error> {
         Role::Worker => worker_access::check(&call).await?,
         _ => access::check(&call).await?,
     };
+    // A starting node answers some requests without a check.
+    if let Some(quota) = anonymous
+        && route.role != Role::Anyone
+        && call.api.handle.is_loaded()
+    {
+        quota.leave_anonymous();
+    }
     if route.class == Class::Stream {
         let watcher = call.without_body();
         let response = handlers::handle(route.id, call).await?;

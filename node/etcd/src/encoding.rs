@@ -1,11 +1,11 @@
 //! The requests and answers of a call, as gRPC or as JSON. Handlers do not know which.
 
 use crate::json::Json;
-use crate::pool::{Pool, Share};
 use crate::status::{ANSWER_EVICTED, CANCELLED, Code, REQUEST_TOO_LARGE, Status};
 use crate::{gateway, grpc};
 use bytes::Bytes;
 use prost::Message;
+use rt::pool::{Pool, Share};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 

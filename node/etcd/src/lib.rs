@@ -4,7 +4,7 @@
 //!
 //! 1. [`server`]: connections, their limits, and the way of a call to its handler in `services`.
 //!    `grpc`: messages and statuses on an HTTP/2 stream. `gateway`: the same as JSON over HTTP/1.1.
-//!    `encoding` hides the difference. `pool`: limits at which the oldest holder is evicted.
+//!    `encoding` hides the difference.
 //! 2. `messages`: etcd's messages, also as `json`. `status`: its errors, word for word.
 //! 3. `kv` and `txn`, `watch` and `batch`, `lease`, `cluster` and `snapshot`, `election`, `auth`:
 //!    the services of etcd. `access`: who may do what.
@@ -34,7 +34,6 @@ mod json;
 mod kv;
 mod lease;
 pub mod messages;
-mod pool;
 pub mod server;
 mod services;
 mod snapshot;
@@ -48,7 +47,6 @@ pub use server::{Options, serve};
 
 use crate::grpc::Memory;
 use crate::messages::ResponseHeader;
-use crate::pool::Pool;
 use crate::status::{Code, Status};
 use base::browsers::CrossSiteGuard;
 use base::config::Limits;
@@ -56,6 +54,7 @@ use base::error::{self, Error};
 use handle::{Checked, Handle};
 use identity::Grants;
 use rt::Clock;
+use rt::pool::Pool;
 use state::command::{Command, Done, Op};
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,7 +3,6 @@
 
 use crate::encoding::{Answer, Requests, Transport};
 use crate::grpc::{self, Memory};
-use crate::pool::{Pool, Share};
 use crate::services::{self, Metadata};
 use crate::{Node, gateway};
 use base::browsers::CrossSiteGuard;
@@ -16,6 +15,7 @@ use http::Request;
 use identity::first_bytes::FirstBytes;
 use identity::{AcceptPolicy, Callers};
 use rt::net::{LimitedListener, Listener};
+use rt::pool::{Pool, Share};
 use rt::{Clock, Env, Stream, TaskGroup};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -9,7 +9,7 @@
 //! Reading order: [`clock`], [`net`], [`io_thread`], [`rng`], [`journal`], [`tasks`], [`process`],
 //! [`processes`], [`images`], [`objects`]; then [`real`], and `real_processes` with the other
 //! `real_` modules. [`connection`] and `http` are for HTTP/1.1 over [`net`], [`backoff`] for all
-//! reconnects.
+//! reconnects, [`pool`] for limits that callers without credentials must not use up.
 
 pub mod backoff;
 pub mod clock;
@@ -20,6 +20,7 @@ pub mod io_thread;
 pub mod journal;
 pub mod net;
 pub mod objects;
+pub mod pool;
 pub mod process;
 pub mod processes;
 pub mod real;

@@ -1,7 +1,8 @@
 //! Incoming connections: accepts them, performs the handshake, and receives Raft messages.
 //!
 //! At most `Knobs::peer_connections_max` connections are open. A caller must send its first frame
-//! within `Knobs::connect_timeout`.
+//! within `Knobs::connect_timeout`. At the limit, the oldest connection that is not one of a member
+//! is closed, so that strangers cannot keep members out.
 
 use super::dial::Connection;
 use super::security::Caller;
@@ -14,9 +15,10 @@ use base::types::{GroupId, NodeId};
 use raft::eraftpb::Message;
 use rt::clock::Deadline;
 use rt::net::{Listener, Stream};
+use rt::pool::{Pool, Share};
 use std::io;
 use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 /// The reason why an incoming connection ended, unless it was closed normally.
@@ -53,9 +55,10 @@ impl Error {
 
 pub(super) async fn run(shared: Arc<Shared>, mut listener: Box<dyn Listener>) {
     let permits = Arc::new(Semaphore::new(shared.knobs.peer_connections_max));
+    let anonymous = Pool::new(usize::MAX);
     loop {
         match listener.accept().await {
-            Ok((stream, address)) => start(&shared, &permits, stream, address),
+            Ok((stream, address)) => start(&shared, &permits, &anonymous, stream, address).await,
             Err(error) => {
                 // Most likely there are no free file descriptors. The pause lets connections end
                 // before the next accept.
@@ -66,18 +69,31 @@ pub(super) async fn run(shared: Arc<Shared>, mut listener: Box<dyn Listener>) {
     }
 }
 
-fn start(shared: &Arc<Shared>, permits: &Arc<Semaphore>, stream: Stream, address: String) {
-    let Ok(permit) = Arc::clone(permits).try_acquire_owned() else {
+async fn start(
+    shared: &Arc<Shared>,
+    permits: &Arc<Semaphore>,
+    anonymous: &Pool,
+    stream: Stream,
+    address: String,
+) {
+    if permits.available_permits() == 0 {
         let max = shared.knobs.peer_connections_max;
-        return shared.log_refusal(
-            &describe_caller(&address),
-            &format!("connection limit of {max} reached"),
-        );
-    };
-    let world = Arc::clone(shared);
-    shared
-        .tasks
-        .spawn(connection(world, stream, address, permit));
+        let reason = format!("connection limit of {max} reached");
+        if !anonymous.evict_oldest() {
+            return shared.log_refusal(&describe_caller(&address), &reason);
+        }
+        shared.log_refusal("the oldest peer connection of an unknown caller", &reason);
+    }
+    // An evicted connection ends without waiting for anything.
+    let permit = Arc::clone(permits).acquire_owned().await;
+    let permit = permit.expect("the semaphore is never closed");
+    let evicted = CancellationToken::new();
+    let (world, share) = (Arc::clone(shared), anonymous.take(1, &evicted));
+    shared.tasks.spawn(async move {
+        let serving = connection(world, stream, address, share);
+        evicted.run_until_cancelled(serving).await;
+        drop(permit);
+    });
 }
 
 /// Describes an incoming connection for the log.
@@ -85,13 +101,8 @@ fn describe_caller(address: &str) -> String {
     format!("peer connection from {address}")
 }
 
-/// Runs one connection. `_slot` counts it towards the limit.
-async fn connection(
-    shared: Arc<Shared>,
-    stream: Stream,
-    address: String,
-    _slot: OwnedSemaphorePermit,
-) {
+/// Runs one connection. It can be evicted until `anonymous` is dropped.
+async fn connection(shared: Arc<Shared>, stream: Stream, address: String, anonymous: Share) {
     let clock = &shared.env.clock;
     let limit = shared.knobs.connect_timeout;
     let accepting = shared.security.accept(stream);
@@ -110,7 +121,9 @@ async fn connection(
     let mut connection = Connection::over(accepted.stream, &shared);
     let first = clock.timeout(limit, connection.reader.next()).await;
     let ended = match first {
-        Ok(Ok(Some(frame))) => handle_first_frame(&shared, &mut connection, &caller, frame).await,
+        Ok(Ok(Some(frame))) => {
+            handle_first_frame(&shared, &mut connection, &caller, frame, anonymous).await
+        }
         Ok(Err(error @ (frame::Error::Io(_) | frame::Error::Truncated { .. }))) => {
             Err(error.into())
         }
@@ -134,11 +147,12 @@ async fn handle_first_frame(
     link: &mut Connection,
     caller: &Caller,
     frame: Frame,
+    anonymous: Share,
 ) -> Result<(), Error> {
     match frame.kind {
         Kind::Hello => {
             let hello: Hello = frame.open(Kind::Hello, "a hello")?;
-            serve_member(shared, link, caller, hello).await
+            serve_member(shared, link, caller, hello, anonymous).await
         }
         Kind::Probe => serve::probe(shared, link).await,
         Kind::Join => {
@@ -172,6 +186,7 @@ async fn serve_member(
     connection: &mut Connection,
     caller: &Caller,
     hello: Hello,
+    anonymous: Share,
 ) -> Result<(), Error> {
     let purpose = match check(shared, caller, &hello) {
         Ok(purpose) => purpose,
@@ -181,6 +196,7 @@ async fn serve_member(
         let text = "this node is still starting";
         return send_reject(shared, connection, Reject::new(Reason::NotReady, text)).await;
     };
+    drop(anonymous);
     super::learn_peer(shared, &hello);
     let end = replace_connection(shared, hello.sender(), purpose);
     let release = Release::own(shared.knobs.feature_level_max);

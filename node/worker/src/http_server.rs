@@ -26,16 +26,21 @@ use identity::Peer;
 use proxy::Proxy;
 use rt::http::Timer;
 use rt::net::{LimitedListener, Listener};
+use rt::pool::{Pool, Share};
 use rt::{Clock, Stream, TaskGroup};
 use serde_json::json;
 use service::State;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::CancellationToken;
 
-/// Maximum concurrent connections; more wait in the operating system's queue.
-const CONNECTIONS_MAX: usize = 64;
+/// Maximum concurrent requests; more wait.
+const REQUESTS_MAX: usize = 64;
+/// Maximum connections whose request has not arrived, or waits. The next one closes the oldest, so
+/// that silent callers cannot keep managers out.
+const WAITING_MAX: usize = 192;
 /// Time limit for a request and its response.
 const REQUEST_MAX: Duration = Duration::from_secs(15);
 /// Maximum size of the request headers.
@@ -66,7 +71,10 @@ pub(super) fn serve(
     listener: Box<dyn Listener>,
     server: Server,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    // One more, for the connection that evicts another.
+    let places = Arc::new(Semaphore::new(REQUESTS_MAX + WAITING_MAX + 1));
+    let turns = Arc::new(Semaphore::new(REQUESTS_MAX));
+    let waiting = Pool::new(WAITING_MAX);
     let mut listener = LimitedListener::new(listener, places, server.clock.clone());
     let tasks = tasks.clone();
     let server = Arc::new(server);
@@ -74,9 +82,14 @@ pub(super) fn serve(
         loop {
             match listener.accept().await {
                 Ok(accepted) => {
-                    let served = connection(Arc::clone(&server), accepted.stream);
+                    let evicted = CancellationToken::new();
+                    let turn = Arc::new(Turn {
+                        turns: Arc::clone(&turns),
+                        held: Mutex::new((Some(waiting.take(1, &evicted)), None)),
+                    });
+                    let served = connection(Arc::clone(&server), accepted.stream, turn);
                     tasks.spawn(async move {
-                        served.await;
+                        evicted.run_until_cancelled(served).await;
                         drop(accepted.place);
                     });
                 }
@@ -86,7 +99,23 @@ pub(super) fn serve(
     }
 }
 
-async fn connection(server: Arc<Server>, stream: Stream) {
+/// What a connection counts as.
+struct Turn {
+    turns: Arc<Semaphore>,
+    /// First its share among the waiting connections, then its permit until the response is sent.
+    held: Mutex<(Option<Share>, Option<OwnedSemaphorePermit>)>,
+}
+
+impl Turn {
+    async fn wait(&self) {
+        let permit = Arc::clone(&self.turns).acquire_owned().await;
+        let permit = permit.expect("the semaphore is never closed");
+        let held = self.held.lock();
+        *held.expect("no code panics while it holds this lock") = (None, Some(permit));
+    }
+}
+
+async fn connection(server: Arc<Server>, stream: Stream, turn: Arc<Turn>) {
     let clock = server.clock.clone();
     let accepting = server.security.accept_client(stream);
     let Ok(Some((stream, peer))) = clock.timeout(REQUEST_MAX, accepting).await else {
@@ -94,8 +123,11 @@ async fn connection(server: Arc<Server>, stream: Stream) {
     };
     let peer = peer.map(Arc::new);
     let service = service_fn(move |request| {
-        let (server, peer) = (Arc::clone(&server), peer.clone());
-        async move { Ok::<_, Infallible>(answer(&server, peer.as_deref(), request).await) }
+        let (server, peer, turn) = (Arc::clone(&server), peer.clone(), Arc::clone(&turn));
+        async move {
+            turn.wait().await;
+            Ok::<_, Infallible>(answer(&server, peer.as_deref(), request).await)
+        }
     });
     let mut builder = http1::Builder::new();
     builder

@@ -217,7 +217,7 @@ async fn open_as_two(net: &TestNet) -> rt::Stream {
 }
 
 #[tokio::test]
-async fn connections_over_the_limit_are_closed_and_idle_callers_time_out() {
+async fn strangers_are_evicted_at_the_limit_and_members_are_not() {
     let net = TestNet::default();
     let few = Knobs {
         peer_connections_max: 2,
@@ -225,13 +225,36 @@ async fn connections_over_the_limit_are_closed_and_idle_callers_time_out() {
     };
     let one = start(&net, 1, few, 64).await;
     let open = async || Net::new(net.clone()).connect(&address(1)).await.unwrap();
-    let held = [open().await, open().await];
-    let mut third = FrameReader::new(open().await, 1 << 20);
-    assert!(third.next().await.unwrap().is_none());
+    let (_oldest, _newer) = (open().await, open().await);
+    let mut members = Vec::new();
+    for purpose in [Purpose::Raft, Purpose::Rpc] {
+        let (read, write) = tokio::io::split(open().await);
+        let mut writer = FrameWriter::new(write, 1 << 20);
+        let purpose = purpose.into();
+        let hello = Hello { purpose, ..hello() };
+        writer.push(Kind::Hello, &hello).unwrap();
+        writer.flush(std::future::pending).await.unwrap();
+        let mut reader = FrameReader::new(read, 1 << 20);
+        assert_eq!(reader.next().await.unwrap().unwrap().kind, Kind::Welcome);
+        members.push((reader, writer));
+    }
     one.refusal("connection limit of 2 reached").await;
-    one.env.clock.sleep(knobs().connect_timeout * 2).await;
-    assert!(send_hello(&net, |_| ()).await.is_ok());
-    drop(held);
+    let mut third = FrameReader::new(open().await, 1 << 20);
+    let closed = one
+        .env
+        .clock
+        .timeout(knobs().connect_timeout / 2, third.next());
+    assert!(closed.await.unwrap().unwrap().is_none());
+}
+
+#[tokio::test]
+async fn idle_callers_time_out() {
+    let net = TestNet::default();
+    let one = start(&net, 1, knobs(), 64).await;
+    let stream = Net::new(net.clone()).connect(&address(1)).await.unwrap();
+    let mut idle = FrameReader::new(stream, 1 << 20);
+    let closed = one.env.clock.timeout(Duration::from_secs(20), idle.next());
+    assert!(closed.await.unwrap().unwrap().is_none());
 }
 
 #[tokio::test]

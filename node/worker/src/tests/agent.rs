@@ -369,6 +369,24 @@ async fn managers_are_remembered_across_restarts() {
 }
 
 #[tokio::test]
+async fn silent_callers_do_not_block_the_http_server() {
+    let cluster = TestCluster::new(1).await;
+    let address = cluster.start().await.http_address;
+    let asking = async {
+        let mut silent = Vec::new();
+        for _ in 0..300 {
+            silent.push(cluster.env.net.connect(&address).await.unwrap());
+        }
+        cluster.get(&address, "/elsewhere").await
+    };
+    let answer = cluster
+        .env
+        .clock
+        .timeout(std::time::Duration::from_secs(10), asking);
+    assert!(answer.await.unwrap().starts_with("HTTP/1.1 404"));
+}
+
+#[tokio::test]
 async fn the_http_server_reports_status_metrics_and_tasks() {
     let cluster = TestCluster::new(1).await;
     let worker = cluster.start().await;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 
 #[derive(Clone)]
-pub(crate) struct Pool(Arc<Mutex<Holders>>);
+pub struct Pool(Arc<Mutex<Holders>>);
 
 struct Holders {
     size_max: usize,
@@ -20,13 +20,13 @@ struct Holders {
 }
 
 /// Counts in its pool until it is dropped or evicted.
-pub(crate) struct Share {
+pub struct Share {
     pool: Pool,
     id: u64,
 }
 
 impl Pool {
-    pub(crate) fn new(size_max: usize) -> Self {
+    pub fn new(size_max: usize) -> Self {
         Pool(Arc::new(Mutex::new(Holders {
             size_max,
             size: 0,
@@ -37,7 +37,7 @@ impl Pool {
 
     /// Takes a share, and evicts older ones until it fits or is the only one. The holder must
     /// release what it holds when `evicted` is cancelled.
-    pub(crate) fn take(&self, size: usize, evicted: &CancellationToken) -> Share {
+    pub fn take(&self, size: usize, evicted: &CancellationToken) -> Share {
         let mut holders = self.lock();
         while holders.size + size > holders.size_max && holders.evict_oldest() {}
         let id = holders.next_id;
@@ -48,8 +48,9 @@ impl Pool {
         Share { pool, id }
     }
 
-    pub(crate) fn evict_oldest(&self) {
-        self.lock().evict_oldest();
+    /// False if there is no holder.
+    pub fn evict_oldest(&self) -> bool {
+        self.lock().evict_oldest()
     }
 
     fn lock(&self) -> MutexGuard<'_, Holders> {
