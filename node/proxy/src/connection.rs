@@ -4,8 +4,10 @@ use crate::breaker::Outcome;
 use crate::callers::Caller;
 use crate::listener::{Proxy, Shared};
 use crate::pool::{Choice, Nobody, Target};
+use base::config::is_forbidden_ip;
 use base::types::TaskId;
 use futures::future;
+use rt::net::IpFilter;
 use rt::{Backoff, Clock, Stream};
 use std::collections::BTreeSet;
 use std::io;
@@ -160,7 +162,8 @@ async fn try_all(
             sent: AtomicU64::new(0),
         };
         let (task, address) = (place.choice.task, place.choice.address.clone());
-        let opening = proxy.net.connect(&address);
+        let is_allowed = allowed_ips(place.choice.is_local, proxy.limits.allows_loopback);
+        let opening = proxy.net.connect_if(&address, is_allowed);
         let error = match proxy.clock.timeout(proxy.limits.connect_max, opening).await {
             Ok(Ok(server)) => {
                 let took = proxy.clock.now().since(began);
@@ -172,6 +175,19 @@ async fn try_all(
         };
         tracing::debug!(%task, address, error, "trying the next task");
         place.judge(Outcome::Failure);
+    }
+}
+
+/// The addresses that a task may have. Other workers report those of their tasks themselves, and
+/// must not get to what only this machine reaches.
+fn allowed_ips(is_local: bool, allows_loopback: bool) -> IpFilter {
+    match (is_local, allows_loopback) {
+        (true, _) => |_| true,
+        (false, true) => |ip| !is_forbidden_ip(ip),
+        (false, false) => |ip| {
+            let ip = ip.to_canonical();
+            !is_forbidden_ip(ip) && !ip.is_loopback() && !ip.is_unspecified()
+        },
     }
 }
 
@@ -271,5 +287,28 @@ pub(crate) async fn idle(place: &ConnectionGuard, longest: Duration) {
             return;
         }
         seen = moved();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::allowed_ips;
+
+    #[test]
+    fn tasks_of_other_workers_are_not_on_this_machine_or_its_link() {
+        for (ip, on_one_machine, on_many) in [
+            ("10.0.0.2", true, true),
+            ("127.0.0.2", true, false),
+            ("0.0.0.0", true, false),
+            ("::1", true, false),
+            ("::ffff:127.0.0.1", true, false),
+            ("169.254.169.254", false, false),
+            ("fd00:ec2::254", false, false),
+        ] {
+            let ip = ip.parse().unwrap();
+            assert!(allowed_ips(true, false)(ip), "{ip}");
+            assert_eq!(allowed_ips(false, true)(ip), on_one_machine, "{ip}");
+            assert_eq!(allowed_ips(false, false)(ip), on_many, "{ip}");
+        }
     }
 }

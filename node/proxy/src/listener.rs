@@ -44,6 +44,8 @@ pub struct Limits {
     /// An idle connection to a task that was taken out is closed after this time: its machine may
     /// be lost, and then nothing else ends the connection.
     pub lost_max: Duration,
+    /// Whether tasks of other workers may have loopback addresses: all are on this machine.
+    pub allows_loopback: bool,
 }
 
 impl Default for Limits {
@@ -56,6 +58,7 @@ impl Default for Limits {
             idle_max: Duration::from_secs(3_600),
             lost_max: Duration::from_secs(120),
             response_max: Duration::from_secs(120),
+            allows_loopback: false,
         }
     }
 }

@@ -105,6 +105,8 @@ pub struct Choice {
     pub task: TaskId,
     /// `host:port`.
     pub address: String,
+    /// See [`Backend::is_local`].
+    pub is_local: bool,
     /// For [`Pool::judge`].
     pub epoch: u64,
 }
@@ -204,6 +206,7 @@ impl Pool {
         Ok(Choice {
             task,
             address,
+            is_local: member.backend.as_ref().is_some_and(|one| one.is_local),
             epoch,
         })
     }

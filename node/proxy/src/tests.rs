@@ -37,12 +37,17 @@ pub(crate) fn port(listener: &dyn Listener) -> u16 {
 
 impl World {
     pub(crate) async fn new() -> Self {
+        World::with_loopback(true).await
+    }
+
+    async fn with_loopback(allows_loopback: bool) -> Self {
         let env = real::env("test").unwrap();
         let (tasks, port) = (env.tasks(), free_port(&env).await);
         let (tables, received) = watch::channel(Arc::default());
         let limits = Limits {
             wait_max: Duration::from_millis(1_000),
             lost_max: Duration::from_secs(2),
+            allows_loopback,
             ..Limits::default()
         };
         let proxy = Proxy::new(&env, &tasks, "127.0.0.1".to_owned(), limits);
@@ -328,4 +333,25 @@ async fn a_connection_without_a_response_is_an_error_of_its_caller() {
     drop(server);
     assert!(client.read_u8().await.is_err());
     assert_eq!(world.callers(), [(None, 1, 1)]);
+}
+
+#[tokio::test]
+async fn another_worker_cannot_lead_clients_to_the_loopback_of_this_one() {
+    let world = World::with_loopback(false).await;
+    let port = world.task().await;
+    world.publish(&[port]);
+    assert_eq!(
+        ask(world.connect().await, "own").await,
+        format!("{port} own")
+    );
+    for host in ["127.0.0.1", "localhost"] {
+        let make_remote = |table: &mut Table| {
+            let services = table.services.values_mut();
+            for backend in services.flat_map(|service| service.tasks.values_mut()) {
+                (backend.host, backend.is_local) = (host.to_owned(), false);
+            }
+        };
+        world.change(make_remote).await;
+        assert_eq!(ask(world.connect().await, "").await, "", "{host}");
+    }
 }

@@ -6,6 +6,7 @@
 use crate::Clock;
 use std::future::Future;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,14 @@ pub trait NetDriver: Send + Sync {
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>>;
     /// Connects to `address`. May hang for an unlimited time.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>>;
+    /// See [`Net::connect_if`]. The default is for simulated networks, whose hosts have only names.
+    fn connect_if(&self, address: &str, _: IpFilter) -> BoxFuture<'static, io::Result<Stream>> {
+        self.connect(address)
+    }
 }
+
+/// Whether an address may be used.
+pub type IpFilter = fn(IpAddr) -> bool;
 
 /// A listening socket.
 pub trait Listener: Send {
@@ -105,5 +113,10 @@ impl Net {
     /// Connects to `address` (`host:port`).
     pub async fn connect(&self, address: &str) -> io::Result<Stream> {
         self.0.connect(address).await
+    }
+
+    /// Connects to `address`, but only to those IP addresses of its host that `is_allowed`.
+    pub async fn connect_if(&self, address: &str, is_allowed: IpFilter) -> io::Result<Stream> {
+        self.0.connect_if(address, is_allowed).await
     }
 }

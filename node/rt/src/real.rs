@@ -12,7 +12,7 @@
 use super::clock::{ClockDriver, Instant, Sleep};
 use super::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
 use super::journal::{Event, JournalSink};
-use super::net::{BoxFuture, Listener, NetDriver, Stream};
+use super::net::{BoxFuture, IpFilter, Listener, NetDriver, Stream};
 use super::process::{ContainerRuntime, HostInfo, ResourceUsage, Usage};
 use super::processes::Processes;
 pub use super::real_keeper::{KEEP, keep};
@@ -22,11 +22,12 @@ use super::{Clock, Env, IoThreads, Journal, Net, Rngs, Spawner};
 use base::types::NodeId;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::sync::oneshot;
 
 /// I/O threads for background work. On a busy machine they yield the CPU to threads that serve
@@ -208,6 +209,26 @@ impl NetDriver for Tcp {
         let address = address.to_owned();
         Box::pin(async move {
             let stream = TcpStream::connect(&address).await?;
+            stream.set_nodelay(true)?;
+            Ok(Box::new(stream) as Stream)
+        })
+    }
+
+    fn connect_if(
+        &self,
+        address: &str,
+        is_allowed: IpFilter,
+    ) -> BoxFuture<'static, io::Result<Stream>> {
+        let address = address.to_owned();
+        Box::pin(async move {
+            // Resolved only once: a second answer of the name server could be another one.
+            let found = lookup_host(address.as_str()).await?;
+            let allowed: Vec<SocketAddr> = found.filter(|one| is_allowed(one.ip())).collect();
+            if allowed.is_empty() {
+                let message = format!("connections to {address} are not allowed");
+                return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+            }
+            let stream = TcpStream::connect(allowed.as_slice()).await?;
             stream.set_nodelay(true)?;
             Ok(Box::new(stream) as Stream)
         })

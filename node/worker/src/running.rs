@@ -11,6 +11,7 @@ use super::executor::Executor;
 use super::http_server;
 use super::manager_client::{ManagerClient, ManagerClientConfig};
 use super::managers::Managers;
+use super::network::Networking;
 use super::outbox::Outbox;
 use super::ports::TaskPorts;
 use super::security::Security;
@@ -18,6 +19,7 @@ use super::status::Status;
 use super::task_types::Timing;
 use super::traffic::{self, Catalog};
 use base::browsers::CrossSiteGuard;
+use base::config::is_loopback_address;
 use base::feature_level::Release;
 use base::knobs::Knobs;
 use base::types::Incarnation;
@@ -59,6 +61,8 @@ pub enum StartError {
 pub struct RunningWorker {
     /// Address of its HTTP server.
     pub http_address: String,
+    /// Whether it runs containers in the network of the machine.
+    pub shares_network: bool,
     /// For requests to the main loop.
     handle: WorkerHandle,
     executor: Arc<dyn Executor>,
@@ -184,6 +188,7 @@ fn begin(
     if machine.address.is_empty() {
         machine.address.clone_from(&http_address);
     }
+    let shares_network = machine.containers && matches!(executor.networking(), Networking::Host(_));
     machine.public_key = Some(opening.pair.public());
     machine.release = Release::own(knobs.feature_level_max);
     let own = [&machine.name, &machine.address, &config.listen];
@@ -200,7 +205,11 @@ fn begin(
     let (serving, healthy) = watch::channel(traffic::Local::default());
     let (tables, followed) = watch::channel(Arc::default());
     let host = config.publish_host;
-    let proxy = Proxy::new(env, &tasks, host.clone(), Limits::default());
+    let limits = Limits {
+        allows_loopback: is_loopback_address(&machine.address),
+        ..Limits::default()
+    };
+    let proxy = Proxy::new(env, &tasks, host.clone(), limits);
     tasks.spawn(traffic::save_changes(
         env.clock.clone(),
         opening.disk.clone(),
@@ -267,6 +276,7 @@ fn begin(
     ));
     RunningWorker {
         http_address,
+        shares_network,
         handle: view,
         executor,
         proxy,

@@ -5,11 +5,11 @@ use crate::command::{CommandResult, MachineInfo, WorkerRegistration};
 use crate::records::Key;
 use crate::report::Identity;
 use crate::{Fleet, WorkerDetails};
+use base::config::is_forbidden_ip;
 use base::error::Refusal;
 use base::types::{Epoch, TaskId, WorkerId};
 use scheduler::model::{Status, Worker};
 use service::State;
-use std::net::IpAddr;
 
 /// Longest address or platform of a worker, bytes.
 const TEXT_LEN_MAX: usize = 255;
@@ -326,12 +326,8 @@ fn is_forbidden(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     let bare = bare.split('%').next().unwrap_or(bare).trim_end_matches('.');
-    match bare.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
-        Ok(IpAddr::V4(ip)) => ip.is_link_local() || ip.is_multicast() || ip.is_broadcast(),
-        Ok(IpAddr::V6(ip)) => {
-            // fd00:ec2::/32 contains the metadata service of one cloud.
-            ip.is_unicast_link_local() || ip.is_multicast() || ip.segments()[..2] == [0xfd00, 0xec2]
-        }
+    match bare.parse() {
+        Ok(ip) => is_forbidden_ip(ip),
         Err(_) => {
             let last = bare.rsplit('.').next().unwrap_or_default();
             let is_number = last.starts_with(|letter: char| letter.is_ascii_digit())
