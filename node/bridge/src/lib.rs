@@ -57,14 +57,30 @@ pub async fn networking(
         let bridge = network::Bridge::new(env, host, worker, config);
         return Ok(Networking::Own(Arc::new(bridge)));
     };
-    let why = format!("to give each container its own network, {why}");
-    if config.mode != NetworkMode::Auto {
-        return Err(why);
+    without_bridge(config.mode, rustix::process::geteuid().is_root(), &why)
+}
+
+/// A container in the network of the machine can use a manager on loopback to run commands as the
+/// worker's user. If that is root, the operator must ask for it.
+fn without_bridge(mode: NetworkMode, is_root: bool, remedy: &str) -> Result<Networking, String> {
+    let why = format!("to give each container its own network, {remedy}");
+    match mode {
+        NetworkMode::Bridge(_) => Err(why),
+        NetworkMode::Auto if is_root => {
+            let why = format!(
+                "this worker refuses containers: {why}, then restart the worker; or, if you trust all images with this machine, \
+                 start it with --container-network host"
+            );
+            tracing::warn!("{why}");
+            Ok(Networking::Refused(why))
+        }
+        NetworkMode::Auto | NetworkMode::BridgeOrHost | NetworkMode::Host => {
+            tracing::warn!(
+                "containers share the network of this machine, reach its loopback addresses, and cannot resolve the names of services: {why}"
+            );
+            Ok(Networking::Host(why))
+        }
     }
-    tracing::warn!(
-        "containers share the network of this machine, reach its loopback addresses, and cannot resolve the names of services: {why}"
-    );
-    Ok(Networking::Host(why))
 }
 
 /// The host under which other workers know this one.
@@ -74,4 +90,25 @@ fn advertised_host(worker: &WorkerConfig) -> &str {
         .or(worker.listen.rsplit_once(':'))
         .unwrap_or_default();
     host
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn root_shares_its_network_only_if_asked_to() {
+        let found = |mode, is_root| without_bridge(mode, is_root, "install nftables");
+        let Ok(Networking::Refused(why)) = found(NetworkMode::Auto, true) else {
+            panic!("containers are not refused");
+        };
+        assert!(why.contains("install nftables") && why.contains("--container-network host"));
+        for (mode, is_root) in [
+            (NetworkMode::Auto, false),
+            (NetworkMode::BridgeOrHost, true),
+        ] {
+            assert!(matches!(found(mode, is_root), Ok(Networking::Host(_))));
+        }
+        assert!(found("10.9.0.0/16".parse().unwrap(), true).is_err());
+    }
 }

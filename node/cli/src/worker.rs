@@ -78,7 +78,8 @@ pub struct Start {
     #[arg(long, value_delimiter = ',', value_name = "CIDR,...")]
     pub task_ports_from: Vec<Ipv4Net>,
     /// Addresses for containers; needs root, ip and nft. host: containers share the network of the
-    /// machine. auto: 10.212.0.0/15 if possible, otherwise host
+    /// machine. auto: 10.212.0.0/15 if possible; otherwise root refuses containers, and other users
+    /// get host
     #[arg(long, value_name = "CIDR|host|auto", default_value = "auto")]
     pub container_network: NetworkMode,
     /// Initial label; repeat for several

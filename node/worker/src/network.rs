@@ -24,9 +24,12 @@ pub struct NetworkConfig {
 /// Which network the operator wants for containers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NetworkMode {
-    /// A bridge if the machine allows it, otherwise the network of the machine.
+    /// A bridge if the machine allows it. Otherwise a worker that runs as root refuses containers,
+    /// and any other gives them the network of the machine.
     #[default]
     Auto,
+    /// A bridge if the machine allows it, otherwise the network of the machine. For `dev`.
+    BridgeOrHost,
     Host,
     /// A bridge with a subnet of this range. The worker does not start if it cannot have one.
     Bridge(Ipv4Net),
@@ -58,6 +61,8 @@ pub enum Networking {
     Own(Arc<dyn Network>),
     /// They share the network of the machine, for this reason.
     Host(String),
+    /// None may start. The text has the reason and the remedy.
+    Refused(String),
 }
 
 impl Default for Networking {
@@ -70,7 +75,7 @@ impl Networking {
     pub(crate) fn own(&self) -> Option<&dyn Network> {
         match self {
             Networking::Own(network) => Some(&**network),
-            Networking::Host(_) => None,
+            Networking::Host(_) | Networking::Refused(_) => None,
         }
     }
 

@@ -103,6 +103,7 @@ impl TaskPorts {
         self.release(task);
         let (network, container) = match (&spec.image, &self.networking) {
             (None, _) => (None, None),
+            (Some(_), Networking::Refused(why)) => return Err(temporary_error(why.clone())),
             (Some(_), Networking::Host(why)) => return self.take_targets(assignment, why).await,
             (Some(_), Networking::Own(network)) => {
                 let named = [spec.port_targets(), spec.host_ports()].concat();

@@ -319,7 +319,13 @@ fn workers_share_a_machine_whose_loopback_is_closed_to_containers() {
     ));
     machine.wait(
         "curl -sS 127.0.0.1:8001/v1/services/plain/tasks",
-        "install nftables",
+        "refuses containers: to give each container its own network, install nftables",
+    );
+    machine.stop("w3", "TERM");
+    machine.start("w3", &worker("--container-network host"));
+    machine.wait(
+        "curl -sS 127.0.0.1:8001/v1/services/plain/tasks",
+        "port 90 is not free",
     );
     machine.wait(&inside("127.0.0.1", "wget -qO- http://plain:90"), "plain-");
     machine.stop("w3", "QUIT");

@@ -16,13 +16,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use service::Spec;
 use service::spec::{Mount, StopSignal};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The annotation with the signal for a graceful stop.
 pub(super) const STOP_SIGNAL: &str = "seaworthy.stop-signal";
 /// The environment variable with the marker of a process.
 const MARK: &str = "SEAWORTHY_MARK";
+/// The capability for raw sockets.
+const NET_RAW: &str = "NET_RAW";
 /// Maximum length of a host name, bytes: that of a DNS label. The kernel allows one more.
 const HOST_NAME_BYTES_MAX: usize = 63;
 /// CPU quota period, microseconds.
@@ -169,12 +171,7 @@ impl Bundle<'_> {
             )));
         }
         let container = &self.spec().container;
-        let bounding = Vec::from_iter(
-            container
-                .capabilities()
-                .iter()
-                .map(|name| format!("CAP_{name}")),
-        );
+        let bounding = Vec::from_iter(self.capabilities().iter().map(|name| format!("CAP_{name}")));
         let rlimits = container.ulimits.iter().map(|(name, limit)| {
             let kind = format!("RLIMIT_{}", name.to_ascii_uppercase());
             json!({ "type": kind, "soft": limit.soft.cast_unsigned(), "hard": limit.hard.cast_unsigned() })
@@ -189,6 +186,18 @@ impl Bundle<'_> {
             "rlimits": Vec::from_iter(rlimits),
             "noNewPrivileges": true,
         }))
+    }
+
+    /// In the network of the machine, `NET_RAW` reads and forges the packets of all its programs.
+    /// There only a service that may control the machine anyway can add it.
+    fn capabilities(&self) -> BTreeSet<&str> {
+        let container = &self.spec().container;
+        let mut capabilities = container.capabilities();
+        let is_permitted = container.cap_add.contains(NET_RAW) && container.controls_host();
+        if self.assignment.container.is_none() && !is_permitted {
+            capabilities.remove(NET_RAW);
+        }
+        capabilities
     }
 
     /// The command of the service, or else that of the image.
@@ -328,7 +337,7 @@ impl Bundle<'_> {
         }
         let container = &self.spec().container;
         if !container.unconfined {
-            linux["seccomp"] = super::seccomp::profile(&container.capabilities());
+            linux["seccomp"] = super::seccomp::profile(&self.capabilities());
         }
         linux["namespaces"] = json!(namespaces);
         linux
@@ -354,7 +363,6 @@ mod tests {
     use super::*;
     use base::types::{ServiceId, TaskId};
     use service::Desired;
-    use std::collections::BTreeSet;
 
     const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\nweb:x:101:102:w:/srv:/bin/sh\n";
     const GROUP: &str = "root:x:0:\nstaff:x:50:\n";
@@ -404,6 +412,22 @@ mod tests {
         assert_eq!(named("web")["hostname"], "web-2");
         let long = named(&"a".repeat(63));
         assert_eq!(long["hostname"], format!("{}-2", "a".repeat(61)));
+    }
+
+    #[test]
+    fn a_container_in_the_network_of_the_machine_cannot_capture_packets() {
+        for (added, has_it) in [
+            (&[][..], false),
+            (&["NET_RAW"], false),
+            (&["NET_ADMIN"], false),
+            (&["NET_RAW", "NET_ADMIN"], true),
+        ] {
+            let mut spec = Spec::new("web", &["x"]);
+            spec.container.cap_add = added.iter().map(|&name| name.to_owned()).collect();
+            let made = config(spec, &ImageConfig::default(), 0).unwrap();
+            let capabilities = made["process"]["capabilities"].to_string();
+            assert_eq!(capabilities.contains("CAP_NET_RAW"), has_it, "{added:?}");
+        }
     }
 
     #[test]

@@ -32,6 +32,7 @@ impl ContainerExecutor {
         key: Key,
     ) -> Result<Option<Attachment>, ExecutorError> {
         match (&assignment.container, &self.networking) {
+            (_, Networking::Refused(why)) => Err(temporary_error(why.clone())),
             (None, _) => Ok(None),
             (Some(_), Networking::Own(network)) => {
                 let attached = network.attach(Arc::clone(assignment), key.attempt).await;

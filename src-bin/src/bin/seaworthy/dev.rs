@@ -25,6 +25,11 @@ const KAFKA_PORT: u16 = 9092;
 const ETCD_PORT: u16 = 2379;
 /// Extra time for stopping, beyond the nodes' own limit.
 const STOP_GRACE: Duration = Duration::from_secs(2);
+const SHARED_NETWORK_WARNING: &str = "\
+WARNING: containers share the network of this machine, and this cluster needs no credentials.
+So each container can run commands as your user. Run only images that you trust.
+
+";
 
 /// Runs the cluster until Ctrl-C, or until all managers have stopped.
 pub(crate) async fn run(options: &Dev) -> Result<Exit, Error> {
@@ -75,6 +80,9 @@ async fn serve(
         workers = dev_workers::start(count, base, &handles[0], members, home.path()).await?;
         // After the workers have started: they record the original limit for their tasks.
         real::raise_open_files();
+        if workers.iter().any(|worker| worker.shares_network) {
+            print_text(SHARED_NETWORK_WARNING);
+        }
         print_text(&welcome_text(members, options, home, leader.as_deref()));
         for _ in &handles {
             if let Some(end) = ends.recv().await {

@@ -2,6 +2,7 @@
 //! with the process, however it ends.
 
 use crate::worker::{self, ExecutorOptions};
+use ::worker::network::{NetworkConfig, NetworkMode};
 use ::worker::{RunningWorker, WorkerConfig};
 use base::config::MemberConfig;
 use base::knobs::Knobs;
@@ -48,6 +49,10 @@ pub(crate) async fn start(
     // no owner.
     let means = ExecutorOptions {
         ends_with_program: true,
+        network: NetworkConfig {
+            mode: NetworkMode::BridgeOrHost,
+            ..NetworkConfig::default()
+        },
         ..ExecutorOptions::default()
     };
     let mut workers = Vec::new();
