@@ -10,6 +10,10 @@
 //! not created again: its tasks wait, with a message what to do. The same holds for volumes that
 //! were on an earlier disk of the worker, which managers list in the assignment. The records are
 //! outside of `volumes`, because that may be a separate file system.
+//!
+//! The root of a container can leave setuid programs and devices in a volume. So other users of the
+//! machine cannot enter `volumes`, until a task without an image has a volume: such a task may drop
+//! its privileges, and then must still reach its files.
 #![expect(
     clippy::disallowed_methods,
     reason = "volume directories; runs on an I/O thread, and on a simulated disk in the simulator"
@@ -21,13 +25,17 @@ use super::task_types::ExecutorError;
 use fleet::assignment::Assignment;
 use std::fs;
 use std::io;
-use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 /// Directory of the records.
 const RECORDS: &str = "volumes-known";
 /// Contents of the record of a volume that is on another file system than the worker's directory.
 const MOUNTED: &str = "mounted";
+/// Mode of `volumes` while only containers have used it. The runtime mounts as the worker's user.
+const CLOSED_MODE: u32 = 0o700;
+/// Its mode after that.
+const OPEN_MODE: u32 = 0o711;
 
 /// The names of a task's volumes, with their directories.
 pub(super) fn paths<'a>(
@@ -102,7 +110,31 @@ pub(super) fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorEr
                 .map_err(|error| temporary_error(error.to_string()))?;
         }
     }
+    let (volumes, spec) = (dir.join("volumes"), &assignment.spec);
+    // Some file systems have no modes.
+    if !spec.volumes.is_empty()
+        && let Err(error) = set_access(&volumes, spec.image.is_some())
+    {
+        tracing::warn!(%error, path = %volumes.display(), "cannot set the permissions: other users of this machine may be able to use the files of volumes");
+    }
     Ok(())
+}
+
+/// Sets the mode of the directory `volumes` for a task that uses it.
+fn set_access(volumes: &Path, is_container: bool) -> io::Result<()> {
+    let mode = fs::metadata(volumes)?.mode() & 0o777;
+    let wanted = match (is_container, mode) {
+        (true, OPEN_MODE) => {
+            tracing::warn!(path = %volumes.display(), "tasks without an image have volumes here too, so other users of this machine can run programs that a container leaves in its volume: mount this directory with nosuid,nodev");
+            OPEN_MODE
+        }
+        (true, _) => CLOSED_MODE,
+        (false, _) => OPEN_MODE,
+    };
+    match mode == wanted {
+        true => Ok(()),
+        false => fs::set_permissions(volumes, fs::Permissions::from_mode(wanted)),
+    }
 }
 
 /// Changes the owner of a task's empty volumes to the task's user. Volumes with files or with
@@ -177,5 +209,19 @@ mod tests {
         assert!(refusal.message.contains("disk was replaced"), "{refusal:?}");
         fs::create_dir_all(root.path().join("volumes/data")).unwrap();
         make(root.path(), &task).unwrap();
+    }
+
+    #[test]
+    fn other_users_cannot_enter_volumes_until_a_command_has_one() {
+        let root = tempfile::tempdir().unwrap();
+        let mode_after = |image: Option<&str>| {
+            let mut spec = writer("data");
+            spec.image = image.map(str::to_owned);
+            make(root.path(), &assignment(1, spec)).unwrap();
+            fs::metadata(root.path().join("volumes")).unwrap().mode() & 0o777
+        };
+        assert_eq!(mode_after(Some("db")), 0o700);
+        assert_eq!(mode_after(None), 0o711);
+        assert_eq!(mode_after(Some("db")), 0o711, "the command still runs");
     }
 }
