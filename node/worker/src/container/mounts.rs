@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use service::Spec;
 use service::container::is_below;
 use std::os::unix::fs::{MetadataExt, chown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// Directories whose symbolic links belong to the system: `/lib`, `/var/run`, `/etc/localtime`.
@@ -67,24 +67,32 @@ pub(super) fn add(mounts: &mut Vec<Value>, spec: &Spec, secrets: &Path) {
 pub(super) fn check_binds(spec: &Spec) -> Result<(), ExecutorError> {
     for bind in &spec.container.binds {
         let source = &bind.source;
-        for path in Path::new(source).ancestors() {
-            let found = fs::symlink_metadata(path).map_err(|error| {
-                temporary_error(format!(
-                    "cannot mount {source}: {error}; create it on this worker, or use a constraint"
-                ))
-            })?;
-            let is_system = SYSTEM_DIRS
-                .iter()
-                .any(|dir| path.parent() == Some(Path::new(dir)));
-            if found.is_symlink() && !is_system {
-                let link = path.display();
-                return Err(permanent_error(format!(
-                    "cannot mount {source}: {link} is a symbolic link; use the path that it leads to"
-                )));
-            }
-        }
+        fs::symlink_metadata(source).map_err(|error| {
+            temporary_error(format!(
+                "cannot mount {source}: {error}; create it on this worker, or use a constraint"
+            ))
+        })?;
+        check_no_link(&format!("mount {source}"), Path::new(source))?;
     }
     Ok(())
+}
+
+/// Refuses `action` if a part of `path` is a symbolic link.
+pub(super) fn check_no_link(action: &str, path: &Path) -> Result<(), ExecutorError> {
+    let is_system = |part: &Path| {
+        let mut dirs = SYSTEM_DIRS.iter();
+        dirs.any(|dir| part.parent() == Some(Path::new(dir)))
+    };
+    // Without a final `/` or `/.`, which would make the system follow the last link.
+    let path: PathBuf = path.components().collect();
+    let mut parts = path.ancestors();
+    match parts.find(|part| part.is_symlink() && !is_system(part)) {
+        None => Ok(()),
+        Some(link) => Err(permanent_error(format!(
+            "cannot {action}: {} is a symbolic link; use the path that it leads to",
+            link.display()
+        ))),
+    }
 }
 
 /// Gives an empty volume the files, the owner and the mode that the image has at `target`, as

@@ -35,6 +35,7 @@ use super::image::{self, Config, Descriptor, Digest, Document, Manifest};
 use super::image::{ImageConfig, Source};
 use super::layers::{self, Budget};
 use super::locks::{ImageLocks, lock};
+use super::mounts::check_no_link;
 use super::tree::Tree;
 use super::usage::{read_cached, read_manifest, tidy, touch};
 use super::{on_io_thread, permanent_error, temporary_error};
@@ -148,6 +149,11 @@ impl Store {
         gone: &CancellationToken,
     ) -> Result<(), ExecutorError> {
         let source = Source::parse(image)?;
+        if let Source::RootFs(path) | Source::Layout(path, _) = &source {
+            // Rights are given by path.
+            let (action, path) = (format!("read {image}"), path.clone());
+            on_io_thread(&self.io_thread, move || check_no_link(&action, &path)).await?;
+        }
         let images = self.dir.clone();
         on_io_thread(&self.io_thread, move || make_private(&images)).await?;
         let (from, kept) = match &source {
@@ -191,7 +197,7 @@ impl Store {
     ) -> Result<(PathBuf, CachedImage), ExecutorError> {
         let bytes = self.manifest(image, source).await?;
         let digest = Digest::of(&bytes);
-        let dir = self.dir.join("unpacked").join(digest.hex());
+        let dir = self.entry("unpacked", &digest);
         if let Some(kept) = self.cached(&dir).await? {
             return Ok((dir.join(ROOTFS), kept));
         }
@@ -266,12 +272,7 @@ impl Store {
     /// The manifest for this platform from a registry, or the last known one if the registry does
     /// not respond.
     async fn pulled(&self, reference: &str) -> Result<Bytes, ExecutorError> {
-        // A service without the secret must not get a private image from the cache.
-        let name = match &self.secret {
-            Some(secret) => Digest::of(format!("{reference} {secret}").as_bytes()),
-            None => Digest::of(reference.as_bytes()),
-        };
-        let file = self.dir.join("refs").join(name.hex());
+        let file = self.entry("refs", &Digest::of(reference.as_bytes()));
         let (look, pinned) = (file.clone(), image::pinned(reference).transpose()?);
         let last = on_io_thread(&self.io_thread, move || Ok(read_manifest(&look))).await?;
         let last = last.filter(|last| {
@@ -407,7 +408,7 @@ impl Store {
                 Ok(file)
             }
             Source::Registry(reference) => {
-                let file = self.dir.join("blobs").join(digest.hex());
+                let file = self.entry("blobs", &digest);
                 let _own = self.locks.lock_path(&file).await;
                 let (look, keeping) = (file.clone(), Arc::clone(&self.locks.usage_lock));
                 let is_there = move || {
@@ -454,6 +455,16 @@ impl Store {
         }
         let digest = digest.clone();
         on_io_thread(io_thread, move || download.end(&digest)).await
+    }
+
+    /// The path of an entry in `part` of the cache. Each secret has its own entries: a service
+    /// without it must not get a private image, even if it knows the digests.
+    fn entry(&self, part: &str, digest: &Digest) -> PathBuf {
+        let of_secret = |secret| Digest::of(format!("{digest} {secret}").as_bytes());
+        let own = self.secret.as_ref().map(of_secret);
+        self.dir
+            .join(part)
+            .join(own.as_ref().unwrap_or(digest).hex())
     }
 
     /// A unique temporary name for `file`.

@@ -108,3 +108,45 @@ async fn tasks_with_data_on_disk_are_listed() {
     worker.executor.remove_data(TaskId(12)).await;
     assert_eq!(worker.executor.tasks_with_data().await, [TaskId(3)]);
 }
+
+#[tokio::test]
+async fn the_path_of_an_image_has_no_symbolic_link() {
+    let worker = TestWorker::new();
+    std::os::unix::fs::symlink(worker.root.path(), worker.path("link")).unwrap();
+    for (kind, path) in [
+        ("rootfs", "link/image"),
+        ("rootfs", "link/"),
+        ("oci", "link"),
+    ] {
+        let image = format!("{kind}:{}", worker.path(path).display());
+        let refusal = worker.prepare(&image).await.unwrap_err();
+        let has_text = refusal.message.contains("link is a symbolic link");
+        assert!(has_text && refusal.is_permanent, "{refusal:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_digests_of_a_private_image_do_not_get_it_from_the_cache() {
+    let mut worker = TestWorker::new();
+    let manifest = worker.registry.put("h/private:1", &json!({}), ("a", "1"));
+    worker.executor.store.secret = Some("login".to_owned());
+    worker.prepare("h/private:1").await.unwrap();
+    worker.executor.store.secret = None;
+    {
+        let mut shelved = worker.registry.0.lock().unwrap();
+        shelved.blobs.clear();
+        let copy = Bytes::from(manifest);
+        shelved.manifests.insert("other/copy:1".to_owned(), copy);
+    }
+    let refusal = worker.prepare("other/copy:1").await.unwrap_err();
+    assert!(refusal.message.contains("no such blob"), "{refusal:?}");
+}
+
+#[tokio::test]
+async fn a_worker_without_a_network_for_containers_starts_none() {
+    let worker = TestWorker::new();
+    let refusing = Networking::Refused("install nftables".to_owned());
+    let executor = worker.again().with_networking(refusing);
+    let started = executor.start(worker.script(1, "exit 0"), 1, Vec::new());
+    assert_eq!(started.await.unwrap_err().message, "install nftables");
+}
