@@ -11,6 +11,7 @@ use super::executor::Executor;
 use super::http_server;
 use super::manager_client::{ManagerClient, ManagerClientConfig};
 use super::managers::Managers;
+use super::network::Networking;
 use super::outbox::Outbox;
 use super::ports::TaskPorts;
 use super::proxy_handle::ProxyHandle;
@@ -20,6 +21,7 @@ use super::status::Status;
 use super::task_types::Timing;
 use super::traffic::{self, Catalog};
 use base::browsers::CrossSiteGuard;
+use base::config::is_loopback_address;
 use base::feature_level::Release;
 use base::knobs::Knobs;
 use base::types::Incarnation;
@@ -63,6 +65,8 @@ pub enum StartError {
 pub struct RunningWorker {
     /// Address of its HTTP server.
     pub http_address: String,
+    /// Whether it runs containers in the network of the machine.
+    pub shares_network: bool,
     /// For requests to the main loop.
     handle: WorkerHandle,
     executor: Arc<dyn Executor>,
@@ -202,6 +206,7 @@ fn begin(
     if machine.address.is_empty() {
         machine.address.clone_from(&http_address);
     }
+    let shares_network = machine.containers && matches!(executor.networking(), Networking::Host(_));
     machine.public_key = Some(opening.pair.public());
     machine.release = Release::own(knobs.feature_level_max);
     let own = [&machine.name, &machine.address, &config.listen];
@@ -218,9 +223,13 @@ fn begin(
     let (serving, healthy) = watch::channel(traffic::Local::default());
     let (tables, followed) = watch::channel(Arc::default());
     let host = config.publish_host;
+    let limits = Limits {
+        allows_loopback: is_loopback_address(&machine.address),
+        ..Limits::default()
+    };
     let proxy = opening
         .proxy
-        .unwrap_or_else(|| Arc::new(Proxy::new(env, &tasks, host.clone(), Limits::default())));
+        .unwrap_or_else(|| Arc::new(Proxy::new(env, &tasks, host.clone(), limits)));
     tasks.spawn(traffic::save_changes(
         env.clock.clone(),
         opening.disk.clone(),
@@ -290,6 +299,7 @@ fn begin(
     ));
     RunningWorker {
         http_address,
+        shares_network,
         handle: view,
         executor,
         proxy,

@@ -2,6 +2,7 @@
 //! proxies end with the process, however it ends.
 
 use crate::worker::{self, ExecutorOptions};
+use ::worker::network::{NetworkConfig, NetworkMode};
 use ::worker::{RunningWorker, WorkerConfig};
 use base::config::MemberConfig;
 use base::knobs::Knobs;
@@ -50,6 +51,10 @@ pub(crate) async fn start(
     let means = ExecutorOptions {
         ends_with_program: true,
         log: log.to_owned(),
+        network: NetworkConfig {
+            mode: NetworkMode::BridgeOrHost,
+            ..NetworkConfig::default()
+        },
         ..ExecutorOptions::default()
     };
     let mut workers = Vec::new();
