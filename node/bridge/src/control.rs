@@ -15,7 +15,7 @@ use crate::sockets::{Role, gateway_names};
 use api_types::traffic::WorkerTraffic;
 use base::types::ServiceId;
 use proxy::{Named, Table};
-use rustix_net::net::{
+use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -134,7 +135,7 @@ impl Channel {
         let length = u32::try_from(json.len()).map_err(io::Error::other)?;
         let length = length.to_be_bytes();
         let send = || {
-            let mut space = [0; rustix_net::cmsg_space!(ScmRights(1))];
+            let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
             let mut control = SendAncillaryBuffer::new(&mut space);
             if socket.is_some() {
                 let fits = control.push(SendAncillaryMessage::ScmRights(socket.as_slice()));
@@ -153,7 +154,7 @@ impl Channel {
     ) -> io::Result<(T, Option<OwnedFd>)> {
         let mut length = [0; 4];
         let receive = || {
-            let mut space = [0; rustix_net::cmsg_space!(ScmRights(1))];
+            let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
             let mut control = RecvAncillaryBuffer::new(&mut space);
             let mut parts = [IoSliceMut::new(&mut length)];
             // No task must inherit the socket.

@@ -50,12 +50,14 @@ pub struct ProxyOptions {
     pub log: String,
     /// Whether the proxy ends with the worker's process, however that ends.
     pub ends_with_worker: bool,
+    /// See [`Limits::allows_loopback`].
+    pub allows_loopback: bool,
 }
 
 impl ProxyOptions {
     /// Reads the arguments after [`RUN_PROXY`].
     pub fn parse(arguments: &[String]) -> io::Result<Self> {
-        let [dir, publish_host, log, lifetime, _program] = arguments else {
+        let [dir, publish_host, log, lifetime, peers, _program] = arguments else {
             return Err(invalid("only a worker starts a proxy: use `worker start`"));
         };
         Ok(ProxyOptions {
@@ -63,6 +65,7 @@ impl ProxyOptions {
             publish_host: publish_host.clone(),
             log: log.clone(),
             ends_with_worker: lifetime == "tied",
+            allows_loopback: peers == "loopback",
         })
     }
 
@@ -75,11 +78,17 @@ impl ProxyOptions {
         } else {
             "free"
         };
+        let peers = if self.allows_loopback {
+            "loopback"
+        } else {
+            "remote"
+        };
         Ok(vec![
             self.dir.display().to_string(),
             self.publish_host.clone(),
             self.log.clone(),
             lifetime.to_owned(),
+            peers.to_owned(),
             format!("{}.{}", program.dev(), program.ino()),
         ])
     }
@@ -144,7 +153,11 @@ impl Process {
             sockets: Arc::clone(&sockets),
             changed: sockets_changed.subscribe(),
         });
-        let proxy = Proxy::new(env, &tasks, options.publish_host, Limits::default());
+        let limits = Limits {
+            allows_loopback: options.allows_loopback,
+            ..Limits::default()
+        };
+        let proxy = Proxy::new(env, &tasks, options.publish_host, limits);
         let proxy = proxy.listening_on(net);
         proxy.set_open_files(real::raise_open_files());
         let (tables, followed) = watch::channel(Arc::default());
@@ -488,6 +501,7 @@ mod tests {
             publish_host: "127.0.0.1".to_owned(),
             log: String::new(),
             ends_with_worker: false,
+            allows_loopback: false,
         };
         let mut process = Process::new(&env, options.clone(), &options.arguments().unwrap());
         process.alone_max = ALONE_MAX;
@@ -524,6 +538,21 @@ mod tests {
             table,
             address,
             _dir: dir,
+        }
+    }
+
+    #[test]
+    fn the_process_gets_the_options_of_its_worker() {
+        for allows_loopback in [false, true] {
+            let options = ProxyOptions {
+                dir: "/data".into(),
+                publish_host: "0.0.0.0".to_owned(),
+                log: "info".to_owned(),
+                ends_with_worker: !allows_loopback,
+                allows_loopback,
+            };
+            let arguments = options.arguments().unwrap();
+            assert_eq!(ProxyOptions::parse(&arguments).unwrap(), options);
         }
     }
 

@@ -216,11 +216,16 @@ struct Linux(#[cfg(not(madsim))] bridge::Supervisor);
 #[cfg(not(madsim))]
 impl Linux {
     fn new(env: &rt::Env, worker: &WorkerConfig, means: &ExecutorOptions) -> std::io::Result<Self> {
+        let advertised = match worker.machine.address.is_empty() {
+            true => &worker.listen,
+            false => &worker.machine.address,
+        };
         let options = bridge::ProxyOptions {
             dir: worker.data_dir.clone(),
             publish_host: worker.publish_host.clone(),
             log: means.log.clone(),
             ends_with_worker: means.ends_with_program,
+            allows_loopback: base::config::is_loopback_address(advertised),
         };
         bridge::Supervisor::new(env, options).map(Linux)
     }
