@@ -496,7 +496,7 @@ params! {
     /// Epoch of the worker's registration.
     EPOCH: Epoch = Query "epoch", required(), example("1");
     /// Incarnation of the worker's data directory. Needed if auth is `required`.
-    INCARNATION: Incarnation = Query "incarnation";
+    INCARNATION: Incarnation = Header "Seaworthy-Incarnation";
     /// Version of the assignments that the worker has; 0 for none.
     ASSIGNMENTS_VERSION: u64 = Query "assignments_version", required(), example("0");
     /// Index of the last answer. 0: everything.

@@ -521,8 +521,9 @@ async fn the_certificate_of_a_replaced_disk_gets_no_assignments() {
     set_up(&world, AuthMode::Required, &[]);
     world.certify(Subject::Worker(WorkerId(1)));
     let path = "/v1/workers/1/assignments?cluster=abc&epoch=1&assignments_version=0";
-    for (shown, wanted) in [("&incarnation=8", 200), ("&incarnation=7", 409), ("", 409)] {
-        let (status, text) = world.request("GET", &format!("{path}{shown}"), b"").await;
+    let header = |number: u64| format!("seaworthy-incarnation: {number}\r\n");
+    for (shown, wanted) in [(header(8), 200), (header(7), 409), (String::new(), 409)] {
+        let (status, text) = world.request_with_headers("GET", path, &shown, b"").await;
         assert_eq!(status, wanted, "{shown}: {text}");
     }
     world.stop().await;

@@ -387,7 +387,9 @@ impl fmt::Display for Reason {
             Reason::Down => out.write_str("down"),
             Reason::Joining => out.write_str("joining, its first report is still missing"),
             Reason::Drained => out.write_str("drained"),
-            Reason::NoContainers => out.write_str("has no container runtime (crun or runc)"),
+            Reason::NoContainers => out.write_str(
+                "has no container runtime (crun or runc), or no network for it (see its /health)",
+            ),
             Reason::Constraint(rule) => write!(out, "does not match {rule}"),
             Reason::BadConstraint(error) => out.write_str(error),
             Reason::VolumeElsewhere {

@@ -455,7 +455,7 @@ fn images_and_constraints_exclude_workers() {
     let why = explain(&view, TaskId(1));
     assert_eq!(
         why.summary,
-        "2 of 3 workers: has no container runtime (crun or runc); 1 of 3: does not match node.labels.zone == z9"
+        "2 of 3 workers: has no container runtime (crun or runc), or no network for it (see its /health); 1 of 3: does not match node.labels.zone == z9"
     );
     web.placement.constraints = vec!["node.labels.zone == z1".to_owned()];
     view.services.get_mut(&ServiceId(1)).unwrap().current.spec = web.into();

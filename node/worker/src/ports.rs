@@ -77,7 +77,11 @@ impl TaskPorts {
 
     /// Why containers cannot be reached, one sentence each.
     pub(super) fn problems(&self) -> Vec<String> {
-        Vec::from_iter(self.networking.own().and_then(Network::problem))
+        Vec::from_iter(match &self.networking {
+            Networking::Own(network) => network.problem(),
+            Networking::Host(_) => None,
+            Networking::Refused(why) => Some(why.clone()),
+        })
     }
 
     /// The task does not run again.

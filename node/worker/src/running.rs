@@ -188,6 +188,8 @@ fn begin(
     if machine.address.is_empty() {
         machine.address.clone_from(&http_address);
     }
+    // Otherwise it would get tasks that other workers can run.
+    machine.containers &= !matches!(executor.networking(), Networking::Refused(_));
     let shares_network = machine.containers && matches!(executor.networking(), Networking::Host(_));
     machine.public_key = Some(opening.pair.public());
     machine.release = Release::own(knobs.feature_level_max);

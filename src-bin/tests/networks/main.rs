@@ -318,9 +318,10 @@ fn workers_share_a_machine_whose_loopback_is_closed_to_containers() {
         "command": ["sh", "-c", "hostname > index.html; exec httpd -f -p 127.0.0.3:90"], "ports": [{ "host": 90 }] }),
     ));
     machine.wait(
-        "curl -sS 127.0.0.1:8001/v1/services/plain/tasks",
+        "curl -sS 127.0.0.3:8203/health",
         "refuses containers: to give each container its own network, install nftables",
     );
+    machine.wait("$S service explain plain", "has no container runtime");
     machine.stop("w3", "TERM");
     machine.start("w3", &worker("--container-network host"));
     machine.wait(

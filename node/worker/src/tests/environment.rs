@@ -457,6 +457,7 @@ async fn serve(
         return std::future::pending().await; // Nothing is published.
     }
     if request.method() == http::Method::GET {
+        assert!(request.headers().contains_key("seaworthy-incarnation"));
         let query = request.uri().query().unwrap_or_default().to_owned();
         return assignments(clock, script, &query).await;
     }
@@ -474,11 +475,9 @@ async fn serve(
 
 /// Waits for newer assignments, as a manager does.
 async fn assignments(clock: &Clock, script: &Mutex<Script>, query: &str) -> Response<Full<Bytes>> {
-    assert!(query.contains("&incarnation="), "{query}");
     let numbers: BTreeMap<&str, u64> = query
         .split('&')
         .map(|pair| pair.split_once('=').unwrap())
-        .filter(|(name, _)| *name != "incarnation")
         .map(|(name, value)| (name, value.parse().unwrap()))
         .collect();
     let end = clock.now().plus(Duration::from_millis(numbers["wait_ms"]));
