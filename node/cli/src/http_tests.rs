@@ -101,6 +101,8 @@ async fn cluster_is_shown_and_changed() {
         .await;
     assert!(add.out.contains("promote 9"), "{}", add.out);
     assert_eq!(terminal.run("cluster members promote n2").await.code, 0);
+    let demoted = terminal.run("node demote n2").await;
+    assert!(demoted.out.starts_with("member 2 is now a learner"));
     assert_eq!(
         terminal.run("cluster transfer n2").await.out,
         "member 2 is now the leader\n"
@@ -140,12 +142,15 @@ async fn health_names_services_with_missing_tasks() {
 
 #[tokio::test]
 async fn diagnose_saves_everything_but_values() {
-    let (_world, terminal) = set_up().await;
+    let (world, terminal) = set_up().await;
+    world.env.recent_log.push("INFO key swk-hunter2 refused\n");
     terminal
         .run("service create web --env PASSWORD=hunter2 -- sleep 5")
         .await;
     terminal.run("kv put a hunter2").await;
-    let saved = terminal.run("cluster diagnose out --timeout 2s").await;
+    let saved = terminal
+        .run("cluster diagnose out --timeout 2s --profile 50ms")
+        .await;
     assert_eq!(saved.code, 0, "{saved:?}");
     let files = terminal.written.lock().unwrap();
     for name in [
@@ -162,6 +167,9 @@ async fn diagnose_saves_everything_but_values() {
         "{}",
         files["services.json"]
     );
+    assert_eq!(files["n1-log.txt"], "INFO key swk-(hidden) refused\n");
+    assert!(files["n1-profile.json"].contains("user_ms"));
+    assert!(saved.out.contains("error instead: n2-cluster.json"));
     assert!(files.values().all(|text| !text.contains("hunter2")));
 }
 
