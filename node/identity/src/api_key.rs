@@ -7,7 +7,7 @@
 //! The text is shown once, when the key is made or rotated. The log has the id, by which people and
 //! lists name the key, a hash of the text, and the [`ScramVerifier`] of the same text.
 
-use crate::name::UserName;
+use crate::name::{Subject, UserName};
 use crate::rights::{Grants, MissingRight};
 use crate::scram::{ITERATIONS, ScramVerifier};
 use base16ct::lower::{decode_vec, encode_string};
@@ -24,6 +24,8 @@ pub const OVERLAP_MAX: Duration = Duration::from_hours(30 * 24);
 const ID_BYTES: usize = 6;
 const SECRET_BYTES: usize = 16;
 const SALT_BYTES: usize = 16;
+/// Hex digits that tell the secrets of one key apart.
+const SECRET_ID_DIGITS: usize = 16;
 
 /// An API key in the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +60,12 @@ pub struct StoredSecret {
     hash: String,
     scram: ScramVerifier,
 }
+
+/// Names one secret of an API key, as `ID.DIGITS`. Certificates and signed tokens contain it, so
+/// they end with this secret. It is public and proves nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct SecretId(UserName);
 
 /// The text of an API key, which is shown once. Wiped when dropped.
 pub type ApiKeyText = Zeroizing<String>;
@@ -158,6 +166,20 @@ impl ApiKey {
         }
     }
 
+    /// Names the secret in `text`, which [`ApiKey::check`] has accepted.
+    pub fn secret_id(&self, text: &str) -> SecretId {
+        SecretId::new(&self.id, &hash(text))
+    }
+
+    /// As [`ApiKey::check`], for the secret that a verified certificate or token names.
+    pub fn check_secret_id(&self, id: &SecretId, now_ms: u64) -> Result<(), ApiKeyRefused> {
+        let mut secrets = self.secrets(now_ms);
+        match secrets.any(|secret| SecretId::new(&self.id, &secret.hash) == *id) {
+            true => self.check_state(now_ms),
+            false => Err(ApiKeyRefused::Wrong),
+        }
+    }
+
     /// Checks the proof of a SCRAM client; returns the server's signature for it.
     pub fn check_scram(
         &self,
@@ -196,6 +218,32 @@ impl ApiKey {
     fn secrets(&self, now_ms: u64) -> impl Iterator<Item = &StoredSecret> {
         let previous = self.previous.iter().filter(move |(_, end)| now_ms < *end);
         std::iter::once(&self.secret).chain(previous.map(|(secret, _)| secret))
+    }
+}
+
+impl SecretId {
+    fn new(key_id: &str, stored_hash: &str) -> Self {
+        let name = format!("{key_id}.{}", &hash(stored_hash)[..SECRET_ID_DIGITS]);
+        SecretId(name.parse().expect("ids of keys are hex digits"))
+    }
+
+    /// The secret that a certificate with this subject names; none for nodes.
+    pub fn of(subject: &Subject) -> Option<Self> {
+        match subject {
+            Subject::User(name) => Some(SecretId(name.clone())),
+            Subject::Manager(_) | Subject::Worker(_) => None,
+        }
+    }
+
+    /// The subject of certificates for this secret. It is never a node.
+    pub fn subject(&self) -> Subject {
+        Subject::User(self.0.clone())
+    }
+
+    /// The id of the API key.
+    pub fn key_id(&self) -> &str {
+        let name = self.0.as_str();
+        name.split_once('.').map_or(name, |(id, _)| id)
     }
 }
 
@@ -294,6 +342,20 @@ mod tests {
         let later = 2_000 + 3_600_000;
         assert_eq!(key.check(&old, later), Err(ApiKeyRefused::Wrong));
         assert_eq!(key.check(&new, later), Ok(()));
+    }
+
+    #[test]
+    fn secret_id_is_accepted_as_long_as_its_secret() {
+        let (old, key) = create(None);
+        let mut rng = Rngs::from_seed([2; 32]).stream("test");
+        let (new, key) = key.rotate(&Grants::all(), HOUR, 0, &mut rng).unwrap();
+        assert_eq!(key.secret_id(&old).key_id(), key.id);
+        for key in [key.revoke(0), key] {
+            for (text, now_ms) in [(&old, 1), (&new, 1), (&old, 3_600_000), (&new, 3_600_000)] {
+                let by_id = key.check_secret_id(&key.secret_id(text), now_ms);
+                assert_eq!(by_id, key.check(text, now_ms));
+            }
+        }
     }
 
     #[test]

@@ -54,7 +54,7 @@ const SERIAL_BYTES: usize = 16;
 #[derive(Clone, Debug)]
 pub struct Authority {
     root: Certificate,
-    key: PrivateKey,
+    pub(super) key: PrivateKey,
 }
 
 /// The authority in the replicated state. The private key is encrypted with the data key of the

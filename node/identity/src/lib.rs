@@ -5,7 +5,7 @@
 //! Reading order: [`name`], who there is; [`certificate`] and [`authority`], how they prove it;
 //! [`trust`], what a node believes; [`request`], how a node gets a certificate; [`credentials`],
 //! what it keeps (on disk: [`credentials_file`]); [`token`], how it joins; [`tls`], connections.
-//! Then [`rights`], [`api_key`] and [`admin_key`].
+//! Then [`rights`], [`api_key`], [`signed_token`] and [`admin_key`].
 //!
 //! ```text
 //!  founding: Authority::new ─▶ AuthorityRecord (key encrypted with the data key) ─▶ log
@@ -20,7 +20,8 @@
 //!   its own renewal. So a cluster that was switched off for a year comes back without help.
 //! - Removal, not expiry, ends a node. Expiry ends people's certificates.
 //! - What a certificate proves is an identity. Grants are looked up in the replicated state, so
-//!   they can be taken away at once.
+//!   they can be taken away at once. A person's certificate or signed token names one secret of an
+//!   API key ([`api_key::SecretId`]), and is accepted only while this secret is.
 
 pub mod admin_key;
 pub mod api_key;
@@ -34,6 +35,7 @@ pub mod name;
 pub mod request;
 pub mod rights;
 pub mod scram;
+pub mod signed_token;
 pub mod tls;
 pub mod token;
 pub mod trust;

@@ -4,6 +4,7 @@ mod admin_key;
 mod authority;
 mod handshake;
 mod openssl;
+mod signed_token;
 
 use crate::authority::{Authority, AuthorityRecord, USER_LIFETIME};
 use crate::credentials::Credentials;
