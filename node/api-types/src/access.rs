@@ -1,4 +1,4 @@
-//! Whether requests need rights, and API keys.
+//! Whether requests need rights; API keys, and their tokens and certificates.
 
 use crate::header::{ReadHeader, WriteHeader};
 use fleet::access::AuthMode;
@@ -149,4 +149,52 @@ pub struct ApiKeysAnswer {
     pub next_page: Option<String>,
     #[serde(flatten)]
     pub fresh: ReadHeader,
+}
+
+/// Asks for a signed token.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+#[schemars(example = SignedTokenRequest::default())]
+pub struct SignedTokenRequest {
+    /// Time to live, milliseconds; one hour by default, at most 24 hours. The token ends no later
+    /// than the caller's own credential.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1_000, max = 86_400_000))]
+    pub ttl_ms: Option<u64>,
+}
+
+/// A signed token. The cluster does not store it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SignedTokenIssued {
+    /// For the header `Authorization: Bearer TOKEN`.
+    pub token: String,
+    /// Id of the API key whose rights it has.
+    pub key_id: String,
+    pub user: String,
+    pub expires_ms: u64,
+}
+
+/// Asks for a client certificate.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = CertificateRequest::default())]
+pub struct CertificateRequest {
+    /// A PKCS#10 request for an ECDSA key over P-256, as PEM. Names in it are ignored.
+    pub signing_request: String,
+    /// Time to live, milliseconds; 24 hours by default, at most 366 days. The certificate ends no
+    /// later than the caller's own credential.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1_000, max = 31_622_400_000_u64))]
+    pub ttl_ms: Option<u64>,
+}
+
+/// A client certificate. The cluster does not store it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CertificateIssued {
+    /// The certificate, then those of the authority, as PEM.
+    pub certificate: String,
+    /// Id of the API key whose rights it has.
+    pub key_id: String,
+    pub user: String,
+    pub expires_ms: u64,
 }

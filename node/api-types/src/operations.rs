@@ -19,8 +19,9 @@
 //! it is needed for the whole cluster. `Admin + Tokens` also needs an [`ExtraRight`].
 
 use crate::access::{
-    ApiKeyCreated, ApiKeyRequest, ApiKeysAnswer, AuthAnswer, AuthRequest, KeysRequest,
-    ReadOnlyAnswer, ReadOnlyRequest, RotateRequest,
+    ApiKeyCreated, ApiKeyRequest, ApiKeysAnswer, AuthAnswer, AuthRequest, CertificateIssued,
+    CertificateRequest, KeysRequest, ReadOnlyAnswer, ReadOnlyRequest, RotateRequest,
+    SignedTokenIssued, SignedTokenRequest,
 };
 use crate::backup::{
     BackupCheckpoint, BackupLogPart, BackupRecords, BackupSettingsAnswer, BackupSnapshot,
@@ -358,6 +359,14 @@ operations! {
     /// meanwhile. Nodes get new certificates within minutes.
     RotateKeys: POST "/v1/auth/rotate" (Optional<KeysRequest>) -> Json<WriteHeader>,
         Write, Admin + AllRights, [], [Conflict];
+    /// Returns a short-lived JSON Web Token with the rights of the caller's API key. Every API key
+    /// may do this.
+    IssueSignedToken: POST "/v1/auth/token" (Optional<SignedTokenRequest>) -> Json<SignedTokenIssued>,
+        Node, Read, [], [Conflict, Timeout, TooStale, ReadOnly, ShuttingDown, Poisoned];
+    /// Returns a client certificate with the rights of the caller's API key. Every API key may do
+    /// this.
+    IssueCertificate: POST "/v1/auth/certificate" (Json<CertificateRequest>) -> Json<CertificateIssued>,
+        Node, Read, [], [Conflict, Timeout, TooStale, ReadOnly, ShuttingDown, Poisoned];
     /// Creates an API key. Only this response contains the key itself.
     CreateApiKey: POST "/v1/api-keys" (Json<ApiKeyRequest>) -> Created<ApiKeyCreated>,
         Write, Admin + Tokens, [], [Conflict];
@@ -377,6 +386,12 @@ operations! {
     /// and `error` events.
     FollowEvents: GET "/v1/events/follow" -> Events,
         Stream, Read(Service), [AFTER_EVENT, OF_SERVICE, ON_NODE, OF_TASK, LAST_EVENT_ID], [];
+    /// Lists the newest entries of the audit log, or the next ones after a log entry, oldest first.
+    ListAudit: GET "/v1/audit" -> Json<EventsAnswer>,
+        Read, Admin, [AFTER_EVENT, OF_SERVICE, ON_NODE, EVENTS_LIMIT], [];
+    /// Streams the audit log, as `/v1/events/follow` streams events.
+    FollowAudit: GET "/v1/audit/follow" -> Events,
+        Stream, Admin, [AFTER_EVENT, OF_SERVICE, ON_NODE, LAST_EVENT_ID], [];
 
     // Topics and consumer groups.
 

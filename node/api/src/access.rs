@@ -3,8 +3,8 @@
 //! The list of operations has the role that each one needs, the kind of the objects for which it is
 //! needed, and the rights that no role includes. Here these are checked for a request.
 //!
-//! The caller is known by an API key, or by an admin key ([`identity::admin_key`]), which has all
-//! rights. Keys and the auth mode are those of the state that this node has applied:
+//! [`caller`] finds out who sends it. Keys and the auth mode are those of the state that this node
+//! has applied:
 //!
 //! - After a start, requests wait until this node has loaded its state.
 //! - Before a change, a leader must have confirmed within the last second that the state is
@@ -14,14 +14,14 @@
 //!   read may wait until this node has caught up. So a result is withheld if the rights have
 //!   changed since the request was checked.
 //! - Streams check the rights again before each event.
-//! - A key that this node does not know may be new: it is refused after a confirmed read.
+//! - A key that this node does not know may be new: it is refused only after a confirmed read.
 
+use super::caller::{self, Caller, Credential, identify};
 use super::kv::key_range;
 use super::request::ApiRequest;
 use super::secrets;
 use super::txn::txn_command;
 use super::worker_access;
-use api_types::Role;
 use api_types::operation::ExtraRight;
 use api_types::operations::Id;
 use api_types::params::{
@@ -31,39 +31,19 @@ use api_types::params::{
 use api_types::streams::ResetRequest;
 use api_types::tokens::TokenRequest;
 use api_types::txn::TxnRequest;
+use api_types::{Role, Route};
 use base::error::{Code, Error};
 use bytes::Bytes;
 use fleet::access::AuthMode;
 use fleet::{Fleet, TokenRole};
 pub(super) use handle::Checked;
-use handle::{Consistency, Handle};
+use handle::Handle;
 use http::Method;
-use identity::admin_key;
-use identity::api_key::{ApiKeyRefused, id_of};
 use identity::rights::{self, Kind, Object, Right, prefix_of_keys};
-use identity::{ApiKey, Grant, Grants, MissingRight, Needed, Subject};
+use identity::{Grant, Grants, MissingRight, Needed};
 use serde::Deserialize;
 use service::Spec;
 use state::Access;
-use std::borrow::Cow;
-use std::time::Duration;
-
-/// How long a request with an unknown key waits for the newest state.
-const NEW_KEY_WAIT_MAX: Duration = Duration::from_secs(2);
-
-/// Who sends a request.
-struct Caller<'a> {
-    credential: Credential<'a>,
-    grants: Cow<'a, Grants>,
-}
-
-/// How a caller proves who they are.
-enum Credential<'a> {
-    None,
-    ApiKey(&'a ApiKey),
-    /// An admin key that was made with the data directory of this manager.
-    AdminKey(Subject),
-}
 
 /// The name in the body of a request that creates something.
 #[derive(Deserialize)]
@@ -92,7 +72,11 @@ pub(super) async fn check(call: &ApiRequest) -> Result<Scope, Error> {
     let fleet = call.api.handle.fleet();
     match call.api.handle.auth_mode() {
         AuthMode::Off => Ok(Scope::Everything),
-        AuthMode::Required => authorize(&fleet, call),
+        AuthMode::Required => match authorize(&fleet, call) {
+            // `check_caller` lets everybody pass while this node has not applied the mode.
+            Err(_) => authorize(&*caller::deciding_fleet(call).await?, call),
+            permitted => permitted,
+        },
         AuthMode::Warn => {
             if let Err(error) = authorize(&fleet, call) {
                 call.api.warn_unauthorized(call.route.name, &error);
@@ -129,19 +113,16 @@ pub(super) async fn check_caller(call: &ApiRequest) -> Result<(), Error> {
     if call.route.role == Role::Worker {
         return worker_access::check_caller(call);
     }
-    let handle = &call.api.handle;
-    let mut fleet = handle.fleet();
-    if fleet.access.mode == AuthMode::Required && has_unknown_key(&fleet, call) {
-        let reading = handle.read_fleet(Consistency::Linearizable, Some(NEW_KEY_WAIT_MAX));
-        // Without a leader, the key is refused.
-        if let Ok((newest, _)) = reading.await {
-            fleet = newest;
-        }
-    }
-    let Some(role) = role_of(call) else {
+    let mut fleet = call.api.handle.fleet();
+    let is_required = |fleet: &Fleet| fleet.access.mode == AuthMode::Required;
+    let Some(role) = role_of(call).filter(|_| is_required(&fleet)) else {
         return Ok(());
     };
-    if fleet.access.mode != AuthMode::Required {
+    if identify(&fleet, call).is_ok_and(|caller| caller.is_known()) {
+        return Ok(());
+    }
+    fleet = caller::deciding_fleet(call).await?;
+    if !is_required(&fleet) {
         return Ok(());
     }
     let caller = identify(&fleet, call)?;
@@ -149,13 +130,6 @@ pub(super) async fn check_caller(call: &ApiRequest) -> Result<(), Error> {
         true => Ok(()),
         false => caller.check(&Needed::Role(role, Object::Cluster)),
     }
-}
-
-/// Whether the request has an API key that this node has never seen.
-fn has_unknown_key(fleet: &Fleet, call: &ApiRequest) -> bool {
-    let text = call.bearer();
-    let id = text.as_ref().and_then(|text| id_of(text));
-    id.is_some_and(|id| fleet.api_keys.get(id).is_none())
 }
 
 /// The role that the operation needs; none for those without checks.
@@ -179,18 +153,7 @@ pub(super) fn caller_grants(call: &ApiRequest) -> Result<Grants, Error> {
 
 /// The handle for the changes of a request: their events say who sent it.
 pub(super) fn handle_for(call: &ApiRequest) -> Handle {
-    call.api.handle.for_user(&user(call))
-}
-
-/// Who sends a request; empty without a key.
-pub(super) fn user(call: &ApiRequest) -> String {
-    let fleet = call.api.handle.fleet();
-    match identify(&fleet, call).map(|caller| caller.credential) {
-        Ok(Credential::ApiKey(key)) => key.user.as_str().to_owned(),
-        Ok(Credential::AdminKey(manager)) => format!("admin of {manager}"),
-        // A wrong key gets this far only while requests need no rights.
-        Ok(Credential::None) | Err(_) => String::new(),
-    }
+    call.api.handle.for_user(&caller::user(call))
 }
 
 /// The error for a caller that lacks a right.
@@ -205,34 +168,20 @@ fn authorize(fleet: &Fleet, call: &ApiRequest) -> Result<Scope, Error> {
     };
     let scope = check_role(fleet, call, &caller, role)?;
     check_extra_right(fleet, call, &caller)?;
+    if gives_lasting_access(call.route) && matches!(caller.credential, Credential::Derived { .. }) {
+        let message = "a token or certificate cannot do this: the result would outlast it";
+        return Err(Error::new(Code::Forbidden, message).hint("use the API key itself"));
+    }
     Ok(scope)
 }
 
-/// The caller, by the key in the request. A wrong key is an error.
-fn identify<'a>(fleet: &'a Fleet, call: &ApiRequest) -> Result<Caller<'a>, Error> {
-    let refused = |reason: &dyn std::fmt::Display| Error::new(Code::Forbidden, reason.to_string());
-    let Some(text) = call.bearer() else {
-        return Ok(Caller {
-            credential: Credential::None,
-            grants: Cow::Owned(Grants::default()),
-        });
-    };
-    if text.starts_with(admin_key::PREFIX) {
-        let manager = call.api.handle.check_admin_key(&text);
-        let manager = manager.map_err(|error| refused(&error))?;
-        return Ok(Caller {
-            credential: Credential::AdminKey(manager),
-            grants: Cow::Owned(Grants::all()),
-        });
-    }
-    let key = id_of(&text).and_then(|id| fleet.api_keys.get(id));
-    let key = key.ok_or_else(|| refused(&ApiKeyRefused::Wrong))?;
-    let now_ms = call.api.handle.log_time_ms();
-    key.check(&text, now_ms).map_err(|error| refused(&error))?;
-    Ok(Caller {
-        credential: Credential::ApiKey(key),
-        grants: Cow::Borrowed(&key.grants),
-    })
+/// Whether an operation creates a credential, or lets somebody in without one.
+fn gives_lasting_access(route: &Route) -> bool {
+    matches!(route.id, Id::CreateApiKey | Id::RotateApiKey)
+        || matches!(
+            route.extra_right,
+            Some(ExtraRight::TokenOfBody | ExtraRight::AllRights)
+        )
 }
 
 fn check_role(
@@ -250,6 +199,8 @@ fn check_role(
         _ if call.route.extra_right == Some(ExtraRight::Replicate) && caller.is_known() => {}
         // Every key permits what clients need to find the leader.
         Id::ShowCluster if caller.is_known() => {}
+        // They give nothing that the caller does not have.
+        Id::IssueSignedToken | Id::IssueCertificate if caller.is_known() => {}
         // Whoever may write keys may also repeat writes safely.
         Id::OpenSession | Id::CloseSession if caller.may_write_keys() => {}
         _ => match object(fleet, call)? {
@@ -481,7 +432,7 @@ impl Caller<'_> {
     fn refusal(&self, missing: &MissingRight) -> Error {
         let hint = match &self.credential {
             Credential::None => "the request has no API key: set SEAWORTHY_API_KEY, or send the header `Authorization: Bearer KEY`".to_owned(),
-            Credential::ApiKey(key) => format!("API key {} of {} lacks it", key.id, key.user),
+            Credential::ApiKey(key) | Credential::Derived { key, .. } => format!("API key {} of {} lacks it", key.id, key.user),
             Credential::AdminKey(_) => "this version of the manager does not give it to admin keys".to_owned(),
         };
         forbidden(missing).hint(hint)

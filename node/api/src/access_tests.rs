@@ -6,6 +6,7 @@
 
 use super::bounds_tests::event;
 use super::contract_tests::sample;
+use super::credential_tests::{Proof, create_authority, present};
 use super::fleet_tests::{create_sample_secret, load_sample_fleet};
 use super::test_server::TestServer;
 use api_types::Role;
@@ -40,11 +41,12 @@ pub(super) fn set_up(world: &TestServer, mode: AuthMode, grants: &[&str]) -> Str
 /// Sends the sample request of every operation, with an API key that has `grants` or without a key.
 /// Only what `has` includes is answered. The rest changes nothing, and the refusal names the role.
 async fn check_every_operation(grants: Option<&str>, has: Option<rights::Role>) {
-    check_every_operation_in(TestServer::new().await, grants, has).await;
+    check_every_operation_in(TestServer::new().await, Proof::ApiKey, grants, has).await;
 }
 
 async fn check_every_operation_in(
-    world: TestServer,
+    mut world: TestServer,
+    proof: Proof,
     grants: Option<&str>,
     has: Option<rights::Role>,
 ) {
@@ -52,8 +54,11 @@ async fn check_every_operation_in(
     create_sample_secret(&world).await;
     let key = set_up(&world, AuthMode::Required, grants.as_slice());
     let mut headers = "content-type: application/json\r\n".to_owned();
+    if proof != Proof::ApiKey {
+        create_authority(&world).await;
+    }
     if grants.is_some() {
-        headers += &format!("authorization: Bearer {key}\r\n");
+        headers += &present(&mut world, &key, proof, 3_600_000).await;
     }
     let mut refused = 0;
     for route in ROUTES {
@@ -63,14 +68,18 @@ async fn check_every_operation_in(
             Role::Operate => Some(rights::Role::Operate),
             Role::Admin => Some(rights::Role::Admin),
         };
-        // Every key may look for the leader.
-        let may = role <= has || grants.is_some() && route.id == Id::ShowCluster;
+        let of_every_key = [Id::ShowCluster, Id::IssueSignedToken, Id::IssueCertificate];
+        let may = role <= has || grants.is_some() && of_every_key.contains(&route.id);
         if may && route.class == Class::Stream {
             continue; // It would never end.
         }
         let state = || {
             let fake = world.replica.lock().unwrap();
-            (fake.index, fake.others, fake.fleet.clone())
+            // Refusals are written to the audit log at any time.
+            let (mut fleet, audits) = (fake.fleet.clone(), fake.audit_writes);
+            (fleet.audit, fleet.index) = Default::default();
+            drop(fleet.take_changes());
+            (fake.index - audits, fake.others - audits, fleet)
         };
         let before = state();
         let (target, body) = sample(route.id);
@@ -118,6 +127,17 @@ async fn each_role_permits_only_its_operations() {
     check_every_operation(Some("operate"), Some(rights::Role::Operate)).await;
     check_every_operation(Some("admin"), Some(rights::Role::Admin)).await;
     check_every_operation(Some("replicate"), None).await;
+}
+
+/// Neither passes as a worker.
+#[tokio::test]
+async fn tokens_and_certificates_permit_only_what_their_key_does() {
+    for (proof, grants, has) in [
+        (Proof::Token, "read", Some(rights::Role::Read)),
+        (Proof::Certificate, "read:transaction/a", None),
+    ] {
+        check_every_operation_in(TestServer::new().await, proof, Some(grants), has).await;
+    }
 }
 
 /// A role for all objects of a kind permits the operations on them. A role for other names does
@@ -173,7 +193,7 @@ async fn certificate_of_a_worker_permits_nothing_but_to_be_that_worker() {
     for other in [Subject::Worker(WorkerId(2)), Subject::Manager(NodeId(1))] {
         let mut world = TestServer::new().await;
         world.certify(other);
-        check_every_operation_in(world, None, None).await;
+        check_every_operation_in(world, Proof::ApiKey, None, None).await;
     }
     let mut world = TestServer::new().await;
     load_sample_fleet(&world).await;
@@ -336,7 +356,12 @@ async fn warn_refuses_nothing() {
 }
 
 /// A key with these rights sends a request.
-async fn send_with(world: &TestServer, key: &str, method: &str, target: &str) -> (u16, String) {
+pub(super) async fn send_with(
+    world: &TestServer,
+    key: &str,
+    method: &str,
+    target: &str,
+) -> (u16, String) {
     let headers = format!("content-type: application/json\r\nauthorization: Bearer {key}\r\n");
     world
         .request_with_headers(method, target, &headers, b"")
@@ -507,6 +532,48 @@ async fn a_new_key_is_valid_at_all_managers_at_once() {
     world.replica.lock().unwrap().learned_by_read = Some(newest);
     let (status, text) = send_with(&world, &key, "GET", "/v1/kv").await;
     assert_eq!(status, 200, "{text}");
+    world.stop().await;
+}
+
+/// Without a leader, a manager cannot tell a new key or secret from a wrong one.
+#[tokio::test]
+async fn a_manager_that_may_be_behind_neither_accepts_nor_refuses_an_unknown_key() {
+    let world = TestServer::new().await;
+    let old = set_up(&world, AuthMode::Required, &["read"]);
+    let (id, secret) = old.rsplit_once('-').unwrap();
+    let rotated = format!("{id}-{}", "0".repeat(32));
+    let unknown = format!("swk-000000000000-{secret}");
+    let target = "/v1/kv?consistency=local";
+    let expect = async |key: &str, expected: u16| {
+        let (status, text) = send_with(&world, key, "GET", target).await;
+        assert_eq!(status, expected, "{key}: {text}");
+        assert_eq!(
+            text.contains(r#""retryable":true"#),
+            status == 503,
+            "{text}"
+        );
+    };
+    expect(&rotated, 403).await;
+    world.replica.lock().unwrap().has_no_leader = true;
+    for key in [&rotated, &unknown] {
+        expect(key, 503).await;
+        assert_eq!(send_with(&world, key, "GET", "/health/live").await.0, 200);
+    }
+    expect(&old, 200).await;
+    expect("rubbish", 403).await;
+
+    // It has just joined: it knows the mode only from the configuration of the founding members.
+    let newest = world.replica.lock().unwrap().fleet.clone();
+    world.fleet(|fleet| *fleet = Fleet::default());
+    world.status.send_modify(|status| {
+        status.created.get_or_insert_default().requires_auth = true;
+    });
+    expect(&old, 503).await;
+    {
+        let mut fake = world.replica.lock().unwrap();
+        (fake.has_no_leader, fake.learned_by_read) = (false, Some(newest));
+    }
+    expect(&old, 200).await;
     world.stop().await;
 }
 

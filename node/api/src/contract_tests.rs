@@ -154,14 +154,17 @@ fn sample_body(route: &Route) -> String {
     if !route.request.is_json() {
         return String::new();
     }
-    let document = super::openapi();
+    // Building it for each request would take most of the time of the tests over all routes.
+    #[expect(clippy::disallowed_types, reason = "a constant of tests")]
+    static DOCUMENT: std::sync::LazyLock<Value> = std::sync::LazyLock::new(super::openapi);
+    let document = &*DOCUMENT;
     let path = &document["paths"][route.path.replace("{*", "{")];
     let operation = &path[route.method.as_str().to_lowercase()];
     let schema = &operation["requestBody"]["content"]["application/json"]["schema"];
-    let examples = &resolved(&document, schema)["examples"];
+    let examples = &resolved(document, schema)["examples"];
     let mut body = examples[0].clone();
     assert!(body.is_object(), "{} has no example", route.name);
-    let wrong = mismatch(&document, schema, &body);
+    let wrong = mismatch(document, schema, &body);
     assert_eq!(wrong, None, "the example of {}", route.name);
     if route.response.statuses == [201] && body.get("name").is_some() {
         body["name"] = json!("new");
@@ -181,6 +184,9 @@ async fn every_documented_request_gets_a_documented_response() {
     for route in ROUTES {
         if let Content::Events = route.response.content {
             continue;
+        }
+        if matches!(route.id, Id::IssueSignedToken | Id::IssueCertificate) {
+            continue; // They need an API key: see `credential_tests`.
         }
         if route.id == Id::RemoveMember {
             // It would wait for replicas that no leader moves here.
@@ -246,7 +252,8 @@ fn names_of_schemas_are_unique() {
 #[test]
 fn roles_follow_what_an_operation_does() {
     for route in ROUTES {
-        let changes = route.method != "GET" && route.id != Id::PlanService;
+        let only_answers = [Id::PlanService, Id::IssueSignedToken, Id::IssueCertificate];
+        let changes = route.method != "GET" && !only_answers.contains(&route.id);
         let may_change = matches!(route.role, Role::Operate | Role::Admin | Role::Worker);
         assert!(!changes || may_change, "{} needs a role", route.name);
     }

@@ -1,4 +1,4 @@
-//! Event routes: lists events, and streams them as server-sent events.
+//! Event routes: lists events or the audit log, and streams them as server-sent events.
 //!
 //! An event is identified by the log entry that caused it and a number within that entry. Lists and
 //! streams resume after a whole entry: only the last event of an entry carries an `id`, so a client
@@ -12,10 +12,12 @@ use super::request::ApiRequest;
 use super::services::read;
 use super::watch::write_event;
 use api_types::events::EventsAnswer;
+use api_types::operations::Id;
 use api_types::params::{AFTER_EVENT, EVENTS_LIMIT, LAST_EVENT_ID, OF_SERVICE, OF_TASK, ON_NODE};
 use axum::response::Response;
 use base::error::Error;
 use base::types::TaskId;
+use fleet::audit::Events;
 use fleet::{EVENTS_MAX, Event, Fleet};
 use serde_json::json;
 use std::sync::Arc;
@@ -27,6 +29,8 @@ const LIMIT_MAX: u64 = 1_000;
 /// Selects events.
 #[derive(Clone, Debug, Default)]
 struct Filter {
+    /// Whether they come from the audit log.
+    is_audit: bool,
     /// Name or id of a service.
     service: Option<String>,
     /// Name or id of a node.
@@ -36,10 +40,12 @@ struct Filter {
 
 impl Filter {
     fn of(call: &ApiRequest) -> Self {
+        let is_audit = matches!(call.route.id, Id::ListAudit | Id::FollowAudit);
         Filter {
+            is_audit,
             service: call.get(&OF_SERVICE),
             node: call.get(&ON_NODE),
-            task: call.get(&OF_TASK),
+            task: (!is_audit).then(|| call.get(&OF_TASK)).flatten(),
         }
     }
 
@@ -56,16 +62,32 @@ impl Filter {
         service && node && (self.task.is_none() || event.task == self.task)
     }
 
+    /// Where the events are, each with the number that it keeps.
+    fn sources<'a>(&self, fleet: &'a Fleet) -> Vec<(&'a Events, usize)> {
+        match self.is_audit {
+            true => fleet.audit.parts().to_vec(),
+            false => vec![(&fleet.events, EVENTS_MAX)],
+        }
+    }
+
     /// Matching events after the entry `after`, oldest first.
-    fn after<'a>(
-        &'a self,
-        fleet: &'a Fleet,
-        after: u64,
-    ) -> impl DoubleEndedIterator<Item = ((u64, u32), &'a Event)> {
-        let newer = fleet.events.range((after.saturating_add(1), 0)..);
-        newer
-            .filter(|(_, event)| self.matches(fleet, event))
-            .map(|(&key, event)| (key, event))
+    fn after<'a>(&self, fleet: &'a Fleet, after: u64) -> Vec<((u64, u32), &'a Event)> {
+        let sources = self.sources(fleet).into_iter();
+        let newer = sources.flat_map(|(events, _)| events.range((after.saturating_add(1), 0)..));
+        let matching = newer.filter(|(_, event)| self.matches(fleet, event));
+        let mut found: Vec<_> = matching.map(|(&key, event)| (key, event)).collect();
+        found.sort_by_key(|(key, _)| *key);
+        found
+    }
+
+    /// The oldest entry whose events are all stored, if events after the entry `after` may have
+    /// been dropped.
+    fn oldest_complete_entry(&self, fleet: &Fleet, after: u64) -> Option<u64> {
+        let sources = self.sources(fleet).into_iter();
+        let full = sources.filter(|(events, len_max)| events.len() >= *len_max);
+        let &(index, number) = full.filter_map(|(events, _)| events.keys().next()).max()?;
+        let oldest = if number == 0 { index } else { index + 1 };
+        (after.saturating_add(1) < oldest).then_some(oldest)
     }
 }
 
@@ -78,8 +100,7 @@ pub(super) async fn list(call: ApiRequest) -> Result<Reply<EventsAnswer>, Error>
         .map_or(LIMIT_MAX, |limit| limit.get());
     let limit = usize::try_from(limit.min(LIMIT_MAX)).unwrap_or(usize::MAX);
     let (fleet, fresh) = read(&call).await?;
-    let found = filter.after(&fleet, after.unwrap_or(0));
-    let mut found: Vec<_> = found.collect();
+    let mut found = filter.after(&fleet, after.unwrap_or(0));
     let more = after.is_some() && found.len() > limit;
     match after {
         Some(_) => truncate_to_entry(&mut found, limit),
@@ -92,20 +113,9 @@ pub(super) async fn list(call: ApiRequest) -> Result<Reply<EventsAnswer>, Error>
     reply(EventsAnswer {
         events,
         more,
-        gap: after.is_some_and(|after| oldest_complete_entry(&fleet, after).is_some()),
+        gap: after.is_some_and(|after| filter.oldest_complete_entry(&fleet, after).is_some()),
         fresh,
     })
-}
-
-/// The oldest entry whose events are all stored, if events after the entry `after` may have been
-/// dropped.
-fn oldest_complete_entry(fleet: &Fleet, after: u64) -> Option<u64> {
-    if fleet.events.len() < EVENTS_MAX {
-        return None;
-    }
-    let (&(index, number), _) = fleet.events.first_key_value()?;
-    let oldest = if number == 0 { index } else { index + 1 };
-    (after.saturating_add(1) < oldest).then_some(oldest)
 }
 
 /// Keeps about `limit` events: whole entries, at least one, so that a client can continue with
@@ -142,18 +152,19 @@ impl Source for NewEvents {
     /// New events as text. If events were dropped before they were sent, a `gap` event comes first.
     fn new_events(&mut self, fleet: &Arc<Fleet>) -> Result<String, Error> {
         let mut text = String::new();
-        if let Some(oldest) = oldest_complete_entry(fleet, self.after) {
+        if let Some(oldest) = self.filter.oldest_complete_entry(fleet, self.after) {
             let data = json!({ "after": self.after, "oldest": oldest });
             write_event(&mut text, None, "gap", &data);
         }
-        let mut found = self.filter.after(fleet, self.after).peekable();
+        let mut found = self.filter.after(fleet, self.after).into_iter().peekable();
         while let Some((key, event)) = found.next() {
             let last = found.peek().is_none_or(|((next, _), _)| *next != key.0);
             let data = event_info(fleet, key, event);
             write_event(&mut text, last.then_some(key.0), &event.kind, &data);
         }
-        let newest = fleet.events.last_key_value().map_or(0, |(key, _)| key.0);
-        self.after = self.after.max(newest);
+        let sources = self.filter.sources(fleet).into_iter();
+        let newest = sources.filter_map(|(events, _)| events.last_key_value());
+        self.after = newest.fold(self.after, |after, (key, _)| after.max(key.0));
         Ok(text)
     }
 

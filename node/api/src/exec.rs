@@ -1,6 +1,6 @@
 //! Passes the requests about programs in tasks to their workers.
 
-use super::access::user;
+use super::caller::user;
 use super::fleet_responses::worker_name;
 use super::logs::{WorkerRequest, ask_json};
 use super::reply::{Reply, reply};

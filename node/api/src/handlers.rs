@@ -8,7 +8,7 @@ use super::{
     leases, logs, managers, nodes, plan, quotas, read_only, records, secrets, services,
     slow_requests, tokens, topics, traffic, upgrade, volumes, watch, workers,
 };
-use super::{brokers, site, site_feed};
+use super::{brokers, credentials, site, site_feed};
 use api_types::Operation;
 use api_types::operation::Request;
 use api_types::operations::{self, Id};
@@ -160,12 +160,16 @@ handlers! {
     RunbookListSlowRequests => slow_requests::list,
     ShowReadOnly => read_only::show,
     SetReadOnly => read_only::set,
+    IssueSignedToken => credentials::token,
+    IssueCertificate => credentials::certificate,
     CreateApiKey => api_keys::create,
     ListApiKeys => api_keys::list,
     RotateApiKey => api_keys::rotate,
     RevokeApiKey => api_keys::revoke,
     ListEvents => events::list,
     FollowEvents => events::follow,
+    ListAudit => events::list,
+    FollowAudit => events::follow,
 
     CreateTopic => topics::create,
     ListTopics => topics::list,

@@ -68,7 +68,7 @@ pub(super) async fn accept(api: Arc<Api>, tasks: TaskGroup, mut listener: Box<dy
             }
             next = listener.accept() => next,
         };
-        let Ok((stream, _)) = next else {
+        let Ok((stream, address)) = next else {
             api.clock.sleep(ACCEPT_PAUSE).await;
             continue;
         };
@@ -78,7 +78,8 @@ pub(super) async fn accept(api: Arc<Api>, tasks: TaskGroup, mut listener: Box<dy
                 &clients,
                 connections_max - connections_max / 2,
             ));
-            tasks.spawn_unfinished(connection(Arc::clone(&api), front, stream, permit));
+            let api = Arc::clone(&api);
+            tasks.spawn_unfinished(connection(api, front, (stream, address), permit));
         } else {
             api.metrics.count_refused_connection();
             if let Some(permit) = refusing.try_acquire(REFUSALS_MAX) {
@@ -103,7 +104,12 @@ async fn stopping(api: Arc<Api>) {
 
 /// Serves one connection. [`Api::closing`] signals that the node is stopping: if each connection
 /// watched the node's status itself, each commit would wake all of them.
-async fn connection(api: Arc<Api>, front: HttpService, stream: Stream, permit: Permit) {
+async fn connection(
+    api: Arc<Api>,
+    front: HttpService,
+    (stream, address): (Stream, String),
+    permit: Permit,
+) {
     let timeout = Duration::from_millis(api.options.limits.slow_client_ms);
     let accepted = tokio::select! {
         biased; // A stopping node starts no handshake.
@@ -111,6 +117,10 @@ async fn connection(api: Arc<Api>, front: HttpService, stream: Stream, permit: P
         accepted = accept_tls(&api, stream, timeout) => accepted,
     };
     if let Some((stream, connected)) = accepted {
+        let connected = Connected {
+            address,
+            ..connected
+        };
         serve_stream(&api, front.for_caller(connected), stream, timeout).await;
     }
     let open = permit.0.clone();
@@ -132,6 +142,7 @@ async fn accept_tls(api: &Api, stream: Stream, timeout: Duration) -> Option<(Str
             let connected = Connected {
                 encrypted: accepted.encrypted,
                 peer: accepted.peer,
+                ..Connected::default()
             };
             Some((accepted.stream, connected))
         }

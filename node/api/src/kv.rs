@@ -1,7 +1,7 @@
 //! Key-value routes: put, get, delete, range, transaction, compaction. Each builds a command or
 //! query, sends it to the replica, and converts the outcome to JSON.
 
-use super::access;
+use super::caller;
 use super::reply::{Reply, content_response, json_response, reply};
 use super::request::{ApiRequest, invalid};
 use super::responses::{
@@ -249,7 +249,7 @@ async fn propose(
     // A session belongs to its user. All other commands are applied alike for everybody.
     let is_about_session = matches!(op, Op::SessionOpen(_) | Op::SessionClose(_));
     let user = match session != 0 || is_about_session {
-        true => access::user(call),
+        true => caller::user(call),
         false => String::new(),
     };
     let command = Command {

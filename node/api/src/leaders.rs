@@ -1,5 +1,6 @@
 //! Requests to other managers on behalf of a caller, for what only the leader of a partition knows.
 
+use super::credentials;
 use super::logs::connect;
 use super::request::ApiRequest;
 use api_types::operation::Response as _;
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 type ResponseOf<O> = <<O as Operation>::Response as api_types::operation::Response>::Value;
 
-/// Calls a read operation of another manager, with the key of the caller.
+/// Calls a read operation of another manager, with the rights of the caller.
 pub(super) async fn ask<O: Operation>(
     call: &ApiRequest,
     manager: &Leader,
@@ -41,7 +42,8 @@ async fn send(
 ) -> Result<RawResponse, String> {
     let expected = Expected::Manager(manager.id);
     let mut connection = connect(call, expected, &manager.http).await?;
-    let key = call.bearer();
+    let key = credentials::forwarded(call).await;
+    let key = key.map_err(|error| error.message)?;
     let request = request::build(&manager.http, parts, key.as_ref().map(|key| key.as_str()));
     let request = request.map_err(|error| error.message)?;
     let answered = connection.exchange(request).await;

@@ -10,6 +10,9 @@
 //! `events`, `explain`, `plan`, `logs`, with `lists`, pages and filters, and `fleet_watch`, watches
 //! on `fleet_stream`. `workers` serves the messages of workers.
 //!
+//! Around the permission check: `caller`, who sends a request; `credentials`, signed tokens and
+//! certificates; `audit`, entries of the audit log.
+//!
 //! Handlers of streams: `topics`, `records` and `groups`, with `streams`, what they share, and
 //! `leaders`, requests to other leaders of partitions. `stream_metrics` reports their state.
 //!
@@ -30,10 +33,13 @@
 
 mod access;
 mod api_keys;
+mod audit;
 mod backup;
 mod backup_topics;
 mod brokers;
+mod caller;
 mod cluster;
+mod credentials;
 mod disk_forecast;
 mod events;
 mod exec;
@@ -84,11 +90,15 @@ mod workers;
 #[cfg(test)]
 mod access_tests;
 #[cfg(test)]
+mod audit_tests;
+#[cfg(test)]
 mod bounds_tests;
 #[cfg(test)]
 mod browser_tests;
 #[cfg(test)]
 mod contract_tests;
+#[cfg(test)]
+mod credential_tests;
 #[cfg(test)]
 mod fleet_tests;
 #[cfg(test)]
@@ -162,6 +172,7 @@ struct Api {
     token_rng: Mutex<ChaCha8Rng>,
     /// When a request without the necessary rights was last logged.
     unauthorized_at: Mutex<Option<Instant>>,
+    audit: audit::Recorder,
     slow_requests: slow_requests::SlowRequests,
     disk_forecast: Mutex<disk_forecast::DiskForecast>,
     /// Cancelled when the node is stopping.
@@ -224,6 +235,7 @@ pub fn serve(
         node_header: signature,
         token_rng: Mutex::new(rng),
         unauthorized_at: Mutex::new(None),
+        audit: audit::Recorder::default(),
         slow_requests: slow_requests::SlowRequests::default(),
         disk_forecast: Mutex::default(),
         closing: CancellationToken::new(),
@@ -237,6 +249,8 @@ pub fn serve(
         endpoints: Mutex::default(),
     });
     tasks.spawn(http_server::upkeep_metrics(Arc::clone(&api)));
+    tasks.spawn(audit::write_changes(Arc::clone(&api)));
+    tasks.spawn(audit::write_access(Arc::clone(&api)));
     if let Some(broker) = api.streams.clone() {
         tasks.spawn(stream_metrics::run(Arc::clone(&api), broker));
     }

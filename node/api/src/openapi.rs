@@ -3,10 +3,10 @@
 //! A type that requests and responses share may have two schemas, because a request may leave out
 //! fields that have defaults. The one of requests is then called `...Input`.
 
-use api_types::Route;
 use api_types::operation::{Class, Content, RequestKind, ResponseKind, SchemaOf};
 use api_types::operations::{Id, ROUTES};
 use api_types::params::{ParamInfo, ParamLocation};
+use api_types::{Role, Route};
 use base::error::Code;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
@@ -264,8 +264,10 @@ fn errors(route: &Route) -> BTreeMap<u16, BTreeSet<String>> {
         _ => &WITH_BODY,
     };
     let of_class: &[Code] = Class::errors(route.class);
-    let if_removed = super::routes::is_about_cluster(route).then_some(&Code::NoLeader);
-    let codes = route.own_errors.iter().chain(of_class).chain(if_removed);
+    // The manager was removed, or cannot check a key that it does not know.
+    let needs_leader = super::routes::is_about_cluster(route) || route.role != Role::Anyone;
+    let no_leader = needs_leader.then_some(&Code::NoLeader);
+    let codes = route.own_errors.iter().chain(of_class).chain(no_leader);
     let mut by_status: BTreeMap<u16, BTreeSet<String>> = BTreeMap::new();
     for code in codes.chain(&ANYWHERE).chain(with_body) {
         let word = json!(code).as_str().unwrap_or_default().to_owned();

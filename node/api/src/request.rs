@@ -5,6 +5,7 @@
 
 use super::Api;
 use super::access;
+use super::audit;
 use super::worker_access::{self, Connected};
 use api_types::Route;
 use api_types::header::ConsistencyName;
@@ -61,10 +62,12 @@ impl ApiRequest {
     pub(super) async fn read(
         api: Arc<Api>,
         route: &'static Route,
+        connected: Arc<Connected>,
         request: axum::extract::Request,
     ) -> Result<ApiRequest, Error> {
         let (head, mut body) = request.into_parts();
-        let call = match ApiRequest::read_head(Arc::clone(&api), route, head) {
+        let (uri, headers) = (head.uri, head.headers);
+        let call = match ApiRequest::read_head(Arc::clone(&api), route, connected, &uri, headers) {
             Ok(call) => call,
             Err(error) => {
                 drain_body(&api, &mut body).await;
@@ -72,6 +75,7 @@ impl ApiRequest {
             }
         };
         if let Err(error) = access::check_caller(&call).await {
+            audit::record_refusal(&call, &uri, &error);
             drain_body(&api, &mut body).await;
             return Err(error);
         }
@@ -100,19 +104,20 @@ impl ApiRequest {
     fn read_head(
         api: Arc<Api>,
         route: &'static Route,
-        head: http::request::Parts,
+        connected: Arc<Connected>,
+        uri: &http::Uri,
+        headers: HeaderMap,
     ) -> Result<ApiRequest, Error> {
-        let path = path_params(route.path, head.uri.path())?;
-        let query = query_params(head.uri.query().unwrap_or_default())?;
+        let path = path_params(route.path, uri.path())?;
+        let query = query_params(uri.query().unwrap_or_default())?;
         check_query(route, &query)?;
-        let connected = head.extensions.get::<Arc<Connected>>();
         let call = ApiRequest {
             api,
             route,
             path,
             query,
-            connected: connected.cloned().unwrap_or_default(),
-            headers: head.headers,
+            connected,
+            headers,
             body: Bytes::new(),
             _body_memory: None,
         };

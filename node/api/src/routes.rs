@@ -2,6 +2,7 @@
 
 use super::Api;
 use super::access::{self, Checked, Scope};
+use super::audit::{self, Attempt};
 use super::handlers;
 use super::http_server::ClientQuota;
 use super::reply::error_response;
@@ -19,7 +20,7 @@ use axum::response::Response;
 use axum::routing::{MethodFilter, on};
 use base::error::{Code, Error};
 use futures::StreamExt;
-use http::HeaderValue;
+use http::{HeaderValue, Uri};
 use hyper::body::Incoming;
 use rt::net::BoxFuture;
 use std::convert::Infallible;
@@ -41,7 +42,10 @@ fn router(api: &Arc<Api>) -> Router {
         let filter =
             MethodFilter::try_from(route.method.clone()).expect("the list has common methods");
         let api = Arc::clone(api);
-        let serve = move |request| handle_request(Arc::clone(&api), route, request);
+        let serve = move |mut request: axum::extract::Request| {
+            let connected = request.extensions_mut().remove().unwrap_or_default();
+            handle_request(Arc::clone(&api), route, connected, request)
+        };
         router = router.route(route.path, on(filter, serve));
     }
     router = web_page::add_routes(router, api);
@@ -123,20 +127,20 @@ impl hyper::service::Service<http::Request<Incoming>> for HttpService {
     fn call(&self, request: http::Request<Incoming>) -> Self::Future {
         let admitted = self.admit(&request);
         let mut request = request.map(axum::body::Body::new);
-        if is_workers(request.uri().path()) {
-            let connected = Arc::clone(&self.connected);
-            request.extensions_mut().insert(connected);
-        }
         if let Err(error) = admitted {
             let api = Arc::clone(&self.api);
             return Box::pin(async move { Ok(reject_request(&api, request, error).await) });
         }
+        let connected = Arc::clone(&self.connected);
         match self.key_route(&request) {
             Some(route) => {
                 let api = Arc::clone(&self.api);
-                Box::pin(async move { Ok(handle_request(api, route, request).await) })
+                Box::pin(async move { Ok(handle_request(api, route, connected, request).await) })
             }
-            None => Box::pin(self.router.clone().oneshot(request)),
+            None => {
+                request.extensions_mut().insert(connected);
+                Box::pin(self.router.clone().oneshot(request))
+            }
         }
     }
 }
@@ -145,12 +149,13 @@ impl hyper::service::Service<http::Request<Incoming>> for HttpService {
 async fn handle_request(
     api: Arc<Api>,
     route: &'static Route,
+    connected: Arc<Connected>,
     request: axum::extract::Request,
 ) -> Response {
     let began = api.clock.now();
     let uri = request.uri().clone();
-    let served = match ApiRequest::read(Arc::clone(&api), route, request).await {
-        Ok(call) => serve(call).await,
+    let served = match ApiRequest::read(Arc::clone(&api), route, connected, request).await {
+        Ok(call) => serve(call, &uri).await,
         Err(error) => Err(error),
     };
     let mut response = served.unwrap_or_else(|error| error_response(&api, error));
@@ -166,15 +171,16 @@ async fn handle_request(
 }
 
 /// Checks and handles a request.
-async fn serve(call: ApiRequest) -> Result<Response, Error> {
+async fn serve(call: ApiRequest, uri: &Uri) -> Result<Response, Error> {
     let route = call.route;
     if let Some(error) = removed_error(&call.api, route) {
         return Err(error);
     }
-    let scope = match route.role {
-        Role::Worker => worker_access::check(&call).await?,
-        _ => access::check(&call).await?,
+    let permitted = match route.role {
+        Role::Worker => worker_access::check(&call).await,
+        _ => access::check(&call).await,
     };
+    let scope = permitted.inspect_err(|error| audit::record_refusal(&call, uri, error))?;
     if route.class == Class::Stream {
         let watcher = call.without_body();
         let response = handlers::handle(route.id, call).await?;
@@ -182,7 +188,11 @@ async fn serve(call: ApiRequest) -> Result<Response, Error> {
     }
     let api = Arc::clone(&call.api);
     let checked = Checked::now(&api.handle);
+    let attempt = Attempt::begin(&call, uri).await;
     let mut served = handlers::handle(route.id, call).await;
+    if let Some(attempt) = attempt {
+        attempt.end(served.as_ref().err());
+    }
     if served.is_ok() && !route.class.is_write() && route.role != Role::Anyone {
         served = checked.confirm(&api.handle).and(served);
     }

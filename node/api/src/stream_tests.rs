@@ -24,7 +24,7 @@ pub(super) async fn create_sample_streams(world: &TestServer) {
     };
     let creating = world
         .broker
-        .create_topic("orders", shape, BTreeMap::new(), false);
+        .create_topic("", "orders", shape, BTreeMap::new(), false);
     creating.await.unwrap();
     for group in ["new", "readers"] {
         commit(world, group, 0, 0).await;

@@ -127,7 +127,7 @@ impl Broker for FakeBroker {
         info.collect()
     }
 
-    fn create_on_demand<'a>(&'a self, _: &'a str) -> Pending<'a, (), Refusal> {
+    fn create_on_demand<'a>(&'a self, _: &'a str, _: &'a str) -> Pending<'a, (), Refusal> {
         unreachable!("only Kafka clients ask for this")
     }
 
@@ -317,6 +317,7 @@ impl Broker for FakeBroker {
 
     fn create_topic<'a>(
         &'a self,
+        _: &'a str,
         name: &'a str,
         shape: Shape,
         settings: BTreeMap<String, String>,
@@ -341,13 +342,14 @@ impl Broker for FakeBroker {
         Box::pin(ready(created.map(|()| info())))
     }
 
-    fn delete_topic<'a>(&'a self, name: &'a str) -> Pending<'a, (), Refusal> {
+    fn delete_topic<'a>(&'a self, _: &'a str, name: &'a str) -> Pending<'a, (), Refusal> {
         self.state().topics.remove(name).unwrap();
         Box::pin(ready(Ok(())))
     }
 
     fn grow_topic<'a>(
         &'a self,
+        _: &'a str,
         name: &'a str,
         partitions: usize,
         _: bool,
@@ -368,6 +370,7 @@ impl Broker for FakeBroker {
 
     fn set_settings<'a>(
         &'a self,
+        _: &'a str,
         topic: &'a str,
         settings: BTreeMap<String, String>,
         _: bool,

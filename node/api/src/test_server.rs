@@ -72,6 +72,12 @@ pub struct FakeReplica {
     /// Requests other than reads.
     pub others: u64,
     pub fleet: Fleet,
+    /// Whether linearizable reads fail.
+    pub has_no_leader: bool,
+    /// Who has sent the last write.
+    pub user: String,
+    /// Writes that only added entries to the audit log.
+    pub audit_writes: u64,
     /// What the node learns from the others while it handles the next read.
     pub learned_by_read: Option<Fleet>,
 }
@@ -90,9 +96,10 @@ pub struct TestServer {
     /// Used only by a server that was started with streams.
     pub broker: Arc<FakeBroker>,
     /// Accepts TLS when it has a certificate.
-    tls: Tls,
+    pub(super) tls: Tls,
     /// Opens TLS for all requests of the test; none: they use plain connections.
-    client: Option<Tls>,
+    pub(super) client: Option<Tls>,
+    pub vault: handle::vault::Vault,
     /// Holds the data key of the secrets.
     _home: tempfile::TempDir,
 }
@@ -144,7 +151,7 @@ impl TestServer {
         std::fs::write(snapshots.join(name), "snapshot").unwrap();
         let snapshots = handle::backup::SnapshotReader::new(&env, &tasks, home.path());
         let tls = Tls::new(env.clock.clone(), Arc::new(|_: &Peer| false));
-        let handle = handle.with_vault(vault).with_snapshots(snapshots);
+        let handle = handle.with_vault(vault.clone()).with_snapshots(snapshots);
         let handle = handle.with_tls(tls.clone());
         handle.allow_restart();
         let listener = env.net.listen("127.0.0.1:0").await.unwrap();
@@ -179,6 +186,7 @@ impl TestServer {
             fleet,
             tls,
             client: None,
+            vault,
             _home: home,
         }
     }
@@ -205,7 +213,7 @@ impl TestServer {
         self.client = Some(client);
     }
 
-    async fn connect(&self) -> Stream {
+    pub(super) async fn connect(&self) -> Stream {
         let stream = self.env.net.connect(&self.address).await.unwrap();
         match &self.client {
             None => stream,
@@ -334,6 +342,11 @@ async fn run(
                 let revision = Revision(fake.revision);
                 status.send_modify(|status| status.revision = revision);
             }
+            Request::Read {
+                consistency: handle::Consistency::Linearizable,
+                reply,
+                ..
+            } if fake.has_no_leader => drop(reply.send(Err(Error::new(Code::Timeout, "late")))),
             Request::Read { query, reply, .. } => {
                 if let Some(newest) = fake.learned_by_read.take() {
                     fake.fleet = newest;
@@ -459,6 +472,7 @@ impl FakeReplica {
 
     fn apply_once(&mut self, command: Command) -> Outcome {
         self.index += 1;
+        self.user = command.user;
         let op = command.op.unwrap();
         if command.session == 0 {
             return self.apply(op);
@@ -546,7 +560,8 @@ impl FakeReplica {
             time_ms: 1_000,
         };
         let command = serde_json::from_slice(&command.json).unwrap();
-        match self.fleet.apply(&command, at) {
+        self.audit_writes += u64::from(matches!(command, fleet::Command::AuditRecord { .. }));
+        match self.fleet.apply_for(&self.user, &command, at) {
             Ok(done) => Done::Fleet(FleetDone {
                 json: serde_json::to_vec(&done).unwrap().into(),
             }),

@@ -1,5 +1,6 @@
 //! Topic routes: create, change, list and delete topics, and show their partitions.
 
+use super::caller;
 use super::leaders::ask;
 use super::lists::page;
 use super::reply::{Reply, reply};
@@ -40,7 +41,8 @@ pub(super) async fn create(
         partitions: size(body.partitions),
         replicas: size(body.replicas),
     };
-    let creating = broker.create_topic(&body.name, shape, body.settings, false);
+    let user = caller::user(&call);
+    let creating = broker.create_topic(&user, &body.name, shape, body.settings, false);
     let topic = within(&call, creating).await?.map_err(refused)?;
     reply(topic_info(&topic))
 }
@@ -102,7 +104,8 @@ pub(super) async fn set(
             None => own.remove(&setting),
         };
     }
-    let changing = broker.set_settings(&name, own, false);
+    let user = caller::user(&call);
+    let changing = broker.set_settings(&user, &name, own, false);
     within(&call, changing).await?.map_err(refused)?;
     let settings = settings(&*broker, &name)?;
     reply(SettingsAnswer { name, settings })
@@ -114,7 +117,8 @@ pub(super) async fn add_partitions(
 ) -> Result<Reply<TopicInfo>, Error> {
     let broker = broker(&call)?;
     let name = find_topic(&*broker, &call.required(&TOPIC))?.name;
-    let growing = broker.grow_topic(&name, body.partitions as usize, false);
+    let user = caller::user(&call);
+    let growing = broker.grow_topic(&user, &name, body.partitions as usize, false);
     within(&call, growing).await?.map_err(refused)?;
     reply(topic_info(&find_topic(&*broker, &name)?))
 }
@@ -122,7 +126,8 @@ pub(super) async fn add_partitions(
 pub(super) async fn delete(call: ApiRequest) -> Result<Reply<RemovedAnswer>, Error> {
     let broker = broker(&call)?;
     let name = find_topic(&*broker, &call.required(&TOPIC))?.name;
-    let deleting = broker.delete_topic(&name);
+    let user = caller::user(&call);
+    let deleting = broker.delete_topic(&user, &name);
     within(&call, deleting).await?.map_err(refused)?;
     reply(RemovedAnswer { name })
 }

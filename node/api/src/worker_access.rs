@@ -19,6 +19,8 @@ use serde::Deserialize;
 /// What a connection has proven about its caller.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Connected {
+    /// Where the connection comes from, `host:port`.
+    pub(super) address: String,
     pub(super) encrypted: bool,
     /// The holder of the caller's certificate.
     pub(super) peer: Option<Peer>,
@@ -51,11 +53,13 @@ pub(super) fn check_caller(call: &ApiRequest) -> Result<(), Error> {
     }
 }
 
-/// Whether a request for workers comes from somebody without a certificate, although auth is
-/// `required`.
+/// Whether a request for workers comes from somebody without the certificate of a node, although
+/// auth is `required`.
 pub(super) fn is_anonymous(call: &ApiRequest) -> bool {
     let is_required = || call.api.handle.fleet().access.mode == AuthMode::Required;
-    call.route.role == Role::Worker && call.connected.peer.is_none() && is_required()
+    let peer = call.connected.peer.as_ref();
+    let is_node = peer.is_some_and(|peer| peer.identity.subject.is_node());
+    call.route.role == Role::Worker && !is_node && is_required()
 }
 
 /// Not retryable: the worker registers again, and learns that it was removed, or gets a

@@ -271,8 +271,8 @@ impl Broker for ClusterBroker {
         }
     }
 
-    fn create_on_demand<'a>(&'a self, name: &'a str) -> Pending<'a, (), Refusal> {
-        Box::pin(self.create_missing(name))
+    fn create_on_demand<'a>(&'a self, user: &'a str, name: &'a str) -> Pending<'a, (), Refusal> {
+        Box::pin(self.create_missing(user, name))
     }
 
     fn position(&self, place: &TopicPartition) -> Result<Position, ErrorCode> {
@@ -680,26 +680,28 @@ impl Broker for ClusterBroker {
 
     fn create_topic<'a>(
         &'a self,
+        user: &'a str,
         name: &'a str,
         shape: Shape,
         settings: BTreeMap<String, String>,
         check_only: bool,
     ) -> Pending<'a, TopicInfo, Refusal> {
-        Box::pin(self.create(name, shape, settings, check_only))
+        Box::pin(self.create(user, name, shape, settings, check_only))
     }
 
-    fn delete_topic<'a>(&'a self, name: &'a str) -> Pending<'a, (), Refusal> {
+    fn delete_topic<'a>(&'a self, user: &'a str, name: &'a str) -> Pending<'a, (), Refusal> {
         let name = name.to_owned();
-        Box::pin(self.administrate(Command::TopicRemove { name }))
+        Box::pin(self.administrate(user, Command::TopicRemove { name }))
     }
 
     fn grow_topic<'a>(
         &'a self,
+        user: &'a str,
         name: &'a str,
         partitions: usize,
         check_only: bool,
     ) -> Pending<'a, (), Refusal> {
-        Box::pin(self.grow(name, partitions, check_only))
+        Box::pin(self.grow(user, name, partitions, check_only))
     }
 
     fn settings(&self, topic: &str) -> Result<Vec<Setting>, Refusal> {
@@ -709,10 +711,11 @@ impl Broker for ClusterBroker {
 
     fn set_settings<'a>(
         &'a self,
+        user: &'a str,
         topic: &'a str,
         settings: BTreeMap<String, String>,
         check_only: bool,
     ) -> Pending<'a, (), Refusal> {
-        Box::pin(self.set(topic, settings, check_only))
+        Box::pin(self.set(user, topic, settings, check_only))
     }
 }

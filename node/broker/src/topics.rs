@@ -24,7 +24,7 @@ const BROKERS_WAIT: Duration = Duration::from_secs(3);
 
 impl ClusterBroker {
     /// Creates a topic with default settings because a client has asked for it.
-    pub(crate) async fn create_missing(&self, name: &str) -> Result<(), Refusal> {
+    pub(crate) async fn create_missing(&self, user: &str, name: &str) -> Result<(), Refusal> {
         if !self.options.create_on_demand {
             return Err(Refusal {
                 code: ErrorCode::UnknownTopicOrPartition,
@@ -33,7 +33,7 @@ impl ClusterBroker {
         }
         // Without waiting: other topics of the same request would wait, too. The client asks again.
         self.shared.handle.fleet().streams.check_removed(name)?;
-        let creating = self.create(name, Shape::default(), BTreeMap::new(), false);
+        let creating = self.create(user, name, Shape::default(), BTreeMap::new(), false);
         match creating.await {
             Err(refusal) if refusal.code == ErrorCode::TopicAlreadyExists => {
                 // Another client was faster, perhaps at another broker.
@@ -47,6 +47,7 @@ impl ClusterBroker {
     /// Creates a topic, or only checks the request.
     pub(crate) async fn create(
         &self,
+        user: &str,
         name: &str,
         shape: Shape,
         settings: BTreeMap<String, String>,
@@ -82,13 +83,13 @@ impl ClusterBroker {
                 partitions: vec![partition; partitions as usize],
             });
         }
-        self.administrate(Command::TopicCreate {
+        let create = Command::TopicCreate {
             name: name.to_owned(),
             partitions,
             replicas,
             settings,
-        })
-        .await?;
+        };
+        self.administrate(user, create).await?;
         self.wait_for_leaders(name).await;
         let (fleet, live) = (self.shared.handle.fleet(), self.shared.live_managers());
         let created = info(&self.shared, &fleet.streams, name, &live);
@@ -101,6 +102,7 @@ impl ClusterBroker {
     /// Adds partitions, or only checks the request.
     pub(crate) async fn grow(
         &self,
+        user: &str,
         name: &str,
         partitions: usize,
         check_only: bool,
@@ -112,13 +114,14 @@ impl ClusterBroker {
             return Ok(());
         }
         let name = name.to_owned();
-        self.administrate(Command::TopicGrow { name, partitions })
+        self.administrate(user, Command::TopicGrow { name, partitions })
             .await
     }
 
     /// Replaces the settings of a topic, or only checks the request.
     pub(crate) async fn set(
         &self,
+        user: &str,
         topic: &str,
         settings: BTreeMap<String, String>,
         check_only: bool,
@@ -132,7 +135,7 @@ impl ClusterBroker {
             return Ok(());
         }
         let name = topic.to_owned();
-        self.administrate(Command::TopicSet { name, settings })
+        self.administrate(user, Command::TopicSet { name, settings })
             .await
     }
 
@@ -148,8 +151,9 @@ impl ClusterBroker {
     }
 
     /// Executes a command about topics, and waits until this node has applied it.
-    pub(crate) async fn administrate(&self, command: Command) -> Result<(), Refusal> {
-        let done = self.shared.handle.command(&command, None).await;
+    pub(crate) async fn administrate(&self, user: &str, command: Command) -> Result<(), Refusal> {
+        let handle = self.shared.handle.for_user(user);
+        let done = handle.command(&command, None).await;
         let (_, outcome) = done.map_err(refusal)?;
         self.wait_for(LEADERS_WAIT, |fleet| fleet.index >= outcome.index)
             .await;

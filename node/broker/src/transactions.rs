@@ -100,7 +100,7 @@ impl TransactionCoordinator for ClusterBroker {
                 return Ok(());
             }
             self.wait_for_brokers().await;
-            let created = self.administrate(fleet::Command::OffsetsCreate).await;
+            let created = self.administrate("", fleet::Command::OffsetsCreate).await;
             created.map_err(|_| ErrorCode::CoordinatorNotAvailable)
         })
     }

@@ -43,7 +43,7 @@ Exit codes:
 
 Environment variables:
   SEAWORTHY_ENDPOINTS, SEAWORTHY_API_KEY, SEAWORTHY_AUTHORITY (see `seaworthy cluster auth`),
-  SEAWORTHY_OUTPUT, SEAWORTHY_TIMEOUT, SEAWORTHY_CONFIG, and
+  SEAWORTHY_CERTIFICATE, SEAWORTHY_OUTPUT, SEAWORTHY_TIMEOUT, SEAWORTHY_CONFIG, and
   SEAWORTHY_<SECTION>__<KEY> for every configuration key (see `seaworthy config keys`)";
 
 #[derive(Clone, Debug, Parser)]

@@ -183,6 +183,9 @@ pub struct Plan {
 
 #[derive(Clone, Debug, Args)]
 pub struct Events {
+    /// Show the audit log: who changed what, and who was refused; as JSON, one entry per line
+    #[arg(long, conflicts_with = "task")]
+    pub audit: bool,
     /// Keep printing new events
     #[arg(long, short)]
     pub follow: bool,
@@ -198,10 +201,9 @@ pub struct Events {
     /// Show only events after this log index
     #[arg(long, value_name = "INDEX")]
     pub after: Option<u64>,
-    /// Maximum number of events
-    #[arg(long, value_name = "N", default_value_t = 100,
-          value_parser = clap::value_parser!(u64).range(1..))]
-    pub limit: u64,
+    /// Maximum number of events [default: 100; with --audit and --after: all]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub limit: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Args)]
@@ -397,8 +399,8 @@ Examples:
   seaworthy context set prod --endpoints http://10.0.0.1:8001,http://10.0.0.2:8001
   SEAWORTHY_API_KEY=swk-... seaworthy context set prod
 
-Saves SEAWORTHY_API_KEY, SEAWORTHY_AUTHORITY, and --endpoints. Without endpoints, it begins with a
-copy of the current context.")]
+Saves SEAWORTHY_API_KEY or the path in SEAWORTHY_CERTIFICATE, SEAWORTHY_AUTHORITY, and --endpoints.
+Without endpoints, it begins with a copy of the current context.")]
     Set {
         /// Name of the context
         name: String,
@@ -453,6 +455,31 @@ its data directory.")]
         data_dir: PathBuf,
         /// Time to live, at most 24h
         #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1h")]
+        ttl: Duration,
+    },
+    /// Get a short-lived signed token (JWT) with the rights of your API key
+    #[command(after_help = "\
+Example:
+  curl -H \"Authorization: Bearer $(seaworthy key token --ttl 10m)\" http://10.0.0.1:8001/stats
+
+It ends earlier if the key is revoked, or when its old value ends after a rotation.")]
+    Token {
+        /// Time to live, at most 24h
+        #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1h")]
+        ttl: Duration,
+    },
+    /// Get a client certificate with the rights of your API key
+    #[command(after_help = "\
+Example:
+  seaworthy key certificate ann.pem --ttl 720h
+
+The private key is made here, and saved only in the file. The certificate ends earlier if the API
+key is revoked, or when its old value ends after a rotation.")]
+    Certificate {
+        /// File for the private key and the certificate; replaced if it has earlier ones
+        file: String,
+        /// Time to live, at most 366 days
+        #[arg(long, value_name = "TIME", value_parser = duration, default_value = "24h")]
         ttl: Duration,
     },
     /// List API keys, without their values

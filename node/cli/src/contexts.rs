@@ -31,6 +31,9 @@ pub(super) struct Cluster {
     pub(super) endpoints: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) api_key: Option<TokenText>,
+    /// Path of a file from `key certificate`. It is used if there is no API key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) certificate: Option<String>,
     /// Fingerprint of the cluster's certificate authority; TLS is used with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) authority: Option<String>,
@@ -41,12 +44,20 @@ pub(super) struct Cluster {
 /// variables never to the cluster of `--context`.
 pub(super) fn select(global: &Global, context: &Context) -> Result<Cluster, Error> {
     let variable = |name: &str| variable(context, name);
+    let api_key = variable("SEAWORTHY_API_KEY").map(|key| TokenText(key.to_owned()));
+    // A context is also used in other directories.
+    let absolute = |path: &str| {
+        std::path::absolute(path)
+            .map_or_else(|_| path.to_owned(), |path| path.display().to_string())
+    };
+    let certificate = variable("SEAWORTHY_CERTIFICATE").map(absolute);
     let given = Cluster {
         endpoints: match global.endpoints.is_empty() {
             true => split(variable("SEAWORTHY_ENDPOINTS").unwrap_or_default()),
             false => global.endpoints.clone(),
         },
-        api_key: variable("SEAWORTHY_API_KEY").map(|key| TokenText(key.to_owned())),
+        api_key,
+        certificate,
         authority: variable("SEAWORTHY_AUTHORITY").map(str::to_owned),
     };
     if global.context.is_none() && !given.endpoints.is_empty() {
@@ -67,7 +78,10 @@ pub(super) fn select(global: &Global, context: &Context) -> Result<Cluster, Erro
     }
     Ok(Cluster {
         endpoints: named.endpoints,
-        api_key: given.api_key.or(named.api_key),
+        api_key: given
+            .api_key
+            .or(named.api_key.filter(|_| given.certificate.is_none())),
+        certificate: given.certificate.or(named.certificate),
         authority: given.authority.or(named.authority),
     })
 }
@@ -123,7 +137,7 @@ impl Contexts {
         let is_current = |name: &String| self.current.as_ref() == Some(name);
         let rows = self.clusters.iter().map(|(name, cluster)| {
             let mark = if is_current(name) { "*" } else { "" };
-            let tls = if cluster.authority.is_some() {
+            let tls = if cluster.authority.is_some() || cluster.certificate.is_some() {
                 "yes"
             } else {
                 "no"
@@ -138,6 +152,7 @@ impl Contexts {
                 "current": is_current(name),
                 "endpoints": cluster.endpoints,
                 "authority": cluster.authority,
+                "certificate": cluster.certificate,
             })
         });
         let json = json!({ "contexts": clusters.collect::<Vec<_>>() });
@@ -198,6 +213,7 @@ mod tests {
         let cluster = Cluster {
             endpoints: vec!["http://a:1".to_owned()],
             api_key: Some(TokenText("swk-1-2".to_owned())),
+            certificate: Some("/home/ann/ann.pem".to_owned()),
             authority: None,
         };
         let contexts = Contexts {

@@ -1,4 +1,4 @@
-//! `events`: lists events, or follows them and reconnects after a lost connection.
+//! `events`: lists events or the audit log, or follows them and reconnects after a lost connection.
 
 use super::args::Output;
 use super::args_fleet::Events;
@@ -6,17 +6,21 @@ use super::context::Context;
 use super::exit::{Error, Exit};
 use super::remote::Remote;
 use super::table;
-use api_types::events::EventInfo;
-use api_types::operations::{FollowEvents, ListEvents};
+use api_types::events::{EventInfo, EventsAnswer};
+use api_types::operations::{FollowAudit, FollowEvents, ListAudit, ListEvents};
 use api_types::params::{AFTER_EVENT, EVENTS_LIMIT, OF_SERVICE, OF_TASK, ON_NODE};
 use api_types::{Call, Operation};
 use base::error;
 use base::error::Code;
 use base::types::TaskId;
 use client::watch::Stream;
+use serde_json::Value;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+/// Number of events that are listed by default.
+const LIMIT: u64 = 100;
+const GAP_WARNING: &str = "warning: some events are no longer available\n";
 /// Pause before reconnecting after a lost connection.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(300);
 /// A stream without data for this long is considered dead. Nodes send something far more often.
@@ -29,21 +33,33 @@ pub async fn run(
     output: Output,
     context: &Context,
 ) -> Result<Exit, Error> {
-    let list = filtered::<ListEvents>(options)
-        .with_some(&AFTER_EVENT, options.after)
-        .with_some(&EVENTS_LIMIT, NonZeroU64::new(options.limit));
-    let (answer, json) = remote.call(list).await?;
-    if output == Output::Json && !options.follow {
-        context.out(&format!("{json:#}\n"))?;
-        return Ok(Exit::Ok);
-    }
-    for event in &answer.events {
-        context.out(&line(event, output))?;
-    }
-    let last = answer.events.last().map(|event| event.index);
+    let lists_all = options.audit && options.after.is_some() && options.limit.is_none();
+    let limit = (!lists_all).then(|| options.limit.unwrap_or(LIMIT));
+    let mut after = options.after;
+    let answer = loop {
+        let (answer, json) = list(options, after, limit, remote).await?;
+        if output == Output::Json && !options.follow && !options.audit {
+            context.out(&format!("{json:#}\n"))?;
+            return Ok(Exit::Ok);
+        }
+        if answer.gap && after == options.after {
+            context.err(GAP_WARNING);
+        }
+        for event in &answer.events {
+            context.out(&line(event, output))?;
+        }
+        after = answer.events.last().map(|event| event.index).or(after);
+        if !lists_all || !answer.more {
+            break answer;
+        }
+    };
     if !options.follow {
-        if let Some(last) = last.filter(|_| answer.more) {
-            context.out(&format!("more events are available: use --after {last}\n"))?;
+        if let Some(last) = after.filter(|_| answer.more) {
+            let more = format!("more events are available: use --after {last}\n");
+            match output {
+                Output::Table => context.out(&more)?,
+                Output::Json => context.err(&more),
+            }
         }
         return Ok(Exit::Ok);
     }
@@ -51,15 +67,23 @@ pub async fn run(
         output,
         context,
         // Events that were not listed are older than this index or do not match the filter.
-        after: last.or(options.after).unwrap_or(0).max(match answer.more {
+        after: after.unwrap_or(0).max(match answer.more {
             true => 0,
             false => answer.fresh.applied_index.0,
         }),
         last_printed: None,
     };
     loop {
-        let call = filtered::<FollowEvents>(options).with(&AFTER_EVENT, following.after);
-        match remote.follow(call).await {
+        let after = Some(following.after);
+        let opened = match options.audit {
+            true => remote.follow(filtered::<FollowAudit>(options, after)).await,
+            false => {
+                remote
+                    .follow(filtered::<FollowEvents>(options, after))
+                    .await
+            }
+        };
+        match opened {
             Ok(stream) => following.print_stream(stream, remote).await?,
             Err(error) if error.retryable => {}
             Err(error) => return Err(error.into()),
@@ -68,9 +92,26 @@ pub async fn run(
     }
 }
 
-/// A request for the events that `options` select.
-fn filtered<O: Operation>(options: &Events) -> Call<O> {
+/// One page of events.
+async fn list(
+    options: &Events,
+    after: Option<u64>,
+    limit: Option<u64>,
+    remote: &Remote,
+) -> Result<(EventsAnswer, Value), Error> {
+    let limit = limit.and_then(NonZeroU64::new);
+    if options.audit {
+        let call = filtered::<ListAudit>(options, after);
+        return remote.call(call.with_some(&EVENTS_LIMIT, limit)).await;
+    }
+    let call = filtered::<ListEvents>(options, after);
+    remote.call(call.with_some(&EVENTS_LIMIT, limit)).await
+}
+
+/// A request for the events after an entry that `options` select.
+fn filtered<O: Operation>(options: &Events, after: Option<u64>) -> Call<O> {
     Call::new()
+        .with_some(&AFTER_EVENT, after)
         .with_some(&OF_SERVICE, options.service.clone())
         .with_some(&ON_NODE, options.node.clone())
         .with_some(&OF_TASK, options.task.map(TaskId))
@@ -113,9 +154,7 @@ impl EventPrinter<'_> {
             };
             match event.kind.as_str() {
                 "progress" | "" => {}
-                "gap" => self
-                    .context
-                    .err("warning: some events are no longer available\n"),
+                "gap" => self.context.err(GAP_WARNING),
                 "error" => return stream_error(&event.data),
                 _ => self.print_event(&event.data)?,
             }

@@ -1,24 +1,28 @@
-//! `key` and `cluster auth`: API keys, and whether requests need rights.
+//! `key` and `cluster auth`: API keys with their tokens and certificates, and whether
+//! requests need rights.
 
 use super::args::Output;
 use super::args_fleet::Key;
-use super::context::{CommandOutput, Context};
+use super::context::{CommandOutput, Context, HostCommand};
 use super::exit::{Error, Exit};
 use super::remote::Remote;
 use super::spec_flags::to_millis;
 use super::table;
 use api_types::Call;
 use api_types::access::{
-    ApiKeyCreated, ApiKeyInfo, ApiKeyRequest, AuthRequest, KeysRequest, ReadOnlyRequest,
-    RotateRequest,
+    ApiKeyCreated, ApiKeyInfo, ApiKeyRequest, AuthRequest, CertificateRequest, KeysRequest,
+    ReadOnlyRequest, RotateRequest, SignedTokenRequest,
 };
 use api_types::operations::{
-    CreateApiKey, ListApiKeys, ListTokens, RevokeApiKey, RotateApiKey, RotateKeys, SetAuth,
-    SetReadOnly, ShowAuth, ShowBackupSettings, ShowReadOnly,
+    CreateApiKey, IssueCertificate, IssueSignedToken, ListApiKeys, ListTokens, RevokeApiKey,
+    RotateApiKey, RotateKeys, SetAuth, SetReadOnly, ShowAuth, ShowBackupSettings, ShowReadOnly,
 };
 use api_types::params::API_KEY;
+use base::config::TokenText;
 use fleet::access::AuthMode;
-use identity::{Credentials, Grants, Subject, admin_key, credentials_file};
+use identity::{
+    Credentials, Grants, PrivateKey, SigningRequest, Subject, admin_key, credentials_file, request,
+};
 use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
@@ -52,6 +56,14 @@ pub(super) async fn run(
             CommandOutput { json, text }
         }
         Key::Admin { data_dir, ttl } => admin(&data_dir, ttl, context)?,
+        Key::Token { ttl } => {
+            let ttl_ms = Some(to_millis(ttl));
+            let call = Call::<IssueSignedToken>::new().body(&SignedTokenRequest { ttl_ms });
+            let (issued, json) = remote()?.call(call).await?;
+            let text = issued.token + "\n";
+            CommandOutput { json, text }
+        }
+        Key::Certificate { file, ttl } => certificate(file, ttl, &remote()?, context).await?,
         Key::Ls => list(&remote()?, context).await?,
         Key::Rotate { id, overlap } => {
             let overlap_ms = Some(to_millis(overlap));
@@ -94,6 +106,46 @@ fn created(made: &ApiKeyCreated) -> String {
         text += &format!("  export SEAWORTHY_AUTHORITY={authority}\n");
     }
     text
+}
+
+/// Makes a private key, gets a certificate for it, and saves both in `path`.
+async fn certificate(
+    path: String,
+    ttl: Duration,
+    remote: &Remote,
+    context: &Context,
+) -> Result<CommandOutput, Error> {
+    let is_of_user = |file: &[u8]| {
+        Credentials::from_pem(file).is_ok_and(|old| !old.identity().subject.is_node())
+    };
+    let old = context.read_if_exists(&path)?.map(Zeroizing::new);
+    if old.is_some_and(|old| !old.is_empty() && !is_of_user(&old)) {
+        let message = format!("{path} exists, and is not the certificate of an API key");
+        return Err(Error::usage(message, "use another file"));
+    }
+    let key = PrivateKey::generate(&mut context.env.rngs.stream("certificate"));
+    let wanted = CertificateRequest {
+        signing_request: request::to_pem(&SigningRequest::create(&key, &[])),
+        ttl_ms: Some(to_millis(ttl)),
+    };
+    let call = Call::<IssueCertificate>::new().body(&wanted);
+    let (issued, json) = remote.call(call).await?;
+    let credentials = Credentials::from_answer(key, &issued.certificate)
+        .map_err(|error| Error::local(format!("cannot use the response: {error}"), ""))?;
+    let absolute = std::path::absolute(&path).map_or(path, |path| path.display().to_string());
+    let text = format!(
+        "The certificate has the rights of API key {} of {} until {}. To use it:\n  \
+         unset SEAWORTHY_API_KEY\n  export SEAWORTHY_CERTIFICATE={absolute}\n",
+        issued.key_id,
+        issued.user,
+        table::time(issued.expires_ms)
+    );
+    let save = HostCommand::SavePrivate {
+        path: absolute,
+        text: TokenText(credentials.to_pem().to_string()),
+    };
+    context.host(save).await?;
+    Ok(CommandOutput { json, text })
 }
 
 /// Makes an admin key with the credentials of a manager.

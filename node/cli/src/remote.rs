@@ -16,7 +16,7 @@ use bytes::Bytes;
 use client::watch::Stream;
 use client::{Client, ClientRequest, Options, ResponseOf, Retry};
 use futures::stream::{FuturesUnordered, StreamExt};
-use identity::Fingerprint;
+use identity::{Credentials, Fingerprint};
 use rt::Clock;
 use rt::connection::RawResponse;
 use serde::Deserialize;
@@ -24,6 +24,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use zeroize::Zeroizing;
 
 /// Timeout for connecting to one endpoint.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -81,6 +82,27 @@ fn append_page(whole: &mut Value, page: Value) {
     }
 }
 
+/// Reads a file that `key certificate` has written.
+fn read_certificate(path: &str, context: &Context) -> Result<Credentials, exit::Error> {
+    let hint = "get one with an API key: seaworthy key certificate FILE";
+    let file = context.read_if_exists(path)?.map(Zeroizing::new);
+    let file =
+        file.ok_or_else(|| exit::Error::local(format!("there is no certificate {path}"), hint))?;
+    Credentials::from_pem(&file)
+        .map_err(|error| exit::Error::local(format!("cannot use {path}: {error}"), hint))
+}
+
+/// Managers refuse the handshake, which would look like a broken connection.
+fn unless_expired(own: Credentials, context: &Context) -> Result<Credentials, exit::Error> {
+    let until_ms = own.certificate().valid_until_ms();
+    if context.env.clock.wall_ms() <= until_ms {
+        return Ok(own);
+    }
+    let message = format!("the certificate expired {}", super::table::time(until_ms));
+    let hint = "set SEAWORTHY_API_KEY, and get another one: seaworthy key certificate FILE";
+    Err(exit::Error::local(message, hint))
+}
+
 /// A cluster, addressed by some of its nodes.
 #[derive(Clone)]
 pub struct Remote {
@@ -93,7 +115,7 @@ pub struct Remote {
     first: Option<String>,
     /// Timeout of a whole request, including retries.
     pub timeout: Duration,
-    /// Whether requests have an API key. It may be invalid.
+    /// Whether requests have an API key, or a token or certificate for one. It may be invalid.
     pub has_api_key: bool,
 }
 
@@ -117,7 +139,19 @@ impl Remote {
                 exit::Error::usage(message, "copy it from `seaworthy cluster auth`")
             })?),
         };
-        let has_api_key = cluster.api_key.is_some();
+        let path = cluster.certificate.as_deref();
+        let certificate = path
+            .map(|path| read_certificate(path, context))
+            .transpose()?;
+        // With an API key, a certificate that has expired must not prevent its replacement.
+        let (certificate, authority) = match certificate {
+            Some(own) if cluster.api_key.is_some() => {
+                (None, authority.or(Some(own.trust().root.fingerprint())))
+            }
+            Some(own) => (Some(unless_expired(own, context)?), authority),
+            None => (None, authority),
+        };
+        let has_api_key = cluster.api_key.is_some() || certificate.is_some();
         let options = Options {
             timeout,
             connect_timeout: CONNECT_TIMEOUT.min(timeout / 2),
@@ -126,6 +160,7 @@ impl Remote {
             sessions: false,
             api_key: cluster.api_key,
             authority,
+            certificate,
             stream: "command line".to_owned(),
             ..Options::default()
         };

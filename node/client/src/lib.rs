@@ -40,7 +40,7 @@ use http::HeaderValue;
 use http::header::ACCEPT;
 use http_client::errors::response_error;
 use http_client::{Attempts, Pool};
-use identity::{Expected, Fingerprint, Peer, Tls};
+use identity::{Credentials, Expected, Fingerprint, Peer, Tls};
 use leader_discovery::LeaderDiscovery;
 use rand_chacha::ChaCha8Rng;
 use rt::connection::{Connection, Outgoing, RawResponse};
@@ -79,6 +79,9 @@ pub struct Options {
     /// The cluster's certificate authority. With it, all connections use TLS, and managers must
     /// prove that they belong to the cluster.
     pub authority: Option<Fingerprint>,
+    /// A client certificate, instead of an API key. With it, all connections use TLS, and its
+    /// authorities replace `authority`.
+    pub certificate: Option<Credentials>,
     /// Whether the client switches to the leader when it learns of it, and queries for it. Off for
     /// a client that must use only its own endpoints.
     pub follow_leader: bool,
@@ -102,6 +105,7 @@ impl Default for Options {
             sessions: true,
             api_key: None,
             authority: None,
+            certificate: None,
             follow_leader: true,
             watch_silence: Duration::from_secs(20),
             no_response_hint: None,
@@ -619,13 +623,21 @@ impl Client {
 
     async fn open_connection(&self, endpoint: &str) -> Result<Connection, String> {
         let (net, tasks) = (&self.0.net, &self.0.tasks);
-        let Some(authority) = self.0.options.authority else {
-            return Connection::open(net, tasks, endpoint).await;
+        let (options, tls) = (&self.0.options, &self.0.tls);
+        let expected = match (&options.certificate, options.authority) {
+            (None, None) => return Connection::open(net, tasks, endpoint).await,
+            (None, Some(authority)) => Expected::Authority(authority),
+            (Some(_), _) => Expected::AnyManager,
         };
+        if let Some(certificate) = &options.certificate
+            && !tls.has_certificate()
+        {
+            let installed = tls.install(certificate);
+            installed.map_err(|error| error.to_string())?;
+        }
         let stream = net.connect(endpoint).await;
         let stream = stream.map_err(|error| error.to_string())?;
-        let expected = Expected::Authority(authority);
-        let connected = self.0.tls.connect(stream, expected).await;
+        let connected = tls.connect(stream, expected).await;
         let (stream, peer) = connected.map_err(|error| error.to_string())?;
         // A stolen certificate must not work for ever.
         let checked = peer.check_time(self.0.clock.wall_ms());

@@ -1,9 +1,9 @@
 //! Replicated state of access: whether requests need rights, the certificate authority and revoked
-//! certificates. Users' grants and API keys are values of the crate `identity`.
+//! certificates. API keys are values of the crate `identity`.
 
 use super::Fleet;
 use crate::quota::Quota;
-use identity::{AuthorityRecord, Peer, Subject};
+use identity::{AuthorityRecord, Peer};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -113,12 +113,9 @@ impl Fleet {
     }
 
     /// Whether connections with this certificate are refused. Removed nodes may connect, because
-    /// they must learn that they were removed; what they ask for is refused.
+    /// they must learn that they were removed; what they ask for is refused. The API key behind a
+    /// person's certificate is checked with each request, too.
     pub fn is_revoked(&self, peer: &Peer) -> bool {
-        let is_removed = match &peer.identity.subject {
-            Subject::Manager(_) | Subject::Worker(_) => false,
-            Subject::User(name) => !self.users.contains_key(name),
-        };
-        is_removed || self.revocations.contains_key(peer.serial())
+        self.revocations.contains_key(peer.serial())
     }
 }

@@ -4,7 +4,7 @@
 //! nothing. Each change marks the records that it touches and emits one event.
 //!
 //! Map: `services`, `workers` with `register`, `plan`, `volumes`, `tokens`, `secrets`, `access`,
-//! `backup` and `topics`, each with its commands; `events`, the events.
+//! `backup` and `topics`, each with its commands; `events`, the events and the audit log.
 
 mod access;
 mod backup;
@@ -96,6 +96,9 @@ impl Fleet {
                 if let Some(event) = self.events.get_mut(&key) {
                     event.user = Some(user.to_owned());
                 }
+                if let Some(entry) = self.audit.changes.get_mut(&key) {
+                    entry.user = Some(user.to_owned());
+                }
             }
         }
     }
@@ -167,8 +170,7 @@ impl Fleet {
             }
             Command::CertificatesRequire => Ok(self.require_certificates(at)),
             Command::AuthorityCreate { authority } => self.create_authority(authority, at),
-            Command::UserPut { name, grants } => self.put_user(name, grants, at),
-            Command::UserRemove { name } => self.remove_user(name, at),
+            Command::AuditRecord { entries } => Ok(self.record_audit(entries, at)),
             Command::ApiKeyCreate { key } => self.create_api_key(key, at),
             Command::ApiKeyRotate {
                 id,

@@ -10,6 +10,7 @@
 
 use super::TokenRole;
 use super::access::{AuthMode, StoredAuthority};
+use super::audit::AuditEntry;
 use super::secret::{KeyRotation, Version};
 use crate::report::{Observation, Registration, Report};
 use base::feature_level::Release;
@@ -18,7 +19,7 @@ use base::types::{
 };
 use bytes::Bytes;
 use identity::api_key::StoredSecret;
-use identity::{ApiKey, Grants, Serial, UserName};
+use identity::{ApiKey, Serial};
 use scheduler::Change;
 use scheduler::model::{Availability, Status};
 use schemars::JsonSchema;
@@ -212,11 +213,8 @@ pub enum Command {
     /// Stores the certificate authority that a manager created. Refused if the cluster has one
     /// whose private key can be decrypted. Returns [`CommandResult::Nothing`].
     AuthorityCreate { authority: StoredAuthority },
-    /// Sets what a person may do. Returns [`CommandResult::Nothing`].
-    UserPut { name: UserName, grants: Grants },
-    /// Removes a person: their certificates permit nothing any more. Returns
-    /// [`CommandResult::Nothing`].
-    UserRemove { name: UserName },
+    /// Adds entries to the audit log. Returns [`CommandResult::Nothing`].
+    AuditRecord { entries: Vec<AuditEntry> },
     /// Creates an API key. Its times are moved to the entry's time stamp. Returns
     /// [`CommandResult::Nothing`].
     ApiKeyCreate { key: ApiKey },

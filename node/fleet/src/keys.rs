@@ -20,7 +20,6 @@ const FLEET_SECRET: u8 = 0x68;
 const FLEET_KEYRING: u8 = 0x69;
 const FLEET_REMOVED: u8 = 0x6a;
 const FLEET_ACCESS: u8 = 0x6b;
-const FLEET_USER: u8 = 0x6c;
 const FLEET_API_KEY: u8 = 0x6d;
 const FLEET_REVOCATION: u8 = 0x6e;
 const FLEET_BACKUP: u8 = 0x6f;
@@ -28,6 +27,7 @@ const FLEET_STREAM_COUNTERS: u8 = 0x70;
 const FLEET_BROKER: u8 = 0x71;
 const FLEET_TOPIC: u8 = 0x72;
 const FLEET_PARTITION: u8 = 0x73;
+const FLEET_AUDIT: u8 = 0x78;
 const FLEET_SITE: u8 = 0x7a;
 /// End (exclusive) of the families reserved for the fleet.
 const FLEET_END: u8 = 0x80;
@@ -47,7 +47,7 @@ pub fn record_key(of: &Key) -> Bytes {
         Key::Keyring => key(FLEET_KEYRING, &[], &[]),
         Key::Removed(id) => key(FLEET_REMOVED, &[id.0], &[]),
         Key::Access => key(FLEET_ACCESS, &[], &[]),
-        Key::User(name) => key(FLEET_USER, &[], name.as_str().as_bytes()),
+        Key::Audit(index, number) => key(FLEET_AUDIT, &[*index], &number.to_be_bytes()),
         Key::ApiKey(id) => key(FLEET_API_KEY, &[], id.as_bytes()),
         Key::Revocation(serial) => key(FLEET_REVOCATION, &[], serial.to_string().as_bytes()),
         Key::Site => key(FLEET_SITE, &[], &[]),
@@ -69,6 +69,7 @@ pub fn parts(record_key: &[u8]) -> Option<Key> {
     let (&family, rest) = record_key.split_first()?;
     let first = || number(record_key, 1);
     let text = || String::from_utf8(rest.to_vec()).ok();
+    let within_entry = || rest[8..].try_into().ok().map(u32::from_be_bytes);
     match (family, rest.len()) {
         (FLEET_META, 0) => Some(Key::Meta),
         (FLEET_SERVICE, 8) => Some(Key::Service(ServiceId(first()))),
@@ -77,15 +78,12 @@ pub fn parts(record_key: &[u8]) -> Option<Key> {
         (FLEET_WORKER, 8) => Some(Key::Worker(WorkerId(first()))),
         (FLEET_VOLUME, _) => text().map(Key::Volume),
         (FLEET_TOKEN, 8) => Some(Key::Token(first())),
-        (FLEET_EVENT, 12) => {
-            let number = rest[8..].try_into().ok()?;
-            Some(Key::Event(first(), u32::from_be_bytes(number)))
-        }
+        (FLEET_EVENT, 12) => Some(Key::Event(first(), within_entry()?)),
         (FLEET_SECRET, _) => text().map(Key::Secret),
         (FLEET_KEYRING, 0) => Some(Key::Keyring),
         (FLEET_REMOVED, 8) => Some(Key::Removed(WorkerId(first()))),
         (FLEET_ACCESS, 0) => Some(Key::Access),
-        (FLEET_USER, _) => text()?.parse().ok().map(Key::User),
+        (FLEET_AUDIT, 12) => Some(Key::Audit(first(), within_entry()?)),
         (FLEET_API_KEY, _) => text().map(Key::ApiKey),
         (FLEET_REVOCATION, _) => text()?.parse().ok().map(Key::Revocation),
         (FLEET_SITE, 0) => Some(Key::Site),

@@ -12,8 +12,8 @@
 //! of the scheduler's changes.
 //!
 //! Reading order: [`command`], commands and their results; [`event`]; [`apply`]; [`records`] with
-//! [`keys`]; [`secret`], sealed values and who can open them; [`access`], the authority, users and
-//! API keys; [`backup`], the recovery key; [`streams`], topics and their partitions;
+//! [`keys`]; [`secret`], sealed values and who can open them; [`access`], the authority and API
+//! keys; [`audit`]; [`backup`], the recovery key; [`streams`], topics and their partitions;
 //! [`placement`], which brokers get their replicas;
 //! [`worker_protocol`], messages between workers and managers, with [`assignment`] and [`report`];
 //! [`publisher`], publishes the fleet to other tasks of this node; [`site`], standby clusters.
@@ -23,6 +23,7 @@
 pub mod access;
 pub mod apply;
 pub mod assignment;
+pub mod audit;
 pub mod backup;
 mod broker_details;
 pub mod command;
@@ -49,7 +50,7 @@ use crate::report::Exit;
 use base::feature_level::Release;
 use base::map::PersistentMap;
 use base::types::{Incarnation, ServiceId, TaskId, WorkerId};
-use identity::{ApiKey, Grants, Serial, UserName};
+use identity::{ApiKey, Serial};
 use scheduler::ClusterView;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -87,8 +88,6 @@ pub struct Fleet {
     pub secrets: PersistentMap<String, secret::Secret>,
     pub keyring: Arc<secret::Keyring>,
     pub access: Arc<access::Access>,
-    /// What people with certificates may do.
-    pub users: PersistentMap<UserName, Grants>,
     /// API keys, by id.
     pub api_keys: PersistentMap<String, ApiKey>,
     /// Revoked certificates, by serial number.
@@ -102,6 +101,7 @@ pub struct Fleet {
     pub streams: streams::Streams,
     /// Recent events, by index of the entry and number within the entry.
     pub events: PersistentMap<(u64, u32), Event>,
+    pub audit: audit::AuditLog,
     /// The last entry that changed the fleet.
     pub index: u64,
     /// The objects that recent commands have touched.

@@ -1,6 +1,7 @@
 //! The fleet as records of the replicated state: one per service, specification, task, worker,
-//! removed worker, volume, token, event, secret, user, API key, revoked certificate, broker, topic
-//! and partition, and one each for the counters, the keyring and the settings of access.
+//! removed worker, volume, token, event, entry of the audit log, secret, API key, revoked
+//! certificate, broker, topic and partition, and one each for the counters, the keyring and the
+//! settings of access.
 //!
 //! Values are JSON and deterministic: maps are ordered, and fields have the order of their types.
 //! `state::keys` defines the keys. A fleet that is loaded from its records equals the one in
@@ -16,7 +17,7 @@ use super::{Event, Fleet, ServiceTimes, TaskDetails, Token, WorkerDetails};
 use base::types::{GroupId, NodeId, ServiceId, TaskId, WorkerId};
 use base::view::{Error, View};
 use bytes::Bytes;
-use identity::{ApiKey, Grants, Serial, UserName};
+use identity::{ApiKey, Serial};
 use scheduler::model::{RemovedWorker, Service, Task, Volume, Worker};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -44,7 +45,7 @@ pub enum Key {
     Keyring,
     Removed(WorkerId),
     Access,
-    User(UserName),
+    Audit(u64, u32),
     #[expect(clippy::enum_variant_names, reason = "an API key is called that")]
     ApiKey(String),
     Revocation(Serial),
@@ -62,7 +63,7 @@ impl Key {
         match self {
             Key::Service(id) | Key::Spec(id, _) => id.0 == index,
             Key::Worker(id) => id.0 == index,
-            Key::Token(id) | Key::Event(id, _) => *id == index,
+            Key::Token(id) | Key::Event(id, _) | Key::Audit(id, _) => *id == index,
             Key::Meta
             | Key::Task(_)
             | Key::Volume(_)
@@ -70,7 +71,6 @@ impl Key {
             | Key::Keyring
             | Key::Removed(_)
             | Key::Access
-            | Key::User(_)
             | Key::ApiKey(_)
             | Key::Revocation(_)
             | Key::Backup
@@ -192,9 +192,10 @@ impl Fleet {
                 let access: Access = read(&key, value)?;
                 self.access = Arc::new(access);
             }
-            Key::User(name) => {
-                let grants: Grants = read(&key, value)?;
-                self.users.insert(name.clone(), grants);
+            Key::Audit(index, number) => {
+                let event: Event = read(&key, value)?;
+                let (part, _) = self.audit.part_mut(&event.kind);
+                part.insert((*index, *number), event);
             }
             Key::ApiKey(id) => {
                 let api_key: ApiKey = read(&key, value)?;
@@ -256,7 +257,7 @@ impl Fleet {
             Key::Keyring => Some(write(&*self.keyring)),
             Key::Removed(id) => self.view.removed.get(id).map(write),
             Key::Access => Some(write(&*self.access)),
-            Key::User(name) => self.users.get(name).map(write),
+            Key::Audit(index, number) => self.audit.get((*index, *number)).map(write),
             Key::ApiKey(id) => self.api_keys.get(id).map(write),
             Key::Revocation(serial) => self.revocations.get(serial).map(write),
             Key::Site => self.site.as_deref().map(write),

@@ -14,13 +14,16 @@ use base::types::Role;
 use fleet::access::{AuthMode, StoredAuthority};
 use fleet::streams::Broker;
 use fleet::{Command, Fleet};
+use identity::api_key::SecretId;
 use identity::credentials::answer_pem;
 use identity::request::Host;
-use identity::{Credentials, Identity, SigningRequest, Subject, Tls};
+use identity::signed_token::{self, Claims};
+use identity::{Authority, Credentials, Identity, SigningRequest, Subject, Tls, TrustBundle};
 use rt::Clock;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use zeroize::Zeroizing;
 
 /// Pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -50,7 +53,7 @@ pub(crate) struct Issued {
     pub(crate) renewal_ms: u64,
 }
 
-/// Issues certificates for other nodes. Unlike a [`Handle`], it does not keep the replica running.
+/// Issues certificates and tokens. Unlike a [`Handle`], it does not keep the replica running.
 #[derive(Clone)]
 pub struct Issuer {
     vault: Vault,
@@ -81,8 +84,46 @@ impl Issuer {
     /// Issues a certificate for a node that the cluster has just admitted, or that renews its own.
     /// The caller has checked who asks. Returns it with the authorities of the cluster, in PEM.
     pub async fn issue(&self, subject: Subject, request: &[u8]) -> Result<String, Error> {
+        self.issue_until(subject, request, 0).await
+    }
+
+    /// As [`Issuer::issue`], for the holder of an API key. The certificate ends at `end_ms`.
+    pub async fn issue_for_key(
+        &self,
+        secret: &SecretId,
+        request: &[u8],
+        end_ms: u64,
+    ) -> Result<String, Error> {
+        self.issue_until(secret.subject(), request, end_ms).await
+    }
+
+    /// Signs a token. The caller has checked who asks.
+    pub async fn sign_token(&self, claims: &Claims) -> Result<Zeroizing<String>, Error> {
+        let (authority, _) = self.authority().await?;
+        Ok(signed_token::sign(&authority, claims))
+    }
+
+    /// `user_end_ms` applies only to people.
+    async fn issue_until(
+        &self,
+        subject: Subject,
+        request: &[u8],
+        user_end_ms: u64,
+    ) -> Result<String, Error> {
         let request = SigningRequest::verify(request)
             .map_err(|error| Error::new(Code::InvalidArgument, error.to_string()))?;
+        let (authority, trust) = self.authority().await?;
+        let cluster = trust.cluster;
+        let identity = Identity { cluster, subject };
+        let now_ms = self.clock.wall_ms();
+        let lifetime = Duration::from_millis(user_end_ms.saturating_sub(now_ms));
+        let vault = &self.vault;
+        let certificate = vault.certify(&authority, &request, &identity, lifetime, now_ms);
+        Ok(answer_pem(&certificate, &trust))
+    }
+
+    /// Decrypts the authority.
+    async fn authority(&self) -> Result<(Authority, TrustBundle), Error> {
         let (id, cluster) = {
             let status = self.status.borrow();
             (status.id, status.cluster_id)
@@ -96,11 +137,7 @@ impl Issuer {
         let record = fleet.usable_authority().ok_or_else(not_ready)?;
         let key = self.vault.data_key(&pair, &fleet, id);
         let authority = key.and_then(|key| record.open(&key));
-        let authority = authority.ok_or_else(not_ready)?;
-        let identity = Identity { cluster, subject };
-        let now_ms = self.clock.wall_ms();
-        let certificate = self.vault.certify(&authority, &request, &identity, now_ms);
-        Ok(answer_pem(&certificate, &record.trust(cluster)))
+        Ok((authority.ok_or_else(not_ready)?, record.trust(cluster)))
     }
 }
 

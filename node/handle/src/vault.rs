@@ -26,6 +26,7 @@ use secrets::seal::{
 use service::Desired;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 use zeroize::Zeroizing;
 
 /// The keys of a manager. Clones share them.
@@ -276,16 +277,17 @@ impl Vault {
         })
     }
 
-    /// Issues a certificate for another node.
+    /// Issues a certificate for somebody else. The lifetime applies only to people.
     pub(crate) fn certify(
         &self,
         authority: &Authority,
         request: &SigningRequest,
         identity: &Identity,
+        user_lifetime: Duration,
         now_ms: u64,
     ) -> Certificate {
         let mut rng = self.rng();
-        authority.issue(request, identity, USER_LIFETIME, now_ms, &mut *rng)
+        authority.issue(request, identity, user_lifetime, now_ms, &mut *rng)
     }
 
     /// Decides when to renew credentials of an earlier run.

@@ -142,6 +142,11 @@ impl Caller {
         })
     }
 
+    /// Empty without a login.
+    pub(crate) fn user(&self) -> &str {
+        &self.user
+    }
+
     /// Whether missing rights lead to a refusal.
     pub(crate) fn is_checked(&self) -> bool {
         self.mode == AuthMode::Required

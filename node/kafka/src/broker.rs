@@ -175,7 +175,7 @@ pub trait Broker: Send + Sync {
     fn topics(&self, names: Option<&[String]>) -> Vec<TopicInfo>;
     /// Creates a topic with default settings because a client has asked for it. Refused if the
     /// cluster does not allow it.
-    fn create_on_demand<'a>(&'a self, name: &'a str) -> Pending<'a, (), Refusal>;
+    fn create_on_demand<'a>(&'a self, user: &'a str, name: &'a str) -> Pending<'a, (), Refusal>;
 
     fn position(&self, place: &TopicPartition) -> Result<Position, ErrorCode>;
     /// The position as this node knows it, also if it does not lead the partition: then perhaps a
@@ -262,18 +262,21 @@ pub trait Broker: Send + Sync {
     fn delete_offsets<'a>(&'a self, group: &'a str, places: Vec<TopicPartition>)
     -> Pending<'a, ()>;
 
-    /// Creates a topic, or only checks the request.
+    /// Creates a topic, or only checks the request. In all changes of topics, `user` is who asks,
+    /// for events; empty without a login.
     fn create_topic<'a>(
         &'a self,
+        user: &'a str,
         name: &'a str,
         shape: Shape,
         settings: BTreeMap<String, String>,
         check_only: bool,
     ) -> Pending<'a, TopicInfo, Refusal>;
-    fn delete_topic<'a>(&'a self, name: &'a str) -> Pending<'a, (), Refusal>;
+    fn delete_topic<'a>(&'a self, user: &'a str, name: &'a str) -> Pending<'a, (), Refusal>;
     /// Adds partitions until the topic has `partitions`.
     fn grow_topic<'a>(
         &'a self,
+        user: &'a str,
         name: &'a str,
         partitions: usize,
         check_only: bool,
@@ -282,6 +285,7 @@ pub trait Broker: Send + Sync {
     /// Replaces all settings that differ from the defaults.
     fn set_settings<'a>(
         &'a self,
+        user: &'a str,
         topic: &'a str,
         settings: BTreeMap<String, String>,
         check_only: bool,

@@ -1,4 +1,4 @@
-//! Commands about access: the auth mode, the certificate authority, users, API keys and revoked
+//! Commands about access: the auth mode, the certificate authority, API keys and revoked
 //! certificates.
 
 use super::events::EventSubject;
@@ -9,12 +9,10 @@ use crate::command::CommandResult;
 use crate::records::Key;
 use base::error::Refusal;
 use identity::api_key::StoredSecret;
-use identity::{ApiKey, Grants, Serial, UserName};
+use identity::{ApiKey, Grants, Serial};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum number of users.
-const USERS_MAX: usize = 10_000;
 /// Maximum number of API keys. Beyond this, the oldest key that has ended is dropped.
 const API_KEYS_MAX: usize = 10_000;
 /// Maximum number of revoked certificates.
@@ -107,42 +105,6 @@ impl Fleet {
         Arc::make_mut(&mut self.access).authority = Some(authority.clone());
         self.mark_dirty(Key::Access);
         self.emit("authority.created", EventSubject::default(), message, at);
-        Ok(CommandResult::Nothing)
-    }
-
-    pub(super) fn put_user(
-        &mut self,
-        name: &UserName,
-        grants: &Grants,
-        at: EntryContext,
-    ) -> Result<CommandResult, Refused> {
-        let is_new = !self.users.contains_key(name);
-        if is_new && self.users.len() >= USERS_MAX {
-            let message = format!("the cluster has {USERS_MAX} users, the maximum: remove some");
-            return refuse(Refusal::Conflict, message);
-        }
-        self.users.insert(name.clone(), grants.clone());
-        self.mark_dirty(Key::User(name.clone()));
-        let (kind, verb) = match is_new {
-            true => ("user.created", "created"),
-            false => ("user.updated", "updated"),
-        };
-        let message = format!("user {name} {verb}: {}", in_words(grants));
-        self.emit(kind, EventSubject::default(), message, at);
-        Ok(CommandResult::Nothing)
-    }
-
-    pub(super) fn remove_user(
-        &mut self,
-        name: &UserName,
-        at: EntryContext,
-    ) -> Result<CommandResult, Refused> {
-        if self.users.remove(name).is_none() {
-            return refuse(Refusal::NotFound, format!("there is no user {name}"));
-        }
-        self.mark_dirty(Key::User(name.clone()));
-        let message = format!("user {name} removed");
-        self.emit("user.removed", EventSubject::default(), message, at);
         Ok(CommandResult::Nothing)
     }
 

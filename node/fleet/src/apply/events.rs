@@ -1,6 +1,8 @@
-//! Emits events, with names and reasons for people.
+//! Emits events, with names and reasons for people, and writes the audit log.
 
 use super::EntryContext;
+use crate::audit::{AuditEntry, is_audited};
+use crate::command::CommandResult;
 use crate::records::Key;
 use crate::report::exit_reason;
 use crate::{EVENTS_MAX, Event, Fleet};
@@ -74,6 +76,9 @@ impl Fleet {
             Some((index, number)) if index == at.index => number + 1,
             _ => 0,
         };
+        if is_audited(kind) {
+            self.add_to_audit((at.index, number), event.clone());
+        }
         self.events.insert((at.index, number), event);
         self.mark_dirty(Key::Event(at.index, number));
         while self.events.len() > EVENTS_MAX {
@@ -83,6 +88,40 @@ impl Fleet {
             self.events.remove(&(index, number));
             self.mark_dirty(Key::Event(index, number));
         }
+    }
+
+    /// Adds entries to the audit log only: every reader may see the events.
+    pub(super) fn record_audit(
+        &mut self,
+        entries: &[AuditEntry],
+        at: EntryContext,
+    ) -> CommandResult {
+        for (number, entry) in (0..).zip(entries) {
+            let event = Event {
+                time_ms: entry.time_ms,
+                kind: entry.kind.clone(),
+                service: None,
+                service_name: None,
+                task: None,
+                worker: None,
+                user: entry.user.clone(),
+                message: entry.message.clone(),
+            };
+            self.add_to_audit((at.index, number), event);
+        }
+        CommandResult::Nothing
+    }
+
+    /// Beyond the limit of its part of the audit log, the oldest entry is dropped.
+    fn add_to_audit(&mut self, (index, number): (u64, u32), event: Event) {
+        let (part, len_max) = self.audit.part_mut(&event.kind);
+        part.insert((index, number), event);
+        let oldest = part.first_key_value().map(|(key, _)| *key);
+        if let Some(oldest) = oldest.filter(|_| part.len() > len_max) {
+            part.remove(&oldest);
+            self.mark_dirty(Key::Audit(oldest.0, oldest.1));
+        }
+        self.mark_dirty(Key::Audit(index, number));
     }
 
     /// Emits an event about a task: the message is the task's name followed by `text`.

@@ -127,16 +127,16 @@ async fn create_topic(
         )?,
     };
     let mut settings = settings_of(topic.configs);
-    let fixed = fixed_settings::take(&mut settings);
+    let (user, fixed) = (header.caller.user(), fixed_settings::take(&mut settings));
     if !fixed.is_empty() {
         // Only the broker knows the default number of replicas.
         let broker = &context.broker;
-        let planned = broker.create_topic(&topic.name, shape, BTreeMap::new(), true);
+        let planned = broker.create_topic(user, &topic.name, shape, BTreeMap::new(), true);
         fixed_settings::check(&fixed, fixed_settings::replicas(&planned.await?))?;
     }
     let creating = context
         .broker
-        .create_topic(&topic.name, shape, settings, check_only);
+        .create_topic(user, &topic.name, shape, settings, check_only);
     let info = creating.await?;
     let settings = match check_only {
         true => Vec::new(),
@@ -162,7 +162,12 @@ pub(crate) async fn delete_topics(
     let mut response = DeleteTopicsResponse::default();
     for name in request.topic_names {
         let deleted = match may_change(header, &name) {
-            Ok(()) => context.broker.delete_topic(&name).await,
+            Ok(()) => {
+                context
+                    .broker
+                    .delete_topic(header.caller.user(), &name)
+                    .await
+            }
             refused => refused,
         };
         let (error_code, error_message) = outcome(&deleted);
@@ -190,9 +195,12 @@ pub(crate) async fn create_partitions(
                 "the cluster places the replicas",
             ),
             _ => {
-                let growing = context
-                    .broker
-                    .grow_topic(&topic.name, total, request.validate_only);
+                let growing = context.broker.grow_topic(
+                    header.caller.user(),
+                    &topic.name,
+                    total,
+                    request.validate_only,
+                );
                 growing.await
             }
         };
@@ -353,7 +361,7 @@ async fn alter(
     }
     context
         .broker
-        .set_settings(name, settings, check_only)
+        .set_settings(header.caller.user(), name, settings, check_only)
         .await
 }
 

@@ -87,7 +87,10 @@ async fn create(
     }
     let confirmed = context.confirmed_caller(&header.session).await;
     confirmed.map_err(|_| ErrorCode::LeaderNotAvailable)?;
-    let created = context.broker.create_on_demand(name).await;
+    let created = context
+        .broker
+        .create_on_demand(header.caller.user(), name)
+        .await;
     created.map_err(|refusal| refusal.code)
 }
 

@@ -83,7 +83,7 @@ impl Broker for OneTopic {
         }))
     }
 
-    fn create_on_demand<'a>(&'a self, _: &'a str) -> Pending<'a, (), Refusal> {
+    fn create_on_demand<'a>(&'a self, _: &'a str, _: &'a str) -> Pending<'a, (), Refusal> {
         unreachable!()
     }
 
@@ -195,6 +195,7 @@ impl Broker for OneTopic {
     fn create_topic<'a>(
         &'a self,
         _: &'a str,
+        _: &'a str,
         _: Shape,
         _: BTreeMap<String, String>,
         _: bool,
@@ -202,11 +203,17 @@ impl Broker for OneTopic {
         unreachable!()
     }
 
-    fn delete_topic<'a>(&'a self, _: &'a str) -> Pending<'a, (), Refusal> {
+    fn delete_topic<'a>(&'a self, _: &'a str, _: &'a str) -> Pending<'a, (), Refusal> {
         unreachable!()
     }
 
-    fn grow_topic<'a>(&'a self, _: &'a str, _: usize, _: bool) -> Pending<'a, (), Refusal> {
+    fn grow_topic<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a str,
+        _: usize,
+        _: bool,
+    ) -> Pending<'a, (), Refusal> {
         unreachable!()
     }
 
@@ -216,6 +223,7 @@ impl Broker for OneTopic {
 
     fn set_settings<'a>(
         &'a self,
+        _: &'a str,
         _: &'a str,
         _: BTreeMap<String, String>,
         _: bool,

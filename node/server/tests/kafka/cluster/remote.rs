@@ -285,7 +285,7 @@ async fn many_remote_partitions_do_not_delay_a_local_one() {
         replicas: None,
     };
     broker
-        .create_topic("a", shape, topic().settings, false)
+        .create_topic("", "a", shape, topic().settings, false)
         .await
         .unwrap();
     let place = |partition| TopicPartition {

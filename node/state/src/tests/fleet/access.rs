@@ -1,8 +1,9 @@
-//! Tests of the authority, users, API keys and revoked certificates in the log.
+//! Tests of the authority, API keys, revoked certificates and the audit log.
 
 use super::*;
 use ::secrets::seal::{DataKey, SealContext};
 use fleet::access::{AuthMode, StoredAuthority};
+use fleet::audit::{ACCESS_MAX, AuditEntry};
 use fleet::secret::{KeyRotation, PreviousKey, Version};
 use identity::{ApiKey, Authority, Grants, PrivateKey};
 use rand_chacha::ChaCha8Rng;
@@ -238,21 +239,31 @@ fn events_say_who_caused_them() {
 }
 
 #[test]
-fn users_are_updated_and_removed() {
+fn audit_log_keeps_changes_whatever_is_refused() {
     let mut test = TestFleet::new();
-    let put = |texts: &[&str]| Command::UserPut {
-        name: "ann".parse().unwrap(),
-        grants: grants(texts),
+    let (_, key) = api_key(None);
+    let at = EntryContext {
+        index: 200,
+        ..EntryContext::default()
     };
-    test.apply_ok(put(&["admin"]));
-    assert_eq!(test.last_event().message, "user ann created: admin");
-    test.apply_ok(put(&[]));
-    assert_eq!(test.last_event().message, "user ann updated: no rights");
-    let remove = Command::UserRemove {
-        name: "ann".parse().unwrap(),
+    let create = Command::ApiKeyCreate { key };
+    test.fleet.apply_for("ann", &create, at).unwrap();
+    let refusal = AuditEntry {
+        time_ms: 1,
+        kind: "access.refused".to_owned(),
+        user: None,
+        message: "GET /v1/kv".to_owned(),
     };
-    test.apply_ok(remove.clone());
-    assert_eq!(test.refused(remove, "no user ann"), Refusal::NotFound);
+    let entries = vec![refusal; ACCESS_MAX + 1];
+    let at = EntryContext { index: 201, ..at };
+    let record = Command::AuditRecord { entries };
+    test.fleet.apply(&record, at).unwrap();
+    let audit = &test.fleet.audit;
+    assert_eq!(audit.access.len(), ACCESS_MAX);
+    assert_eq!(audit.access.keys().next(), Some(&(201, 1)));
+    let change = &audit.changes[&(200, 0)];
+    assert_eq!(change.user.as_deref(), Some("ann"));
+    assert_eq!(*change, test.last_event().clone(), "refusals are no events");
 }
 
 #[test]

@@ -304,6 +304,14 @@ impl Pair {
                 incarnation: Incarnation(*incarnation),
                 token_hash: self.fleet.tokens.values().nth(*at)?.hash.clone(),
             },
+            Step::Revoke if self.fleet.tokens.len() < 2 => Command::AuditRecord {
+                entries: vec![fleet::audit::AuditEntry {
+                    time_ms: self.index,
+                    kind: "access.refused".to_owned(),
+                    user: None,
+                    message: "DELETE /v1/tokens/1".to_owned(),
+                }],
+            },
             Step::Revoke => Command::TokenRevoke {
                 id: *self.fleet.tokens.keys().nth(1)?,
             },
