@@ -13,7 +13,7 @@ mod common;
 use common::{PROGRAM, Server, ask, free_ports, logged, three, until, whole};
 use serde_json::{Value, json};
 use std::fs;
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -42,6 +42,14 @@ impl Operator {
 
     /// Runs a command; returns its JSON, or the error.
     fn run(&self, line: &str) -> Result<Value, String> {
+        let output = self.command(line).output().unwrap();
+        match output.status.success() {
+            true => Ok(serde_json::from_slice(&output.stdout).unwrap_or_default()),
+            false => Err(String::from_utf8(output.stderr).unwrap()),
+        }
+    }
+
+    fn command(&self, line: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_seaworthy"));
         command
             .args(line.split_whitespace())
@@ -50,10 +58,14 @@ impl Operator {
             .env("SEAWORTHY_OUTPUT", "json")
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null());
-        let output = command.output().unwrap();
-        match output.status.success() {
-            true => Ok(serde_json::from_slice(&output.stdout).unwrap_or_default()),
-            false => Err(String::from_utf8(output.stderr).unwrap()),
+        command
+    }
+
+    /// An operator of the same cluster with only this variable.
+    fn with(&self, name: &'static str, value: &str) -> Operator {
+        Operator {
+            endpoints: self.endpoints.clone(),
+            variables: vec![(name, value.to_owned())],
         }
     }
 
@@ -165,6 +177,10 @@ fn openssl(to: SocketAddr, options: &str, method: &str, target: &str, body: &str
         "{method} {target} HTTP/1.1\r\nhost: {to}\r\nconnection: close\r\ncontent-type: application/json\r\n\
          content-length: {length}\r\n\r\n{body}"
     );
+    s_client(to, options, request.as_bytes())
+}
+
+fn s_client(to: SocketAddr, options: &str, request: &[u8]) -> String {
     let mut command = Command::new("openssl");
     command
         .args(["s_client", "-quiet", "-connect", &to.to_string()])
@@ -174,7 +190,7 @@ fn openssl(to: SocketAddr, options: &str, method: &str, target: &str, body: &str
         .stderr(Stdio::piped());
     let mut child = command.spawn().expect("openssl is installed");
     let mut input = child.stdin.take().unwrap();
-    drop(input.write_all(request.as_bytes())); // It may have ended already.
+    drop(input.write_all(request)); // It may have ended already.
     let output = child.wait_with_output().unwrap();
     drop(input);
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
@@ -254,18 +270,127 @@ fn cluster_moves_to_required_without_a_restart_of_a_task() {
     tasks(&operator, 0);
 }
 
+fn peer_address(server: &Server) -> SocketAddr {
+    let text = fs::read_to_string(server.home.join("node.toml")).unwrap();
+    let line = text.lines().find_map(|line| line.strip_prefix("peer = "));
+    line.unwrap().trim_matches('"').parse().unwrap()
+}
+
+/// The first frame of a connection between managers, from one that says it is manager 1.
+fn hello() -> Vec<u8> {
+    let body = [transport::wire::frame::VERSION, 1, 0x10, 1];
+    let checksum = crc32c::crc32c(&body);
+    [4_u32.to_le_bytes(), checksum.to_le_bytes(), body].concat()
+}
+
+/// The server refuses all versions before TLS 1.3, whatever the cipher, and its weak ciphers. An
+/// alert shows that it was the server, not a rule of this machine's `openssl`.
+fn check_protocols(port: SocketAddr) {
+    for options in [
+        "-tls1 -cipher ALL:COMPLEMENTOFALL:@SECLEVEL=0",
+        "-tls1_1 -cipher ALL:COMPLEMENTOFALL:@SECLEVEL=0",
+        "-tls1_2 -cipher ALL:COMPLEMENTOFALL:@SECLEVEL=0",
+        "-tls1_3 -ciphersuites TLS_AES_128_CCM_8_SHA256:TLS_AES_128_CCM_SHA256 -cipher @SECLEVEL=0:ALL",
+    ] {
+        let answer = s_client(port, options, b"\r\n");
+        let is_refused = answer.contains("SSL alert number") && !answer.contains("depth=");
+        assert!(is_refused, "{port} {options}: {answer}");
+    }
+}
+
+/// The certificate of a key with all rights is neither a worker nor a manager.
+fn check_user_certificate(
+    operator: &Operator,
+    (manager, peer): (SocketAddr, SocketAddr),
+    worker: &Worker,
+) {
+    let file = worker.home.join("ann.pem").display().to_string();
+    operator.eventually(&format!("key certificate {file}"));
+    let holder = format!("-cert {file} -key {file}");
+    let answer = openssl(manager, &holder, "GET", "/v1/api-keys", "");
+    assert!(answer.contains("HTTP/1.1 200"), "{answer}");
+    let answer = openssl(manager, &holder, "POST", &operator.heartbeat_path(), "{}");
+    assert!(answer.contains("no certificate of a worker"), "{answer}");
+    let answer = openssl(worker.http, &holder, "GET", "/v1/tasks", "");
+    assert!(answer.contains("only managers may read"), "{answer}");
+    let answer = s_client(peer, &holder, &hello());
+    assert!(answer.contains("has the certificate of user/"), "{answer}");
+}
+
+/// A token and a certificate have the rights of their key until it is revoked, and the audit log
+/// says what was done with them.
+fn check_tokens_and_audit(operator: &Operator, dir: &Path) {
+    let key = operator.eventually("key create bob --grant operate");
+    let bob = operator.with("SEAWORTHY_API_KEY", key["key"].as_str().unwrap());
+    let token = bob.eventually("key token --ttl 10m");
+    let by_token = bob.with("SEAWORTHY_API_KEY", token["token"].as_str().unwrap());
+    by_token.eventually("kv put a 3");
+    let file = dir.join("bob.pem").display().to_string();
+    bob.eventually(&format!("key certificate {file}"));
+    let mut saving = bob.with("SEAWORTHY_CERTIFICATE", &file);
+    saving.set("HOME", &json!(dir));
+    saving.eventually("context set bob");
+    let mut by_context = bob.with("HOME", dir.to_str().unwrap());
+    by_context.endpoints.clear();
+    by_context.eventually("topic create orders --partitions 3");
+    // Each manager knows only where its own partitions end, and asks the others for the caller.
+    until(WAIT_TIMEOUT, "the ends of all partitions", || {
+        let topic = by_context.run("topic describe orders").ok()?;
+        let mut partitions = topic["partitions"].as_array()?.iter();
+        partitions.all(|one| one["end_offset"] == 0).then_some(())
+    });
+    let refused = by_context.run("events --audit").unwrap_err();
+    assert!(refused.contains("the right `admin`"), "{refused}");
+
+    let mut command = by_context.command("events --follow");
+    let mut following = command.stdout(Stdio::piped()).spawn().unwrap();
+    let mut events = BufReader::new(following.stdout.take().unwrap());
+    events.read_line(&mut String::new()).unwrap();
+    operator.eventually(&format!("key revoke {}", key["id"].as_str().unwrap()));
+    let rest = std::io::read_to_string(events).unwrap();
+    assert!(!following.wait().unwrap().success(), "{rest}");
+    assert!(!rest.contains("api_key.revoked"), "{rest}");
+    until(WAIT_TIMEOUT, "a refusal of the token", || {
+        let refused = by_token.run("kv put a 4").err()?;
+        refused.contains("was revoked").then_some(())
+    });
+
+    let expected = [
+        ("topic.created", "bob"),
+        ("access.token_issued", "bob"),
+        ("api_key.revoked", "ann"),
+    ];
+    until(WAIT_TIMEOUT, "entries of the audit log", || {
+        let output = operator.command("events --audit --after 0").output();
+        let text = String::from_utf8(output.unwrap().stdout).unwrap();
+        let lines = text.lines().map(|line| serde_json::from_str(line).unwrap());
+        let entries: Vec<Value> = lines.collect();
+        let has = |(kind, user)| {
+            entries
+                .iter()
+                .any(|one| one["kind"] == kind && one["user"] == user)
+        };
+        expected.into_iter().all(has).then_some(())
+    });
+}
+
 /// What can be done with the certificate of a worker, while it is a member and after its removal.
 fn check_certificates(operator: &Operator, servers: &[Server], worker: &Worker) {
     if Command::new("openssl").arg("version").output().is_err() {
         return println!("skipped: openssl is not installed");
     }
     let manager = servers[2].http;
-    for old in ["-tls1_1", "-tls1_2"] {
-        let answer = openssl(manager, old, "GET", "/health", "");
-        assert!(!answer.contains("HTTP/1.1"), "{old}: {answer}");
+    let peer = peer_address(&servers[2]);
+    for port in [manager, peer, worker.http] {
+        check_protocols(port);
     }
     let answer = openssl(manager, "-tls1_3", "GET", "/health", "");
     assert!(answer.contains("HTTP/1.1 200"), "{answer}");
+    until(WAIT_TIMEOUT, "a refusal at the peer port", || {
+        let answer = s_client(peer, "", &hello());
+        answer.contains("has shown no certificate").then_some(())
+    });
+    check_user_certificate(operator, (manager, peer), worker);
     let answer = openssl(worker.http, "", "GET", "/v1/tasks", "");
     assert!(answer.contains("only managers may read"), "{answer}");
 
@@ -288,6 +413,13 @@ fn check_certificates(operator: &Operator, servers: &[Server], worker: &Worker) 
     );
     let answer = openssl(manager, &holder, "GET", "/v1/nodes", "");
     assert!(answer.contains("the right `read`"), "{answer}");
+    let answer = openssl(manager, &holder, "POST", "/v1/auth/token", "{}");
+    assert!(answer.contains("HTTP/1.1 403"), "{answer}");
+    let answer = s_client(peer, &holder, &hello());
+    assert!(
+        answer.contains("has the certificate of worker/"),
+        "{answer}"
+    );
     let answer = openssl(worker.http, &holder, "GET", "/v1/tasks", "");
     assert!(answer.contains("only managers may read"), "{answer}");
     operator.eventually("node rm --force w1");
@@ -303,11 +435,12 @@ fn check_certificates(operator: &Operator, servers: &[Server], worker: &Worker) 
 fn new_cluster_is_closed_from_the_beginning_and_opened_on_a_managers_host() {
     let dir = tempfile::tempdir().unwrap();
     let mut servers = three(dir.path());
-    for server in &servers {
+    for (server, kafka) in servers.iter().zip(free_ports(3)) {
         let file = server.home.join("node.toml");
         let text = fs::read_to_string(&file).unwrap();
-        let required = "[cluster]\nauth = \"required\"\n[[cluster.members]]";
-        fs::write(&file, text.replacen("[[cluster.members]]", required, 1)).unwrap();
+        let required =
+            format!("kafka = \"{kafka}\"\n[cluster]\nauth = \"required\"\n[[cluster.members]]");
+        fs::write(&file, text.replacen("[[cluster.members]]", &required, 1)).unwrap();
     }
     servers.iter_mut().for_each(Server::start);
     let mut operator = Operator::new(&servers);
@@ -334,6 +467,7 @@ fn new_cluster_is_closed_from_the_beginning_and_opened_on_a_managers_host() {
         nodes.contains("w1").then_some(())
     });
 
+    check_tokens_and_audit(&operator, dir.path());
     check_certificates(&operator, &servers, &worker);
 
     // Another manager joins with a token, and is as good as the others.
