@@ -213,7 +213,7 @@ mod tests {
         let cluster = Cluster {
             endpoints: vec!["http://a:1".to_owned()],
             api_key: Some(TokenText("swk-1-2".to_owned())),
-            certificate: Some("/home/ann/ann.pem".to_owned()),
+            certificate: Some("/certificates/ann.pem".to_owned()),
             authority: None,
         };
         let contexts = Contexts {

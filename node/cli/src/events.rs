@@ -111,10 +111,10 @@ async fn list(
 /// A request for the events after an entry that `options` select.
 fn filtered<O: Operation>(options: &Events, after: Option<u64>) -> Call<O> {
     Call::new()
-        .with_some(&AFTER_EVENT, after)
         .with_some(&OF_SERVICE, options.service.clone())
         .with_some(&ON_NODE, options.node.clone())
         .with_some(&OF_TASK, options.task.map(TaskId))
+        .with_some(&AFTER_EVENT, after)
 }
 
 fn line(event: &EventInfo, output: Output) -> String {
