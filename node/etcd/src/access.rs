@@ -8,10 +8,10 @@ use crate::status::{Code, INVALID_AUTH_TOKEN, PERMISSION_DENIED, Status, USER_EM
 use crate::{Call, Node};
 use bytes::Bytes;
 use fleet::access::AuthMode;
-use handle::Checked;
+use handle::{Checked, Consistency};
 use http::HeaderMap;
 use identity::rights::{Kind, Object, Right, Role, prefix_of_keys};
-use identity::{Grants, Needed};
+use identity::{Grants, Needed, admin_key, api_key};
 use state::Access;
 
 impl Node {
@@ -25,6 +25,20 @@ impl Node {
             // etcd's text for a call without a user.
             None => Err(USER_EMPTY),
         }
+    }
+
+    /// A key that this node does not accept may be new. Waits for the newest state before it is
+    /// refused; without a leader, the client may try again.
+    pub(crate) async fn catch_up_for(&self, key: &str) -> Result<(), Status> {
+        let is_well_formed = api_key::id_of(key).is_some() || key.starts_with(admin_key::PREFIX);
+        if !is_well_formed || self.grants(Some(key)).is_ok() {
+            return Ok(());
+        }
+        let reading = self.handle.read_fleet(Consistency::Linearizable, None);
+        reading.await.map(drop).map_err(|error| {
+            let message = format!("etcdserver: this manager may not know the newest keys: {error}");
+            Status::new(Code::Unavailable, message)
+        })
     }
 }
 

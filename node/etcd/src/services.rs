@@ -3,7 +3,7 @@
 use crate::access::token;
 use crate::encoding::{Answer, Encoded, Received, Requests};
 use crate::grpc::{late, timeout};
-use crate::messages::AnyRequest;
+use crate::messages::{AnyRequest, AuthenticateRequest};
 use crate::server::Client;
 use crate::status::{CALL_EVICTED, Code, STOPPED, Status};
 use crate::{Call, Node, auth, cluster, election, kv, lease, snapshot, watch};
@@ -82,7 +82,9 @@ async fn dispatch(
     let method = metadata.method.as_str();
     if method == "Auth/Authenticate" {
         let request = anonymous(&node, receive_login(&node, metadata.timeout, requests)).await?;
-        let response = auth::authenticate(&node, request.decode()?)?;
+        let request: AuthenticateRequest = request.decode()?;
+        anonymous(&node, node.catch_up_for(&request.password)).await?;
+        let response = auth::authenticate(&node, request)?;
         client.leave_anonymous();
         return answer.send(&response).await;
     }
@@ -157,7 +159,9 @@ async fn current_grants(node: &Node, metadata: &Metadata) -> Result<Grants, Stat
     if !READS.contains(&metadata.method.as_str()) {
         node.handle.confirm_rights(metadata.timeout).await?;
     }
-    node.grants(metadata.token.as_deref())
+    let token = metadata.token.as_deref();
+    node.catch_up_for(token.unwrap_or_default()).await?;
+    node.grants(token)
 }
 
 /// The only request of a call. The rights that count are those after it has arrived: the client

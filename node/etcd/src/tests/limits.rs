@@ -201,6 +201,30 @@ async fn a_key_that_is_revoked_before_the_request_arrives_writes_nothing() {
 }
 
 #[tokio::test]
+async fn an_unknown_key_is_refused_only_if_a_leader_confirms_the_state() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    let key = require_key(&server, "read").unwrap();
+    server.change_fleet(|fleet| fleet.api_keys = Default::default());
+    let login = AuthenticateRequest {
+        name: identity::api_key::id_of(&key).unwrap().to_owned(),
+        password: key.clone(),
+    };
+    client.token = Some(key);
+    for (failures, expected) in [(2, (14, 14)), (0, (16, 3))] {
+        *server.reads.errors.lock().unwrap() = vec![Error::new(Code::Timeout, "late"); failures];
+        let read = client
+            .call::<RangeResponse>("KV/Range", &range("a", ""))
+            .await;
+        let logged_in = client
+            .call::<AuthenticateResponse>("Auth/Authenticate", &login)
+            .await;
+        assert_eq!((read.unwrap_err().0, logged_in.unwrap_err().0), expected);
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn compaction_needs_the_role_admin() {
     let server = TestServer::new().await;
     let mut client = server.client().await;
