@@ -251,9 +251,14 @@ fn cluster_moves_to_required_without_a_restart_of_a_task() {
 
     // New keys for everything. The old authority is refused when the worker has its certificate.
     let before = operator.eventually("cluster auth")["authority"].clone();
-    operator.run("cluster rotate-keys").unwrap();
-    let after = operator.eventually("cluster auth")["authority"].clone();
-    assert_ne!(before, after);
+    // On a busy machine, the client may take a manager that computes the keys for silent.
+    if let Err(error) = operator.run("cluster rotate-keys") {
+        assert!(error.contains(r#""outcome_unknown":true"#), "{error}");
+    }
+    let after = until(WAIT_TIMEOUT, "a new authority", || {
+        let authority = operator.run("cluster auth").ok()?["authority"].clone();
+        (authority != before).then_some(authority)
+    });
     operator.set("SEAWORTHY_AUTHORITY", &after);
     until(WAIT_TIMEOUT, "the end of the rotation", || {
         let events = operator.run("events --limit 100").ok()?.to_string();
