@@ -76,7 +76,7 @@ pub(super) async fn accept(api: Arc<Api>, tasks: TaskGroup, mut listener: Box<dy
             }
             next = listener.accept() => next,
         };
-        let Ok((stream, _)) = next else {
+        let Ok((stream, address)) = next else {
             api.clock.sleep(ACCEPT_PAUSE).await;
             continue;
         };
@@ -84,7 +84,7 @@ pub(super) async fn accept(api: Arc<Api>, tasks: TaskGroup, mut listener: Box<dy
             api.metrics.set_connections(open.count());
             let evicted = CancellationToken::new();
             let front = front.for_connection(ClientQuota::new(&clients, &anonymous, &evicted));
-            let serving = connection(Arc::clone(&api), front, stream, permit, evicted);
+            let serving = connection(Arc::clone(&api), front, (stream, address), permit, evicted);
             tasks.spawn_unfinished(serving);
         } else {
             api.metrics.count_refused_connection();
@@ -113,7 +113,7 @@ async fn stopping(api: Arc<Api>) {
 async fn connection(
     api: Arc<Api>,
     front: HttpService,
-    stream: Stream,
+    (stream, address): (Stream, String),
     permit: Permit,
     evicted: CancellationToken,
 ) {
@@ -125,6 +125,10 @@ async fn connection(
             accepted = accept_tls(&api, stream, timeout) => accepted,
         };
         if let Some((stream, connected)) = accepted {
+            let connected = Connected {
+                address,
+                ..connected
+            };
             serve_stream(&api, front.for_caller(connected), stream, timeout).await;
         }
     };
@@ -150,6 +154,7 @@ async fn accept_tls(api: &Api, stream: Stream, timeout: Duration) -> Option<(Str
             let connected = Connected {
                 encrypted: accepted.encrypted,
                 peer: accepted.peer,
+                ..Connected::default()
             };
             Some((accepted.stream, connected))
         }

@@ -11,6 +11,9 @@
 //! `events`, `explain`, `plan`, `logs`, with `lists`, pages and filters, and `fleet_watch`, watches
 //! on `fleet_stream`. `workers` serves the messages of workers.
 //!
+//! Around the permission check: `caller`, who sends a request; `credentials`, signed tokens and
+//! certificates; `audit`, entries of the audit log.
+//!
 //! Handlers of streams: `topics`, `records` and `groups`, with `streams`, what they share, and
 //! `leaders`, requests to other leaders of partitions. `stream_metrics` reports their state.
 //!
@@ -31,10 +34,13 @@
 
 mod access;
 mod api_keys;
+mod audit;
 mod backup;
 mod backup_topics;
 mod brokers;
+mod caller;
 mod cluster;
+mod credentials;
 mod diagnostics;
 mod disk_forecast;
 mod events;
@@ -87,11 +93,15 @@ mod workers;
 #[cfg(test)]
 mod access_tests;
 #[cfg(test)]
+mod audit_tests;
+#[cfg(test)]
 mod bounds_tests;
 #[cfg(test)]
 mod browser_tests;
 #[cfg(test)]
 mod contract_tests;
+#[cfg(test)]
+mod credential_tests;
 #[cfg(test)]
 mod fleet_tests;
 #[cfg(test)]
@@ -167,6 +177,7 @@ struct Api {
     token_rng: Mutex<ChaCha8Rng>,
     /// When a request without the necessary rights was last logged.
     unauthorized_at: Mutex<Option<Instant>>,
+    audit: audit::Recorder,
     slow_requests: slow_requests::SlowRequests,
     diagnostics: diagnostics::Diagnostics,
     disk_forecast: Mutex<disk_forecast::DiskForecast>,
@@ -230,6 +241,7 @@ pub fn serve(
         node_header: signature,
         token_rng: Mutex::new(rng),
         unauthorized_at: Mutex::new(None),
+        audit: audit::Recorder::default(),
         slow_requests: slow_requests::SlowRequests::default(),
         diagnostics: diagnostics::Diagnostics::new(env),
         disk_forecast: Mutex::default(),
@@ -247,6 +259,8 @@ pub fn serve(
     if !api.options.addresses_that_need_auth.is_empty() {
         tasks.spawn(exposure::log_problem(Arc::clone(&api)));
     }
+    tasks.spawn(audit::write_changes(Arc::clone(&api)));
+    tasks.spawn(audit::write_access(Arc::clone(&api)));
     if let Some(broker) = api.streams.clone() {
         tasks.spawn(stream_metrics::run(Arc::clone(&api), broker));
     }

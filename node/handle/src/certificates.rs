@@ -14,8 +14,10 @@ use base::types::{ClusterId, Role};
 use fleet::access::{AuthMode, StoredAuthority};
 use fleet::streams::Broker;
 use fleet::{Command, Fleet};
+use identity::api_key::SecretId;
 use identity::credentials::answer_pem;
 use identity::request::Host;
+use identity::signed_token::{self, Claims};
 use identity::{
     Authority, AuthorityRecord, Credentials, Identity, Peer, SigningRequest, Subject, Tls,
 };
@@ -23,6 +25,7 @@ use rt::Clock;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use zeroize::Zeroizing;
 
 /// Pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -52,7 +55,7 @@ pub(crate) struct Issued {
     pub(crate) renewal_ms: u64,
 }
 
-/// Issues certificates for other nodes. Unlike a [`Handle`], it does not keep the replica running.
+/// Issues certificates and tokens. Unlike a [`Handle`], it does not keep the replica running.
 #[derive(Clone)]
 pub struct Issuer {
     vault: Vault,
@@ -83,13 +86,41 @@ impl Issuer {
     /// Issues a certificate for a node that the cluster has just admitted, or that renews its own.
     /// The caller has checked who asks. Returns it with the authorities of the cluster, in PEM.
     pub async fn issue(&self, subject: Subject, request: &[u8]) -> Result<String, Error> {
+        self.issue_until(subject, request, 0).await
+    }
+
+    /// As [`Issuer::issue`], for the holder of an API key. The certificate ends at `end_ms`.
+    pub async fn issue_for_key(
+        &self,
+        secret: &SecretId,
+        request: &[u8],
+        end_ms: u64,
+    ) -> Result<String, Error> {
+        self.issue_until(secret.subject(), request, end_ms).await
+    }
+
+    /// Signs a token. The caller has checked who asks.
+    pub async fn sign_token(&self, claims: &Claims) -> Result<Zeroizing<String>, Error> {
+        let (authority, _) = self.open_authority().await?;
+        Ok(signed_token::sign(&authority, claims))
+    }
+
+    /// `user_end_ms` applies only to people.
+    async fn issue_until(
+        &self,
+        subject: Subject,
+        request: &[u8],
+        user_end_ms: u64,
+    ) -> Result<String, Error> {
         let request = SigningRequest::verify(request)
             .map_err(|error| Error::new(Code::InvalidArgument, error.to_string()))?;
         let (authority, record) = self.open_authority().await?;
         let cluster = self.status.borrow().cluster_id;
         let identity = Identity { cluster, subject };
         let now_ms = self.clock.wall_ms();
-        let certificate = self.vault.certify(&authority, &request, &identity, now_ms);
+        let lifetime = Duration::from_millis(user_end_ms.saturating_sub(now_ms));
+        let vault = &self.vault;
+        let certificate = vault.certify(&authority, &request, &identity, lifetime, now_ms);
         Ok(answer_pem(&certificate, &record.trust(cluster)))
     }
 
