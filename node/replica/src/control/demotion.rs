@@ -1,17 +1,20 @@
 //! The demotion of a voter to a learner.
 //!
-//! For the quorum it is a removal, and it has the same rules (see `members`). The entry also clears
-//! the fields of the member's record for which a leader would promote it.
+//! For the quorum it is a removal, and it has the same rules (see `members`). In addition, the
+//! remaining majority must have caught up. The entry also clears the fields of the member's record
+//! for which a leader would promote it.
 
 use super::Control;
 use super::members::conf_change;
 use super::responder::failure_error;
 use crate::host::Host;
+use crate::raft::core::Progress;
 use crate::replica::{Failure, Input};
 use base::error::{Code, Error};
-use base::types::NodeId;
+use base::types::{Index, NodeId};
 use raft::eraftpb::{ConfChange, ConfChangeType};
 use state::command::Member;
+use std::collections::BTreeMap;
 
 impl Control {
     /// Plans to demote a voter. If that is this leader, it starts to transfer its leadership and
@@ -41,6 +44,9 @@ impl Control {
             return Err(retryable(error.hint("retry in a moment")));
         }
         self.check_majority_without(host, id)?;
+        let (progress, last) = (self.progress(host), self.raft().log().last().0);
+        let rest = voters.iter().copied().map(NodeId).filter(|one| *one != id);
+        check_caught_up(rest.collect(), host.identity.id, &progress, last)?;
         if id == host.identity.id {
             if let Some(target) = self.group.replica.best_transfer_target(host.now()) {
                 self.step(host, Input::Transfer(target));
@@ -58,9 +64,57 @@ impl Control {
     }
 }
 
+/// Checks that a majority of the remaining `voters` can commit now. Otherwise writes would stop,
+/// and with them the promotion that undoes the demotion.
+fn check_caught_up(
+    voters: Vec<NodeId>,
+    leader: NodeId,
+    progress: &BTreeMap<NodeId, Progress>,
+    last: Index,
+) -> Result<(), Error> {
+    let has_caught_up = |one: &Progress| one.has_caught_up(last) && one.requested.0 == 0;
+    let is_ready = |id: &&NodeId| **id == leader || progress.get(id).is_some_and(has_caught_up);
+    let (ready, all) = (voters.iter().filter(is_ready).count(), voters.len());
+    if ready * 2 > all {
+        return Ok(());
+    }
+    let message =
+        format!("only {ready} of the {all} remaining voters have caught up: writes would stop");
+    let hint = "see LAG in `seaworthy cluster members`; retry when it is below 100";
+    Err(retryable(Error::new(Code::Conflict, message).hint(hint)))
+}
+
 fn retryable(error: Error) -> Error {
     Error {
         retryable: true,
         ..error
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_voter_that_responds_but_is_behind_does_not_count() {
+        let check = |voters: &[u64], matched, requested| {
+            let follower = |matched, requested| Progress {
+                matched: Index(matched),
+                next: Index(matched + 1),
+                active: true,
+                snapshot: None,
+                requested: Index(requested),
+            };
+            let (third, fourth) = (follower(matched, requested), follower(5_000, 0));
+            let progress = [(NodeId(3), third), (NodeId(4), fourth)].into();
+            let voters = voters.iter().copied().map(NodeId).collect();
+            check_caught_up(voters, NodeId(1), &progress, Index(5_000))
+        };
+        assert_eq!(check(&[1, 3], 4_990, 0), Ok(()));
+        assert_eq!(check(&[1, 3, 4], 7, 0), Ok(()));
+        for (matched, requested) in [(7, 0), (5_000, 5_000)] {
+            let error = check(&[1, 3], matched, requested).unwrap_err();
+            assert!(error.retryable && error.message.contains("1 of the 2"));
+        }
     }
 }

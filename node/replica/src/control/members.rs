@@ -284,7 +284,7 @@ impl Control {
         self.step(host, input);
     }
 
-    fn progress(&self, host: &Host) -> BTreeMap<NodeId, Progress> {
+    pub(super) fn progress(&self, host: &Host) -> BTreeMap<NodeId, Progress> {
         self.group.replica.progress(host.now())
     }
 
