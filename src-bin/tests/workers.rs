@@ -208,6 +208,36 @@ fn tasks_survive_their_worker_and_restart_after_a_kill() {
     assert!(!next.iter().any(|process| is_alive(process)));
 }
 
+#[test]
+fn quit_cancels_a_restart_and_stops_all_tasks() {
+    let dir = tempfile::tempdir().unwrap();
+    let (servers, mut worker) = joined(dir.path());
+    let (http, shown) = (servers[0].http, dir.path().display());
+    // The single writer ignores TERM, and ends with the file `up`.
+    let script =
+        format!("trap '' TERM; touch {shown}/up; while [ -e {shown}/up ]; do sleep 0.1; done");
+    let volumes = json!([{ "volume": "data", "target": "/data" }]);
+    for spec in [
+        json!({ "name": "db", "command": ["sh", "-c", script], "volumes": volumes }),
+        json!({ "name": "web", "command": ["sleep", "1000"] }),
+    ] {
+        let _: Value = ask(http, "POST", "/v1/services", &spec.to_string()).unwrap();
+    }
+    let up = dir.path().join("up");
+    let tasks = until(WAIT_TIMEOUT, "two tasks", || {
+        worker.running(2).filter(|_| up.exists())
+    });
+    let _: Value = ask(http, "POST", "/v1/nodes/w1/restart", "").unwrap();
+    until(WAIT_TIMEOUT, "the stop of db", || worker.running(1));
+    signal_program(&worker.child, "QUIT");
+    until(WAIT_TIMEOUT, "the end of web", || {
+        (!is_alive(&tasks[1])).then_some(())
+    });
+    std::fs::remove_file(up).unwrap();
+    let status = until(WAIT_TIMEOUT, "the end", || worker.child.try_wait().unwrap());
+    assert!(status.success(), "{status}");
+}
+
 /// Whether a file below `dir` contains `needle`. Uses grep, because logs are long and tests are not
 /// optimized.
 fn holds(dir: &Path, needle: &[u8]) -> bool {

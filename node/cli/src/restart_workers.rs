@@ -88,7 +88,7 @@ pub(super) async fn restart(
     }
     let (answer, _) = remote.list(Call::<ListNodes>::new()).await?;
     let plan = Plan::new(&command, &answer.nodes)?;
-    let mut restarted = Vec::new();
+    let (mut restarted, force) = (Vec::new(), command.nodes.force);
     if let Some(managers) = plan.managers {
         let managers = Restart {
             managers,
@@ -99,16 +99,26 @@ pub(super) async fn restart(
         restarted.extend(names.filter_map(|name| name.as_str().map(str::to_owned)));
     }
     let mode = command.workers.unwrap_or_default();
+    // Outside the future, which is dropped if the lock is lost.
+    let mut drained = None;
     let restart_all = async {
         for name in &plan.workers {
-            restart_one(name, mode, remote, context).await?;
+            restart_one(name, (mode, force), &mut drained, remote, context).await?;
         }
         Ok::<(), Error>(())
     };
-    match RestartLock::is_possible(remote).await {
-        true => RestartLock::take(remote).await?.hold(restart_all).await?,
-        false => restart_all.await?,
+    let ended = match RestartLock::is_possible(remote).await {
+        true => RestartLock::take(remote).await?.hold(restart_all).await,
+        false => restart_all.await,
+    };
+    if let Some(name) = drained
+        && activate(&name, remote).await.is_err()
+    {
+        context.err(&format!(
+            "{name} may still be drained; run: seaworthy node activate {name}\n"
+        ));
     }
+    ended?;
     restarted.extend(plan.workers);
     let mut text = match restarted.is_empty() {
         true => "there is no worker to restart\n".to_owned(),
@@ -191,20 +201,23 @@ impl Plan {
                 }
             }
         }
-        let active: Vec<&NodeInfo> = workers()
-            .filter(|one| is_ready(one) && is_active(one))
-            .collect();
-        if let [only] = active[..]
-            && command.workers == Some(Mode::Drain)
-            && plan.workers.contains(&only.name)
-            && !command.nodes.force
-        {
-            let name = &only.name;
-            let message = format!("{name} is the only active worker: a drain stops all tasks");
-            return Err(error::Error::new(Code::Conflict, message).hint("use --workers in-place"));
+        if command.workers == Some(Mode::Drain) && !command.nodes.force {
+            for name in &plan.workers {
+                check_drain(name, nodes)?;
+            }
         }
         Ok(plan)
     }
+}
+
+/// Refuses to drain the only worker that can run tasks.
+fn check_drain(name: &str, nodes: &[NodeInfo]) -> Result<(), error::Error> {
+    let active = nodes.iter().filter(|one| is_ready(one) && is_active(one));
+    if active.map(|one| one.name.as_str()).eq([name]) {
+        let message = format!("{name} is the only active worker: a drain stops all tasks");
+        return Err(error::Error::new(Code::Conflict, message).hint("use --workers in-place"));
+    }
+    Ok(())
 }
 
 fn is_ready(node: &NodeInfo) -> bool {
@@ -216,10 +229,12 @@ fn is_active(node: &NodeInfo) -> bool {
     node.worker.as_ref().is_some_and(is_active)
 }
 
-/// Restarts one worker, and waits until the services have recovered.
+/// Restarts one worker, and waits until the services have recovered. If it does not finish,
+/// `drained` names the worker that the caller must activate.
 async fn restart_one(
     name: &str,
-    mode: Mode,
+    (mode, force): (Mode, bool),
+    drained: &mut Option<String>,
     remote: &Remote,
     context: &Context,
 ) -> Result<(), Error> {
@@ -229,27 +244,22 @@ async fn restart_one(
     let before = services(remote).await?;
     // A worker that an operator has drained stays drained.
     if mode == Mode::Drain && is_active(&show(name, remote).await?) {
-        context.err(&format!("draining {name}\n"));
-        let restarted = async {
-            let drain = Call::<DrainNode>::new().with(&NODE, name);
-            remote.send(drain).await?;
-            let emptied = wait_until_empty(name, STEP_MAX, remote, context).await;
-            emptied.map_err(|error| match error {
-                Error::Local { message, .. } => Error::local(message, "use --workers in-place"),
-                other => other,
-            })?;
-            restart_process(name, remote, context).await
-        };
-        let restarted = restarted.await;
-        let activate = Call::<ActivateNode>::new().with(&NODE, name);
-        let activated = remote.send(activate).await;
-        if activated.is_err() {
-            context.err(&format!(
-                "{name} may still be drained; run: seaworthy node activate {name}\n"
-            ));
+        if !force {
+            // Other workers may have failed since the command began.
+            check_drain(name, &remote.list(Call::<ListNodes>::new()).await?.0.nodes)?;
         }
-        restarted?;
-        activated?;
+        context.err(&format!("draining {name}\n"));
+        *drained = Some(name.to_owned());
+        let drain = Call::<DrainNode>::new().with(&NODE, name);
+        remote.send(drain).await?;
+        let emptied = wait_until_empty(name, STEP_MAX, remote, context).await;
+        emptied.map_err(|error| match error {
+            Error::Local { message, .. } => Error::local(message, "use --workers in-place"),
+            other => other,
+        })?;
+        restart_process(name, remote, context).await?;
+        activate(name, remote).await?;
+        *drained = None;
     } else {
         restart_process(name, remote, context).await?;
     }
@@ -259,6 +269,12 @@ async fn restart_one(
         Ok((!lacking.is_empty()).then(|| format!("since the restart of {name}, {lacking}")))
     })
     .await
+}
+
+async fn activate(name: &str, remote: &Remote) -> Result<(), Error> {
+    let call = Call::<ActivateNode>::new().with(&NODE, name);
+    remote.send(call).await?;
+    Ok(())
 }
 
 /// Requests the restart, and waits until the new process has registered.
@@ -341,10 +357,13 @@ fn lacking_tasks(before: &[TaskCount], now: &[TaskCount]) -> Vec<String> {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 mod tests {
     use super::*;
     use crate::args::{Cli, Cluster, Command};
+    use crate::test_terminal::TestTerminal;
     use clap::Parser;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     fn node(name: &str, id: u64, status: &str) -> NodeInfo {
         let amounts = json!({ "cpu_milli": 0, "memory_bytes": 0 });
@@ -419,5 +438,55 @@ mod tests {
         assert!(lacking_tasks(&web(2, 3), &web(2, 3)).is_empty());
         assert!(lacking_tasks(&web(3, 3), &web(1, 1)).is_empty());
         assert!(lacking_tasks(&[], &web(0, 3)).is_empty());
+    }
+
+    /// A cluster with the workers `a` and `b`, which never finish a restart, and with a lock that
+    /// cannot be renewed. `b` has `later_status` after the first list.
+    async fn cluster(later_status: &'static str) -> TestTerminal {
+        let was_listed = AtomicBool::new(false);
+        TestTerminal::new(move |asked| {
+            let mut answer = json!({
+                "revision": 5, "index": 8, "applied_index": 8, "replayed": false,
+                "tasks": [], "services": [],
+            });
+            let fields = match asked.line.split('?').next().unwrap() {
+                "GET /v1/nodes" => {
+                    let is_later = was_listed.swap(true, Ordering::Relaxed);
+                    let status = if is_later { later_status } else { "ready" };
+                    json!({ "nodes": [node("a", 7, "ready"), node("b", 8, status)] })
+                }
+                "GET /v1/nodes/a" => json!(node("a", 7, "ready")),
+                "POST /v1/leases" => json!({ "id": 77, "ttl_ms": 60_000 }),
+                "POST /v1/leases/77/keepalive" => {
+                    let error = error::Error::new(Code::LeaseNotFound, "it has expired");
+                    return (error.code.http_status(), json!(error).to_string());
+                }
+                _ => json!({}),
+            };
+            for (name, value) in fields.as_object().unwrap() {
+                answer[name] = value.clone();
+            }
+            (200, answer.to_string())
+        })
+        .await
+    }
+
+    const DRAIN: &str = "cluster restart --workers drain --only-workers";
+
+    #[tokio::test]
+    async fn a_worker_that_has_become_the_only_one_is_not_drained() {
+        let terminal = cluster("down").await;
+        let run = terminal.run(DRAIN).await;
+        assert!(run.err.contains("a is the only active worker"), "{run:?}");
+        assert!(!terminal.request_lines().concat().contains("/drain"));
+    }
+
+    #[tokio::test]
+    async fn a_drained_worker_is_activated_if_the_lock_is_lost() {
+        let terminal = cluster("ready").await;
+        let run = terminal.run(DRAIN).await;
+        assert!(run.err.contains("its lock was lost"), "{run:?}");
+        let last = terminal.request_lines().pop().unwrap();
+        assert_eq!(last, "POST /v1/nodes/a/activate");
     }
 }

@@ -699,9 +699,15 @@ fn check_help(command: &mut clap::Command, name: &str) {
 
 #[tokio::test]
 async fn a_second_restart_is_refused_while_the_first_one_has_the_lock() {
-    let fake = TestTerminal::new(|asked| match asked.line.as_str() {
+    check_lock_is_taken("cluster restart", "follower").await;
+    // Two voters are enough for the restart of a learner.
+    check_lock_is_taken("cluster restart 3", "learner").await;
+}
+
+async fn check_lock_is_taken(line: &str, third_role: &'static str) {
+    let fake = TestTerminal::new(move |asked| match asked.line.as_str() {
         "GET /v1/cluster" => {
-            let members = [(1, "leader"), (2, "follower"), (3, "follower")];
+            let members = [(1, "leader"), (2, "follower"), (3, third_role)];
             let members = members.map(|(id, role)| member(id, role, "127.0.0.1:1"));
             ok(
                 json!({"cluster_id": "ab", "id": 1, "name": "n1", "leader": 1, "term": 3, "commit_index": 7,
@@ -716,7 +722,7 @@ async fn a_second_restart_is_refused_while_the_first_one_has_the_lock() {
         other => panic!("unexpected request {other}"),
     })
     .await;
-    let refused = fake.run("cluster restart").await;
+    let refused = fake.run(line).await;
     assert_ne!(refused.code, 0);
     let expected = "another `cluster restart` is running";
     assert!(refused.err.contains(expected), "{}", refused.err);

@@ -86,7 +86,9 @@ pub(super) async fn restart(
     }
     let mut members = members(remote).await?;
     let voters = members.iter().filter(|one| one.role != Role::Learner);
-    if voters.count() < 3 && !command.force {
+    let voters: Vec<NodeId> = voters.map(|one| one.id).collect();
+    let stops_voter = ids.is_empty() || ids.iter().any(|id| voters.contains(id));
+    if stops_voter && voters.len() < 3 && !command.force {
         let message = "a cluster with fewer than three voters stops while one of them restarts";
         return Err(error::Error::new(Code::Conflict, message)
             .hint("use --force to interrupt it for a moment")

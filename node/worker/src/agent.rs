@@ -169,8 +169,8 @@ struct Agent {
     orphans: BTreeSet<(TaskId, u32)>,
     /// The end of the lease that was last given to the watchdogs, milliseconds.
     watchdog_deadline_ms: u64,
-    /// Whether a shutdown has begun.
-    is_shutting_down: bool,
+    /// Whether the shutdown stops all tasks; none before it begins.
+    stops_all_tasks: Option<bool>,
 }
 
 /// What wakes the loop.
@@ -214,7 +214,7 @@ pub(super) async fn run(
         connection: ConnectionStatus::default(),
         orphans: BTreeSet::new(),
         watchdog_deadline_ms: 0,
-        is_shutting_down: false,
+        stops_all_tasks: None,
     };
     shell.remove_stale_data(kept, &found);
     shell.watch(found);
@@ -614,7 +614,12 @@ impl Agent {
     /// Begins a shutdown, once. Returns the number of tasks that have not ended, and how long the
     /// last of them may still take.
     fn shut_down(&mut self, is_all: bool, grace_max: Duration) -> (usize, Duration) {
-        if !std::mem::replace(&mut self.is_shutting_down, true) {
+        // A stop of all tasks may follow one of the single writers.
+        if self
+            .stops_all_tasks
+            .is_none_or(|was_all| is_all && !was_all)
+        {
+            self.stops_all_tasks = Some(is_all);
             let grace_max_ms = u64::try_from(grace_max.as_millis()).unwrap_or(u64::MAX);
             self.step(Input::Shutdown {
                 all_tasks: is_all,

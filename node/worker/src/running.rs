@@ -318,6 +318,11 @@ impl RunningWorker {
         self.clock.sleep(RESPONSE_PAUSE).await;
     }
 
+    /// The slow part of [`RunningWorker::stop`]. Either kind of stop may interrupt or follow it.
+    pub async fn stop_single_writers(&self) {
+        self.stop_tasks(false, Duration::MAX).await;
+    }
+
     /// Stops the worker gracefully. Its tasks keep running, except those with a single-writer
     /// volume, which need the worker: they are stopped first and have their grace period, while the
     /// worker keeps its lease.

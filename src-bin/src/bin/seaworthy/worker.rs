@@ -3,7 +3,8 @@
 //! TERM and INT stop it gracefully; its tasks keep running unless `--stop-tasks` is set. QUIT stops
 //! the tasks, too. A second TERM or INT ends the process immediately. The tasks survive that, too:
 //! the worker takes them over at the next start. A manager can request a restart: the worker stops
-//! gracefully without its tasks, and then runs the installed program.
+//! gracefully without its tasks, and then runs the installed program. A signal cancels a restart
+//! that still waits for tasks with single-writer volumes.
 
 use crate::{logs, restart};
 use base::config::LogFormat;
@@ -54,13 +55,18 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
     let open_files = real::raise_open_files();
     worker.set_open_files(open_files);
     tracing::info!(http = worker.http_address, open_files, "worker started");
+    let ready_to_restart = async {
+        worker.restart_requested().await;
+        tracing::info!("restart requested");
+        worker.stop_single_writers().await;
+    };
     let (stop_tasks, restarts) = tokio::select! {
         biased; // A worker that has ended needs no signal.
         () = worker.ended() => return Err(Error::local("the worker has stopped", "see its log")),
         _ = terminate.recv() => (run.stop_tasks, false),
         _ = interrupt.recv() => (run.stop_tasks, false),
         _ = quit.recv() => (true, false),
-        () = worker.restart_requested() => (false, true),
+        () = ready_to_restart => (false, true),
     };
     tracing::info!(stop_tasks, restarts, "stopping");
     let stopping = async {
