@@ -251,6 +251,8 @@ fn old_cluster_keeps_working_beside_the_restored_one() {
     let members = new[0].cluster().unwrap().members;
     let joined = members.iter().filter(|one| one.incarnation.0 != 0);
     assert_eq!(joined.count(), 1, "members of the old cluster do not join");
+    let log = fs::read_to_string(new[0].home.join("log")).unwrap();
+    assert!(log.contains("the caller belongs to cluster"), "{log}");
 }
 
 #[test]

@@ -422,6 +422,11 @@ fn late_adoption_after_a_restore_restarts_no_task() {
     let _new = Worker::start(dir.path(), &servers, "new", &token);
     std::thread::sleep(Duration::from_secs(11));
     wait_for_workers(3);
+    until(WAIT_TIMEOUT, "the reason in the log of w1", || {
+        let log = fs::read_to_string(dir.path().join("w1/log")).ok()?;
+        log.contains("was restored; it keeps its tasks")
+            .then_some(())
+    });
     let preview = operator.eventually("backup adopt");
     assert_eq!(preview["no_response"], json!([]), "{preview}");
     let listed = |then: &str| -> Vec<Value> {

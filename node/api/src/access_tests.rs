@@ -214,8 +214,14 @@ async fn workers_of_all_former_clusters_may_ask_to_register() {
     let (status, text) = world.request("POST", &target, body.as_bytes()).await;
     assert_eq!(status, 403, "{text}");
     world.fleet(|fleet| fleet.backup.former.extend([first]));
-    let (status, text) = world.request("POST", &target, body.as_bytes()).await;
-    assert_eq!(status, 200, "{text}");
+    let mut call: fleet::worker_protocol::RegisterCall = serde_json::from_str(&body).unwrap();
+    // It must not deny its cluster: that would skip the adoption.
+    for (cluster, expected) in [(0, 403), (first.0 + 100, 403), (first.0, 200)] {
+        call.worker_state.identity.cluster.0 = cluster;
+        let body = serde_json::to_vec(&call).unwrap();
+        let (status, text) = world.request("POST", &target, &body).await;
+        assert_eq!(status, expected, "{text}");
+    }
     world.stop().await;
 }
 

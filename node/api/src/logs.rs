@@ -15,12 +15,14 @@ use base::error::{Code, Error};
 use base::types::{ClusterId, TaskId, WorkerId};
 use bytes::Bytes;
 use fleet::access::AuthMode;
+use fleet::backup::BackupSettings;
 use handle::certificates::Issuer;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use identity::{Expected, Rejection, tls};
 use rt::connection::{Connection, Outgoing};
 use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Timeout of a request to a worker.
@@ -35,11 +37,24 @@ pub(super) struct WorkerRequest {
 }
 
 /// The clusters to which a worker may belong that gets a request.
-#[derive(Clone, Copy, PartialEq, Eq)]
 enum Clusters {
     Own,
-    /// Also others with the same authority. Only to list tasks before an adoption.
-    SameAuthority,
+    /// Also these, which have the same authority. Only to list tasks before an adoption.
+    Former(BTreeSet<ClusterId>),
+}
+
+impl Clusters {
+    fn for_task_list(backup: &BackupSettings, worker: WorkerId) -> Clusters {
+        match backup.awaits_adoption(worker) {
+            true => Clusters::Former(backup.former.clone()),
+            false => Clusters::Own,
+        }
+    }
+
+    /// Whether this manager may act as one of `cluster`, which the worker has named.
+    fn has_former(&self, cluster: ClusterId) -> bool {
+        matches!(self, Clusters::Former(former) if former.contains(&cluster))
+    }
 }
 
 /// A `GET` of this path and query.
@@ -90,10 +105,7 @@ pub(super) async fn worker_tasks(call: ApiRequest) -> Result<Reply<WorkerTasksAn
     let address = details.map_or("", |details| details.address.as_str());
     // The worker's list has the same path as that of managers.
     let target = Call::<ListTasks>::new().into_parts().target;
-    let clusters = match fleet.backup.restored {
-        Some(_) => Clusters::SameAuthority,
-        None => Clusters::Own,
-    };
+    let clusters = Clusters::for_task_list(&fleet.backup, worker);
     let response = ask(&call, (worker, &name, address), target.into(), clusters).await?;
     reply(decode(&name, address, response)?)
 }
@@ -212,7 +224,7 @@ async fn connect_in(
         match tls.connect(stream, node).await {
             Ok((stream, _)) => return Connection::over(stream, &env.tasks).await,
             Err(tls::Error::Rejected(Rejection::OtherCluster(cluster)))
-                if clusters == Clusters::SameAuthority =>
+                if clusters.has_former(cluster) =>
             {
                 return connect_as(call, cluster, node, address).await;
             }
@@ -312,5 +324,24 @@ mod tests {
         let error = check("w1", response).err().unwrap();
         assert_eq!(error.message, "ask there");
         assert!(error.leader.is_none() && !error.retryable);
+    }
+
+    #[test]
+    fn an_old_certificate_is_only_for_old_workers_before_their_adoption() {
+        let mut backup = BackupSettings::default();
+        backup.former.insert(ClusterId(8));
+        let mut allows = |adopts_workers, worker, cluster| {
+            backup.restored = Some(fleet::backup::RestoredFrom {
+                cluster: ClusterId(8),
+                index: base::types::Index(5),
+                time_ms: 1,
+                adopts_workers,
+            });
+            Clusters::for_task_list(&backup, WorkerId(worker)).has_former(ClusterId(cluster))
+        };
+        assert!(allows(false, 5, 8));
+        assert!(!allows(false, 5, 9), "an unknown cluster");
+        assert!(!allows(false, 6, 8), "a worker that has joined here");
+        assert!(!allows(true, 5, 8), "after the adoption");
     }
 }

@@ -139,9 +139,13 @@ fn check_registration(fleet: &Fleet, call: &ApiRequest) -> Result<(), Error> {
     // removed worker that it was removed.
     let changed = known.filter(has_incarnation);
     let changed = changed.map_or(identity.worker, |worker| worker.id);
-    // The workers of former clusters may ask whether this one adopts them.
+    // The workers of former clusters may ask whether this one adopts them. One that names this
+    // cluster, or none, would adopt itself.
+    let own = own_cluster(call);
+    let asks = identity.cluster.0 != 0 && identity.cluster != own;
     let former = fleet.backup.former.iter().copied();
-    let mut clusters = former.chain([own_cluster(call)]);
+    let former = former.filter(|cluster| asks || fleet.backup.adopts_from(*cluster));
+    let mut clusters = former.chain([own]);
     let is_own = |peer: &Peer| clusters.any(|cluster| holds(peer, cluster, changed));
     match call.connected.peer.as_ref().is_some_and(is_own) {
         true => Ok(()),

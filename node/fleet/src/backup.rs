@@ -1,7 +1,7 @@
 //! Replicated state of backups: the recovery key, and the backup from which the cluster was
 //! restored.
 
-use base::types::{ClusterId, Index};
+use base::types::{ClusterId, Index, WorkerId};
 use secrets::seal::PublicKey;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -48,6 +48,14 @@ impl BackupSettings {
     /// Whether a worker of `cluster` may register although this cluster has another id.
     pub fn adopts_from(&self, cluster: ClusterId) -> bool {
         self.adopted().any(|former| former == cluster)
+    }
+
+    /// Whether `worker` comes from the state of a former cluster, and may not register until an
+    /// operator adopts it. Its silence says nothing about its tasks, so it is not marked down. Ids
+    /// of workers are indexes of entries.
+    pub fn awaits_adoption(&self, worker: WorkerId) -> bool {
+        let restored = self.restored;
+        restored.is_some_and(|from| !from.adopts_workers && worker.0 <= from.index.0)
     }
 
     /// The clusters whose workers belong to this one once they register.

@@ -6,7 +6,6 @@
 //! ([`Liveness::is_mass_failure`], [`decide`]; kubernetes/kubernetes#105617).
 
 use super::failure_detector::Intervals;
-use super::registration::awaits_adoption;
 use base::types::{Epoch, NodeId, WorkerId};
 use fleet::Fleet;
 use fleet::worker_protocol::LastContact;
@@ -71,7 +70,7 @@ impl Liveness {
         let view = &fleet.view;
         let ready = |id: &WorkerId| {
             let worker = view.workers.get(id)?;
-            let is_watched = worker.status == Status::Ready && !awaits_adoption(fleet, *id);
+            let is_watched = worker.status == Status::Ready && !fleet.backup.awaits_adoption(*id);
             is_watched.then_some(worker.epoch)
         };
         let by_time = &mut self.by_time;
@@ -231,7 +230,7 @@ pub(super) fn unadopted_contacts(fleet: &Fleet, now_ms: u64) -> Vec<LastContact>
     };
     let workers = fleet.view.workers.values();
     let ready = workers.filter(|worker| worker.status == Status::Ready);
-    let unadopted = ready.filter(|worker| awaits_adoption(fleet, worker.id));
+    let unadopted = ready.filter(|worker| fleet.backup.awaits_adoption(worker.id));
     let contacts = unadopted.map(|worker| LastContact {
         worker: worker.id,
         ago_ms: now_ms.saturating_sub(from.time_ms),

@@ -30,14 +30,6 @@ pub(super) enum Decision {
     Propose(Box<WorkerRegistration>),
 }
 
-/// Whether `worker` comes from the state of a former cluster, and may not register until an
-/// operator adopts it. Its silence says nothing about its tasks, so it is not marked down. Ids of
-/// workers are indexes of entries.
-pub(super) fn awaits_adoption(fleet: &Fleet, worker: WorkerId) -> bool {
-    let restored = fleet.backup.restored;
-    restored.is_some_and(|from| !from.adopts_workers && worker.0 <= from.index.0)
-}
-
 /// Checks a registration. A worker's name is not given to another data directory while the old one
 /// may hold a lease.
 pub(super) fn check_registration(
@@ -135,7 +127,8 @@ fn check_replacement(
         error
     };
     let name = &worker.name;
-    if worker.status == Status::Ready && awaits_adoption(fleet, worker.id) {
+    // Also if it is down: a replacement keeps the id, so nothing would watch its heartbeats.
+    if fleet.backup.awaits_adoption(worker.id) {
         return Err(later(
             format!(
                 "worker {name} of the old cluster has another data directory, and may still run"
@@ -400,6 +393,22 @@ mod tests {
         }
         let hint = register(&fleet, 9).unwrap_err().hint.unwrap();
         assert!(hint.contains("adopt --from 0000000000000009"), "{hint}");
+    }
+
+    #[test]
+    fn an_old_worker_is_not_replaced_before_the_adoption() {
+        let mut fleet = fleet(Status::Down);
+        fleet.backup.restored = Some(fleet::backup::RestoredFrom {
+            cluster: ClusterId(8),
+            index: base::types::Index(5),
+            time_ms: 1,
+            adopts_workers: false,
+        });
+        let error = judge(register_call(0, 1), &fleet, 99).unwrap_err();
+        assert!(error.retryable && error.message.contains("old cluster"));
+        fleet.backup.restored.as_mut().unwrap().adopts_workers = true;
+        let decision = judge(register_call(0, 1), &fleet, 99).unwrap();
+        assert!(matches!(decision, Decision::Propose(_)));
     }
 
     #[test]
