@@ -51,6 +51,7 @@ pub(super) async fn adopt(call: ApiRequest) -> Result<Reply<WriteHeader>, Error>
 /// Responds when the snapshot is durable.
 pub(super) async fn snapshot(call: ApiRequest) -> Result<Reply<BackupSnapshot>, Error> {
     let handle = &call.api.handle;
+    let started_ms = Some(handle.clock().wall_ms());
     // A backup contains everything that was acknowledged before it was requested.
     let reading = handle.read_fleet(Consistency::Linearizable, None);
     reading.await?;
@@ -69,6 +70,7 @@ pub(super) async fn snapshot(call: ApiRequest) -> Result<Reply<BackupSnapshot>, 
         term: done.term,
         revision: done.revision,
         time_ms: handle.clock().wall_ms(),
+        started_ms,
         bytes: done.bytes,
         checksum: done.checksum,
         secrets: fleet

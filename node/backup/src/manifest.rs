@@ -33,7 +33,12 @@ pub struct Manifest {
     pub term: Term,
     pub revision: Revision,
     /// When the snapshot was taken, by the clock of its manager, milliseconds since the Unix epoch.
+    /// It has no later write.
     pub time_ms: u64,
+    /// When the snapshot was requested, by the same clock. It has all writes that were acknowledged
+    /// before. None in backups of earlier versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_ms: Option<u64>,
     /// Name of the manager that took the snapshot.
     pub node: String,
     /// Names of the managers.

@@ -2,6 +2,7 @@
 
 use super::backup::FetchedBackup;
 use super::table;
+use backup::manifest::Manifest;
 use serde_json::{Value, json};
 
 /// The difference between a restored state and the cluster that made the backup.
@@ -29,15 +30,19 @@ impl Loss {
         let manifest = &backup.manifest;
         let (restored, (stored, stored_ms)) = (manifest.index.0 + entries, backup.stored);
         let newest = stored.0.max(backup.cluster_entry.unwrap_or(0));
-        let since_ms = manifest.time_ms.max(last_ms);
+        let since_ms = complete_until_ms(manifest, last_ms);
+        let discarded_entries = stored.0.saturating_sub(restored);
         let has_records = !backup.topics.partitions.is_empty();
         Loss {
             entries: newest.saturating_sub(restored),
             is_exact: backup.cluster_entry.is_some(),
             since_ms,
             age_ms: now_ms.saturating_sub(since_ms),
-            discarded_entries: stored.0.saturating_sub(restored),
-            discarded_ms: stored_ms.saturating_sub(since_ms),
+            discarded_entries,
+            discarded_ms: match discarded_entries {
+                0 => 0,
+                _ => stored_ms.saturating_sub(since_ms),
+            },
             records_age_ms: has_records.then(|| now_ms.saturating_sub(manifest.time_ms)),
         }
     }
@@ -63,5 +68,30 @@ impl Loss {
         json["discarded_entries"] = json!(self.discarded_entries);
         json["discarded_ms"] = json!(self.discarded_ms);
         json["records_loss_ms"] = json!(self.records_age_ms);
+    }
+}
+
+/// The time until which a restored state has all acknowledged writes. A snapshot can lack those
+/// that arrived while it was written.
+fn complete_until_ms(manifest: &Manifest, last_ms: u64) -> u64 {
+    manifest.started_ms.unwrap_or(manifest.time_ms).max(last_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_loss_begins_when_the_snapshot_was_requested() {
+        let earlier_version = json!({
+            "cluster": base::types::ClusterId(1), "index": 7, "term": 2, "revision": 0,
+            "time_ms": 61_000, "node": "n1", "members": [], "version": "",
+            "snapshot_bytes": 0, "snapshot_checksum": "",
+        });
+        let mut manifest: Manifest = serde_json::from_value(earlier_version).unwrap();
+        assert_eq!(complete_until_ms(&manifest, 0), 61_000);
+        manifest.started_ms = Some(1_000);
+        assert_eq!(complete_until_ms(&manifest, 0), 1_000);
+        assert_eq!(complete_until_ms(&manifest, 30_000), 30_000);
     }
 }

@@ -53,6 +53,7 @@ pub(crate) async fn snapshot(call: &mut Call, answer: &mut Answer) -> Result<(),
 /// Takes a snapshot with everything that was acknowledged before, and keeps it readable.
 async fn take(call: &Call) -> Result<Manifest, Status> {
     let handle = &call.node.handle;
+    let started_ms = Some(call.node.clock.wall_ms());
     handle
         .read_fleet(Consistency::Linearizable, call.timeout)
         .await?;
@@ -74,6 +75,7 @@ async fn take(call: &Call) -> Result<Manifest, Status> {
         term: done.term,
         revision: done.revision,
         time_ms: call.node.clock.wall_ms(),
+        started_ms,
         node: status.name,
         members: status
             .members

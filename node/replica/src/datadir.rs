@@ -167,6 +167,7 @@ fn is_own_file(name: &str) -> bool {
         "identity.json.new",
         "lock",
         crate::restore::RECOVERY_FILE,
+        "recovery.new",
     ];
     let keys = [secrets::keyfile::NAME, identity::credentials_file::NAME];
     parts.contains(&name)
@@ -487,4 +488,15 @@ pub(super) fn create_dir_durably(path: &Path) -> std::io::Result<()> {
         _ => {}
     }
     sync_dir(parent.unwrap_or(Path::new(".")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unfinished_report_of_a_recovery_is_an_own_file() {
+        let temporary = Path::new(crate::restore::RECOVERY_FILE).with_extension("new");
+        assert!(is_own_file(temporary.to_str().unwrap()));
+    }
 }

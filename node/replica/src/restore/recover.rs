@@ -132,9 +132,9 @@ impl RecoverySource {
             .collect();
         let (dirs, voters) = (dirs.join(", "), self.voters.len());
         let loss = match self.possible_loss() {
-            None => {
-                format!("a majority of {voters} voters, so no write to keys or services is lost")
-            }
+            None => format!(
+                "a majority of {voters} voters, so no write to keys or services is lost, if these were the current disks, not older copies"
+            ),
             Some(PossibleLoss { after, .. }) => format!(
                 "no majority of {voters} voters, and the loss of writes after entry {after} was accepted"
             ),
