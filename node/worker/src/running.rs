@@ -11,14 +11,17 @@ use super::executor::Executor;
 use super::http_server;
 use super::manager_client::{ManagerClient, ManagerClientConfig};
 use super::managers::Managers;
+use super::network::Networking;
 use super::outbox::Outbox;
 use super::ports::TaskPorts;
+use super::proxy_handle::ProxyHandle;
 use super::restart_request::RestartRequest;
 use super::security::Security;
 use super::status::Status;
 use super::task_types::Timing;
 use super::traffic::{self, Catalog};
 use base::browsers::CrossSiteGuard;
+use base::config::is_loopback_address;
 use base::feature_level::Release;
 use base::knobs::Knobs;
 use base::types::Incarnation;
@@ -62,10 +65,12 @@ pub enum StartError {
 pub struct RunningWorker {
     /// Address of its HTTP server.
     pub http_address: String,
+    /// Whether it runs containers in the network of the machine.
+    pub shares_network: bool,
     /// For requests to the main loop.
     handle: WorkerHandle,
     executor: Arc<dyn Executor>,
-    proxy: Proxy,
+    proxy: Arc<dyn ProxyHandle>,
     clock: Clock,
     tasks: TaskGroup,
     /// Cancelled when the worker must stop.
@@ -103,12 +108,23 @@ impl WorkerHandle {
 }
 
 /// Starts a worker: opens its file and its HTTP server, then returns. In the background, the worker
-/// lists the running processes, adopts them, and connects to the managers.
+/// lists the running processes, adopts them, and connects to the managers. It contains its proxy.
 pub async fn start(
     env: Env,
     config: WorkerConfig,
     knobs: Knobs,
     executor: Arc<dyn Executor>,
+) -> Result<RunningWorker, StartError> {
+    start_with_proxy(env, config, knobs, executor, None).await
+}
+
+/// As [`start`], with a proxy that runs elsewhere if one is given.
+pub async fn start_with_proxy(
+    env: Env,
+    config: WorkerConfig,
+    knobs: Knobs,
+    executor: Arc<dyn Executor>,
+    proxy: Option<Arc<dyn ProxyHandle>>,
 ) -> Result<RunningWorker, StartError> {
     config.validate().map_err(StartError::Config)?;
     let listener = env.net.listen(&config.listen).await;
@@ -143,6 +159,7 @@ pub async fn start(
             managers,
             security,
             catalog,
+            proxy,
         },
     ))
 }
@@ -173,6 +190,7 @@ struct StartArgs {
     security: Security,
     /// The last known tasks behind published ports.
     catalog: Catalog,
+    proxy: Option<Arc<dyn ProxyHandle>>,
 }
 
 /// Spawns the worker's tasks.
@@ -188,6 +206,9 @@ fn begin(
     if machine.address.is_empty() {
         machine.address.clone_from(&http_address);
     }
+    // Otherwise it would get tasks that other workers can run.
+    machine.containers &= !matches!(executor.networking(), Networking::Refused(_));
+    let shares_network = machine.containers && matches!(executor.networking(), Networking::Host(_));
     machine.public_key = Some(opening.pair.public());
     machine.release = Release::own(knobs.feature_level_max);
     let own = [&machine.name, &machine.address, &config.listen];
@@ -204,7 +225,13 @@ fn begin(
     let (serving, healthy) = watch::channel(traffic::Local::default());
     let (tables, followed) = watch::channel(Arc::default());
     let host = config.publish_host;
-    let proxy = Proxy::new(env, &tasks, host.clone(), Limits::default());
+    let limits = Limits {
+        allows_loopback: is_loopback_address(&machine.address),
+        ..Limits::default()
+    };
+    let proxy = opening
+        .proxy
+        .unwrap_or_else(|| Arc::new(Proxy::new(env, &tasks, host.clone(), limits)));
     tasks.spawn(traffic::save_changes(
         env.clock.clone(),
         opening.disk.clone(),
@@ -212,7 +239,7 @@ fn begin(
     ));
     let certificates = Certificates::new(Arc::clone(&opening.pair));
     tasks.spawn(traffic::make_tables(known, healthy, certificates, tables));
-    tasks.spawn(proxy.clone().run(followed));
+    tasks.spawn(proxy.run(followed));
     let around = Context {
         clock: env.clock.clone(),
         tasks: tasks.clone(),
@@ -228,7 +255,7 @@ fn begin(
             config.task_ports,
         ),
         serving,
-        proxy: proxy.clone(),
+        proxy: Arc::clone(&proxy),
         stop: stop.clone(),
         name: machine.name.clone(),
         retry: knobs.worker_save_retry,
@@ -262,7 +289,7 @@ fn begin(
         clock: env.clock.clone(),
         guard,
         security: opening.security,
-        proxy: proxy.clone(),
+        proxy: Arc::clone(&proxy),
         started_at: env.clock.now(),
         restart: Arc::clone(&restart),
     };
@@ -274,6 +301,7 @@ fn begin(
     ));
     RunningWorker {
         http_address,
+        shares_network,
         handle: view,
         executor,
         proxy,
@@ -300,12 +328,6 @@ impl RunningWorker {
         self.handle.status().await
     }
 
-    /// Allows as many connections to published ports as fit into a process with `open_files` file
-    /// descriptors.
-    pub fn set_open_files(&self, open_files: u64) {
-        self.proxy.set_open_files(open_files);
-    }
-
     /// Completes when the worker has ended, for whatever reason.
     pub async fn ended(&self) {
         self.loop_ended.cancelled().await;
@@ -330,9 +352,11 @@ impl RunningWorker {
         self.stop_tasks(false, Duration::MAX).await;
         self.stop_loop().await;
         self.executor.networking().close().await;
+        self.proxy.detach().await;
     }
 
-    /// Stops all tasks, each with its grace period but at most `grace_max`, and then the worker.
+    /// Stops all tasks, each with its grace period but at most `grace_max`, and then the worker and
+    /// its proxy.
     pub async fn stop_with_tasks(self, grace_max: Duration) {
         self.stop_tasks(true, grace_max).await;
         self.stop_loop().await;
@@ -340,6 +364,7 @@ impl RunningWorker {
         for found in self.executor.list_running().await.unwrap_or_default() {
             self.executor.end_orphan(found.task, found.attempt).await;
         }
+        self.proxy.stop().await;
         self.executor.networking().close().await;
     }
 

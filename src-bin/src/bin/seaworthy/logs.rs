@@ -34,7 +34,9 @@ pub(crate) fn init(
             "use a level such as info, or a filter such as info,node=debug",
         )
     })?;
+    // Reporting that standard error is closed would panic. A proxy can outlive its reader.
     let stderr = fmt::layer().with_writer(io::stderr);
+    let stderr = stderr.log_internal_errors(false);
     let stderr = match format {
         LogFormat::Text => stderr.with_ansi(io::stderr().is_terminal()).boxed(),
         LogFormat::Json => stderr.json().flatten_event(true).boxed(),

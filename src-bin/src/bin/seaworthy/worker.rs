@@ -2,9 +2,9 @@
 //!
 //! TERM and INT stop it gracefully; its tasks keep running unless `--stop-tasks` is set. QUIT stops
 //! the tasks, too. A second TERM or INT ends the process immediately. The tasks survive that, too:
-//! the worker takes them over at the next start. A manager can request a restart: the worker stops
-//! gracefully without its tasks, and then runs the installed program. A signal cancels a restart
-//! that still waits for tasks with single-writer volumes.
+//! the worker takes them over at the next start. The same holds for its proxy. A manager can
+//! request a restart: the worker stops gracefully without its tasks, and then runs the installed
+//! program. A signal cancels a restart that still waits for tasks with single-writer volumes.
 
 use crate::{logs, restart};
 use base::config::LogFormat;
@@ -23,7 +23,7 @@ use worker::container::{ContainerConfig, ContainerExecutor};
 use worker::executor::Executor;
 use worker::network::{NetworkConfig, Networking};
 use worker::process::ProcessExecutor;
-use worker::{RunningWorker, WorkerConfig};
+use worker::{ProxyHandle, RunningWorker, WorkerConfig};
 
 /// Runs a worker until a signal stops it.
 pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
@@ -44,6 +44,7 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
         image_bytes_max: run.image_bytes_max,
         secrets_dir: run.secrets_dir,
         ends_with_program: false,
+        log: run.log,
     };
     // After a restart, the children of the previous program are children of this one. The worker
     // awaits only the tasks that it takes over.
@@ -53,7 +54,6 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
     // After the start, which has recorded the original limit for the tasks. A task uses up to three
     // file descriptors of its worker.
     let open_files = real::raise_open_files();
-    worker.set_open_files(open_files);
     tracing::info!(http = worker.http_address, open_files, "worker started");
     let ready_to_restart = async {
         worker.restart_requested().await;
@@ -116,8 +116,11 @@ pub(crate) struct ExecutorOptions {
     pub(crate) image_bytes_max: u64,
     /// Directory for the secrets of tasks.
     pub(crate) secrets_dir: PathBuf,
-    /// Whether tasks end with this process, however it ends.
+    /// Whether tasks and proxy end with this process, however it ends.
     pub(crate) ends_with_program: bool,
+    /// Log filter of the proxy.
+    #[cfg_attr(madsim, expect(dead_code, reason = "it has no process of its own"))]
+    pub(crate) log: String,
 }
 
 impl Default for ExecutorOptions {
@@ -129,6 +132,7 @@ impl Default for ExecutorOptions {
             image_bytes_max: worker::container::IMAGE_BYTES_MAX,
             secrets_dir: worker::secret_files::BASE.into(),
             ends_with_program: false,
+            log: "info".to_owned(),
         }
     }
 }
@@ -157,6 +161,7 @@ pub(crate) async fn start(
         memory_bytes: given(machine.capacity.memory_bytes, host.memory_bytes),
     };
     config.data_dir = dir.clone();
+    let linux = Linux::new(&env, &config, means).map_err(|error| wrong(&error))?;
     let executor: Arc<dyn Executor> = match runtime {
         None => {
             let executor = ProcessExecutor::new(&env, dir, &knobs);
@@ -168,7 +173,7 @@ pub(crate) async fn start(
         }
         Some(runtime) => {
             tracing::info!(program = %runtime.program.display(), "using container runtime");
-            let networking = networking(&env, &config, &means.network).await;
+            let networking = linux.networking(&env, &config, &means.network).await;
             let containers = ContainerConfig {
                 runtime,
                 images: images(means.registry_credentials.as_deref())
@@ -185,7 +190,7 @@ pub(crate) async fn start(
             }
         }
     };
-    let started = worker::start(env, config, knobs, executor).await;
+    let started = worker::start_with_proxy(env, config, knobs, executor, linux.proxy()).await;
     started.map_err(|error| Error::local(format!("the worker in {name} cannot start: {error}"), ""))
 }
 
@@ -210,23 +215,67 @@ fn images(_: Option<&Path>) -> Result<Images, String> {
     Ok(Images::none())
 }
 
-/// The network of containers. A simulation build has none.
+/// The proxy's process and the network of containers. A simulation build has neither.
+struct Linux(#[cfg(not(madsim))] bridge::Supervisor);
+
 #[cfg(not(madsim))]
-async fn networking(
-    env: &rt::Env,
-    worker: &WorkerConfig,
-    config: &NetworkConfig,
-) -> Result<Networking, String> {
-    bridge::networking(env, worker, config).await
+impl Linux {
+    fn new(env: &rt::Env, worker: &WorkerConfig, means: &ExecutorOptions) -> std::io::Result<Self> {
+        let advertised = match worker.machine.address.is_empty() {
+            true => &worker.listen,
+            false => &worker.machine.address,
+        };
+        let options = bridge::ProxyOptions {
+            dir: worker.data_dir.clone(),
+            publish_host: worker.publish_host.clone(),
+            log: means.log.clone(),
+            ends_with_worker: means.ends_with_program,
+            allows_loopback: base::config::is_loopback_address(advertised),
+        };
+        bridge::Supervisor::new(env, options).map(Linux)
+    }
+
+    fn proxy(self) -> Option<Arc<dyn ProxyHandle>> {
+        Some(Arc::new(self.0))
+    }
+
+    async fn networking(
+        &self,
+        env: &rt::Env,
+        worker: &WorkerConfig,
+        config: &NetworkConfig,
+    ) -> Result<Networking, String> {
+        bridge::networking(env, worker, config, &self.0).await
+    }
 }
 
 #[cfg(madsim)]
-async fn networking(
-    _: &rt::Env,
-    _: &WorkerConfig,
-    _: &NetworkConfig,
-) -> Result<Networking, String> {
-    Ok(Networking::default())
+impl Linux {
+    fn new(_: &rt::Env, _: &WorkerConfig, _: &ExecutorOptions) -> std::io::Result<Self> {
+        Ok(Linux())
+    }
+
+    fn proxy(self) -> Option<Arc<dyn ProxyHandle>> {
+        None
+    }
+
+    async fn networking(
+        &self,
+        _: &rt::Env,
+        _: &WorkerConfig,
+        _: &NetworkConfig,
+    ) -> Result<Networking, String> {
+        Ok(Networking::default())
+    }
+}
+
+/// Runs the proxy of the worker that has started this process.
+#[cfg(not(madsim))]
+pub(crate) async fn run_proxy(arguments: &[String]) -> std::io::Result<()> {
+    let options = bridge::ProxyOptions::parse(arguments)?;
+    let logging = logs::init(&options.log, LogFormat::Text, None);
+    logging.map_err(|error| std::io::Error::other(error.to_string()))?;
+    bridge::run_proxy(options, arguments).await
 }
 
 fn forced_stop() -> Error {
