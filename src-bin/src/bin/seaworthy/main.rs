@@ -198,7 +198,7 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
             backup,
             adopt_workers,
             output,
-        } => restore::run(*config, backup, adopt_workers, output).await,
+        } => restore::run(restore::env()?, *config, backup, adopt_workers, output).await,
         HostCommand::Drill {
             backup,
             fetch_time,
@@ -209,7 +209,7 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
             config,
             options,
             output,
-        } => restore::recover(*config, options, output).await,
+        } => restore::recover(restore::env()?, *config, options, output).await,
         HostCommand::Write { dir, files } => write(&dir, &files),
     }
 }

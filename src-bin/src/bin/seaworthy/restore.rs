@@ -1,5 +1,8 @@
 //! `backup restore` and `cluster recover`: creates a cluster from a backup or from the data
 //! directories of an old one. Also the storages of backups.
+//!
+//! The simulator compiles this file, too (`sim/src/lib.rs`), so these commands get their
+//! environment and their [`Printer`] from the caller.
 
 use crate::restore_topics;
 use backup::Storage;
@@ -51,13 +54,13 @@ pub(crate) fn open_storage(
 
 /// Creates a cluster from a backup, in the data directory of `config`.
 pub(crate) async fn run(
+    env: Env,
     config: Config,
     backup: FetchedBackup,
     adopts_workers: bool,
-    output: Output,
+    output: impl Printer,
 ) -> Result<Exit, Error> {
-    let (created, partitions, replayed) =
-        restore(&env()?, &config, &backup, adopts_workers).await?;
+    let (created, partitions, replayed) = restore(&env, &config, &backup, adopts_workers).await?;
     let mut log = match replayed.entries {
         0 => "The state is that of the backup.\n".to_owned(),
         count => format!(
@@ -123,9 +126,10 @@ pub(crate) async fn restore(
 
 /// Compares data directories, and creates a cluster from the best one if the operator wants it.
 pub(crate) async fn recover(
+    env: Env,
     config: Config,
     options: Recover,
-    output: Output,
+    output: impl Printer,
 ) -> Result<Exit, Error> {
     let dirs: Vec<PathBuf> = options.dirs.iter().map(PathBuf::from).collect();
     if dirs.contains(&config.data_dir) {
@@ -138,7 +142,6 @@ pub(crate) async fn recover(
             "set another data_dir in the configuration",
         ));
     }
-    let env = env()?;
     let journal = env.journal.clone();
     let thread = env.io_threads.open("restore");
     let compared = on_disk(&thread, move || compare(&dirs, &Knobs::default(), &journal));
@@ -352,14 +355,24 @@ pub(crate) async fn on_disk<T: Send + 'static>(
     done.map_err(|why| Error::local(why, ""))
 }
 
-/// Writes to standard output. A closed output is not a failure.
-pub(crate) fn print(output: Output, json: &Value, text: &str) -> Result<(), Error> {
-    let text = match output {
-        Output::Json => format!("{json:#}\n"),
-        Output::Table => text.to_owned(),
-    };
-    let mut out = io::stdout().lock();
-    out.write_all(text.as_bytes())
-        .and_then(|()| out.flush())
-        .map_err(|_| Error::OutputClosed)
+/// Where a command prints its result.
+pub(crate) trait Printer: Copy {
+    fn print(self, json: &Value, text: &str) -> io::Result<()>;
+}
+
+/// Standard output, in this format.
+impl Printer for Output {
+    fn print(self, json: &Value, text: &str) -> io::Result<()> {
+        let mut out = io::stdout().lock();
+        match self {
+            Output::Json => writeln!(out, "{json:#}")?,
+            Output::Table => out.write_all(text.as_bytes())?,
+        }
+        out.flush()
+    }
+}
+
+/// Prints a result. A closed output is not a failure.
+pub(crate) fn print(output: impl Printer, json: &Value, text: &str) -> Result<(), Error> {
+    output.print(json, text).map_err(|_| Error::OutputClosed)
 }
