@@ -9,6 +9,7 @@
 mod defaults;
 mod error;
 mod live;
+mod procedure;
 mod registry;
 mod sites;
 mod step;
@@ -16,6 +17,7 @@ mod streams;
 
 pub use error::Error;
 pub use live::{LiveMeasure, LiveRecord, LiveRun};
+pub use procedure::Procedure;
 pub use registry::{all, find, with_handbook_page};
 pub use sites::{Incident, Sites};
 pub use step::{Action, Crash, CutDirection, CutShape, Step, Target, TokenKind, Trigger};
@@ -123,6 +125,9 @@ pub struct Scenario {
     /// If set, the run has two clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sites: Option<Sites>,
+    /// If set, an operator follows this procedure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub procedure: Option<Procedure>,
     /// Services that run from the start, written like users' specifications. Their commands say how
     /// their tasks behave.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -376,6 +381,9 @@ impl Scenario {
             return wrong(
                 "sites have incidents: remove step, random, workload and workers".to_owned(),
             );
+        }
+        if let Some(Err(message)) = self.procedure.map(|procedure| procedure.check(self)) {
+            return wrong(message.to_owned());
         }
         let mut actions = self.step.iter().map(|step| &step.action);
         let needs_streams = !self.streams.is_empty() || actions.any(Action::needs_streams);

@@ -3,7 +3,7 @@
 use super::Scenario;
 
 /// The files, in the order of the handbook.
-const FILES: [(&str, &str); 70] = [
+const FILES: [(&str, &str); 79] = [
     ("leader-crash", include_str!("../files/leader-crash.toml")),
     (
         "follower-crash",
@@ -105,6 +105,35 @@ const FILES: [(&str, &str); 70] = [
         "untrusted-but-votes",
         include_str!("../files/untrusted-but-votes.toml"),
     ),
+    ("restore", include_str!("../files/restore.toml")),
+    (
+        "restore-damaged",
+        include_str!("../files/restore-damaged.toml"),
+    ),
+    (
+        "restore-archive",
+        include_str!("../files/restore-archive.toml"),
+    ),
+    (
+        "restore-old-cluster",
+        include_str!("../files/restore-old-cluster.toml"),
+    ),
+    (
+        "restore-workers",
+        include_str!("../files/restore-workers.toml"),
+    ),
+    (
+        "forced-recovery",
+        include_str!("../files/forced-recovery.toml"),
+    ),
+    (
+        "rolling-restart",
+        include_str!("../files/rolling-restart.toml"),
+    ),
+    (
+        "rolling-upgrade",
+        include_str!("../files/rolling-upgrade.toml"),
+    ),
     ("site-switch", include_str!("../files/site-switch.toml")),
     ("site-lost", include_str!("../files/site-lost.toml")),
     ("site-cut-off", include_str!("../files/site-cut-off.toml")),
@@ -152,6 +181,10 @@ const FILES: [(&str, &str); 70] = [
     (
         "streams-broker-lost",
         include_str!("../files/streams-broker-lost.toml"),
+    ),
+    (
+        "streams-two-of-five",
+        include_str!("../files/streams-two-of-five.toml"),
     ),
     ("streams-drain", include_str!("../files/streams-drain.toml")),
     ("streams-moves", include_str!("../files/streams-moves.toml")),

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Streams {
+    /// Replicas of the topics that have several; three by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u8>,
     /// Partitions of the further topic `wide`; zero for no such topic.
     pub partitions: u32,
     /// Members of the consumer group `steady`. They read `wide`, and never leave by themselves.

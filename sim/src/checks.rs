@@ -288,6 +288,7 @@ pub fn all_measures() -> Vec<&'static str> {
     let of_nodes = of_nodes
         .chain(LEADER_MEASURES)
         .chain(STREAM_MEASURES)
+        .chain(crate::procedure::MEASURES)
         .chain(crate::sites::MEASURES);
     of_nodes.chain(service_measures::MEASURES).collect()
 }

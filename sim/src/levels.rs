@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// The level that the next version adds.
-const NEXT: u32 = MAX + 1;
+pub(crate) const NEXT: u32 = MAX + 1;
 
 /// Share of managers that run the next version at first.
 const NEW_AT_FIRST: f64 = 0.5;
@@ -77,8 +77,10 @@ impl Levels {
             went_back,
             is_final,
         } = &mut *versions;
-        let Some(rng) = rng else { return MAX };
         let before = level_max.get(name).copied();
+        let Some(rng) = rng else {
+            return before.unwrap_or(MAX);
+        };
         let is_new = match before {
             _ if *is_final => true,
             None => rng.random_bool(NEW_AT_FIRST),
@@ -89,6 +91,11 @@ impl Levels {
         let drawn = if is_new { NEXT } else { MAX };
         level_max.insert(name.to_owned(), drawn);
         drawn
+    }
+
+    /// Sets the highest level that `name` reads after its next start, in a run that draws none.
+    pub(crate) fn install(&self, name: &str, level: u32) {
+        self.lock().level_max.insert(name.to_owned(), level);
     }
 
     /// The highest level that all workers read: that of the newest version in the run. They may run

@@ -9,7 +9,7 @@
 //! - `plan`: everything that a seed will do.
 //! - `cluster`, `groups`, `streams`, `workers`, `nemesis`, `operator`: managers, their groups, the
 //!   clients of topics, workers, faults and operators' commands.
-//! - `sites`: runs with two clusters.
+//! - `sites`: runs with two clusters. `procedure`: backups, restores, restarts and upgrades.
 //! - `monitoring`: reads the nodes' metrics, as Prometheus does.
 //! - `trace`, `situations`, `key_history`, `leader_watch`, `oracle`, `checks`: recording and
 //!   checks.
@@ -55,10 +55,17 @@ pub mod oracle;
 pub mod plan;
 mod plan_command;
 pub mod planted;
+mod procedure;
 pub mod processor;
 mod replay_command;
 pub mod replay_page;
 pub mod report;
+#[path = "../../src-bin/src/bin/seaworthy/restore.rs"]
+#[allow(dead_code, reason = "the program uses all of it")]
+#[expect(clippy::disallowed_methods, reason = "reads files on an I/O thread")]
+mod restore;
+#[path = "../../src-bin/src/bin/seaworthy/restore_topics.rs"]
+mod restore_topics;
 pub mod run;
 pub mod run_cache;
 pub mod runner;

@@ -129,6 +129,9 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
     if let Some(sites) = &scenario.sites {
         return crate::sites::simulate(&plan, sites, world, recorder).await;
     }
+    if let Some(procedure) = scenario.procedure {
+        return crate::procedure::simulate(&plan, procedure, world, recorder).await;
+    }
     let cluster = Cluster::start(&plan, "n", world, recorder.clone());
     let mut report = Report {
         scenario: scenario.name.clone(),

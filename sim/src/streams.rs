@@ -127,7 +127,13 @@ impl StreamClients {
     }
 
     fn replicas(&self) -> i16 {
-        if self.cluster.plan.nodes < 3 { 1 } else { 3 }
+        let plan = &self.cluster.plan;
+        let wanted = plan.scenario.streams.replicas.unwrap_or(3);
+        if plan.nodes < wanted.into() {
+            1
+        } else {
+            wanted.into()
+        }
     }
 
     fn start_transactions(&mut self, done: &Arc<AtomicBool>) {

@@ -206,6 +206,9 @@ impl Recorder {
 
     /// The node on `name` connected to a peer and was refused.
     pub fn connection_refused(&self, name: &str, hello: &Hello, reject: &Reject) {
+        if reject.reason() == transport::wire::Reason::WrongCluster {
+            self.sometimes(crate::procedure::OTHER_CLUSTER_REFUSED);
+        }
         let at = self.now();
         let wrong = self
             .lock()
@@ -220,6 +223,11 @@ impl Recorder {
         self.lock()
             .oracle
             .founded(base::types::CONTROL_GROUP, voters);
+    }
+
+    /// A restore has created a cluster whose log begins after `index`, with one voter.
+    pub fn restored(&self, index: base::types::Index, voter: NodeId) {
+        self.lock().oracle.restored(index, voter);
     }
 
     /// The journal of `name`. Events are checked once the id of the node is known.

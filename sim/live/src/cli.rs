@@ -113,6 +113,10 @@ fn plan(args: &Live) -> Result<Plan> {
         scenario.sites.is_none(),
         "{name} has two sites, and a live run only one"
     );
+    anyhow::ensure!(
+        scenario.procedure.is_none(),
+        "{name} has a procedure, which only the simulator follows"
+    );
     Ok(Plan::draw(&scenario, args.seed))
 }
 

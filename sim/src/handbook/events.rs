@@ -23,7 +23,7 @@ pub fn select_events(run: &Report) -> (Vec<&EventLine>, usize) {
             leaders.retain(|name| *name != line.place);
         }
         let given_up = gone.contains(&line.place.as_str());
-        if line.text.starts_with("HALTS") {
+        if line.text.starts_with("HALTS") || line.text.starts_with("shuts down: restart") {
             gone.push(&line.place);
         } else if line.text.starts_with("is started") {
             gone.retain(|name| *name != line.place);

@@ -30,6 +30,15 @@ const STREAM_CHECKS: [&str; 5] = [
     "After the faults had ended, each partition accepted records, and its replicas had equal segments.",
 ];
 
+/// Replaces [`CHECKS`] from this one on for a procedure: its clients only write.
+const CLIENT_CHECKS_FROM: usize = 4;
+const PROCEDURE_CHECKS: [&str; 4] = [
+    "No acknowledged write was lost, except after the entry that a restore or a forced recovery printed.",
+    "If a cluster was restored, it had a new id and the secrets of the old one. Its revisions, entries, terms and member ids were above the old ones.",
+    "Each unsafe step lost nothing, or was refused with its reason.",
+    "At the end, all nodes followed one leader and had the same state.",
+];
+
 pub fn write(model: &PageData) -> String {
     let scenario = &model.scenario;
     let run = model.shown_run();
@@ -45,7 +54,11 @@ pub fn write(model: &PageData) -> String {
     page.section("Live runs", &live::section(model.live.as_ref()));
     page.section("Commands and their output", &commands(run));
     let of_streams = STREAM_CHECKS.iter().filter(|_| scenario.workload.streams);
-    let checks = CHECKS.iter().chain(of_streams);
+    let checks = match scenario.procedure {
+        Some(_) => [&CHECKS[..CLIENT_CHECKS_FROM], &PROCEDURE_CHECKS].concat(),
+        None => CHECKS.to_vec(),
+    };
+    let checks = checks.iter().chain(of_streams);
     let checks: Vec<String> = checks.map(|fact| format!("- {fact}")).collect();
     page.section("Checked in every run", &checks.join("\n"));
     page.section("Prevention", &scenario.prevention);
@@ -110,7 +123,9 @@ fn picture(model: &PageData, run: &Report) -> String {
          is the highest. This is seed {}, the first one in which {}.",
         run.seed,
         run.seed,
-        if run.labels.len() == labelled_steps(model) {
+        if model.scenario.procedure.is_some() {
+            "the most steps happened".to_owned()
+        } else if run.labels.len() == labelled_steps(model) {
             "all events of the scenario happened".to_owned()
         } else {
             format!(

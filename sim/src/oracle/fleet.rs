@@ -49,6 +49,11 @@ impl FleetObserver {
         Arc::clone(&self.lock().observations.newest)
     }
 
+    /// The next states are those of a restored cluster: they do not follow from the last ones.
+    pub fn forget_managers(&self) {
+        self.lock().last_by_manager.clear();
+    }
+
     /// All observations of services so far.
     pub fn observations(&self) -> Vec<ServiceSample> {
         self.lock().observations.samples.clone()

@@ -67,6 +67,13 @@ impl RaftChecker {
             .insert(Index(0), voters);
     }
 
+    /// A restored cluster continues after `index`. Its indexes, terms and ids are above those of
+    /// the old one, so one checker serves both.
+    pub fn restored(&mut self, index: Index, voter: NodeId) {
+        let known = self.configurations.entry(CONTROL_GROUP).or_default();
+        known.insert(index, vec![voter]);
+    }
+
     /// All violations so far.
     pub fn violations(&self) -> &[String] {
         &self.violations

@@ -96,6 +96,20 @@ pub enum Checker {
     SitesEqual,
     /// A standby shows only whole transactions.
     SiteTransactions,
+    /// A restore has everything up to the backup, the archived entry, or the logs of a majority.
+    RestoreComplete,
+    /// A restore ends at the entry that it prints.
+    RestoreLoss,
+    /// A restored cluster has a new id, and its counters are above those of the old one.
+    Counters,
+    /// A restored cluster and the members of the old one refuse each other.
+    OldMembers,
+    /// A step that would lose data is refused with a reason.
+    UnsafeSteps,
+    /// A rolling restart stops a manager only while all others run.
+    OneAtATime,
+    /// Tasks run until the adoption of their workers, and those in the backup also after it.
+    TasksKept,
     /// Acknowledged records are there, at their offsets.
     Records,
     /// Records of idempotent producers are there once, in order.
@@ -119,7 +133,14 @@ pub enum Checker {
 }
 
 /// The words by which failures of each checker are recognised.
-const PATTERNS: [(Checker, &str); 66] = [
+const PATTERNS: [(Checker, &str); 73] = [
+    (Checker::RestoreComplete, "restore_incomplete: "),
+    (Checker::RestoreLoss, "restore_loss_hidden: "),
+    (Checker::Counters, "counters_reused: "),
+    (Checker::OldMembers, "old_member_accepted: "),
+    (Checker::UnsafeSteps, "step_not_refused: "),
+    (Checker::OneAtATime, "managers_down_at_once: "),
+    (Checker::TasksKept, "tasks_not_kept: "),
     (Checker::OneLeader, "two leaders in term"),
     (Checker::OnePrimary, "two_primaries: "),
     (Checker::SiteLoss, "site_loss_hidden: "),
@@ -250,6 +271,13 @@ impl Checker {
             Checker::SiteExport => "export of lost writes",
             Checker::SitesEqual => "equal sites",
             Checker::SiteTransactions => "whole transactions",
+            Checker::RestoreComplete => "complete restore",
+            Checker::RestoreLoss => "printed end of a restore",
+            Checker::Counters => "new counters",
+            Checker::OldMembers => "old members refused",
+            Checker::UnsafeSteps => "unsafe steps refused",
+            Checker::OneAtATime => "one manager at a time",
+            Checker::TasksKept => "tasks survive a restore",
             Checker::Records => "acknowledged records",
             Checker::RecordOrder => "order of records",
             Checker::LeaderEpochs => "leader epochs",

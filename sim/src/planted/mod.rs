@@ -28,6 +28,7 @@ mod kafka_proxy;
 mod partition_bugs;
 mod partition_files;
 mod peer_proxy;
+mod procedure_bugs;
 pub mod search;
 mod site_bugs;
 mod worker_bugs;
@@ -94,6 +95,8 @@ enum Injection {
     WorkerProtocol(WorkerProtocolBug),
     /// Managers of two sites get wrong commands.
     Site(crate::sites::bugs::SiteBug),
+    /// Commands of a procedure get other arguments or objects, or their result is replaced.
+    Procedure(crate::procedure::bugs::ProcedureBug),
     /// Nothing ends with a worker's process.
     NoWatchdogs,
     /// Syncs of a worker's state file succeed, but do nothing.
@@ -168,6 +171,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
         .chain(&etcd_bugs::ETCD_BUGS)
         .chain(&WORKER_BUGS)
         .chain(&site_bugs::SITE_BUGS)
+        .chain(&procedure_bugs::PROCEDURE_BUGS)
         .chain(&KAFKA_BUGS)
         .chain(&partition_bugs::PARTITION_BUGS)
 }

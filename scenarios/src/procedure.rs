@@ -1,0 +1,49 @@
+//! Scenarios in which an operator follows a procedure of several commands.
+
+use crate::{Scenario, Span, Workload};
+use serde::{Deserialize, Serialize};
+
+/// A procedure replaces `step`, `workload` and `cluster.duration_s`. Each seed draws its times and
+/// its variants.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
+pub enum Procedure {
+    /// A backup during a change of the leader, the loss of all managers, and a restore.
+    Restore,
+    /// The newest backup is damaged, and an older one is restored.
+    RestoreDamaged,
+    /// A restore with the archived log: to its end, to an entry, or up to a gap.
+    RestoreArchive,
+    /// A restore on one machine, while the other managers of the old cluster run.
+    RestoreBesideOld,
+    /// A restore, and the adoption of the workers.
+    RestoreWorkers {
+        /// Time from the restore to the adoption, seconds.
+        adopt_after_s: Span,
+    },
+    /// `cluster recover` from the disks of a minority or of a majority.
+    Recover,
+    /// `cluster restart`, and the restarts of older runbooks.
+    Restart,
+    /// One manager after the other gets the next version. Then the feature level is raised.
+    Upgrade,
+}
+
+impl Procedure {
+    /// Checks that the rest of the scenario fits.
+    pub(crate) fn check(self, scenario: &Scenario) -> Result<(), &'static str> {
+        let has_script =
+            !scenario.step.is_empty() || scenario.random.is_some() || scenario.sites.is_some();
+        if has_script || scenario.workload != Workload::default() {
+            return Err("a procedure has its own steps: remove step, random, sites and workload");
+        }
+        if scenario.cluster.nodes.iter().any(|nodes| *nodes < 3) {
+            return Err("a procedure needs at least three managers: change cluster.nodes");
+        }
+        let needs_workers = matches!(self, Procedure::RestoreWorkers { .. });
+        if needs_workers != (scenario.cluster.workers.high > 0.0) {
+            return Err("set cluster.workers for the procedure restore_workers, and for no other");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,103 @@
+//! Injects planted bugs of procedures: commands get other arguments or objects, or their result is
+//! replaced by what the faulty code would leave. Without a bug, these functions do nothing.
+
+use super::{Run, files};
+use cli::HostCommand;
+use serde_json::Value;
+
+/// Entries that [`ProcedureBug::EndsEarly`] leaves out.
+const SKIPPED_ENTRIES: u64 = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProcedureBug {
+    OlderBackup,
+    EndsEarly,
+    HiddenDamage,
+    KeepsCounters,
+    KeepsClusterId,
+    NewestFiles,
+    LossAfterLastEntry,
+    AdoptsAtOnce,
+    NoGate,
+}
+
+pub(super) fn change_arguments(run: &Run, args: &mut Vec<String>) {
+    if run.bug == Some(ProcedureBug::NoGate) && args[1..] == ["cluster", "restart"] {
+        args.push("--force".to_owned());
+    }
+}
+
+pub(super) fn change_command(run: &Run, command: &mut HostCommand) {
+    match (run.bug, command) {
+        (Some(ProcedureBug::EndsEarly), HostCommand::Restore { backup, .. }) => {
+            if let Some(entry) = &mut backup.until.entry {
+                entry.0 -= SKIPPED_ENTRIES;
+            }
+        }
+        (Some(ProcedureBug::AdoptsAtOnce), HostCommand::Restore { adopt_workers, .. }) => {
+            *adopt_workers = true;
+        }
+        (Some(ProcedureBug::NewestFiles), HostCommand::Recover { options, .. }) => {
+            options.accept_loss |= options.dirs.len() > run.cluster.plan.nodes as usize / 2;
+            options.dirs.truncate(1);
+        }
+        _ => {}
+    }
+}
+
+pub(super) fn change_result(run: &Run, text: &mut String, json: &mut Value) {
+    if run.bug == Some(ProcedureBug::LossAfterLastEntry)
+        && let Some(last) = json.pointer("/directories/0/last_index")
+    {
+        *text = format!("Writes after entry {last} may be lost.\n{text}");
+    }
+    if run.bug == Some(ProcedureBug::EndsEarly)
+        && let Some(index) = json.pointer_mut("/restored_from/index")
+    {
+        *index = index.as_u64().map(|index| index + SKIPPED_ENTRIES).into();
+    }
+}
+
+/// A restore must be refused because of the first of these objects.
+pub(super) fn before_refusal(run: &Run, objects: &[String]) {
+    if run.bug == Some(ProcedureBug::HiddenDamage) {
+        objects.iter().for_each(|name| run.storage.remove(name));
+    }
+}
+
+pub(super) fn before_restore(run: &Run) {
+    if run.bug == Some(ProcedureBug::OlderBackup) {
+        let backups = run.storage.backups();
+        backups[1..]
+            .iter()
+            .for_each(|name| run.storage.remove(name));
+    }
+}
+
+pub(super) fn after_backup(run: &Run) {
+    if run.bug == Some(ProcedureBug::KeepsCounters) {
+        copy_disks(run);
+    }
+}
+
+pub(super) fn before_loss(run: &Run) {
+    if run.bug == Some(ProcedureBug::KeepsClusterId) {
+        copy_disks(run);
+    }
+}
+
+fn copy_disks(run: &Run) {
+    for name in run.cluster.manager_names() {
+        let copy = files::read(&name, "");
+        run.state().copies.insert(name, copy);
+    }
+}
+
+/// A manager of the new cluster is about to start.
+pub(super) fn before_start(run: &Run, name: &str) {
+    let copy = run.state().copies.remove(name);
+    if let Some(copy) = copy {
+        run.replace_disk(name);
+        files::write(name, &copy);
+    }
+}

@@ -1,0 +1,177 @@
+//! What must hold after a procedure. The evidence is what clients were told, and what commands
+//! have printed.
+
+use super::load::{Load, Write};
+use super::new_cluster::OldCluster;
+use super::{OTHER_CLUSTER_REFUSED, Run};
+use handle::{Consistency, Handle, Status};
+use state::command::Get;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+/// Name and value of the secret that a restore must keep.
+const SECRET: (&str, &[u8]) = ("password", b"made before the backup");
+
+/// The keys of the clients, with their revisions.
+pub(super) type Keys = BTreeMap<String, u64>;
+
+/// What a new cluster must have of the old one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Promise {
+    /// Every write that was acknowledged before this time.
+    pub(super) before: Duration,
+    /// Every write up to this entry, which the operator has chosen.
+    pub(super) chosen_entry: u64,
+    /// Every write up to this entry, which the command has printed.
+    pub(super) printed_entry: u64,
+    /// Whether it must have no write after that entry.
+    pub(super) ends_there: bool,
+}
+
+pub(super) async fn read_keys(handle: &Handle) -> Result<Keys, String> {
+    let get = Get {
+        key: "w/".into(),
+        range_end: "w0".into(),
+        // Without a limit.
+        selection: Some(Default::default()),
+        ..Get::default()
+    };
+    let read = handle.read(get, Consistency::Linearizable, None).await;
+    let (found, _) = read.map_err(|error| format!("reading the keys: {error}"))?;
+    let keys = found.kvs.into_iter();
+    let keys = keys.map(|kv| {
+        (
+            String::from_utf8_lossy(&kv.key).into_owned(),
+            kv.mod_revision,
+        )
+    });
+    Ok(keys.collect())
+}
+
+fn is_kept(write: &Write, keys: &Keys) -> bool {
+    keys.get(&write.key) == Some(&write.revision)
+}
+
+/// A cluster has all writes that it has acknowledged.
+pub(super) fn all_kept(run: &Run, writes: &[Write], keys: &Keys) {
+    if let Some(lost) = writes.iter().find(|write| !is_kept(write, keys)) {
+        let failure = format!("acknowledged_writes_lost: {lost:?}");
+        run.recorder.fail(failure);
+    }
+}
+
+/// Stops the clients, and checks that all managers agree and have their last writes. Returns these
+/// writes, and all keys.
+pub(super) async fn final_state(run: &Run, load: &Load) -> Result<(Vec<Write>, Keys), String> {
+    load.stop(run).await?;
+    crate::checks::expect_convergence(&run.cluster, "the procedure").await;
+    crate::checks::compare_fleets(&run.cluster);
+    let (writes, keys) = (load.take_writes(), read_keys(&run.leader().await?.1).await?);
+    all_kept(run, &writes, &keys);
+    Ok((writes, keys))
+}
+
+/// A new cluster has what was promised.
+pub(super) fn old_writes(run: &Run, old: &OldCluster, promise: Promise, keys: &Keys) {
+    let lost = || old.writes.iter().filter(|write| !is_kept(write, keys));
+    let is_promised =
+        |write: &&Write| write.acknowledged < promise.before || write.index <= promise.chosen_entry;
+    if let Some(write) = lost().find(is_promised) {
+        let failure = format!("restore_incomplete: {write:?} is lost; {promise:?}");
+        run.recorder.fail(failure);
+    }
+    let entry = promise.printed_entry;
+    if let Some(write) = lost().find(|write| write.index <= entry) {
+        let failure = format!("restore_loss_hidden: {write:?} is lost; printed: entry {entry}");
+        run.recorder.fail(failure);
+    }
+    let is_late = |write: &&Write| promise.ends_there && write.index > entry && !write.is_replayed;
+    let mut late = old.writes.iter().filter(is_late);
+    if let Some(write) = late.find(|write| keys.contains_key(&write.key)) {
+        let failure = format!("restore_loss_hidden: {write:?} is there; printed: entry {entry}");
+        run.recorder.fail(failure);
+    }
+    let first_lost = lost().map(|write| write.acknowledged).min();
+    if first_lost.is_some() {
+        run.recorder
+            .sometimes("writes after the printed entry were lost");
+    }
+    let loss = first_lost.map(|at| old.ended.saturating_sub(at));
+    run.measure("restore_loss_ms", loss.unwrap_or_default());
+}
+
+/// No number of the old cluster returns with another meaning.
+pub(super) fn counters(run: &Run, old: &OldCluster, writes: &[Write]) {
+    let highest = |of: fn(&Status) -> u64| old.statuses.iter().map(of).max().unwrap_or_default();
+    let (revision, index) = (
+        highest(|one| one.revision.0),
+        highest(|one| one.last_index.0),
+    );
+    let (term, id) = (highest(|one| one.term.0), highest(|one| one.id.0));
+    let is_reused = |write: &&Write| write.revision <= revision || write.index <= index;
+    let mut applied = writes.iter().filter(|write| !write.is_replayed);
+    if let Some(write) = applied.find(is_reused) {
+        return run.recorder.fail(format!(
+            "counters_reused: {write:?}, but the old cluster had revision {revision} and entry {index}"
+        ));
+    }
+    for (name, new) in run.cluster.statuses() {
+        let is_old = old
+            .statuses
+            .iter()
+            .any(|one| one.cluster_id == new.cluster_id);
+        if is_old || new.term.0 <= term || new.id.0 <= id {
+            return run.recorder.fail(format!(
+                "counters_reused: {name} is member {} of cluster {} in term {}; the old cluster had member {id} and term {term}",
+                new.id, new.cluster_id, new.term
+            ));
+        }
+    }
+}
+
+/// Lets managers of the old cluster run beside the new one for `ms` milliseconds. Connections must
+/// be refused, and none of them may become a voter of the new cluster.
+pub(super) async fn old_members_are_refused(
+    run: &Run,
+    names: &[String],
+    ms: Range<u64>,
+) -> Result<(), String> {
+    let refusals = || {
+        let recorder = &run.recorder;
+        recorder.read(|recorded| recorded.probes.get(OTHER_CLUSTER_REFUSED).copied())
+    };
+    let before = refusals();
+    run.pause(ms).await;
+    let cluster = run.leader().await?.1.status().cluster_id;
+    for name in names {
+        let status = run.cluster.handle(name).map(|handle| handle.status());
+        if run.is_voter(name) || status.is_some_and(|status| status.cluster_id == cluster) {
+            return Err(format!(
+                "old_member_accepted: {name} has its old data, and is in cluster {cluster}"
+            ));
+        }
+    }
+    let is_refused = || (refusals() > before).then_some(());
+    run.wait_for("a refusal of the old cluster", is_refused)
+        .await
+}
+
+pub(super) async fn create_secret(run: &Run) -> Result<(), String> {
+    let (_, leader) = run.leader().await?;
+    let value = SECRET.1.to_vec().into();
+    let created = leader.put_secret(SECRET.0, &value, true, None).await;
+    created
+        .map(drop)
+        .map_err(|error| format!("creating a secret: {error}"))
+}
+
+/// The new cluster can read the secret of the old one.
+pub(super) async fn secret(run: &Run) -> Result<(), String> {
+    let (_, leader) = run.leader().await?;
+    match leader.open_secret(&leader.fleet(), SECRET.0).await {
+        Ok(Some((_, value))) if value.to_vec() == SECRET.1 => Ok(()),
+        Ok(_) => Err("restore_incomplete: the secret is lost".to_owned()),
+        Err(error) => Err(format!("restore_incomplete: opening the secret: {error}")),
+    }
+}

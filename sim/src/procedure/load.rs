@@ -1,0 +1,130 @@
+//! The clients of a procedure. Each write creates a new key, so each one can be found later.
+
+use super::Run;
+use crate::operator::NoJournal;
+use crate::trace::micros;
+use client::{Client, Options, WriteOptions};
+use rt::TaskGroup;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// Timeout of a write, with its retries.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An acknowledged write.
+#[derive(Clone, Debug)]
+pub(super) struct Write {
+    pub(super) key: String,
+    pub(super) index: u64,
+    pub(super) revision: u64,
+    /// Whether an earlier attempt was applied, and the session has answered.
+    pub(super) is_replayed: bool,
+    pub(super) sent: Duration,
+    pub(super) acknowledged: Duration,
+}
+
+/// Some clients with the same endpoints. A clone is the same clients.
+#[derive(Clone, Default)]
+pub(super) struct Load(Arc<Mutex<LoadState>>);
+
+#[derive(Default)]
+struct LoadState {
+    /// In the order of their answers.
+    writes: Vec<Write>,
+    is_stopped: bool,
+    running: u32,
+}
+
+impl Load {
+    /// Starts the clients `<prefix>1`, ... They use only `managers`.
+    pub(super) fn start(run: &Run, prefix: &str, managers: &[String]) -> Load {
+        let load = Load::default();
+        load.state().running = run.cluster.plan.clients;
+        for number in 1..=run.cluster.plan.clients {
+            let host = format!("{prefix}{number}");
+            let writer = write_repeatedly(run.clone(), load.clone(), host, managers.to_vec());
+            madsim::task::spawn(writer);
+        }
+        load
+    }
+
+    /// The writes that were acknowledged since the last call.
+    pub(super) fn take_writes(&self) -> Vec<Write> {
+        std::mem::take(&mut self.state().writes)
+    }
+
+    /// When the first write was acknowledged that was sent after `moment`.
+    pub(super) fn first_after(&self, moment: Duration) -> Option<Duration> {
+        let state = self.state();
+        let first = state.writes.iter().find(|write| write.sent >= moment);
+        first.map(|write| write.acknowledged)
+    }
+
+    /// The longest time without an acknowledged write between two moments.
+    pub(super) fn longest_pause(&self, from: Duration, to: Duration) -> Duration {
+        let state = self.state();
+        let answers = state.writes.iter().map(|write| write.acknowledged);
+        let answers = answers.filter(|at| (from..to).contains(at));
+        let moments: Vec<Duration> = [from].into_iter().chain(answers).chain([to]).collect();
+        let pauses = moments.windows(2).map(|pair| pair[1] - pair[0]);
+        pauses.max().unwrap_or_default()
+    }
+
+    /// Returns when the last write has ended.
+    pub(super) async fn stop(&self, run: &Run) -> Result<(), String> {
+        self.state().is_stopped = true;
+        let has_ended = || (self.state().running == 0).then_some(());
+        run.wait_for("the end of the clients", has_ended).await
+    }
+
+    fn state(&self) -> MutexGuard<'_, LoadState> {
+        self.0.lock().expect("no panic under this lock")
+    }
+}
+
+async fn write_repeatedly(run: Run, load: Load, host: String, managers: Vec<String>) {
+    let options = Options {
+        timeout: TIMEOUT,
+        follow_leader: managers == run.cluster.manager_names(),
+        ..Options::default()
+    };
+    let endpoints = managers.iter().map(|name| format!("{name}:8080")).collect();
+    let env = run.cluster.world.env(&host, NoJournal);
+    let tasks = TaskGroup::default();
+    let client = Client::with_options(&env, &tasks, endpoints, options);
+    for number in 1.. {
+        run.pause(40..200).await;
+        if load.state().is_stopped {
+            break;
+        }
+        let (key, sent) = (format!("w/{host}/{number}"), run.now());
+        let put = client.put(key.as_bytes(), key.clone(), WriteOptions::default());
+        let result = put.await;
+        let (now, mut state) = (run.now(), run.state());
+        state.report.operations += 1;
+        match result {
+            Ok(answer) => {
+                state.report.acknowledged += 1;
+                state.timeline.acknowledged_us.push(micros(now));
+                load.state().writes.push(Write {
+                    key,
+                    index: answer.place.index.0,
+                    revision: answer.place.revision.0,
+                    is_replayed: answer.place.replayed,
+                    sent,
+                    acknowledged: now,
+                });
+            }
+            Err(error) => {
+                let errors = &mut state.report.errors;
+                *errors.entry(format!("{:?}", error.code)).or_default() += 1;
+                match error.outcome_unknown {
+                    true => state.timeline.unknown_us.push(micros(sent)),
+                    false => state.timeline.refused_us.push(micros(now)),
+                }
+            }
+        }
+    }
+    tasks.stop().await;
+    load.state().running -= 1;
+}

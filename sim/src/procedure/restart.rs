@@ -1,0 +1,226 @@
+//! Rolling restarts and upgrades while clients write (`docs/install.md`).
+
+use super::load::Load;
+use super::{POLL_INTERVAL, Run, WAIT_MAX, checks};
+use crate::levels::NEXT;
+use crate::trace::Level;
+use base::feature_level::MAX;
+use handle::Condition;
+use scenarios::Crash;
+use std::time::Duration;
+
+/// Time until the leader knows that a follower does not respond, with every profile.
+const SILENCE_MS: std::ops::Range<u64> = 2_500..3_500;
+
+pub(super) async fn restart(run: &Run, load: &Load) -> Result<(), String> {
+    let names = run.cluster.manager_names();
+    let (leader, _) = run.leader().await?;
+    // The last follower: the command begins with another one.
+    let lagging = run.others(&leader).pop().ok_or("there is no follower")?;
+    run.step("A follower is down.");
+    run.end_process(&lagging, Crash::Kill).await;
+    run.pause(SILENCE_MS).await;
+    save_evidence(run, &run.others(&lagging)).await?;
+    let check = format!("cluster restart --check {leader}");
+    run.expect_refusal(&check, &lagging).await?;
+
+    run.step("The operator restarts all managers. The command waits for the follower.");
+    let restart_all = async {
+        let start_follower = async {
+            run.pause(2_000..4_000).await;
+            run.step("The follower is started.");
+            run.cluster.start_process(&lagging);
+            run.now()
+        };
+        let (restarted, began) = tokio::join!(run.succeed("cluster restart"), start_follower);
+        restarted?;
+        run.measure("restart_ms", run.now() - began);
+        Ok(())
+    };
+    one_at_a_time(run, load, restart_all).await?;
+    for name in &names {
+        let starts = run.cluster.start_count(name);
+        if starts != 2 + u64::from(*name == lagging) {
+            return Err(format!("{name} was started {starts} times"));
+        }
+    }
+    run.recorder.sometimes("a restart waited for a follower");
+
+    // U-7 and U-20: its 30 s are too short if a manager has much to catch up on.
+    run.step("An older runbook: restart the leader and all others, without waiting for them.");
+    let (leader, _) = run.leader().await?;
+    for name in [leader.clone()].into_iter().chain(run.others(&leader)) {
+        run.end_process(&name, Crash::Stop).await;
+        run.pause(0..300).await;
+        run.cluster.start_process(&name);
+    }
+    let began = run.now();
+    run.wait_for("a write", || load.first_after(began)).await?;
+    enter_and_leave_read_only(run, load).await?;
+    checks::final_state(run, load).await.map(drop)
+}
+
+pub(super) async fn upgrade(run: &Run, load: &Load) -> Result<(), String> {
+    let (leader, _) = run.leader().await?;
+    let followers = run.others(&leader);
+    let install_all = async {
+        let began = run.now();
+        run.step("The followers get the new version, one after the other.");
+        for name in &followers {
+            install(run, name, NEXT).await?;
+        }
+        if run.draw(0..2) == 0 {
+            run.step("A follower goes back to the old version, and gets the new one again.");
+            install(run, &followers[0], MAX).await?;
+            install(run, &followers[0], NEXT).await?;
+            run.recorder
+                .sometimes("a manager went back to its old version");
+        }
+        wait_until_spare(run, &leader).await?;
+        run.succeed("cluster info").await?;
+        run.expect_refusal("cluster upgrade", &leader).await?;
+        run.step("The last manager gets the new version.");
+        install(run, &leader, NEXT).await?;
+        wait_until_spare(run, &followers[0]).await?;
+        run.step("The operator raises the feature level.");
+        run.succeed("cluster upgrade --dry-run").await?;
+        run.succeed("cluster upgrade").await?;
+        run.measure("restart_ms", run.now() - began);
+        let is_raised = || {
+            let mut statuses = run.cluster.statuses().into_iter();
+            statuses
+                .all(|(_, one)| one.feature_level == NEXT)
+                .then_some(())
+        };
+        run.wait_for("the new feature level", is_raised).await
+    };
+    one_at_a_time(run, load, install_all).await?;
+    run.recorder.sometimes("the feature level was raised");
+
+    run.step("Too late, a manager goes back to the old version.");
+    let name = &run.pick(&followers);
+    install(run, name, MAX).await?;
+    let exit = || run.cluster.exit_reason(name);
+    let refusal = "step_not_refused: the old version runs with the new feature level";
+    let reason = run.wait_for("its exit", exit).await.map_err(|_| refusal)?;
+    if !reason.contains("level") {
+        return Err(format!("{refusal}, and ends with: {reason}"));
+    }
+    run.cluster.levels.install(name, NEXT);
+    run.end_process(name, Crash::Kill).await;
+    run.cluster.start_process(name);
+    run.pause(500..1_000).await;
+    checks::final_state(run, load).await.map(drop)
+}
+
+/// Installs the version that reads `level`. The package restarts the manager.
+async fn install(run: &Run, name: &str, level: u32) -> Result<(), String> {
+    wait_until_spare(run, name).await?;
+    let text = format!("gets the version that reads feature level {level}");
+    run.recorder.log(name, Level::Story, text);
+    run.cluster.levels.install(name, level);
+    run.end_process(name, Crash::Stop).await;
+    run.cluster.start_process(name);
+    // The operator goes to the next machine.
+    run.pause(0..1_500).await;
+    Ok(())
+}
+
+async fn wait_until_spare(run: &Run, name: &str) -> Result<(), String> {
+    let (line, end) = (
+        format!("cluster restart --check {name}"),
+        run.now() + WAIT_MAX,
+    );
+    while run.command(&line).await.exit != 0 {
+        if run.now() > end {
+            return Err(format!("`{line}` fails for {WAIT_MAX:?}"));
+        }
+        run.pause(500..1_000).await;
+    }
+    Ok(())
+}
+
+/// Runs `procedure`, and restarts the managers that exit. Two must never be down at once.
+async fn one_at_a_time(
+    run: &Run,
+    load: &Load,
+    procedure: impl Future<Output = Result<(), String>>,
+) -> Result<(), String> {
+    let watch = async {
+        loop {
+            let names = run.cluster.manager_names();
+            // As the program does for each process. Here the supervisor starts it again.
+            let handles = names.iter().filter_map(|name| run.cluster.handle(name));
+            handles.for_each(|handle| handle.allow_restart());
+            let mut down = names;
+            down.retain(|name| {
+                let condition = run.cluster.handle(name).map(|one| one.status().condition);
+                condition != Some(Condition::Running)
+            });
+            if down.len() > 1 {
+                return format!("managers_down_at_once: {}", down.join(", "));
+            }
+            madsim::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let cluster = run.cluster.clone();
+    let supervisor = madsim::task::spawn(async move {
+        loop {
+            madsim::time::sleep(Duration::from_millis(250)).await;
+            cluster.supervise().await;
+        }
+    });
+    let began = run.now();
+    tokio::select! {
+        biased; // A violation counts, also at the very end.
+        failure = watch => return Err(failure),
+        result = procedure => result?,
+    }
+    supervisor.abort();
+    let ended = run.now();
+    let written = run.wait_for("a write", || load.first_after(ended)).await?;
+    run.measure("restart_pause_ms", load.longest_pause(began, written));
+    Ok(())
+}
+
+/// U-19: the evidence of the managers that run can be saved, also while one is down.
+async fn save_evidence(run: &Run, running: &[String]) -> Result<(), String> {
+    let files = run
+        .succeed("cluster diagnose /var/tmp/evidence")
+        .await?
+        .json;
+    for name in running {
+        let file = format!("{name}-metrics.txt");
+        if !files[&file]
+            .as_str()
+            .is_some_and(|text| text.contains("# TYPE"))
+        {
+            return Err(format!("`cluster diagnose` wrote no metrics to {file}"));
+        }
+    }
+    Ok(())
+}
+
+/// U-18: read-only mode ends on request, or after its time.
+async fn enter_and_leave_read_only(run: &Run, load: &Load) -> Result<(), String> {
+    run.step("An older runbook: make the cluster read-only.");
+    let ends_by_itself = run.draw(0..2) == 0;
+    let line = match ends_by_itself {
+        true => "cluster read-only on --for 4s",
+        false => "site set-readonly",
+    };
+    run.succeed(line).await?;
+    let began = run.now();
+    run.pause(1_000..2_000).await;
+    if load.first_after(began).is_some() {
+        return Err("step_not_refused: a read-only cluster acknowledges writes".to_owned());
+    }
+    if !ends_by_itself {
+        run.succeed("cluster read-only off").await?;
+    }
+    let written = run.wait_for("a write", || load.first_after(began)).await?;
+    if ends_by_itself {
+        run.measure("read_only_ms", written - began);
+    }
+    Ok(())
+}

@@ -1,0 +1,381 @@
+//! Backups, and the restores from them (`docs/backup.md`).
+
+use super::checks::{self, Promise};
+use super::load::Load;
+use super::new_cluster::{NewCluster, OldCluster};
+use super::operator::{KEY_FILE, STORAGE, TERMINATED};
+use super::{Run, bugs, files};
+use crate::workers;
+use backup::log::{LogPart, after, list_log};
+use base::types::Role;
+use handle::Condition;
+use scenarios::Crash;
+use std::time::Duration;
+use workloads::ledger::TaskProcess;
+
+/// Attempts of a backup that an election may interrupt.
+const TRIES: u32 = 3;
+/// The service that is created after the backup.
+const LATE_SERVICE: &str = "late";
+
+pub(super) async fn after_total_loss(run: &Run, load: &Load) -> Result<(), String> {
+    create_key(run).await?;
+    back_up(run).await?;
+    run.pause(500..1_500).await;
+    run.step("The leader changes during a backup.");
+    let (leader, _) = run.leader().await?;
+    let change_leader = async {
+        run.pause(0..150).await;
+        let how = run.pick(&[Crash::Stop, Crash::Kill, Crash::PowerLoss]);
+        run.end_process(&leader, how).await;
+    };
+    let (backed_up, ()) = tokio::join!(back_up(run), change_leader);
+    let before = backed_up?;
+    run.cluster.start_process(&leader);
+    bugs::after_backup(run);
+    run.pause(1_000..3_000).await;
+
+    let follows_old_runbook = run.draw(0..2) == 0;
+    run.step(match follows_old_runbook {
+        true => "All managers lose power.",
+        false => "All managers are lost.",
+    });
+    let old = run.end_cluster(load).await;
+    if follows_old_runbook {
+        restore_by_old_runbook(run, load).await?;
+    }
+    let first = replace_first(run);
+    let new = restore(run, &first, "").await?;
+    let returning = (!follows_old_runbook).then(|| run.pick(&run.others(&first)));
+    new.add_managers(run, load, returning.as_deref()).await?;
+    new.finish(run, load, &old, promise(before, &new)).await
+}
+
+pub(super) async fn from_older_backup(run: &Run, load: &Load) -> Result<(), String> {
+    create_key(run).await?;
+    let before = back_up(run).await?;
+    run.pause(1_000..2_000).await;
+    back_up(run).await?;
+    let [older, newest] = &run.storage.backups()[..] else {
+        return Err("two commands did not create two backups".to_owned());
+    };
+    run.step("The newest backup is damaged, and all managers are lost.");
+    run.storage.damage(newest);
+    let old = run.end_cluster(load).await;
+    let first = replace_first(run);
+    run.expect_refusal(&format!("backup verify {STORAGE}"), newest)
+        .await?;
+    bugs::before_refusal(run, std::slice::from_ref(newest));
+    run.expect_refusal(&restore_line(&first, ""), newest)
+        .await?;
+    run.recorder.sometimes("a damaged backup was refused");
+    run.succeed(&format!("backup ls {STORAGE}")).await?;
+    run.succeed(&format!("backup verify {older} {STORAGE}"))
+        .await?;
+    let new = restore(run, &first, &format!(" {older}")).await?;
+    new.add_managers(run, load, None).await?;
+    new.finish(run, load, &old, promise(before, &new)).await
+}
+
+pub(super) async fn with_archive(run: &Run, load: &Load) -> Result<(), String> {
+    create_key(run).await?;
+    let before = back_up(run).await?;
+    run.step("The log is archived.");
+    let mut old = None;
+    let lose_all = async {
+        run.pause(5_000..8_000).await;
+        run.step("All managers are lost.");
+        old = Some(run.end_cluster(load).await);
+    };
+    let line = format!("backup archive {STORAGE} --interval 1s");
+    let archiver = run.command_until("archiver", &line, lose_all).await;
+    let Some(old) = old.filter(|_| archiver.exit == TERMINATED) else {
+        return Err(format!("`{line}` has ended: {}", archiver.text));
+    };
+    let first = replace_first(run);
+    let parts = archived_parts(run).await?;
+    let end = match run.draw(0..3) {
+        0 if parts.len() > 1 => Some(lose_part(run, &first, &parts).await?),
+        1 if !parts.is_empty() => {
+            let part = run.pick(&parts);
+            run.recorder.sometimes("a restore ended at a chosen entry");
+            Some(run.draw(part.first.0..part.last.0 + 1))
+        }
+        _ => None,
+    };
+    run.succeed(&format!("backup ls {STORAGE}")).await?;
+    let flags = end.map_or(String::new(), |end| format!(" --to-entry {end}"));
+    let new = restore(run, &first, &flags).await?;
+    if end.is_some_and(|end| end != new.last_entry) {
+        let printed = new.last_entry;
+        return Err(format!(
+            "restore_incomplete: with{flags}, it ends at entry {printed}"
+        ));
+    }
+    let promise = Promise {
+        chosen_entry: end.or(parts.last().map(|part| part.last.0)).unwrap_or(0),
+        ..promise(before, &new)
+    };
+    new.add_managers(run, load, None).await?;
+    new.finish(run, load, &old, promise).await?;
+    if end.is_some() {
+        // The operator has chosen this loss.
+        run.state().report.measures.remove("restore_loss_ms");
+    }
+    Ok(())
+}
+
+/// The parts of the archived log after the newest backup.
+async fn archived_parts(run: &Run) -> Result<Vec<LogPart>, String> {
+    let parts = list_log(&run.storage.open()).await;
+    let parts = parts.map_err(|error| error.to_string())?;
+    let newest = run.storage.backups().pop();
+    let newest = newest.and_then(|name| backup::manifest::parse_name(&name));
+    let newest = newest.ok_or("the storage has no backup")?;
+    Ok(after(&parts, newest.cluster, newest.index))
+}
+
+/// Removes or damages a part before the last one. Returns the entry that the refused restore names.
+async fn lose_part(run: &Run, first: &str, parts: &[LogPart]) -> Result<u64, String> {
+    let at = run.draw(0..parts.len() as u64 - 1) as usize;
+    let names: Vec<String> = parts[at..]
+        .iter()
+        .map(|part| part.object.name.clone())
+        .collect();
+    if run.draw(0..3) == 0 {
+        run.step("An object in the middle of the archive is damaged.");
+        run.storage.damage(&names[0]);
+    } else {
+        run.step("An object in the middle of the archive is lost.");
+        run.storage.remove(&names[0]);
+    }
+    bugs::before_refusal(run, &names);
+    let refused = run
+        .expect_refusal(&restore_line(first, ""), "--to-entry ")
+        .await?;
+    run.recorder.sometimes("a restore across a gap was refused");
+    let (named, last) = (refused.number_after("--to-entry ")?, parts[at].first.0 - 1);
+    match named < last {
+        true => Err(format!(
+            "restore_incomplete: the refusal names entry {named}, but the archive has entry {last}"
+        )),
+        false => Ok(named),
+    }
+}
+
+pub(super) async fn beside_old_cluster(run: &Run, load: &Load) -> Result<(), String> {
+    create_key(run).await?;
+    let before = back_up(run).await?;
+    run.pause(500..1_500).await;
+    load.stop(run).await?;
+    run.step("One manager is lost. The operator believes that all are.");
+    let first = run.pick(&run.cluster.manager_names());
+    let others = run.others(&first);
+    run.end_process(&first, Crash::PowerLoss).await;
+    let old_load = Load::start(run, "old", &others);
+    let new_load = Load::start(run, "new", std::slice::from_ref(&first));
+    let lost_at = run.now();
+    run.wait_for("a write", || old_load.first_after(lost_at))
+        .await?;
+    run.replace_disk(&first);
+
+    let began = run.now();
+    let new = restore(run, &first, "").await?;
+    run.wait_for("a write", || new_load.first_after(began))
+        .await?;
+    checks::old_members_are_refused(run, &others, 3_000..5_000).await?;
+    run.measure(
+        "old_cluster_pause_ms",
+        old_load.longest_pause(began, run.now()),
+    );
+    run.recorder.sometimes("both clusters accepted writes");
+
+    run.step("The operator stops the old managers.");
+    old_load.stop(run).await?;
+    let handles: Vec<_> = others
+        .iter()
+        .filter_map(|name| run.cluster.handle(name))
+        .collect();
+    let leader = handles.iter().find(|one| one.status().role == Role::Leader);
+    let keys = checks::read_keys(leader.ok_or("the old cluster has no leader")?).await?;
+    let old = OldCluster {
+        statuses: handles.iter().map(handle::Handle::status).collect(),
+        writes: [load.take_writes(), old_load.take_writes()].concat(),
+        ended: run.now(),
+    };
+    checks::all_kept(run, &old.writes, &keys);
+    if let Some(key) = keys.keys().find(|key| key.starts_with("w/new")) {
+        return Err(format!("old_member_accepted: the old cluster has {key}"));
+    }
+    run.power_off(&others).await;
+    new.add_managers(run, &new_load, None).await?;
+    new.finish(run, &new_load, &old, promise(before, &new))
+        .await
+}
+
+pub(super) async fn with_workers(run: &Run, load: &Load, delay: Duration) -> Result<(), String> {
+    let cluster = &run.cluster;
+    create_key(run).await?;
+    let before = back_up(run).await?;
+    run.step("A service is created after the backup.");
+    let spec = service::Spec::new(LATE_SERVICE, &["sim", "ok"]);
+    workers::send_command(cluster, fleet::Command::ServiceCreate { spec }).await;
+    workers::wait_converged(cluster, "before the loss").await;
+
+    run.step("All managers are lost.");
+    let lost_at = run.now();
+    let old = run.end_cluster(load).await;
+    let new = restore(run, &replace_first(run), "").await?;
+    new.add_managers(run, load, None).await?;
+    new.finish(run, load, &old, promise(before, &new)).await?;
+    madsim::time::sleep(delay).await;
+
+    run.step("The operator adopts the workers.");
+    let preview = run.succeed("backup adopt").await?;
+    let stops = |line: &str| line.contains(LATE_SERVICE) && line.contains("stops");
+    // Single writers end with their lease.
+    check_tasks(run, lost_at, |task| task.volumes.is_empty())?;
+    if !preview.text.lines().any(stops) {
+        return Err(format!(
+            "the preview does not name the task that stops: {}",
+            preview.text
+        ));
+    }
+    let began = run.now();
+    run.succeed("backup adopt --yes").await?;
+    workers::wait_converged(cluster, "after the adoption").await;
+    run.measure("adoption_ms", run.now() - began);
+    workers::check_stays_converged(cluster).await;
+    run.succeed("node ls").await?;
+    run.recorder.sometimes("workers were adopted");
+    check_tasks(run, lost_at, |task| {
+        task.volumes.is_empty() && task.service != LATE_SERVICE
+    })
+}
+
+/// The processes that `must_stay` are the same as at `lost_at`.
+fn check_tasks(
+    run: &Run,
+    lost_at: Duration,
+    must_stay: impl Fn(&TaskProcess) -> bool,
+) -> Result<(), String> {
+    let has_changed = |task: &TaskProcess| {
+        let changes = [Some(task.started), task.stop_requested, task.ended];
+        changes.into_iter().flatten().any(|at| at > lost_at)
+    };
+    let mut tasks = run.cluster.process_log.runs().into_iter();
+    match tasks.find(|task| must_stay(task) && has_changed(task)) {
+        Some(task) => Err(format!("tasks_not_kept: {task:?}")),
+        None => Ok(()),
+    }
+}
+
+/// Creates the recovery key, and a secret that needs it.
+async fn create_key(run: &Run) -> Result<(), String> {
+    let printed = run.succeed("backup key").await?;
+    run.state().recovery_key = printed.text.lines().take(1).collect();
+    checks::create_secret(run).await
+}
+
+/// Creates a backup. Returns when the successful command began.
+async fn back_up(run: &Run) -> Result<Duration, String> {
+    let (line, first_began) = (format!("backup create {STORAGE}"), run.now());
+    let mut error = String::new();
+    for _ in 0..TRIES {
+        let began = run.now();
+        let printed = run.command(&line).await;
+        if printed.exit == 0 {
+            run.measure("backup_ms", run.now() - first_began);
+            return Ok(began);
+        }
+        run.recorder.sometimes("a backup failed and was repeated");
+        error = printed.text;
+        run.pause(500..1_000).await;
+    }
+    Err(format!("`{line}` fails {TRIES} times: {error}"))
+}
+
+/// Chooses the machine for the restore, and gives it an empty disk.
+fn replace_first(run: &Run) -> String {
+    let first = run.pick(&run.cluster.manager_names());
+    run.replace_disk(&first);
+    first
+}
+
+fn restore_line(first: &str, flags: &str) -> String {
+    format!("backup restore{flags} {STORAGE} --config {first}.toml --recovery-key-file {KEY_FILE}")
+}
+
+async fn restore(run: &Run, first: &str, flags: &str) -> Result<NewCluster, String> {
+    run.step("The operator restores a backup.");
+    bugs::before_restore(run);
+    let (new, _) = run
+        .create_cluster(first, &restore_line(first, flags))
+        .await?;
+    run.recorder.sometimes("a backup was restored");
+    Ok(new)
+}
+
+/// The promise of a backup that began at `before`.
+fn promise(before: Duration, new: &NewCluster) -> Promise {
+    Promise {
+        before,
+        chosen_entry: 0,
+        printed_entry: new.last_entry,
+        ends_there: true,
+    }
+}
+
+/// U-3: deletes the log of each manager. U-2: also deletes its store, and gives all the snapshots
+/// of one. Then all are started. They must accept no write, and say why.
+#[expect(clippy::disallowed_methods, reason = "the disks are simulated")]
+async fn restore_by_old_runbook(run: &Run, load: &Load) -> Result<(), String> {
+    let (names, copies) = (run.cluster.manager_names(), run.draw(0..2) == 0);
+    let (text, dirs): (_, &[&str]) = match copies {
+        true => (
+            "An older runbook: copy a snapshot to all managers, delete their logs, and start them.",
+            &["wal", "store"],
+        ),
+        false => (
+            "An older runbook: delete the logs of all managers, and start them.",
+            &["wal"],
+        ),
+    };
+    run.step(text);
+    let mut snapshots = names.iter().map(|name| files::read(name, "snapshots/"));
+    let snapshots = snapshots.find(|files| copies && !files.is_empty());
+    for name in &names {
+        simdisk::disk(name).power_on();
+        for dir in dirs {
+            let removed = std::fs::remove_dir_all(format!("/simdisk/{name}/data/{dir}"));
+            removed.map_err(|error| format!("removing {dir} of {name}: {error}"))?;
+        }
+        files::write(name, snapshots.as_deref().unwrap_or_default());
+        run.recorder.clear_id(name);
+        run.cluster.start_process(name);
+    }
+    run.pause(3_000..5_000).await;
+    for name in &names {
+        let condition = run.cluster.handle(name).map(|one| one.status().condition);
+        let reason = match condition {
+            Some(Condition::Rejoining { reason }) => Some(reason),
+            Some(Condition::Starting { waiting_for }) => Some(waiting_for),
+            _ => run.cluster.exit_reason(name),
+        };
+        if !reason.as_ref().is_some_and(|reason| reason.contains("log")) {
+            return Err(format!(
+                "step_not_refused: {name} has no log, and says: {reason:?}"
+            ));
+        }
+    }
+    if let Some(write) = load.take_writes().first() {
+        return Err(format!(
+            "step_not_refused: managers without logs acknowledge {write:?}"
+        ));
+    }
+    run.recorder
+        .sometimes("managers without their logs created no cluster");
+    run.command("cluster health").await;
+    run.power_off(&names).await;
+    Ok(())
+}
