@@ -257,24 +257,26 @@ impl<'a> Archiver<'a> {
         self.waiting = (Vec::new(), next);
     }
 
-    /// Reads all entries that the cluster has applied, and stores them if that is due.
+    /// Reads all entries that the cluster has applied, and stores them if that is due. Does not
+    /// wait for a read without entries: a busy cluster has new ones for each.
     async fn read_new_entries(&mut self, stores: bool) -> Result<(), Error> {
         loop {
             let next = self.waiting.1;
             let is_full = self.waiting.0.len() >= PART_BYTES;
-            let read = match is_full {
-                true => Vec::new(),
+            let (read, applied) = match is_full {
+                true => (Vec::new(), next),
                 false => self.read(next).await?,
             };
             let last = backup::log::decode_entries(&read).map_err(local)?;
             let last = last.last().map(|entry| Index(entry.index));
-            let is_last = last.is_none() && !is_full;
+            let is_last = last.is_none_or(|last| last >= applied) && !is_full;
             self.waiting.0.extend(read);
             self.waiting.1 = last.map_or(next, |last| Index(last.0 + 1));
             if is_full || is_last && stores && !self.waiting.0.is_empty() {
                 let part = self.waiting.0.clone();
                 let stored = store_part(&self.storage, self.cluster, part).await;
                 stored.map_err(local)?;
+                let next = self.waiting.1;
                 self.stored += next.0 - self.next.0;
                 self.continue_at(next);
             }
@@ -284,8 +286,8 @@ impl<'a> Archiver<'a> {
         }
     }
 
-    /// Reads entries from the first manager that has them.
-    async fn read(&self, from: Index) -> Result<Vec<u8>, Error> {
+    /// Reads entries from the first manager that has them. Also returns its last applied entry.
+    async fn read(&self, from: Index) -> Result<(Vec<u8>, Index), Error> {
         let mut failed = None;
         for address in managers(self.remote, None).await? {
             let call = Call::<ReadBackupLog>::new().with(&FIRST_ENTRY, from);
@@ -300,7 +302,8 @@ impl<'a> Archiver<'a> {
                         let hint = "use another storage for it, and start the archive again";
                         return Err(Error::local(message, hint));
                     }
-                    return Ok(STANDARD.decode(part.data).unwrap_or_default());
+                    let entries = STANDARD.decode(part.data).unwrap_or_default();
+                    return Ok((entries, part.applied_index));
                 }
                 Err(error) => failed = failed.or(Some(error)),
             }
