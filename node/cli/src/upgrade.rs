@@ -135,6 +135,15 @@ async fn restart_all(
 async fn check(ids: &[NodeId], remote: &Remote) -> Result<(CommandOutput, Exit), Error> {
     let members = members(remote).await?;
     let mut why: Vec<String> = ids.iter().flat_map(|id| obstacles(&members, *id)).collect();
+    if why.is_empty() {
+        // For an election timeout, the leader still reports a stopped manager as active.
+        let voters = members.iter().filter(|one| one.role != Role::Learner);
+        for other in voters.filter(|one| ids.iter().any(|id| *id != one.id)) {
+            if !is_ready(other, remote).await {
+                why.push(format!("{} is not ready", other.name));
+            }
+        }
+    }
     why.sort_unstable();
     why.dedup();
     let json = json!({ "spare": why.is_empty(), "reasons": why });
@@ -248,8 +257,7 @@ async fn has_returned(member: &MemberInfo, asked: Instant, remote: &Remote) -> b
     if u128::from(stats.uptime_ms) > since.as_millis() {
         return false; // Still the old process.
     }
-    let ready = remote.send_to(http, Call::<CheckReady>::new()).await;
-    if !ready.is_ok_and(|answer| answer.status == 200) {
+    if !is_ready(member, remote).await {
         return false;
     }
     let known = members(remote).await.unwrap_or_default();
@@ -257,6 +265,11 @@ async fn has_returned(member: &MemberInfo, asked: Instant, remote: &Remote) -> b
     known.is_some_and(|one| {
         one.active == Some(true) && one.replication_lag.is_some_and(|lag| lag <= LAG_MAX)
     })
+}
+
+async fn is_ready(member: &MemberInfo, remote: &Remote) -> bool {
+    let ready = remote.send_to(&member.http, Call::<CheckReady>::new());
+    ready.await.is_ok_and(|answer| answer.status == 200)
 }
 
 #[cfg(test)]
