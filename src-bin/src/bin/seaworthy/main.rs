@@ -205,7 +205,7 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
             backup,
             adopt_workers,
             output,
-        } => restore::run(*config, backup, adopt_workers, output).await,
+        } => restore::run(restore::env()?, *config, backup, adopt_workers, output).await,
         HostCommand::Drill {
             backup,
             fetch_time,
@@ -215,7 +215,7 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
             config,
             options,
             output,
-        } => restore::recover(*config, options, output).await,
+        } => restore::recover(restore::env()?, *config, options, output).await,
         HostCommand::Write { dir, files } => write(&dir, &files),
     }
 }
