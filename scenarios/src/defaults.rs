@@ -15,6 +15,7 @@ impl Default for Cluster {
             workers: zero(),
             knobs: BTreeMap::new(),
             link_kb_s: None,
+            auth: None,
         }
     }
 }

@@ -6,6 +6,7 @@
 //! not depend on other crates of the workspace: `sim` and `live` carry out the steps, `workloads`
 //! runs the clients.
 
+mod auth;
 mod defaults;
 mod error;
 mod live;
@@ -14,6 +15,7 @@ mod sites;
 mod step;
 mod streams;
 
+pub use auth::Auth;
 pub use error::Error;
 pub use live::{LiveMeasure, LiveRecord, LiveRun};
 pub use registry::{all, find, with_handbook_page};
@@ -167,7 +169,7 @@ impl Alerts {
 
 /// Settings of a scenario without a script. Each seed draws the fault families, the time and kind
 /// of each fault, the cluster size, the membership changes and the clients. `cluster` and
-/// `workload` of the file are ignored, except for `workload.streams`.
+/// `workload` of the file are ignored, except for `cluster.auth` and `workload.streams`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Random {
@@ -226,6 +228,9 @@ pub struct Cluster {
     /// Bandwidth of each link, KiB per second; `None` draws one that is never a bottleneck.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link_kb_s: Option<Span>,
+    /// The auth mode with which the cluster is created; `None` lets each seed draw it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub auth: Option<Auth>,
 }
 
 /// What clients do. Weights are relative. A seed disables whole kinds of operations (swarm
@@ -386,6 +391,9 @@ impl Scenario {
         let has_group = self.streams.members > 0 || self.step.iter().any(churns);
         if has_group && self.streams.partitions == 0 {
             return wrong("a consumer group needs a topic: set streams.partitions".to_owned());
+        }
+        if let Some(message) = self.auth_problem() {
+            return wrong(message.to_owned());
         }
         if self.one_in == 0 {
             return wrong("one_in must be at least 1".to_owned());

@@ -3,7 +3,7 @@
 use super::Scenario;
 
 /// The files, in the order of the handbook.
-const FILES: [(&str, &str); 70] = [
+const FILES: [(&str, &str); 77] = [
     ("leader-crash", include_str!("../files/leader-crash.toml")),
     (
         "follower-crash",
@@ -66,6 +66,25 @@ const FILES: [(&str, &str); 70] = [
     ("canary-drop", include_str!("../files/canary-drop.toml")),
     ("clock-set", include_str!("../files/clock-set.toml")),
     ("secrets", include_str!("../files/secrets.toml")),
+    (
+        "certificates-expire",
+        include_str!("../files/certificates-expire.toml"),
+    ),
+    (
+        "off-for-a-year",
+        include_str!("../files/off-for-a-year.toml"),
+    ),
+    (
+        "clock-past-expiry",
+        include_str!("../files/clock-past-expiry.toml"),
+    ),
+    ("rotate-keys", include_str!("../files/rotate-keys.toml")),
+    (
+        "stolen-certificate",
+        include_str!("../files/stolen-certificate.toml"),
+    ),
+    ("lost-identity", include_str!("../files/lost-identity.toml")),
+    ("require-auth", include_str!("../files/require-auth.toml")),
     ("many-faults", include_str!("../files/many-faults.toml")),
     ("add-a-manager", include_str!("../files/add-a-manager.toml")),
     (

@@ -130,6 +130,32 @@ pub enum Action {
         /// Duration, seconds.
         for_s: Span,
     },
+    /// A wall clock is ahead for a while. Then an operator sets it back.
+    ClockAhead {
+        who: Target,
+        days: Span,
+        /// Duration, seconds.
+        for_s: Span,
+    },
+    /// The wall clocks of all machines advance, also those of clients and operators. This stands
+    /// for a long time, in which certificates and tokens expire.
+    DaysPass {
+        days: u32,
+        /// The time over which the days are spread, seconds; zero for one jump.
+        for_s: Span,
+    },
+    /// A thief copies the certificate and the private key of a worker, and tries what they allow.
+    StealCertificate {
+        who: Target,
+        /// Duration, seconds.
+        for_s: Span,
+    },
+    /// Operators give no new token to managers that have lost their data. Otherwise they do so as
+    /// soon as a manager asks for one.
+    WithholdTokens {
+        /// Duration, seconds.
+        for_s: Span,
+    },
     /// A process is paused (SIGSTOP) and continues.
     Pause {
         who: Target,

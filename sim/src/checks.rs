@@ -268,6 +268,8 @@ pub fn check_expectations(
                 }
                 // The observer of streams has taken those that this run has.
                 measure if STREAM_MEASURES.contains(&measure) => None,
+                // Runs without authentication do not have them.
+                measure if crate::access::MEASURES.contains(&measure) => None,
                 measure => compute(measure, span, history, recorder),
             };
             let Some(value) = taken else {
@@ -287,6 +289,7 @@ pub fn all_measures() -> Vec<&'static str> {
     let of_nodes = MEASURES.into_iter().chain(COMMAND_MEASURES);
     let of_nodes = of_nodes
         .chain(LEADER_MEASURES)
+        .chain(crate::access::MEASURES)
         .chain(STREAM_MEASURES)
         .chain(crate::sites::MEASURES);
     of_nodes.chain(service_measures::MEASURES).collect()

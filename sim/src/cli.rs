@@ -167,6 +167,10 @@ pub fn main() -> ExitCode {
     restore_sigpipe();
     warm_up();
     let storm = Storm::parse();
+    if let Err(error) = crate::access::read_override() {
+        eprintln!("error: {error}");
+        return ExitCode::from(2);
+    }
     match storm
         .command
         .must_count()

@@ -20,7 +20,7 @@ use rt::clock::{ClockDriver, Sleep};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -39,6 +39,8 @@ const NS_PER_MS: i128 = 1_000_000;
 pub struct Clocks {
     time: TimeHandle,
     hosts: Arc<Mutex<BTreeMap<String, SimClock>>>,
+    /// How far all wall clocks have jumped together, milliseconds.
+    jumped_ms: Arc<AtomicI64>,
 }
 
 impl Clocks {
@@ -47,16 +49,19 @@ impl Clocks {
         Clocks {
             time: TimeHandle::current(),
             hosts: Arc::default(),
+            jumped_ms: Arc::default(),
         }
     }
 
     /// The clock of `host`, without drift if it is new. It outlives the host's processes.
     pub fn of(&self, host: &str) -> SimClock {
         let mut hosts = self.hosts.lock().expect("no panic under this lock");
-        let clock = hosts.entry(host.to_owned());
-        clock
-            .or_insert_with(|| SimClock::new(self.time.clone()))
-            .clone()
+        let clock = hosts.entry(host.to_owned()).or_insert_with(|| {
+            let clock = SimClock::new(self.time.clone());
+            clock.jump_wall(self.jumped_ms.load(Ordering::Relaxed));
+            clock
+        });
+        clock.clone()
     }
 
     /// The clock of `host` for a process that starts now.
@@ -77,6 +82,13 @@ impl Clocks {
     /// Moves only `host`'s wall clock, by `by_ms`.
     pub fn jump_wall(&self, host: &str, by_ms: i64) {
         self.of(host).jump_wall(by_ms);
+    }
+
+    /// Moves the wall clocks of all hosts by `by_ms`, also of those that are added later.
+    pub fn jump_all_walls(&self, by_ms: i64) {
+        self.jumped_ms.fetch_add(by_ms, Ordering::Relaxed);
+        let hosts = self.hosts.lock().expect("no panic under this lock");
+        hosts.values().for_each(|clock| clock.jump_wall(by_ms));
     }
 
     /// Stops `host`'s wall clock for `span`; it then continues from its old reading, late by

@@ -5,6 +5,7 @@
 //! drops its tasks. 1 ms later, when the tasks are dropped, the disk is available again and the
 //! node may restart. In between, the dead process can reach neither network nor disk.
 
+use crate::access::Access;
 use crate::configs::{config, founder};
 use crate::groups::GroupOwner;
 use crate::io_thread::SimIoThreads;
@@ -103,6 +104,7 @@ pub struct Cluster {
     lying_disks: Arc<Mutex<BTreeSet<String>>>,
     /// The versions of the managers.
     pub levels: Levels,
+    pub access: Access,
 }
 
 /// Longest clean shutdown; then the process is killed.
@@ -135,6 +137,7 @@ impl Cluster {
             faulty: Arc::default(),
             lying_disks: Arc::default(),
             levels: Levels::new(plan),
+            access: Access::default(),
         };
         let names: Vec<String> = (1..=plan.nodes)
             .map(|number| format!("{prefix}{number}"))
@@ -317,6 +320,9 @@ impl Cluster {
     /// Sets the token for the next starts of `name`.
     pub(crate) fn set_next_token(&self, name: &str, token: String) {
         if let Some(slot) = self.lock().get(name) {
+            if let Some(config) = &mut *locked(&slot.next_config) {
+                config.cluster.token = Some(TokenText(token.clone()));
+            }
             set_shared(&slot.next_token, Some(token));
         }
     }

@@ -35,7 +35,10 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
         },
         cluster: ClusterConfig {
             members: names.iter().map(founder).collect(),
-            auth: Some(NewClusterAuth::Off),
+            auth: Some(match plan.auth {
+                true => NewClusterAuth::Required,
+                false => NewClusterAuth::Off,
+            }),
             ..ClusterConfig::default()
         },
         limits: Limits::default(),

@@ -72,7 +72,7 @@ fn client_on(
     let env = cluster.world.env(host, NoJournal);
     let options = Options {
         stream: host.to_owned(),
-        ..Options::default()
+        ..cluster.access.client_options()
     };
     let tasks = TaskGroup::default();
     let client = Client::with_options(&env, &tasks, endpoints.to_vec(), options);

@@ -56,6 +56,11 @@ impl JoinedManagers {
         self.lock().removed.contains(name)
     }
 
+    /// Whether `name` was started with an invalid token.
+    pub fn is_rejected(&self, name: &str) -> bool {
+        self.lock().rejected.contains(name)
+    }
+
     /// The last manager that was started with a valid token.
     pub fn newest(&self) -> Option<String> {
         self.lock().newest.clone()
@@ -117,7 +122,11 @@ async fn create_token(cluster: &Cluster, shown: TokenKind) -> Option<String> {
 
 /// Runs a command until it succeeds or prints one of `answers`, such as that an earlier attempt
 /// with unknown outcome succeeded. Returns its output.
-async fn run_until_success(cluster: &Cluster, line: &str, answers: &[&str]) -> Option<String> {
+pub(crate) async fn run_until_success(
+    cluster: &Cluster,
+    line: &str,
+    answers: &[&str],
+) -> Option<String> {
     let end = cluster.recorder.now() + JOIN_TIMEOUT;
     loop {
         let (code, output) = operator::run(cluster, line).await;

@@ -9,6 +9,7 @@
 //! - `plan`: everything that a seed will do.
 //! - `cluster`, `groups`, `streams`, `workers`, `nemesis`, `operator`: managers, their groups, the
 //!   clients of topics, workers, faults and operators' commands.
+//! - `access`: runs with certificates and API keys.
 //! - `sites`: runs with two clusters.
 //! - `monitoring`: reads the nodes' metrics, as Prometheus does.
 //! - `trace`, `situations`, `key_history`, `leader_watch`, `oracle`, `checks`: recording and
@@ -25,6 +26,7 @@
 //! generator.
 #![cfg(madsim)]
 
+pub mod access;
 pub mod bench;
 pub mod checks;
 pub mod cli;

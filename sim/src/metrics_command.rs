@@ -76,6 +76,7 @@ fn plan(job: &Job) -> Plan {
         streams: job.scenario.workload.streams,
         groups: false,
         etcd: false,
+        auth: job.scenario.requires_auth(),
         ..Plan::draw(&job.scenario, job.seed, &mut rng)
     }
 }

@@ -3,6 +3,7 @@
 
 mod disks;
 
+use crate::access;
 use crate::cluster::Cluster;
 use crate::join;
 use crate::plan::{PlannedStep, seconds};
@@ -194,6 +195,22 @@ impl Faults {
                     );
                     self.cluster.world.clocks.freeze_wall(&name, frozen);
                 }
+            }
+            Action::ClockAhead { who, days, for_s } => {
+                let (names, span) = (self.resolve_target(who), span(for_s, 1));
+                let days = days.at(planned.shares[0]);
+                access::set_clocks_ahead(&self.cluster, &names, days, span).await;
+            }
+            Action::DaysPass { days, for_s } => {
+                access::let_days_pass(&self.cluster, *days, span(for_s, 0)).await;
+            }
+            Action::StealCertificate { who, for_s } => {
+                for name in self.resolve_target(who) {
+                    access::steal_certificate(&self.cluster, &name, span(for_s, 0)).await;
+                }
+            }
+            Action::WithholdTokens { for_s } => {
+                access::withhold_tokens(&self.cluster, span(for_s, 0)).await;
             }
             Action::Pause { who, for_s } => {
                 self.pause(self.resolve_target(who), span(for_s, 0)).await

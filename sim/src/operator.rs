@@ -44,7 +44,8 @@ impl Write for OutputBuffer {
 }
 
 /// Runs `seaworthy <line>`; returns exit code and output. The endpoints are all managers. Those
-/// that were removed and still run come first: the operator has not changed the list.
+/// that were removed and still run come first: the operator has not changed the list. The
+/// operator exports the API key and the authority that a command prints.
 pub async fn run(cluster: &Cluster, line: &str) -> (u8, String) {
     let env = cluster.world.env(HOST, NoJournal);
     let tasks = TaskGroup::default();
@@ -60,7 +61,8 @@ pub async fn run(cluster: &Cluster, line: &str) -> (u8, String) {
         tasks.clone(),
         Box::new(paper.clone()),
         Box::new(paper.clone()),
-    );
+    )
+    .variables(cluster.access.variables());
     let mut args = vec!["seaworthy".to_owned()];
     args.extend(line.split_whitespace().map(str::to_owned));
     args.push("--endpoints".to_owned());
@@ -68,6 +70,7 @@ pub async fn run(cluster: &Cluster, line: &str) -> (u8, String) {
     let code = cli::run(args, &world).await;
     tasks.stop().await;
     let output = paper.text();
+    cluster.access.export(&output);
     for line in output.lines() {
         cluster
             .recorder

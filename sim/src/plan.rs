@@ -29,6 +29,8 @@ const STREAMS: f64 = 0.2;
 const ETCD: f64 = 0.15;
 /// Share of runs in which managers of two versions meet.
 const TWO_VERSIONS: f64 = 0.25;
+/// Share of runs without streams, etcd and sites in which the cluster requires authentication.
+const AUTH: f64 = 0.18;
 /// Largest number of workers.
 const WORKERS_MAX: u32 = 50;
 
@@ -68,6 +70,9 @@ pub struct Plan {
     /// Whether managers of two versions meet, and an operator raises the feature level.
     #[serde(default)]
     pub two_versions: bool,
+    /// Whether the cluster is created with `auth = required`: all connections use TLS.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub auth: bool,
     /// Length of the fault phase.
     pub duration: Duration,
     /// Number of clients.
@@ -101,12 +106,17 @@ impl Plan {
         let mut rng = ChaCha8Rng::from_seed(root_seed(seed));
         // A sweep runs the same few seeds of every scenario. Each must get other settings.
         rng.set_stream(xxhash_rust::xxh3::xxh3_64(scenario.name.as_bytes()));
-        let drawn = Plan::draw(scenario, seed, &mut rng);
+        let mut drawn = Plan::draw(scenario, seed, &mut rng);
+        if planted_bug.is_none() {
+            crate::access::apply_override(&mut drawn);
+        }
         Plan {
             // Other bugs rewrite a log with the control group alone.
             groups: planted_bug.map_or(drawn.groups, |planted| planted.bug.needs_groups()),
             streams: drawn.streams && (planted_bug.is_none() || scenario.workload.streams),
             etcd: planted_bug.map_or(drawn.etcd, |planted| planted.bug.needs_etcd()),
+            // Most bugs are proxies, which cannot read TLS.
+            auth: planted_bug.map_or(drawn.auth, |_| scenario.requires_auth()),
             planted_bug,
             ..drawn
         }
@@ -151,6 +161,10 @@ impl Plan {
             (
                 self.streams || !self.steps.iter().any(|it| it.step.action.needs_streams()),
                 "a step needs streams",
+            ),
+            (
+                !self.auth || !(self.streams || self.etcd),
+                "auth is not possible with streams or etcd",
             ),
         ];
         match rules.iter().find(|(holds, _)| !holds) {
@@ -200,8 +214,13 @@ impl Plan {
                 .stream(&format!("{name} {}", scenario.name))
                 .random_bool(share)
         };
+        // Clients of Kafka and etcd have no credentials.
+        let may_draw_clients = workers == 0 && !scenario.has_auth();
         let streams = scenario.workload.streams
-            || workers == 0 && may_have_streams(&steps) && draw_apart("plan.streams", STREAMS);
+            || may_draw_clients && may_have_streams(&steps) && draw_apart("plan.streams", STREAMS);
+        let etcd = may_draw_clients && draw_apart("plan.etcd", ETCD);
+        let auth = scenario.requires_auth()
+            || scenario.may_draw_auth() && !streams && !etcd && draw_apart("plan.auth", AUTH);
         Plan {
             nodes,
             workers,
@@ -213,7 +232,8 @@ impl Plan {
             // Both would own the groups.
             groups: !streams && draw_apart("plan.groups", GROUPS),
             streams,
-            etcd: workers == 0 && draw_apart("plan.etcd", ETCD),
+            etcd,
+            auth,
             two_versions: draw_apart("plan.versions", TWO_VERSIONS),
             duration: drawn.max(last + Duration::from_secs(1)),
             clients: whole_number(&scenario.workload.clients, rng),

@@ -1,5 +1,6 @@
 //! One run: a cluster, its clients, faults and checks. Everything follows from scenario and seed.
 
+use crate::access;
 use crate::checks::{self, CheckInput};
 use crate::cluster::Cluster;
 use crate::configs::founding_id;
@@ -138,6 +139,7 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
         ..Report::default()
     };
     if wait_for_leader(&cluster, &recorder).await {
+        access::start(&cluster).await;
         set_limits(&cluster).await;
         if let Some(monitor) = monitor {
             monitor.start(&cluster);
@@ -365,6 +367,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
             }
         }
     }
+    access::finish(cluster, report).await;
     let happened = nemesis.fault_log();
     if let Some(observer) = &observer {
         observer.measure(&happened, (start, calm), report);
@@ -520,7 +523,10 @@ fn start_clients(
                 let until = || done.load(Ordering::Relaxed);
                 match etcd {
                     Some(client) => driver.run_through_etcd(client, until).await,
-                    None => driver.run(until).await,
+                    None => {
+                        let options = || cluster.access.client_options();
+                        driver.run_with_credentials(options, until).await;
+                    }
                 }
                 tasks.stop().await;
             })
@@ -552,7 +558,7 @@ fn start_watchers(
                 let options = client::Options {
                     watch_silence: Duration::from_secs(5),
                     stream: host.clone(),
-                    ..client::Options::default()
+                    ..cluster.access.client_options()
                 };
                 let client = Client::with_options(
                     &env,

@@ -140,6 +140,10 @@ fn scenario_of(plan: &Plan, name: &str, spread_s: f64, knobs: &BTreeMap<String, 
             random_knobs: 0.0,
             workers: Span::one(plan.workers.into()),
             knobs: knobs.clone(),
+            auth: match plan.auth {
+                true => Some(scenarios::Auth::Required),
+                false => plan.scenario.cluster.auth,
+            },
             ..plan.scenario.cluster.clone()
         },
         workload: Workload {

@@ -105,7 +105,8 @@ fn smaller_cluster(plan: &Plan, offer: Offer<'_>) {
     for place in (0..plan.scenario.service.len()).rev() {
         offer(&|one| drop(one.scenario.service.remove(place)));
     }
-    let switches: [fn(&mut Plan) -> &mut bool; 5] = [
+    let switches: [fn(&mut Plan) -> &mut bool; 6] = [
+        |one| &mut one.auth,
         |one| &mut one.groups,
         |one| &mut one.streams,
         |one| &mut one.etcd,

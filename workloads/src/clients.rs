@@ -5,6 +5,7 @@
 //! without a session, so that an unknown outcome stays unknown, or with a session, so that the
 //! client library may retry. All times are from one clock that all clients share.
 
+mod connector;
 mod grpc;
 mod large;
 mod through_etcd;
@@ -24,7 +25,8 @@ use api_types::kv::Record;
 use api_types::txn;
 use api_types::txn::TxnRequest;
 use base::error::Error;
-use client::{Client, Options, ReadOptions, Retry, WriteOptions};
+use client::{Client, Options, ReadOptions, WriteOptions};
+use connector::Connector;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use rt::{Clock, Env, TaskGroup};
@@ -190,6 +192,7 @@ pub type SharedClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 pub struct Driver {
     pub number: u64,
+    connector: Connector,
     /// Clients without and with sessions.
     plain: Client,
     sessions: Client,
@@ -228,32 +231,20 @@ impl Driver {
         start_counts: StartCounts,
         recorder: HistoryRecorder,
     ) -> Self {
-        let options = |sessions: bool, tries_max, stream: &str| Options {
+        let connector = Connector {
+            number,
+            env: env.clone(),
+            tasks: tasks.clone(),
+            endpoints,
             timeout: config.timeout,
-            connect_timeout: Duration::from_millis(500),
-            retry: Retry {
-                tries_max,
-                ..Retry::default()
-            },
-            sessions,
-            follow_leader: tries_max > 1,
-            stream: format!("client {number} {stream}"),
-            ..Options::default()
         };
-        // Each client starts with another node. Otherwise all would use the first.
-        let mut turned = endpoints.clone();
-        let turn = usize::try_from(number).unwrap_or(0) % endpoints.len().max(1);
-        turned.rotate_left(turn);
-        let client =
-            |endpoints: Vec<String>, options| Client::with_options(env, tasks, endpoints, options);
+        let (plain, sessions, by_node) = connector.clients(&Options::default());
         Driver {
             number,
-            plain: client(turned.clone(), options(false, 3, "plain")),
-            sessions: client(turned, options(true, 20, "session")),
-            by_node: endpoints
-                .iter()
-                .map(|one| client(vec![one.clone()], options(false, 1, one)))
-                .collect(),
+            connector,
+            plain,
+            sessions,
+            by_node,
             clock: env.clock.clone(),
             shared,
             start_counts,
@@ -267,11 +258,33 @@ impl Driver {
     }
 
     /// Runs operations until `until` returns true.
-    pub async fn run(mut self, until: impl Fn() -> bool) {
+    pub async fn run(self, until: impl Fn() -> bool) {
+        self.run_with_credentials(Options::default, until).await;
+    }
+
+    /// As [`Driver::run`]. Each operation uses the API key and the authority in the options that
+    /// `current` returns before it.
+    pub async fn run_with_credentials(
+        mut self,
+        current: impl Fn() -> Options,
+        until: impl Fn() -> bool,
+    ) {
+        let mut used = (None, None);
         while !until() {
+            let options = current();
+            let credentials = (options.api_key.clone(), options.authority);
+            if credentials != used {
+                used = credentials;
+                self.record_failovers();
+                (self.plain, self.sessions, self.by_node) = self.connector.clients(&options);
+            }
             self.step().await;
             self.pause().await;
         }
+        self.record_failovers();
+    }
+
+    fn record_failovers(&self) {
         let failovers = self.plain.failovers() + self.sessions.failovers();
         self.recorder
             .write(|history| history.failovers += failovers);

@@ -44,6 +44,7 @@ pub fn draw(scenario: &Scenario, rng: &mut ChaCha8Rng) -> Option<Scenario> {
             // Heavy load on slow links: a snapshot takes seconds.
             link_kb_s: (load == Load::Heavy)
                 .then(|| Span::one(rng.random_range(1_000..6_000).into())),
+            auth: scenario.cluster.auth,
             ..Cluster::default()
         },
         workload: Workload {

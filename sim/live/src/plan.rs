@@ -357,7 +357,14 @@ fn unsupported_reason(planned: &PlannedStep) -> Option<&'static str> {
         | Action::BitRot { .. } => {
             return Some("all nodes share the real disk, and its faults cannot be controlled");
         }
-        Action::ClockDrift { .. } | Action::ClockJump { .. } | Action::ClockFreeze { .. } => {
+        Action::StealCertificate { .. } | Action::WithholdTokens { .. } => {
+            return Some("live runs have no certificates");
+        }
+        Action::ClockDrift { .. }
+        | Action::ClockJump { .. }
+        | Action::ClockFreeze { .. }
+        | Action::ClockAhead { .. }
+        | Action::DaysPass { .. } => {
             return Some("all processes share this machine's clock");
         }
         Action::AddManager { .. } | Action::RemoveManager { .. } => return Some(MACHINES),

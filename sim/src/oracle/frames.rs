@@ -1,6 +1,7 @@
 //! Reads the frames that nodes send to each other: consensus messages, and refused connections.
 //!
-//! It is below all planted bugs on the network, and changes neither bytes nor order nor time.
+//! It is below all planted bugs on the network, and changes neither bytes nor order nor time. It
+//! cannot read connections that use TLS.
 
 use crate::trace::Recorder;
 use bytes::BytesMut;
@@ -16,6 +17,8 @@ use transport::wire::{Hello, RaftMessage, Reject};
 
 /// Longest frame, in bytes: practically unlimited.
 const FRAME_BYTES_MAX: usize = 256 << 20;
+/// The first bytes that a client of TLS sends. No first frame starts with them.
+const TLS_START: [u8; 3] = [0x16, 3, 1];
 
 /// The network of the node on the machine `name`, with a reader on each connection that it opens to
 /// a peer.
@@ -57,6 +60,7 @@ impl NetDriver for FrameReader {
                 sent: BytesMut::new(),
                 answer: Some(BytesMut::new()),
                 hello: None,
+                is_encrypted: false,
             }) as Stream)
         })
     }
@@ -74,11 +78,19 @@ struct FrameReaderStream {
     answer: Option<BytesMut>,
     /// The first frame of the connection.
     hello: Option<Hello>,
+    is_encrypted: bool,
 }
 
 impl FrameReaderStream {
     fn on_sent(&mut self, bytes: &[u8]) {
+        if self.is_encrypted {
+            return;
+        }
         self.sent.extend_from_slice(bytes);
+        if self.hello.is_none() && self.sent.starts_with(&TLS_START) {
+            (self.is_encrypted, self.answer) = (true, None);
+            return;
+        }
         while let Some(frame) = take_frame(&mut self.sent) {
             match frame.kind {
                 Kind::Hello => self.hello = frame.open(Kind::Hello, "a greeting").ok(),

@@ -70,6 +70,12 @@ pub enum Checker {
     Secrets,
     /// No member has joined with an invalid token.
     Admission,
+    /// A caller without credentials changes nothing.
+    Strangers,
+    /// A worker's certificate allows nothing but to be that worker.
+    StolenCertificate,
+    /// After the faults, each node has a valid certificate of the current authority.
+    Certificates,
     /// Terms, votes and acknowledgements are on disk before they are sent.
     DurableBeforeSent,
     /// Members do not refuse each other.
@@ -119,7 +125,7 @@ pub enum Checker {
 }
 
 /// The words by which failures of each checker are recognised.
-const PATTERNS: [(Checker, &str); 66] = [
+const PATTERNS: [(Checker, &str); 69] = [
     (Checker::OneLeader, "two leaders in term"),
     (Checker::OnePrimary, "two_primaries: "),
     (Checker::SiteLoss, "site_loss_hidden: "),
@@ -167,6 +173,9 @@ const PATTERNS: [(Checker, &str); 66] = [
     (Checker::NoPlaintextSecrets, "secrets_in_clear: "),
     (Checker::Secrets, "secrets_right: "),
     (Checker::Admission, "token_not_good: "),
+    (Checker::Strangers, "stranger_accepted: "),
+    (Checker::StolenCertificate, "thief_accepted: "),
+    (Checker::Certificates, "certificates_not_current: "),
     (Checker::Ranges, "ranges_inconsistent: "),
     (Checker::Promotion, " was made a voter by entry "),
     (Checker::DurableBeforeSent, " sent without durable state: "),
@@ -237,6 +246,9 @@ impl Checker {
             Checker::NoPlaintextSecrets => "no plaintext secrets",
             Checker::Secrets => "assigned secrets",
             Checker::Admission => "no join with an invalid token",
+            Checker::Strangers => "no change without credentials",
+            Checker::StolenCertificate => "limits of a worker's certificate",
+            Checker::Certificates => "current certificates",
             Checker::DurableBeforeSent => "durable before sent",
             Checker::Refusal => "no refusals between members",
             Checker::Ranges => "consistent ranges",

@@ -16,6 +16,7 @@
 //! Left out: bugs inside a pure state machine that have no effect at these interfaces (property
 //! tests and fuzzers cover them).
 
+mod access_bugs;
 pub mod checker;
 mod client_proxy;
 pub mod command;
@@ -94,6 +95,8 @@ enum Injection {
     WorkerProtocol(WorkerProtocolBug),
     /// Managers of two sites get wrong commands.
     Site(crate::sites::bugs::SiteBug),
+    /// Auth mode, certificates or the authority are changed.
+    Access(crate::access::AccessBug),
     /// Nothing ends with a worker's process.
     NoWatchdogs,
     /// Syncs of a worker's state file succeed, but do nothing.
@@ -167,6 +170,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
     BUGS.iter()
         .chain(&etcd_bugs::ETCD_BUGS)
         .chain(&WORKER_BUGS)
+        .chain(&access_bugs::ACCESS_BUGS)
         .chain(&site_bugs::SITE_BUGS)
         .chain(&KAFKA_BUGS)
         .chain(&partition_bugs::PARTITION_BUGS)

@@ -3,7 +3,7 @@
 //!
 //! It changes nothing. A worker counts its lease from before it sent the heartbeat; this module
 //! counts from the arrival of the response, which is later. So a process that outlives the lease by
-//! this count has certainly outlived it.
+//! this count has certainly outlived it. With TLS, all bytes that arrive count as a grant.
 
 use super::process_log::ProcessLog;
 use rt::net::{BoxFuture, Listener, NetDriver};
@@ -15,6 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// How a grant is written in JSON; a digit other than zero follows.
 const GRANT: &[u8] = b"\"lease_ms\":";
+/// The first byte that a server of TLS sends.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 /// A worker's network whose received bytes are read.
 pub(super) struct LeaseTap {
@@ -50,6 +52,7 @@ impl NetDriver for LeaseTap {
                 inner: inner.connect(&address).await?,
                 process_log,
                 host,
+                is_encrypted: None,
                 tail: Vec::new(),
                 secret_tail: Vec::new(),
             };
@@ -64,6 +67,8 @@ struct TappedStream {
     process_log: ProcessLog,
     /// The worker's host.
     host: String,
+    /// None until the first byte has arrived.
+    is_encrypted: Option<bool>,
     /// The last bytes received, fewer than a whole grant.
     tail: Vec<u8>,
     /// The last bytes received, fewer than the mark of a secret.
@@ -75,6 +80,11 @@ impl TappedStream {
         self.process_log
             .secrets
             .check_received(&self.host, &mut self.secret_tail, bytes);
+        if let Some(first) = bytes.first()
+            && *self.is_encrypted.get_or_insert(*first == TLS_HANDSHAKE)
+        {
+            return self.process_log.lease_granted(&self.host);
+        }
         self.tail.extend_from_slice(bytes);
         let candidates = self.tail.windows(GRANT.len() + 1);
         let grants = candidates.filter(|candidates| {

@@ -3,6 +3,7 @@
 
 use super::lease_tap::LeaseTap;
 use super::machine::Machine;
+use crate::access::join_token;
 use crate::cluster::{Cluster, get_shared, set_shared};
 use crate::io_thread::SimIoThreads;
 use crate::plan::Plan;
@@ -26,7 +27,6 @@ use worker::{RunningWorker, WorkerConfig};
 
 /// Token with which all workers of a run join.
 const TOKEN: &str = "sim-token";
-const TOKEN_HASH: &str = "104e8e6201c042a8a7a48ba07c5f25ce50b301f427ecd3703785435457f00372";
 /// Lifetime of tokens: the default for operators.
 const TOKEN_TTL_MS: u64 = 24 * 3_600_000;
 /// Capacity of each worker: four processors and 8 GiB.
@@ -37,7 +37,7 @@ pub(crate) const CAPACITY: Amounts = Amounts {
 
 pub async fn start_all(cluster: &Cluster, plan: &Plan) {
     let token = Command::TokenCreate {
-        hash: TOKEN_HASH.to_owned(),
+        hash: fleet::token_hash(&join_token(cluster, TOKEN)),
         ttl_ms: TOKEN_TTL_MS,
         role: fleet::TokenRole::Worker,
     };
@@ -73,6 +73,7 @@ pub(crate) async fn rejoin(cluster: &Cluster, name: &str, empty: bool) {
         cluster.recorder.log(name, Level::Story, text);
     } else {
         let token = format!("sim-token-{name}-{}", cluster.recorder.now().as_micros());
+        let token = join_token(cluster, &token);
         let order = Command::TokenCreate {
             hash: fleet::token_hash(&token),
             ttl_ms: TOKEN_TTL_MS,
@@ -103,7 +104,7 @@ fn config(cluster: &Cluster, number: u32) -> WorkerConfig {
             labels: BTreeMap::from([("zone".to_owned(), zone)]),
         },
         join: managers.iter().map(|name| format!("{name}:8080")).collect(),
-        token: Some(TOKEN.to_owned()),
+        token: Some(join_token(cluster, TOKEN)),
         data_dir: format!("/simdisk/{name}/worker").into(),
         listen: format!("{name}:8081"),
         hosts: Vec::new(),

@@ -15,6 +15,25 @@ fn plan_survives_json_round_trip() {
 }
 
 #[test]
+fn auth_is_drawn_in_a_share_of_runs_and_changes_nothing_else() {
+    let drawn = scenarios::find("leader-crash").unwrap();
+    let mut off = drawn.clone();
+    off.cluster.auth = Some(scenarios::Auth::Off);
+    let mut count = 0;
+    for seed in 1..=400 {
+        let (plan, without) = (Plan::of(&drawn, seed, None), Plan::of(&off, seed, None));
+        count += u32::from(plan.auth);
+        let rest = Plan {
+            auth: false,
+            scenario: off.clone(),
+            ..plan
+        };
+        assert_eq!(rest.to_json(), without.to_json(), "seed {seed}");
+    }
+    assert!((30..=80).contains(&count), "{count} of 400");
+}
+
+#[test]
 fn invalid_plan_is_rejected_with_a_reason() {
     let plan = Plan::of(&scenarios::find("leader-crash").unwrap(), 1, None);
     let none = Plan {

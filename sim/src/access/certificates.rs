@@ -1,0 +1,135 @@
+//! The certificates on the disks of the nodes: steps that let them expire, and the check at the end
+//! of a run.
+
+use super::newest_fleet;
+use crate::cluster::Cluster;
+use crate::timeline::FaultKind;
+use crate::trace::Level;
+use identity::{Credentials, credentials_file};
+use rt::clock::ClockDriver;
+use std::time::Duration;
+
+const DAY_MS: i64 = 86_400_000;
+/// Longest time until all nodes have renewed: a worker does so at most once a minute, at the end of
+/// a poll of 20 s.
+const RENEWAL_MAX: Duration = Duration::from_secs(90);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Path of the credentials on the disk of `name`.
+pub(super) fn path(cluster: &Cluster, name: &str) -> String {
+    let dir = match cluster.machine(name) {
+        Some(_) => "worker",
+        None => "data",
+    };
+    format!("{dir}/{}", credentials_file::NAME)
+}
+
+pub(super) fn on_disk(cluster: &Cluster, name: &str) -> Option<Credentials> {
+    let file = simdisk::disk(name).read_file(&path(cluster, name))?;
+    Credentials::from_pem(&file).ok()
+}
+
+pub(super) fn wall_ms(cluster: &Cluster, name: &str) -> u64 {
+    cluster.world.clocks.of(name).wall_ms()
+}
+
+/// The credentials of `name`, if they have expired by its own clock.
+pub(super) fn expired(cluster: &Cluster, name: &str) -> Option<Credentials> {
+    let credentials = on_disk(cluster, name);
+    credentials.filter(|one| one.certificate().valid_until_ms() < wall_ms(cluster, name))
+}
+
+/// Advances all wall clocks: day by day over `span`, or at once if that is zero.
+pub(crate) async fn let_days_pass(cluster: &Cluster, days: u32, span: Duration) {
+    let (jumps, days_per_jump) = match span.is_zero() {
+        true => (1, days),
+        false => (days, 1),
+    };
+    for _ in 0..jumps {
+        madsim::time::sleep(span / jumps).await;
+        let by_ms = i64::from(days_per_jump) * DAY_MS;
+        cluster.world.clocks.jump_all_walls(by_ms);
+    }
+    let text = format!("{days} days have passed");
+    cluster.recorder.log("storm", Level::Story, text);
+    report_expired(cluster);
+}
+
+/// Sets the wall clocks of `names` ahead for `span`.
+pub(crate) async fn set_clocks_ahead(
+    cluster: &Cluster,
+    names: &[String],
+    days: f64,
+    span: Duration,
+) {
+    #[expect(clippy::cast_possible_truncation, reason = "days in milliseconds fit")]
+    let by_ms = (days * DAY_MS as f64) as i64;
+    let (recorder, now) = (&cluster.recorder, cluster.recorder.now());
+    for name in names {
+        recorder.add_fault(name, FaultKind::Clock, (now, now + span), "clock ahead");
+        let text = format!("its wall clock is set {days:.1} days ahead");
+        recorder.log(name, Level::Story, text);
+        cluster.world.clocks.jump_wall(name, by_ms);
+    }
+    report_expired(cluster);
+    madsim::time::sleep(span).await;
+    for name in names {
+        recorder.log(name, Level::Story, "its wall clock is set back");
+        cluster.world.clocks.jump_wall(name, -by_ms);
+    }
+}
+
+fn report_expired(cluster: &Cluster) {
+    let names = cluster.all_names().into_iter();
+    for name in names.filter(|name| expired(cluster, name).is_some()) {
+        let recorder = &cluster.recorder;
+        recorder.log(&name, Level::Story, "its certificate has EXPIRED");
+        recorder.sometimes(match cluster.machine(&name) {
+            Some(_) => "the certificate of a worker expired",
+            None => "the certificate of a manager expired",
+        });
+    }
+}
+
+/// Checks that the cluster gets to one authority, and each node to a valid certificate of it.
+pub(super) async fn check(cluster: &Cluster) {
+    let end = cluster.recorder.now() + RENEWAL_MAX;
+    loop {
+        let problems = problems(cluster);
+        if problems.is_empty() {
+            return;
+        }
+        if cluster.recorder.now() >= end {
+            let problems = problems.join("; ");
+            let failure = format!("certificates_not_current: after {RENEWAL_MAX:?}: {problems}");
+            return cluster.recorder.fail(failure);
+        }
+        cluster.supervise().await;
+        madsim::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+fn problems(cluster: &Cluster) -> Vec<String> {
+    let fleet = newest_fleet(cluster).unwrap_or_default();
+    let Some(authority) = fleet.usable_authority() else {
+        return vec!["the cluster has no authority".to_owned()];
+    };
+    let mut names = cluster.worker_names();
+    names.retain(|name| fleet.worker(name).is_some());
+    names.extend(cluster.member_names());
+    let problem = |name: &String| {
+        let what = match on_disk(cluster, name) {
+            None => "no certificate",
+            Some(own) if !own.certificate().names_issuer(&authority.root) => {
+                "a certificate of a replaced authority"
+            }
+            Some(_) => expired(cluster, name).map(|_| "an expired certificate")?,
+        };
+        Some(format!("{name} has {what}"))
+    };
+    let mut problems: Vec<String> = names.iter().filter_map(problem).collect();
+    if authority.previous.is_some() {
+        problems.push("the replaced authority is still accepted".to_owned());
+    }
+    problems
+}

@@ -1,0 +1,224 @@
+//! Runs in which the cluster requires authentication: nodes have certificates, clients and
+//! operators have an API key, and all connections use TLS.
+//!
+//! Reading order: this file, which runs these are and how they get their first key; `tokens`, join
+//! tokens; `certificates`, their expiry; `stranger` and `thief`, callers that must be refused;
+//! `bugs`, planted bugs.
+
+mod bugs;
+mod certificates;
+mod stranger;
+mod thief;
+mod tokens;
+
+pub(crate) use bugs::AccessBug;
+pub(crate) use certificates::{let_days_pass, set_clocks_ahead};
+pub(crate) use thief::steal_certificate;
+pub(crate) use tokens::{join_token, withhold_tokens};
+
+use crate::cluster::Cluster;
+use crate::plan::Plan;
+use crate::report::Report;
+use base::config::TokenText;
+use fleet::Fleet;
+use identity::{Fingerprint, admin_key};
+use madsim::task::JoinHandle;
+use scenarios::Auth;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Numbers of requests that must be refused.
+pub const MEASURES: [&str; 4] = [
+    "stranger_accepted",
+    "stranger_refused",
+    "thief_accepted",
+    "thief_refused",
+];
+
+/// The variable that replaces the drawn auth mode of all runs.
+const OVERRIDE: &str = "STORM_AUTH";
+const API_KEY: &str = "SEAWORTHY_API_KEY";
+const AUTHORITY: &str = "SEAWORTHY_AUTHORITY";
+/// Longest time from the first leader until all managers have certificates, and until they know the
+/// first API key.
+const SETUP_MAX: Duration = Duration::from_secs(30);
+const ADMIN_KEY_LIFETIME_MS: u64 = 3_600_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The credentials of a run, and what callers without them achieved. A clone shares them.
+#[derive(Clone, Default)]
+pub struct Access(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    /// The operator's environment. Clients use the same credentials.
+    variables: BTreeMap<String, String>,
+    stranger: Tally,
+    thief: Tally,
+    /// Until then, operators give no tokens to managers that have lost their data.
+    no_tokens_until: Duration,
+    /// Tasks that run until the end.
+    tasks: Vec<JoinHandle<()>>,
+}
+
+/// Answers to requests that must be refused.
+#[derive(Clone, Copy, Default)]
+struct Tally {
+    accepted: u32,
+    refused: u32,
+}
+
+impl Access {
+    /// The operator's environment variables.
+    pub(crate) fn variables(&self) -> BTreeMap<String, String> {
+        self.lock().variables.clone()
+    }
+
+    /// Exports the API key and the authority, if the output of a command says so.
+    pub(crate) fn export(&self, output: &str) {
+        for line in output.lines() {
+            let assignment = line.trim().strip_prefix("export ");
+            if let Some((name @ (API_KEY | AUTHORITY), value)) =
+                assignment.and_then(|text| text.split_once('='))
+            {
+                self.set(name, value);
+            }
+        }
+    }
+
+    /// Default options, with the operator's API key and authority.
+    pub(crate) fn client_options(&self) -> client::Options {
+        let api_key = self.lock().variables.get(API_KEY).cloned();
+        client::Options {
+            api_key: api_key.map(TokenText),
+            authority: self.authority(),
+            ..client::Options::default()
+        }
+    }
+
+    /// The authority that the operator knows.
+    fn authority(&self) -> Option<Fingerprint> {
+        self.lock().variables.get(AUTHORITY)?.parse().ok()
+    }
+
+    fn set(&self, name: &str, value: &str) {
+        let mut state = self.lock();
+        state.variables.insert(name.to_owned(), value.to_owned());
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = madsim::task::spawn(task);
+        self.lock().tasks.push(task);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The auth mode in the environment, if it has one.
+pub(crate) fn read_override() -> Result<Option<Auth>, String> {
+    let value = std::env::var_os(OVERRIDE).unwrap_or_default();
+    match &*value.to_string_lossy() {
+        "" => Ok(None),
+        "off" => Ok(Some(Auth::Off)),
+        "required" => Ok(Some(Auth::Required)),
+        other => Err(format!("{OVERRIDE} is `{other}`: use `off` or `required`")),
+    }
+}
+
+/// Replaces a drawn auth mode by that in the environment.
+pub(crate) fn apply_override(plan: &mut Plan) {
+    // `storm` has refused an invalid value at its start.
+    if let Ok(Some(auth)) = read_override()
+        && plan.scenario.may_draw_auth()
+    {
+        plan.auth = auth == Auth::Required;
+        plan.streams &= !plan.auth;
+        plan.etcd &= !plan.auth;
+    }
+}
+
+/// Whether the cluster requires authentication at the end of the run.
+fn has_auth(plan: &Plan) -> bool {
+    plan.auth || plan.scenario.has_auth()
+}
+
+/// Starts the stranger, and gets the first API key. Call it when the cluster has its first leader.
+pub(crate) async fn start(cluster: &Cluster) {
+    if !has_auth(&cluster.plan) {
+        return;
+    }
+    let access = &cluster.access;
+    cluster.world.network.add_host(stranger::HOST);
+    access.spawn(stranger::try_repeatedly(cluster.clone()));
+    if cluster.plan.auth {
+        cluster.recorder.sometimes("the cluster required TLS");
+        if let Err(why) = create_first_key(cluster).await {
+            cluster.recorder.fail(format!("no first API key: {why}"));
+        }
+    }
+    access.spawn(tokens::give_on_request(cluster.clone()));
+    if let Some(bug) = AccessBug::of(cluster) {
+        access.spawn(bug.inject(cluster.clone()));
+    }
+}
+
+/// Makes an admin key with the data directory of a manager, and with it a key that lasts.
+async fn create_first_key(cluster: &Cluster) -> Result<(), String> {
+    if !wait_for_all(cluster, |fleet| fleet.access.requires_certificates).await {
+        return Err(format!("managers have no certificates after {SETUP_MAX:?}"));
+    }
+    let name = &cluster.manager_names()[0];
+    let credentials = certificates::on_disk(cluster, name);
+    let credentials = credentials.ok_or_else(|| format!("{name} has saved no certificate"))?;
+    let end_ms = certificates::wall_ms(cluster, name) + ADMIN_KEY_LIFETIME_MS;
+    let authority = credentials.trust().root.fingerprint();
+    let access = &cluster.access;
+    access.set(API_KEY, &admin_key::create(&credentials, end_ms));
+    access.set(AUTHORITY, &authority.to_string());
+    let line = "key create operator --all";
+    let created = crate::join::run_until_success(cluster, line, &[]).await;
+    created.ok_or("the admin key did not create one")?;
+    match wait_for_all(cluster, |fleet| !fleet.api_keys.is_empty()).await {
+        true => Ok(()),
+        false => Err(format!("managers do not know it after {SETUP_MAX:?}")),
+    }
+}
+
+/// Waits until the state of each manager `holds`; false if that takes too long.
+async fn wait_for_all(cluster: &Cluster, holds: impl Fn(&Fleet) -> bool) -> bool {
+    let end = cluster.recorder.now() + SETUP_MAX;
+    let has = |name: &String| cluster.handle(name).is_some_and(|one| holds(&one.fleet()));
+    while !cluster.manager_names().iter().all(has) {
+        if cluster.recorder.now() >= end {
+            return false;
+        }
+        madsim::time::sleep(POLL_INTERVAL).await;
+    }
+    true
+}
+
+/// The newest state that a running manager has.
+fn newest_fleet(cluster: &Cluster) -> Option<Arc<Fleet>> {
+    let names = cluster.member_names().into_iter();
+    let fleets = names.filter_map(|name| Some(cluster.handle(&name)?.fleet()));
+    fleets.max_by_key(|fleet| fleet.index)
+}
+
+/// Checks the certificates of all nodes and what the stranger achieved, and takes the measures.
+pub(crate) async fn finish(cluster: &Cluster, report: &mut Report) {
+    if !has_auth(&cluster.plan) {
+        return;
+    }
+    let tasks = std::mem::take(&mut cluster.access.lock().tasks);
+    tasks.iter().for_each(JoinHandle::abort);
+    certificates::check(cluster).await;
+    stranger::check(cluster).await;
+    let state = cluster.access.lock();
+    let counts = [state.stranger, state.thief].map(|one| [one.accepted, one.refused]);
+    for (name, count) in MEASURES.iter().zip(counts.as_flattened()) {
+        report.measures.insert((*name).to_owned(), (*count).into());
+    }
+}

@@ -1,0 +1,110 @@
+//! A caller without credentials. It tries to write a key, at one manager after the other: with and
+//! without TLS, and with an API key that it has made up.
+
+use super::{POLL_INTERVAL, newest_fleet};
+use crate::cluster::Cluster;
+use crate::operator::NoJournal;
+use api_types::Call;
+use api_types::operations::PutKey;
+use api_types::params::KEY;
+use base::config::TokenText;
+use base::error::Code;
+use bytes::Bytes;
+use client::{Client, Options};
+use fleet::access::AuthMode;
+use rand::Rng;
+use rand_chacha::ChaCha8Rng;
+use rt::TaskGroup;
+use std::time::Duration;
+
+pub(super) const HOST: &str = "stranger";
+/// The key that callers without rights try to write. No client uses it.
+const FORBIDDEN_KEY: &str = "forbidden";
+/// Number of attempts in the fault phase, and the shortest pause between two.
+const ATTEMPTS: (u32, Duration) = (20, Duration::from_secs(1));
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// A manager may check a change against rights that are a second old. With a reserve.
+const RIGHTS_AGE_MAX: Duration = Duration::from_secs(2);
+
+/// The write that callers without rights try.
+pub(super) fn write() -> Call<PutKey> {
+    let call = Call::<PutKey>::new().with(&KEY, Bytes::from(FORBIDDEN_KEY));
+    call.body(&Bytes::from("1"))
+}
+
+/// Makes attempts from when on auth is `required` until the run ends.
+pub(super) async fn try_repeatedly(cluster: Cluster) {
+    if !cluster.plan.auth {
+        let mode = || newest_fleet(&cluster).map(|fleet| fleet.access.mode);
+        while mode() != Some(AuthMode::Required) {
+            madsim::time::sleep(POLL_INTERVAL).await;
+        }
+        madsim::time::sleep(RIGHTS_AGE_MAX).await;
+    }
+    let mut rng = cluster.world.rngs().stream(HOST);
+    loop {
+        let names = cluster.manager_names();
+        let name = &names[rng.random_range(0..names.len())];
+        attempt(&cluster, name, draw_options(&cluster, &mut rng)).await;
+        madsim::time::sleep(ATTEMPTS.1.max(cluster.plan.duration / ATTEMPTS.0)).await;
+    }
+}
+
+fn draw_options(cluster: &Cluster, rng: &mut ChaCha8Rng) -> Options {
+    let known = cluster.access.client_options();
+    // The id of a key is no secret. This is the right key, except for its last character.
+    let guess = |TokenText(mut key): TokenText| {
+        let other = if key.pop() == Some('0') { '1' } else { '0' };
+        key.push(other);
+        TokenText(key)
+    };
+    let api_key = known
+        .api_key
+        .filter(|key| !key.0.starts_with(identity::admin_key::PREFIX));
+    Options {
+        api_key: api_key.filter(|_| rng.random_bool(0.3)).map(guess),
+        authority: known.authority.filter(|_| rng.random_bool(0.5)),
+        ..Options::default()
+    }
+}
+
+async fn attempt(cluster: &Cluster, name: &str, options: Options) {
+    let (env, tasks) = (cluster.world.env(HOST, NoJournal), TaskGroup::default());
+    let options = Options {
+        timeout: TIMEOUT,
+        ..options
+    };
+    let client = Client::with_options(&env, &tasks, Vec::new(), options);
+    match client.call_at(&format!("{name}:8080"), write()).await {
+        Ok(_) => {
+            cluster.access.lock().stranger.accepted += 1;
+            let failure = format!("stranger_accepted: {name} wrote a key without a valid API key");
+            cluster.recorder.fail(failure);
+        }
+        Err(error) if error.code == Code::Forbidden => {
+            cluster.access.lock().stranger.refused += 1;
+            cluster.recorder.sometimes("a stranger was refused");
+        }
+        // A write with an unknown outcome is found in the history at the end.
+        Err(_) => {}
+    }
+    tasks.stop().await;
+}
+
+/// Checks that the stranger was refused, and that the key was never written.
+pub(super) async fn check(cluster: &Cluster) {
+    if let Some(leader) = cluster.leader() {
+        attempt(cluster, &leader, Options::default()).await;
+    }
+    let recorder = &cluster.recorder;
+    if cluster.access.lock().stranger.refused == 0 {
+        recorder.fail("stranger_accepted: no manager has ever refused it");
+    }
+    let mut events = cluster.key_history.events().into_iter();
+    if let Some(event) = events.find(|event| event.key.0 == FORBIDDEN_KEY) {
+        let revision = event.revision;
+        recorder.fail(format!(
+            "stranger_accepted: revision {revision} is a write of a caller without rights"
+        ));
+    }
+}

@@ -1,0 +1,102 @@
+//! Join tokens in a cluster that requires authentication.
+//!
+//! There a manager that has lost its data needs a new token. An operator sees that it waits for
+//! one, creates it, and restarts the manager with it.
+
+use super::POLL_INTERVAL;
+use crate::cluster::Cluster;
+use crate::operator;
+use crate::trace::Level;
+use handle::Condition;
+use identity::JoinToken;
+use scenarios::Crash;
+use simdisk::CrashMode;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Time that a manager gets to join with a new token, before it gets another one.
+const JOIN_TIME: Duration = Duration::from_secs(3);
+
+/// The text of the token called `name`. If the cluster has an authority, the text names it.
+pub(crate) fn join_token(cluster: &Cluster, name: &str) -> String {
+    let Some(authority) = cluster.access.authority() else {
+        return name.to_owned();
+    };
+    let token = JoinToken::generate(authority, &mut cluster.world.rngs().stream(name));
+    token.reveal().to_string()
+}
+
+/// Gives a token to each member that asks for one, until the run ends.
+pub(super) async fn give_on_request(cluster: Cluster) {
+    loop {
+        madsim::time::sleep(POLL_INTERVAL).await;
+        let no_tokens_until = cluster.access.lock().no_tokens_until;
+        if cluster.recorder.now() < no_tokens_until {
+            continue;
+        }
+        for name in cluster.member_names() {
+            if !cluster.joined.is_rejected(&name) && asks_for_token(&cluster, &name) {
+                give(&cluster, &name).await;
+            }
+        }
+    }
+}
+
+fn asks_for_token(cluster: &Cluster, name: &str) -> bool {
+    let condition = cluster.handle(name).map(|handle| handle.status().condition);
+    match condition {
+        Some(Condition::Starting { waiting_for: text } | Condition::Rejoining { reason: text }) => {
+            text.contains("token")
+        }
+        _ => false,
+    }
+}
+
+async fn give(cluster: &Cluster, name: &str) {
+    let line = "cluster token create --role manager --output json";
+    let (_, output) = operator::run(cluster, line).await;
+    let created: serde_json::Value = serde_json::from_str(&output).unwrap_or_default();
+    let Some(token) = created["token"].as_str() else {
+        return; // There is no leader. The manager still asks when there is one.
+    };
+    cluster.set_next_token(name, token.to_owned());
+    // A fault may have stopped it meanwhile.
+    if asks_for_token(cluster, name) {
+        let recorder = &cluster.recorder;
+        recorder.sometimes("a manager without data got a new token");
+        recorder.log(name, Level::Story, "gets a new token from an operator");
+        cluster
+            .end_process(name, Crash::Kill, CrashMode::KeepAll)
+            .await;
+        cluster.start_process(name);
+        madsim::time::sleep(JOIN_TIME).await;
+    }
+}
+
+/// Gives no tokens for `span`. Meanwhile no other data directory may become that of a member.
+pub(crate) async fn withhold_tokens(cluster: &Cluster, span: Duration) {
+    let (recorder, end) = (&cluster.recorder, cluster.recorder.now() + span);
+    cluster.access.lock().no_tokens_until = end;
+    let before = data_directories(cluster);
+    while recorder.now() < end {
+        if let Some((name, _)) = data_directories(cluster).difference(&before).next() {
+            return recorder.fail(format!(
+                "token_not_good: {name} became a member with a new data directory, without a token"
+            ));
+        }
+        let mut names = cluster.member_names().into_iter();
+        if names.any(|name| asks_for_token(cluster, &name)) {
+            recorder.sometimes("a manager without data waited for a token");
+        }
+        madsim::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Name and incarnation of each member that some manager lists.
+fn data_directories(cluster: &Cluster) -> BTreeSet<(String, u64)> {
+    let statuses = cluster.statuses().into_iter();
+    let members = statuses.flat_map(|(_, status)| status.members);
+    members
+        .map(|one| (one.member.name, one.member.incarnation))
+        .collect()
+}
