@@ -321,6 +321,7 @@ impl Cluster {
     pub(crate) fn set_next_token(&self, name: &str, token: String) {
         if let Some(slot) = self.lock().get(name) {
             if let Some(config) = &mut *locked(&slot.next_config) {
+                config.cluster.join = true;
                 config.cluster.token = Some(TokenText(token.clone()));
             }
             set_shared(&slot.next_token, Some(token));

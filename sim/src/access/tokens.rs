@@ -11,7 +11,7 @@ use handle::Condition;
 use identity::JoinToken;
 use scenarios::Crash;
 use simdisk::CrashMode;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Time that a manager gets to join with a new token, before it gets another one.
@@ -73,16 +73,20 @@ async fn give(cluster: &Cluster, name: &str) {
     }
 }
 
-/// Gives no tokens for `span`. Meanwhile no other data directory may become that of a member.
+/// Gives no tokens for `span`. Meanwhile no member may return with another data directory.
 pub(crate) async fn withhold_tokens(cluster: &Cluster, span: Duration) {
     let (recorder, end) = (&cluster.recorder, cluster.recorder.now() + span);
     cluster.access.lock().no_tokens_until = end;
-    let before = data_directories(cluster);
+    let mut first_seen = BTreeMap::new();
     while recorder.now() < end {
-        if let Some((name, _)) = data_directories(cluster).difference(&before).next() {
-            return recorder.fail(format!(
-                "token_not_good: {name} became a member with a new data directory, without a token"
-            ));
+        let statuses = cluster.statuses().into_iter();
+        for one in statuses.flat_map(|(_, status)| status.members) {
+            let (name, incarnation) = (one.member.name, one.member.incarnation);
+            if *first_seen.entry(name.clone()).or_insert(incarnation) != incarnation {
+                return recorder.fail(format!(
+                    "token_not_good: {name} became a member with a new data directory, without a token"
+                ));
+            }
         }
         let mut names = cluster.member_names().into_iter();
         if names.any(|name| asks_for_token(cluster, &name)) {
@@ -90,13 +94,4 @@ pub(crate) async fn withhold_tokens(cluster: &Cluster, span: Duration) {
         }
         madsim::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Name and incarnation of each member that some manager lists.
-fn data_directories(cluster: &Cluster) -> BTreeSet<(String, u64)> {
-    let statuses = cluster.statuses().into_iter();
-    let members = statuses.flat_map(|(_, status)| status.members);
-    members
-        .map(|one| (one.member.name, one.member.incarnation))
-        .collect()
 }
