@@ -32,6 +32,7 @@ use crate::cluster::{
     RaftState, ReadyAnswer, RunbookLeader, RunbookLeave, RunbookNodes, SlowRequestsAnswer,
     SnapshotAnswer, StatsAnswer, TransferRequest,
 };
+use crate::diagnostics::{ManagerLogAnswer, ProfileAnswer};
 use crate::events::EventsAnswer;
 use crate::exec::{ExecOutput, ExecRequest, ExecStarted};
 use crate::explain::{ExplainAnswer, PlanAnswer};
@@ -305,6 +306,10 @@ operations! {
     /// Lets a drained worker receive tasks again.
     ActivateNode: POST "/v1/nodes/{name}/activate" -> Json<WriteHeader>,
         Write, Admin, [NODE], [NotFound, Conflict];
+    /// Restarts a worker with the program that is installed on its machine. Its tasks keep running,
+    /// except those with a single-writer volume.
+    RestartWorker: POST "/v1/nodes/{name}/restart" -> Json<RestartAnswer>,
+        Write, Admin, [NODE], [NotFound, Conflict, Unreachable];
     /// Sets and removes labels of a worker. Labels that are not in the request stay unchanged.
     LabelNode: PUT "/v1/nodes/{name}/labels" (Json<LabelsRequest>) -> Json<WriteHeader>,
         Write, Admin, [NODE], [NotFound, Conflict];
@@ -466,6 +471,9 @@ operations! {
     /// Promotes a learner that has caught up to a voter.
     PromoteMember: POST "/v1/cluster/members/{id}/promote" -> Json<MemberAnswer>,
         Write, Admin + Tokens, [MEMBER], [NotFound, Conflict];
+    /// Makes a voter a learner, until it is promoted. A leader first transfers its leadership.
+    DemoteMember: POST "/v1/cluster/members/{id}/demote" -> Json<MemberAnswer>,
+        Write, Admin + Tokens, [MEMBER], [NotFound, Conflict];
     /// Transfers leadership to another member.
     TransferLeadership: POST "/v1/cluster/transfer" (Optional<TransferRequest>) -> Json<MemberAnswer>,
         Write, Admin, [], [NotFound, Conflict];
@@ -576,6 +584,12 @@ operations! {
     /// Lists the latest requests to this node that took at least half a second, the newest first.
     ListSlowRequests: GET "/v1/requests/slow" -> Json<SlowRequestsAnswer>,
         Node, Admin, [], [];
+    /// Returns the latest lines of this node's log, which it keeps in memory.
+    ShowManagerLog: GET "/v1/admin/log" -> Json<ManagerLogAnswer>,
+        Node, Admin, [], [];
+    /// Measures the processor time of each thread of this node. One profile runs at a time.
+    ShowProfile: GET "/v1/admin/profile" -> Json<ProfileAnswer>,
+        Node, Admin, [PROFILE_MS], [Conflict, ShuttingDown];
     /// Returns this document.
     ShowOpenapi: GET "/openapi.json" -> Json<serde_json::Value>,
         Node, Anyone, [], [];
@@ -653,7 +667,7 @@ operations! {
     /// Waits for newer assignments of a worker. A `conflict` error means that the worker must
     /// register again.
     PollAssignments: GET "/v1/workers/{id}/assignments" -> Json<AssignmentsAnswer>,
-        Node, Worker, [WORKER, CLUSTER, EPOCH, ASSIGNMENTS_VERSION, WAIT_MS],
+        Node, Worker, [WORKER, CLUSTER, EPOCH, INCARNATION, ASSIGNMENTS_VERSION, WAIT_MS],
         [Conflict, NoLeader, ShuttingDown];
     /// Waits until healthy tasks behind published ports change.
     PollEndpoints: GET "/v1/workers/{id}/endpoints" -> Json<EndpointsAnswer>,

@@ -9,7 +9,7 @@ use super::table;
 use api_types::Call;
 use api_types::cluster::{MemberRequest, TransferRequest};
 use api_types::operations::{
-    AddMember, PromoteMember, RemoveMember, TakeSnapshot, TransferLeadership,
+    AddMember, DemoteMember, PromoteMember, RemoveMember, TakeSnapshot, TransferLeadership,
 };
 use api_types::params::{LOSE_RECORDS, MEMBER};
 use base::error;
@@ -35,14 +35,18 @@ pub async fn run(
     let answer = match verb {
         Cluster::Info => info(remote).await?,
         Cluster::Health => return super::health::run(remote, output, context).await,
-        Cluster::Diagnose { dir } => return super::diagnose::run(dir, remote, context).await,
+        Cluster::Diagnose { dir, profile } => {
+            return super::diagnose::run(dir, profile, remote, context).await;
+        }
         Cluster::Members { verb } => {
             members(verb.unwrap_or(Members::List), remote, context).await?
         }
         Cluster::Transfer { to } => transfer(to.as_deref(), remote).await?,
-        Cluster::Upgrade(command) => super::upgrade::upgrade(command, remote).await?,
+        Cluster::Upgrade(command) => {
+            super::restart_workers::upgrade(command, remote, context).await?
+        }
         Cluster::Restart(command) => {
-            let (answer, exit) = super::upgrade::restart(command, remote, context).await?;
+            let (answer, exit) = super::restart_workers::restart(command, remote, context).await?;
             context.print(output, &answer)?;
             return Ok(exit);
         }
@@ -182,6 +186,15 @@ async fn members(
                 .send(Call::<PromoteMember>::new().with(&MEMBER, id))
                 .await?;
             let text = format!("member {id} is now a voter\n");
+            Ok(CommandOutput { json, text })
+        }
+        Members::Demote { member } => {
+            let id = resolve_member(&member, remote).await?;
+            let call = Call::<DemoteMember>::new().with(&MEMBER, id);
+            let json = remote.send(call).await?;
+            let text = format!(
+                "member {id} is now a learner; to undo this, run: seaworthy cluster members promote {id}\n"
+            );
             Ok(CommandOutput { json, text })
         }
     }

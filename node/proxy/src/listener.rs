@@ -39,11 +39,16 @@ pub struct Limits {
     pub wait_max: Duration,
     /// A connection without a byte in either direction for this long is closed.
     pub idle_max: Duration,
+    /// A client of HTTP/2 without a request for this long is asked to close its connection. Then
+    /// it has the same time to do so.
+    pub quiet_max: Duration,
     /// An HTTP request fails if nothing is sent for this long before the response begins.
     pub response_max: Duration,
     /// An idle connection to a task that was taken out is closed after this time: its machine may
     /// be lost, and then nothing else ends the connection.
     pub lost_max: Duration,
+    /// Whether tasks of other workers may have loopback addresses: all are on this machine.
+    pub allows_loopback: bool,
 }
 
 impl Default for Limits {
@@ -53,9 +58,11 @@ impl Default for Limits {
             // Time for one packet to be sent again.
             connect_max: Duration::from_millis(1_500),
             wait_max: Duration::from_secs(10),
+            quiet_max: http_routes::READ_MAX,
             idle_max: Duration::from_secs(3_600),
             lost_max: Duration::from_secs(120),
             response_max: Duration::from_secs(120),
+            allows_loopback: false,
         }
     }
 }
@@ -131,6 +138,8 @@ type Services = Arc<Mutex<BTreeMap<ServiceId, Arc<Shared>>>>;
 pub struct Proxy {
     pub(crate) clock: Clock,
     pub(crate) net: Net,
+    /// The network on which it listens.
+    listeners: Net,
     pub(crate) tasks: TaskGroup,
     /// The table that is in effect.
     table: watch::Sender<Arc<Table>>,
@@ -144,6 +153,8 @@ pub struct Proxy {
     callers: Arc<Mutex<BTreeMap<IpAddr, Arc<()>>>>,
     problems: Problems,
     services: Services,
+    /// Cancelled when no more tables follow.
+    pub(crate) draining: CancellationToken,
     /// For pauses between attempts.
     pub(crate) rng: Arc<Mutex<ChaCha8Rng>>,
 }
@@ -154,6 +165,7 @@ impl Proxy {
         Proxy {
             clock: env.clock.clone(),
             net: env.net.clone(),
+            listeners: env.net.clone(),
             tasks: tasks.clone(),
             table: watch::Sender::default(),
             host,
@@ -163,18 +175,26 @@ impl Proxy {
             limits,
             problems: Arc::default(),
             services: Arc::default(),
+            draining: CancellationToken::new(),
             rng: Arc::new(Mutex::new(env.rngs.stream("proxy"))),
         }
     }
 
-    /// Follows `tables` until their sender is dropped.
+    /// The same proxy, but it gets its listeners from `listeners`.
+    pub fn listening_on(self, listeners: Net) -> Self {
+        Proxy { listeners, ..self }
+    }
+
+    /// Follows `tables` until their sender is dropped. Then the proxy drains: it closes its
+    /// listeners, and asks HTTP clients to connect again. [`TaskGroup::finish`] waits for the last
+    /// connection.
     pub async fn run(self, mut tables: watch::Receiver<Arc<Table>>) {
         let mut ports = BTreeMap::new();
         loop {
             let table = Arc::clone(&tables.borrow_and_update());
             self.update(&table, &mut ports);
             if tables.changed().await.is_err() {
-                return;
+                return self.draining.cancel();
             }
         }
     }
@@ -224,7 +244,7 @@ impl Proxy {
         };
         let (this, count) = (self.clone(), Arc::clone(count));
         let service = self.table().caller(caller);
-        self.tasks.spawn(async move {
+        self.tasks.spawn_unfinished(async move {
             this.forward_named(service, named, client).await;
             drop((place, count));
         });
@@ -295,7 +315,7 @@ impl Proxy {
         let stop = CancellationToken::new();
         let (frontend, frontends) = watch::channel(frontend);
         let (this, stopped) = (self.clone(), stop.clone());
-        self.tasks.spawn(async move {
+        self.tasks.spawn_unfinished(async move {
             tokio::select! {
                 biased; // A port that is no longer published accepts nothing.
                 () = stopped.cancelled() => {}
@@ -321,7 +341,8 @@ impl Proxy {
             match listener.accept().await {
                 Ok(accepted) => {
                     let frontend = frontends.borrow().clone();
-                    self.tasks.spawn(self.clone().handle(frontend, accepted));
+                    self.tasks
+                        .spawn_unfinished(self.clone().handle(frontend, accepted));
                 }
                 Err(error) => tracing::debug!(?address, %error, "cannot accept a connection"),
             }
@@ -382,7 +403,7 @@ impl Proxy {
         let (host, port) = key;
         let address = format!("{host}:{port}");
         loop {
-            let error = match self.net.listen(&address).await {
+            let error = match self.listeners.listen(&address).await {
                 Ok(listener) => {
                     self.lock_problems().remove(key);
                     return listener;

@@ -12,21 +12,22 @@
 use super::clock::{ClockDriver, Instant, Sleep};
 use super::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
 use super::journal::{Event, JournalSink};
-use super::net::{BoxFuture, Listener, NetDriver, Stream};
-use super::process::{ContainerRuntime, HostInfo, ResourceUsage, Usage};
+use super::net::{BoxFuture, IpFilter, Listener, NetDriver, Stream};
+use super::process::{ContainerRuntime, HostInfo, ResourceUsage, ThreadUsage, Usage};
 use super::processes::Processes;
 pub use super::real_keeper::{KEEP, keep};
 use super::real_processes::OsProcesses;
 use super::real_watchdog::boot_time;
-use super::{Clock, Env, IoThreads, Journal, Net, Rngs, Spawner};
+use super::{Clock, Env, IoThreads, Journal, Net, RecentLog, Rngs, Spawner};
 use base::types::NodeId;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::sync::oneshot;
 
 /// I/O threads for background work. On a busy machine they yield the CPU to threads that serve
@@ -61,7 +62,8 @@ fn env_of(name: &str, has_keeper: bool) -> io::Result<Env> {
         journal: Journal::new(Log {
             node: name.to_owned(),
         }),
-        process: ResourceUsage::new(usage),
+        recent_log: RecentLog::default(),
+        process: ResourceUsage::new(usage).with_threads(threads),
         processes: Processes::new(OsProcesses::new(origin, has_keeper)),
         spawner: Spawner::default(),
     })
@@ -208,6 +210,26 @@ impl NetDriver for Tcp {
         let address = address.to_owned();
         Box::pin(async move {
             let stream = TcpStream::connect(&address).await?;
+            stream.set_nodelay(true)?;
+            Ok(Box::new(stream) as Stream)
+        })
+    }
+
+    fn connect_if(
+        &self,
+        address: &str,
+        is_allowed: IpFilter,
+    ) -> BoxFuture<'static, io::Result<Stream>> {
+        let address = address.to_owned();
+        Box::pin(async move {
+            // Resolved only once: a second answer of the name server could be another one.
+            let found = lookup_host(address.as_str()).await?;
+            let allowed: Vec<SocketAddr> = found.filter(|one| is_allowed(one.ip())).collect();
+            if allowed.is_empty() {
+                let message = format!("connections to {address} are not allowed");
+                return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+            }
+            let stream = TcpStream::connect(allowed.as_slice()).await?;
             stream.set_nodelay(true)?;
             Ok(Box::new(stream) as Stream)
         })
@@ -366,7 +388,7 @@ impl JournalSink for Log {
 
 /// Clock ticks per second in `/proc/self/stat`. Linux always reports 100 to programs, whatever the
 /// kernel's own rate.
-const TICKS_PER_SECOND: f64 = 100.0;
+const TICKS_PER_SECOND: u64 = 100;
 
 /// Resource usage of this process from `/proc`; `None` on systems without it.
 fn usage() -> Option<Usage> {
@@ -383,15 +405,37 @@ fn usage() -> Option<Usage> {
     })
 }
 
-/// User and system time in a line of `/proc/PID/stat`, seconds.
+/// The threads of this process from `/proc`. One that ends meanwhile is left out.
+fn threads() -> Vec<ThreadUsage> {
+    let of_thread = |entry: std::fs::DirEntry| {
+        let text = |name: &str| std::fs::read_to_string(entry.path().join(name)).ok();
+        let (user_ms, system_ms) = cpu_ms(&text("stat")?)?;
+        let delayed_ns = text("schedstat").and_then(|line| line.split(' ').nth(1)?.parse().ok());
+        Some(ThreadUsage {
+            id: entry.file_name().to_str()?.parse().ok()?,
+            name: text("comm")?.trim_end().to_owned(),
+            user_ms,
+            system_ms,
+            delayed_ms: delayed_ns.unwrap_or(0_u64) / 1_000_000,
+        })
+    };
+    let entries = std::fs::read_dir("/proc/self/task").into_iter().flatten();
+    entries.flatten().filter_map(of_thread).collect()
+}
+
+/// The sum of user and system time in a line of `/proc/PID/stat`, seconds.
 fn cpu_seconds(stat: &str) -> Option<f64> {
+    cpu_ms(stat).map(|(user, system)| (user + system) as f64 / 1_000.0)
+}
+
+/// User and system time in a line of `/proc/PID/stat`.
+fn cpu_ms(stat: &str) -> Option<(u64, u64)> {
     // The second field, the name, may contain anything and ends at the last bracket. The times are
     // the 12th and 13th field after it.
     let (_, after) = stat.rsplit_once(") ")?;
     let mut times = after.split(' ').skip(11);
-    let user: f64 = times.next()?.parse().ok()?;
-    let system: f64 = times.next()?.parse().ok()?;
-    Some((user + system) / TICKS_PER_SECOND)
+    let mut next_ms = || Some(times.next()?.parse::<u64>().ok()? * 1_000 / TICKS_PER_SECOND);
+    Some((next_ms()?, next_ms()?))
 }
 
 /// The number after `label` at the beginning of a line.

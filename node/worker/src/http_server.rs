@@ -7,35 +7,43 @@
 
 use super::executor::Executor;
 use super::logs::{LogPage, LogQuery, LogStream, Since};
+use super::proxy_handle::ProxyHandle;
+use super::restart_request::RestartRequest;
 use super::running::WorkerHandle;
 use super::security::Security;
 use super::status::Status;
 use super::{exec_routes, traffic_report, usage};
+use api_types::exec::INCARNATION_HEADER;
+use api_types::upgrade::{RestartAnswer, WORKER_RESTART_PATH};
 use base::browsers::CrossSiteGuard;
 use base::error::{Code, Error};
 use base::types::TaskId;
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use identity::Peer;
-use proxy::Proxy;
 use rt::http::Timer;
 use rt::net::{LimitedListener, Listener};
-use rt::{Clock, Stream, TaskGroup};
+use rt::pool::{Pool, Share};
+use rt::{Clock, Instant, Stream, TaskGroup};
 use serde_json::json;
 use service::State;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::CancellationToken;
 
-/// Maximum concurrent connections; more wait in the operating system's queue.
-const CONNECTIONS_MAX: usize = 64;
+/// Maximum concurrent requests; more wait.
+const REQUESTS_MAX: usize = 64;
+/// Maximum connections whose request has not arrived, or waits. The next one closes the oldest, so
+/// that silent callers cannot keep managers out.
+const WAITING_MAX: usize = 192;
 /// Time limit for a request and its response.
 const REQUEST_MAX: Duration = Duration::from_secs(15);
 /// Maximum size of the request headers.
@@ -57,7 +65,9 @@ pub(super) struct Server {
     pub(super) guard: CrossSiteGuard,
     pub(super) security: Security,
     /// Counts the connections to published ports.
-    pub(super) proxy: Proxy,
+    pub(super) proxy: Arc<dyn ProxyHandle>,
+    pub(super) started_at: Instant,
+    pub(super) restart: Arc<RestartRequest>,
 }
 
 /// Accepts connections on `listener` for as long as the worker runs.
@@ -66,7 +76,10 @@ pub(super) fn serve(
     listener: Box<dyn Listener>,
     server: Server,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    // One more, for the connection that evicts another.
+    let places = Arc::new(Semaphore::new(REQUESTS_MAX + WAITING_MAX + 1));
+    let turns = Arc::new(Semaphore::new(REQUESTS_MAX));
+    let waiting = Pool::new(WAITING_MAX);
     let mut listener = LimitedListener::new(listener, places, server.clock.clone());
     let tasks = tasks.clone();
     let server = Arc::new(server);
@@ -74,9 +87,14 @@ pub(super) fn serve(
         loop {
             match listener.accept().await {
                 Ok(accepted) => {
-                    let served = connection(Arc::clone(&server), accepted.stream);
+                    let evicted = CancellationToken::new();
+                    let turn = Arc::new(Turn {
+                        turns: Arc::clone(&turns),
+                        held: Mutex::new((Some(waiting.take(1, &evicted)), None)),
+                    });
+                    let served = connection(Arc::clone(&server), accepted.stream, turn);
                     tasks.spawn(async move {
-                        served.await;
+                        evicted.run_until_cancelled(served).await;
                         drop(accepted.place);
                     });
                 }
@@ -86,7 +104,23 @@ pub(super) fn serve(
     }
 }
 
-async fn connection(server: Arc<Server>, stream: Stream) {
+/// What a connection counts as.
+struct Turn {
+    turns: Arc<Semaphore>,
+    /// First its share among the waiting connections, then its permit until the response is sent.
+    held: Mutex<(Option<Share>, Option<OwnedSemaphorePermit>)>,
+}
+
+impl Turn {
+    async fn wait(&self) {
+        let permit = Arc::clone(&self.turns).acquire_owned().await;
+        let permit = permit.expect("the semaphore is never closed");
+        let held = self.held.lock();
+        *held.expect("no code panics while it holds this lock") = (None, Some(permit));
+    }
+}
+
+async fn connection(server: Arc<Server>, stream: Stream, turn: Arc<Turn>) {
     let clock = server.clock.clone();
     let accepting = server.security.accept_client(stream);
     let Ok(Some((stream, peer))) = clock.timeout(REQUEST_MAX, accepting).await else {
@@ -94,8 +128,11 @@ async fn connection(server: Arc<Server>, stream: Stream) {
     };
     let peer = peer.map(Arc::new);
     let service = service_fn(move |request| {
-        let (server, peer) = (Arc::clone(&server), peer.clone());
-        async move { Ok::<_, Infallible>(answer(&server, peer.as_deref(), request).await) }
+        let (server, peer, turn) = (Arc::clone(&server), peer.clone(), Arc::clone(&turn));
+        async move {
+            turn.wait().await;
+            Ok::<_, Infallible>(answer(&server, peer.as_deref(), request).await)
+        }
     });
     let mut builder = http1::Builder::new();
     builder
@@ -119,6 +156,10 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         return served.map_or_else(|error| refused(&error), |json| json_answer(&json));
     }
     let path = request.uri().path();
+    if request.method() == Method::POST && path == WORKER_RESTART_PATH {
+        let served = restart(server, peer, request.headers()).await;
+        return served.unwrap_or_else(|error| refused(&error));
+    }
     if request.method() != Method::GET {
         let error = Error::new(
             Code::InvalidArgument,
@@ -144,7 +185,7 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         ["v1", "usage"] => usage::measure(server)
             .await
             .map(|usage| json_answer(&json!(usage))),
-        ["v1", "traffic"] => Ok(json_answer(&json!(traffic_report::report(&server.proxy)))),
+        ["v1", "traffic"] => traffic(server).await,
         ["v1", "tasks", id, "logs"] => logs(server, id, query).await,
         _ => {
             let error = Error::new(Code::NotFound, format!("unknown path {path}"));
@@ -152,6 +193,35 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         }
     };
     served.unwrap_or_else(|error| refused(&error))
+}
+
+/// Checks that a manager has sent a request. `command` is what people use instead.
+pub(super) async fn check_manager(
+    server: &Server,
+    peer: Option<&Peer>,
+    headers: &HeaderMap,
+    command: &str,
+) -> Result<(), Error> {
+    server.security.check_reader(peer)?;
+    // Without auth, this port may be open to those who cannot reach a manager, such as containers.
+    let own = worker_status(server).await?.identity.incarnation;
+    let shown = headers.get(INCARNATION_HEADER);
+    if shown.and_then(|value| value.to_str().ok()?.parse().ok()) != Some(own.0) {
+        let error = Error::new(Code::Forbidden, "only managers may send this request");
+        return Err(error.hint(format!("use `{command}`")));
+    }
+    Ok(())
+}
+
+/// `POST /v1/restart`.
+async fn restart(
+    server: &Server,
+    peer: Option<&Peer>,
+    headers: &HeaderMap,
+) -> Result<HttpResponse, Error> {
+    check_manager(server, peer, headers, "seaworthy cluster restart NAME").await?;
+    server.restart.request()?;
+    Ok(json_answer(&json!(RestartAnswer { restarting: true })))
 }
 
 /// `GET /health`: 200 while the worker manages its tasks; the body lists problems.
@@ -179,14 +249,23 @@ async fn health(server: &Server) -> Result<HttpResponse, Error> {
 
 async fn tasks(server: &Server) -> Result<HttpResponse, Error> {
     let status = worker_status(server).await?;
-    Ok(json_answer(&json!({ "tasks": status.tasks })))
+    let uptime = server.clock.now().since(server.started_at);
+    let uptime_ms = u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX);
+    let answer = json!({ "tasks": status.tasks, "uptime_ms": uptime_ms });
+    Ok(json_answer(&answer))
+}
+
+async fn traffic(server: &Server) -> Result<HttpResponse, Error> {
+    let traffic = server.proxy.traffic().await;
+    let traffic = traffic.map_err(|why| Error::new(Code::Timeout, why))?;
+    Ok(json_answer(&json!(traffic)))
 }
 
 /// `GET /metrics`, in the Prometheus text format.
 async fn metrics(server: &Server) -> Result<HttpResponse, Error> {
     let mut page = page(&worker_status(server).await?);
     page += &usage::metrics(&usage::measure(server).await.unwrap_or_default());
-    page += &traffic_report::metrics(&traffic_report::report(&server.proxy));
+    page += &traffic_report::metrics(&server.proxy.traffic().await.unwrap_or_default());
     Ok(response(
         StatusCode::OK,
         "text/plain; version=0.0.4; charset=utf-8",

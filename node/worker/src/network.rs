@@ -4,7 +4,6 @@
 use base::types::TaskId;
 use fleet::assignment::Assignment;
 pub use ipnet::Ipv4Net;
-use proxy::Proxy;
 use rt::net::BoxFuture;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -24,9 +23,12 @@ pub struct NetworkConfig {
 /// Which network the operator wants for containers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NetworkMode {
-    /// A bridge if the machine allows it, otherwise the network of the machine.
+    /// A bridge if the machine allows it. Otherwise a worker that runs as root refuses containers,
+    /// and any other gives them the network of the machine.
     #[default]
     Auto,
+    /// A bridge if the machine allows it, otherwise the network of the machine. For `dev`.
+    BridgeOrHost,
     Host,
     /// A bridge with a subnet of this range. The worker does not start if it cannot have one.
     Bridge(Ipv4Net),
@@ -58,6 +60,8 @@ pub enum Networking {
     Own(Arc<dyn Network>),
     /// They share the network of the machine, for this reason.
     Host(String),
+    /// None may start. The text has the reason and the remedy.
+    Refused(String),
 }
 
 impl Default for Networking {
@@ -70,7 +74,7 @@ impl Networking {
     pub(crate) fn own(&self) -> Option<&dyn Network> {
         match self {
             Networking::Own(network) => Some(&**network),
-            Networking::Host(_) => None,
+            Networking::Host(_) | Networking::Refused(_) => None,
         }
     }
 
@@ -91,9 +95,8 @@ pub struct Attachment {
 /// Errors are sentences for the operator.
 pub trait Network: Send + Sync {
     /// Takes over the tasks of an earlier run, each with the attempt that still runs. Called once,
-    /// before all other methods. Connections to the names of services go to `proxy`.
-    fn resume(&self, proxy: Proxy, tasks: Vec<(Arc<Assignment>, Option<u32>)>)
-    -> BoxFuture<'_, ()>;
+    /// before all other methods.
+    fn resume(&self, tasks: Vec<(Arc<Assignment>, Option<u32>)>) -> BoxFuture<'_, ()>;
 
     /// Chooses the address that a task has until `release`.
     fn allocate(&self, task: TaskId) -> BoxFuture<'_, Result<Ipv4Addr, String>>;

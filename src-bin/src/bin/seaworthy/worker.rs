@@ -2,15 +2,18 @@
 //!
 //! TERM and INT stop it gracefully; its tasks keep running unless `--stop-tasks` is set. QUIT stops
 //! the tasks, too. A second TERM or INT ends the process immediately. The tasks survive that, too:
-//! the worker takes them over at the next start.
+//! the worker takes them over at the next start. The same holds for its proxy. A manager can
+//! request a restart: the worker stops gracefully without its tasks, and then runs the installed
+//! program.
 
-use crate::logs;
+use crate::{logs, restart};
 use base::config::LogFormat;
 use base::knobs::Knobs;
 use cli::worker::WorkerOptions;
 use cli::{Error, Exit};
 use rt::process::ContainerRuntime;
 use rt::{Images, real};
+use rustix::process::{Resource, WaitOptions, getrlimit, setrlimit, wait};
 use service::spec::Amounts;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,11 +23,11 @@ use worker::container::{ContainerConfig, ContainerExecutor};
 use worker::executor::Executor;
 use worker::network::{NetworkConfig, Networking};
 use worker::process::ProcessExecutor;
-use worker::{RunningWorker, WorkerConfig};
+use worker::{ProxyHandle, RunningWorker, WorkerConfig};
 
 /// Runs a worker until a signal stops it.
 pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
-    logs::init(&run.log, LogFormat::Text)?;
+    logs::init(&run.log, LogFormat::Text, None)?;
     let listen = |kind| {
         signal(kind)
             .map_err(|error| Error::local(format!("cannot listen for signals: {error}"), ""))
@@ -41,21 +44,26 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
         image_bytes_max: run.image_bytes_max,
         secrets_dir: run.secrets_dir,
         ends_with_program: false,
+        log: run.log,
     };
+    // After a restart, the children of the previous program are children of this one. The worker
+    // awaits only the tasks that it takes over.
+    while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
+    let files_at_start = getrlimit(Resource::Nofile);
     let worker = start(run.config, Knobs::default(), &means).await?;
     // After the start, which has recorded the original limit for the tasks. A task uses up to three
     // file descriptors of its worker.
     let open_files = real::raise_open_files();
-    worker.set_open_files(open_files);
     tracing::info!(http = worker.http_address, open_files, "worker started");
-    let stop_tasks = tokio::select! {
+    let (stop_tasks, restarts) = tokio::select! {
         biased; // A worker that has ended needs no signal.
         () = worker.ended() => return Err(Error::local("the worker has stopped", "see its log")),
-        _ = terminate.recv() => run.stop_tasks,
-        _ = interrupt.recv() => run.stop_tasks,
-        _ = quit.recv() => true,
+        _ = terminate.recv() => (run.stop_tasks, false),
+        _ = interrupt.recv() => (run.stop_tasks, false),
+        _ = quit.recv() => (true, false),
+        () = worker.restart_requested() => (false, true),
     };
-    tracing::info!(stop_tasks, "stopping");
+    tracing::info!(stop_tasks, restarts, "stopping");
     let stopping = async {
         match stop_tasks {
             true => worker.stop_with_tasks(Duration::MAX).await,
@@ -64,10 +72,31 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
     };
     tokio::select! {
         biased; // A graceful stop counts.
-        () = stopping => Ok(Exit::Ok),
-        _ = terminate.recv() => Err(forced_stop()),
-        _ = interrupt.recv() => Err(forced_stop()),
+        () = stopping => {}
+        _ = terminate.recv() => return Err(forced_stop()),
+        _ = interrupt.recv() => return Err(forced_stop()),
     }
+    if !restarts {
+        return Ok(Exit::Ok);
+    }
+    // The next program gives its tasks the limit that it finds. Lowering a limit does not fail.
+    setrlimit(Resource::Nofile, files_at_start).ok();
+    let args = without_token_file(std::env::args().skip(1)).into_iter();
+    let hint = "its tasks keep running; start the worker";
+    Err(restart::run_installed_program(args, hint))
+}
+
+/// A worker that has joined needs no token, and the file may be gone, or be standard input.
+fn without_token_file(mut args: impl Iterator<Item = String>) -> Vec<String> {
+    let mut kept = Vec::new();
+    while let Some(word) = args.next() {
+        if word == "--token-file" {
+            args.next();
+        } else if !word.starts_with("--token-file=") {
+            kept.push(word);
+        }
+    }
+    kept
 }
 
 /// How a worker runs tasks.
@@ -82,8 +111,11 @@ pub(crate) struct ExecutorOptions {
     pub(crate) image_bytes_max: u64,
     /// Directory for the secrets of tasks.
     pub(crate) secrets_dir: PathBuf,
-    /// Whether tasks end with this process, however it ends.
+    /// Whether tasks and proxy end with this process, however it ends.
     pub(crate) ends_with_program: bool,
+    /// Log filter of the proxy.
+    #[cfg_attr(madsim, expect(dead_code, reason = "it has no process of its own"))]
+    pub(crate) log: String,
 }
 
 impl Default for ExecutorOptions {
@@ -95,6 +127,7 @@ impl Default for ExecutorOptions {
             image_bytes_max: worker::container::IMAGE_BYTES_MAX,
             secrets_dir: worker::secret_files::BASE.into(),
             ends_with_program: false,
+            log: "info".to_owned(),
         }
     }
 }
@@ -123,6 +156,7 @@ pub(crate) async fn start(
         memory_bytes: given(machine.capacity.memory_bytes, host.memory_bytes),
     };
     config.data_dir = dir.clone();
+    let linux = Linux::new(&env, &config, means).map_err(|error| wrong(&error))?;
     let executor: Arc<dyn Executor> = match runtime {
         None => {
             let executor = ProcessExecutor::new(&env, dir, &knobs);
@@ -134,7 +168,7 @@ pub(crate) async fn start(
         }
         Some(runtime) => {
             tracing::info!(program = %runtime.program.display(), "using container runtime");
-            let networking = networking(&env, &config, &means.network).await;
+            let networking = linux.networking(&env, &config, &means.network).await;
             let containers = ContainerConfig {
                 runtime,
                 images: images(means.registry_credentials.as_deref())
@@ -151,7 +185,7 @@ pub(crate) async fn start(
             }
         }
     };
-    let started = worker::start(env, config, knobs, executor).await;
+    let started = worker::start_with_proxy(env, config, knobs, executor, linux.proxy()).await;
     started.map_err(|error| Error::local(format!("the worker in {name} cannot start: {error}"), ""))
 }
 
@@ -176,23 +210,67 @@ fn images(_: Option<&Path>) -> Result<Images, String> {
     Ok(Images::none())
 }
 
-/// The network of containers. A simulation build has none.
+/// The proxy's process and the network of containers. A simulation build has neither.
+struct Linux(#[cfg(not(madsim))] bridge::Supervisor);
+
 #[cfg(not(madsim))]
-async fn networking(
-    env: &rt::Env,
-    worker: &WorkerConfig,
-    config: &NetworkConfig,
-) -> Result<Networking, String> {
-    bridge::networking(env, worker, config).await
+impl Linux {
+    fn new(env: &rt::Env, worker: &WorkerConfig, means: &ExecutorOptions) -> std::io::Result<Self> {
+        let advertised = match worker.machine.address.is_empty() {
+            true => &worker.listen,
+            false => &worker.machine.address,
+        };
+        let options = bridge::ProxyOptions {
+            dir: worker.data_dir.clone(),
+            publish_host: worker.publish_host.clone(),
+            log: means.log.clone(),
+            ends_with_worker: means.ends_with_program,
+            allows_loopback: base::config::is_loopback_address(advertised),
+        };
+        bridge::Supervisor::new(env, options).map(Linux)
+    }
+
+    fn proxy(self) -> Option<Arc<dyn ProxyHandle>> {
+        Some(Arc::new(self.0))
+    }
+
+    async fn networking(
+        &self,
+        env: &rt::Env,
+        worker: &WorkerConfig,
+        config: &NetworkConfig,
+    ) -> Result<Networking, String> {
+        bridge::networking(env, worker, config, &self.0).await
+    }
 }
 
 #[cfg(madsim)]
-async fn networking(
-    _: &rt::Env,
-    _: &WorkerConfig,
-    _: &NetworkConfig,
-) -> Result<Networking, String> {
-    Ok(Networking::default())
+impl Linux {
+    fn new(_: &rt::Env, _: &WorkerConfig, _: &ExecutorOptions) -> std::io::Result<Self> {
+        Ok(Linux())
+    }
+
+    fn proxy(self) -> Option<Arc<dyn ProxyHandle>> {
+        None
+    }
+
+    async fn networking(
+        &self,
+        _: &rt::Env,
+        _: &WorkerConfig,
+        _: &NetworkConfig,
+    ) -> Result<Networking, String> {
+        Ok(Networking::default())
+    }
+}
+
+/// Runs the proxy of the worker that has started this process.
+#[cfg(not(madsim))]
+pub(crate) async fn run_proxy(arguments: &[String]) -> std::io::Result<()> {
+    let options = bridge::ProxyOptions::parse(arguments)?;
+    let logging = logs::init(&options.log, LogFormat::Text, None);
+    logging.map_err(|error| std::io::Error::other(error.to_string()))?;
+    bridge::run_proxy(options, arguments).await
 }
 
 fn forced_stop() -> Error {
@@ -200,4 +278,18 @@ fn forced_stop() -> Error {
         "a second signal stopped the worker before it had shut down",
         "its tasks keep running; the worker takes them over at the next start",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::without_token_file;
+
+    #[test]
+    fn a_restart_does_not_read_the_token_file_again() {
+        for flag in ["--token-file -", "--token-file=/run/token"] {
+            let line = format!("worker start {flag} --name w1");
+            let kept = without_token_file(line.split(' ').map(str::to_owned));
+            assert_eq!(kept.join(" "), "worker start --name w1");
+        }
+    }
 }
