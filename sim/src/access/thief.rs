@@ -12,7 +12,9 @@ use api_types::operations::{
     CreateToken, ListSecrets, PollAssignments, PollEndpoints, RegisterWorker, SendHeartbeat,
     SendReports,
 };
-use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, ENDPOINTS_INDEX, EPOCH, WORKER};
+use api_types::params::{
+    ASSIGNMENTS_VERSION, CLUSTER, ENDPOINTS_INDEX, EPOCH, INCARNATION, WORKER,
+};
 use api_types::{Call, CallParts};
 use base::types::{ClusterId, Epoch, Incarnation, NodeId, WorkerId};
 use bytes::BytesMut;
@@ -334,6 +336,7 @@ impl KnownWorker {
             .with(&WORKER, self.id())
             .with(&CLUSTER, self.identity.cluster)
             .with(&EPOCH, self.epoch)
+            .with(&INCARNATION, self.identity.incarnation)
             .with(&ASSIGNMENTS_VERSION, 0_u64);
         call.into_parts()
     }
