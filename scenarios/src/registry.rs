@@ -3,7 +3,7 @@
 use super::Scenario;
 
 /// The files, in the order of the handbook.
-const FILES: [(&str, &str); 86] = [
+const FILES: [(&str, &str); 89] = [
     ("leader-crash", include_str!("../files/leader-crash.toml")),
     (
         "follower-crash",
@@ -159,6 +159,15 @@ const FILES: [(&str, &str); 86] = [
     (
         "site-far-behind",
         include_str!("../files/site-far-behind.toml"),
+    ),
+    ("site-witness", include_str!("../files/site-witness.toml")),
+    (
+        "site-automatic",
+        include_str!("../files/site-automatic.toml"),
+    ),
+    (
+        "site-not-automatic",
+        include_str!("../files/site-not-automatic.toml"),
     ),
     ("chaos", include_str!("../files/chaos.toml")),
     (

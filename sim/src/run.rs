@@ -128,7 +128,7 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
         ),
     );
     if let Some(sites) = &scenario.sites {
-        return crate::sites::simulate(&plan, sites, world, recorder).await;
+        return crate::sites::simulate(&plan, sites, world, recorder, monitor).await;
     }
     if let Some(procedure) = scenario.procedure {
         return crate::procedure::simulate(&plan, procedure, world, recorder).await;
@@ -145,7 +145,7 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
         access::start(&cluster).await;
         set_limits(&cluster).await;
         if let Some(monitor) = monitor {
-            monitor.start(&cluster);
+            monitor.start(vec![(None, cluster.clone())]);
         }
         cluster.with_injector(|injector| {
             injector.on_cluster_ready(&cluster.manager_names(), &cluster.world.clocks)

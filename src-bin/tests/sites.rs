@@ -1,5 +1,5 @@
 //! Two sites with real processes and TLS: `kill -9` of the primary under load, a forced failover,
-//! the export of what was lost, and a planned failover back.
+//! the export of what was lost, and a planned failover back. Then an automatic failover.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -14,6 +14,7 @@ use common::writers::Stop;
 use common::{PROGRAM, Server, ask, free_ports, logged, signal, three, until};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::Mutex;
@@ -290,4 +291,100 @@ fn standby_takes_over_from_a_killed_site_and_hands_back() {
     until(WAIT_TIMEOUT, "equal keys", || {
         (operator.keys("east") == operator.keys("west")).then_some(())
     });
+}
+
+/// A site of one manager without authentication. `settings` are appended to its configuration.
+fn small_site(operator: &Operator, name: &str, settings: &str) -> Server {
+    let (home, ports) = (operator.0.join(name), free_ports(2));
+    let (http, peer, data) = (ports[0], ports[1], home.join("data"));
+    fs::create_dir(&home).unwrap();
+    let config = format!(
+        "name = '{name}'\ndata_dir = {data:?}\nlisten.http = '{http}'\nlisten.peer = '{peer}'\n"
+    );
+    fs::write(home.join("node.toml"), config + settings).unwrap();
+    let mut server = Server {
+        name: name.to_owned(),
+        http,
+        home,
+        program: PROGRAM.into(),
+        child: None,
+    };
+    server.start();
+    operator.eventually(&format!("context set {name} --endpoints {http}"));
+    operator.eventually(&format!("kv range --context {name}"));
+    server
+}
+
+#[test]
+fn standby_with_a_witness_takes_over_by_itself() {
+    let home = tempfile::tempdir_in("/dev/shm").unwrap();
+    let (dir, operator) = (home.path(), &Operator(home.path().to_owned()));
+    let address = free_ports(1)[0];
+    let line = format!("site witness --data-dir third --listen {address}");
+    let mut command = logged(PROGRAM, dir);
+    let child = command.args(line.split(' ')).current_dir(dir).spawn();
+    let mut witness = Server {
+        name: "witness".to_owned(),
+        http: address,
+        home: dir.to_owned(),
+        program: PROGRAM.into(),
+        child: Some(child.unwrap()),
+    };
+    let hook = dir.join("hook");
+    let script = "#!/bin/sh
+        case $SITE_NAME/$SITE_ROLE/$SITE_EPOCH/$SITE_PEER in
+            east/primary/1/west) sleep 600;;
+            west/primary/2/east) exit 0;;
+        esac
+        exit 3";
+    fs::write(&hook, script).unwrap();
+    fs::set_permissions(&hook, fs::Permissions::from_mode(0o700)).unwrap();
+    let settings = format!("[site]\nhook = {hook:?}\n");
+    let mut east = small_site(
+        operator,
+        "east",
+        &format!("{settings}hook_timeout_ms = 200"),
+    );
+    let _west = small_site(
+        operator,
+        "west",
+        &format!("{settings}copy_bytes_per_s = 40000"),
+    );
+    let wait_for_event = |site: &str, text: &str| {
+        until(WAIT_TIMEOUT, text, || {
+            let events = operator.run(&format!("events --context {site}")).ok()?;
+            events.to_string().contains(text).then_some(())
+        });
+    };
+    // 120,000 bytes in base64: three seconds at this rate.
+    operator.eventually(&format!("kv put a {} --context east", "1".repeat(90_000)));
+    let began = std::time::Instant::now();
+
+    let pair = "site pair --primary east --standby west";
+    let with_witness = format!(
+        "{pair} --lease 3s --witness {address} --witness-token-file third/token --auto-failover"
+    );
+    operator.eventually(&format!("{with_witness} --max-loss 1m"));
+    for (line, expected) in [
+        (format!("{with_witness} --max-loss 5s"), "11.0 s"),
+        (pair.to_owned(), "--no-witness"),
+    ] {
+        let refused = operator.run(&line).unwrap_err();
+        assert!(refused.contains(expected), "{refused}");
+    }
+    operator.eventually("site status --context west");
+    assert!(began.elapsed() >= Duration::from_secs(3));
+    wait_for_event("east", "on east failed: killed after 200ms");
+    wait_for_event("west", "standby in epoch 1 on west failed: exit code 3");
+
+    east.kill();
+    operator.eventually("kv put b 1 --context west --timeout 1s");
+    let status = operator.run("site status --context west").unwrap_err();
+    assert!(status.contains("\"is_automatic\": true"), "{status}");
+    assert_eq!(
+        Vec::from_iter(operator.keys("west").into_keys()),
+        ["a", "b"]
+    );
+    wait_for_event("west", "hook for primary in epoch 2 on west succeeded");
+    witness.stop();
 }

@@ -7,7 +7,6 @@ use api_types::{Call, Operation};
 use base::config::TokenText;
 use base::error::{Code, Error};
 use client::{Client, ClientRequest, Options, ResponseOf};
-use fleet::site::PEER_KEY_SECRET;
 use state::site::Feed;
 use std::time::Duration;
 
@@ -55,6 +54,10 @@ impl<'a> Peer<'a> {
             (self.timeout, self.slow_at) = (timeout * 2, now);
         } else if now.since(self.slow_at) > timeout * 4 {
             (self.timeout, self.slow_at) = ((timeout / 2).max(TIMEOUT_MIN), now);
+        }
+        // Also a refusal: a primary that has left the pair accepts writes without any lease.
+        if !answer.as_ref().is_err_and(|error| error.retryable) {
+            *crate::lock(&self.context.peer_heard) = now;
         }
         self.turn += usize::from(answer.is_err());
         O::Response::decode(&answer?.body)
@@ -127,10 +130,10 @@ impl<'a> Peer<'a> {
             site,
             ..
         } = self.context;
-        let key = handle.open_secret(&handle.fleet(), PEER_KEY_SECRET).await?;
+        let key = self.context.credentials(&handle.fleet()).await?.api_key;
         let authority = site.peer.authority.as_deref().map(str::parse).transpose();
         let options = Options {
-            api_key: key.map(|(_, key)| TokenText(String::from_utf8_lossy(&key).into_owned())),
+            api_key: key.map(TokenText),
             authority: authority
                 .map_err(|()| conflict("the peer's authority is invalid".to_owned()))?,
             connect_timeout: TIMEOUT_MIN,

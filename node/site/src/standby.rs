@@ -2,7 +2,7 @@
 
 use crate::catalog::Catalog;
 use crate::peer::Peer;
-use crate::{Context, Problems, RETRY_PAUSE, leases};
+use crate::{Context, Problems, RETRY_PAUSE, failover, leases};
 use api_types::Call;
 use api_types::operations::{ReadSiteKeys, ReadSiteState};
 use api_types::site::SiteKeysRequest;
@@ -22,24 +22,20 @@ const BATCH_PAUSE: Duration = Duration::from_millis(20);
 /// Time for the local work of a full copy, before the primary is read again.
 const WORK_TIME: Duration = Duration::from_secs(1);
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// A forced failover waits for this share of the lease, percent: clocks differ in speed.
-const LEASE_WAIT_PERCENT: u64 = 125;
 
 pub(crate) async fn run(context: &Context, catalog: &mut Catalog) {
-    let (clock, site) = (&context.env.clock, &context.site);
+    let clock = &context.env.clock;
     let mut follower = Follower::new(context, catalog);
-    let Some(promotion) = site.promotion else {
-        return follower.follow().await;
+    let Some(promotion) = context.site.promotion else {
+        tokio::join!(follower.follow(), failover::watch(context));
+        return;
     };
-    // The role `promoting` was committed before now, so every lease has started earlier.
-    let lease_ms = site.lease_ms.filter(|_| promotion.accept_loss).unwrap_or(0);
-    let wait = Duration::from_millis(promotion.wait_ms.max(lease_ms * LEASE_WAIT_PERCENT / 100));
-    let is_complete = clock.timeout(wait, follower.follow()).await.is_ok();
-    while context
-        .commit(SiteChange::EndPromotion { is_complete })
-        .await
-        .is_err()
-    {
+    let end = tokio::select! {
+        biased; // A failover without loss is better.
+        () = follower.follow() => SiteChange::EndPromotion { is_complete: true },
+        end = failover::wait(context, promotion) => end,
+    };
+    while context.commit(end.clone()).await.is_err() {
         // Perhaps a full copy must be installed first.
         work_locally(context).await.ok();
         clock.sleep(BATCH_PAUSE).await;
@@ -51,6 +47,8 @@ struct Follower<'a> {
     peer: Peer<'a>,
     catalog: &'a mut Catalog,
     next_checkpoint: Instant,
+    /// The limit of the rate allows no read of keys before this.
+    next_read: Instant,
     /// Whether the last batch was full. The next one has priority over local work then.
     is_behind: bool,
     /// Whether a step may still be applied that this follower has not seen.
@@ -64,6 +62,7 @@ impl<'a> Follower<'a> {
             peer: Peer::new(context, TIMEOUT_MAX),
             catalog,
             next_checkpoint: context.env.clock.now(),
+            next_read: context.env.clock.now(),
             is_behind: false,
             is_uncertain: true,
         }
@@ -103,6 +102,9 @@ impl<'a> Follower<'a> {
         let phase = own.phase();
         if phase == Phase::Discarding {
             return Ok(false);
+        }
+        if clock.now() < self.next_read {
+            clock.sleep_until(self.next_read).await;
         }
         let sent_ms = clock.wall_ms();
         let Some((
@@ -153,11 +155,14 @@ impl<'a> Follower<'a> {
         let context = self.context;
         let until_checkpoint = self.next_checkpoint.since(context.env.clock.now());
         let may_wait = phase == Phase::Idle && context.site.promotion.is_none();
+        // A failover reads the rest as fast as it can.
+        let rate = context.copy_bytes_per_s;
+        let rate = rate.filter(|_| context.site.promotion.is_none());
         let request = SiteKeysRequest {
             revision: cursor.revision,
             held_events: cursor.held_events,
             copied_key_base64: None,
-            bytes_max: context.batch_bytes_max,
+            bytes_max: context.batch_bytes_max.min(rate.unwrap_or(u64::MAX) / 2),
             wait_ms: if may_wait && !until_checkpoint.is_zero() {
                 WAIT_MS
             } else {
@@ -165,6 +170,7 @@ impl<'a> Follower<'a> {
             },
         };
         let request = request.copying_after(cursor.is_copying.then_some(&cursor.copied_key));
+        let sent = context.env.clock.now();
         match self
             .peer
             .call(Call::<ReadSiteKeys>::new().body(&request))
@@ -180,7 +186,13 @@ impl<'a> Follower<'a> {
                 tracing::warn!(%error, "this standby is too far behind and starts a full copy");
                 Ok(None)
             }
-            answer => self.peer.feed(answer?).map(Some),
+            answer => {
+                let answer = answer?;
+                let bytes = answer.data_base64.len() as u64;
+                let span_ms = rate.map_or(0, |rate| bytes * 1_000 / rate);
+                self.next_read = sent.plus(Duration::from_millis(span_ms));
+                self.peer.feed(answer).map(Some)
+            }
         }
     }
 }

@@ -30,8 +30,20 @@ const STREAM_CHECKS: [&str; 5] = [
     "After the faults had ended, each partition accepted records, and its replicas had equal segments.",
 ];
 
-/// Replaces [`CHECKS`] from this one on for a procedure: its clients only write.
-const CLIENT_CHECKS_FROM: usize = 4;
+/// How many of [`CHECKS`] are about Raft. They come first.
+const RAFT_CHECKS: usize = 4;
+
+/// The other checks of every run with two sites.
+const SITE_CHECKS: [&str; 6] = [
+    "In mode `lease`, the old primary acknowledged no write that was sent after the new one had acknowledged one.",
+    "A failover lost no write but those that it printed. A planned one lost none.",
+    "Every lost write was in the export.",
+    "No site showed a part of a transaction.",
+    "The hook of each site ran for its last role.",
+    "After each incident, both sites had the same keys, leases, services and secrets.",
+];
+
+/// The other checks of every run with a procedure: its clients only write.
 const PROCEDURE_CHECKS: [&str; 4] = [
     "No acknowledged write was lost, except after the entry that a restore or a forced recovery printed.",
     "If a cluster was restored, it had a new id and the secrets of the old one. Its revisions, entries, terms and member ids were above the old ones.",
@@ -54,9 +66,10 @@ pub fn write(model: &PageData) -> String {
     page.section("Live runs", &live::section(model.live.as_ref()));
     page.section("Commands and their output", &commands(run));
     let of_streams = STREAM_CHECKS.iter().filter(|_| scenario.workload.streams);
-    let checks = match scenario.procedure {
-        Some(_) => [&CHECKS[..CLIENT_CHECKS_FROM], &PROCEDURE_CHECKS].concat(),
-        None => CHECKS.to_vec(),
+    let checks = match (&scenario.sites, &scenario.procedure) {
+        (Some(_), _) => [&CHECKS[..RAFT_CHECKS], &SITE_CHECKS].concat(),
+        (_, Some(_)) => [&CHECKS[..RAFT_CHECKS], &PROCEDURE_CHECKS].concat(),
+        _ => CHECKS.to_vec(),
     };
     let checks = checks.iter().chain(of_streams);
     let checks: Vec<String> = checks.map(|fact| format!("- {fact}")).collect();

@@ -96,6 +96,10 @@ pub enum Checker {
     OnePrimary,
     /// A failover loses no more than it prints.
     SiteLoss,
+    /// The standby takes over by itself when it should, and only then.
+    SiteFailover,
+    /// The hook of a site runs for its last role.
+    SiteHook,
     /// Lost writes are in the export.
     SiteExport,
     /// Both sites become equal after the faults.
@@ -139,7 +143,7 @@ pub enum Checker {
 }
 
 /// The words by which failures of each checker are recognised.
-const PATTERNS: [(Checker, &str); 76] = [
+const PATTERNS: [(Checker, &str); 78] = [
     (Checker::RestoreComplete, "restore_incomplete: "),
     (Checker::RestoreLoss, "restore_loss_hidden: "),
     (Checker::Counters, "counters_reused: "),
@@ -150,6 +154,8 @@ const PATTERNS: [(Checker, &str); 76] = [
     (Checker::OneLeader, "two leaders in term"),
     (Checker::OnePrimary, "two_primaries: "),
     (Checker::SiteLoss, "site_loss_hidden: "),
+    (Checker::SiteFailover, "site_failover_wrong: "),
+    (Checker::SiteHook, "site_hook_missed: "),
     (Checker::SiteExport, "site_export_incomplete: "),
     (Checker::SitesEqual, "sites_differ: "),
     (Checker::SiteTransactions, "site_transaction_torn: "),
@@ -280,6 +286,8 @@ impl Checker {
             Checker::FeatureLevel => "feature level",
             Checker::OnePrimary => "one primary",
             Checker::SiteLoss => "printed loss",
+            Checker::SiteFailover => "automatic failover",
+            Checker::SiteHook => "hook of a site",
             Checker::SiteExport => "export of lost writes",
             Checker::SitesEqual => "equal sites",
             Checker::SiteTransactions => "whole transactions",

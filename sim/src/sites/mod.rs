@@ -2,40 +2,51 @@
 //! production command line.
 //!
 //! Reading order: [`simulate`], here; `operator`; `incidents`; `load`, the clients; `checks`;
-//! `bugs`, planted ones. Each site has its own recorder, so the Raft checkers see one cluster.
+//! `witness`; `hooks`; `bugs`, planted ones. Each site has its own recorder, so the Raft checkers
+//! see one cluster.
 
 pub(crate) mod bugs;
 mod checks;
+pub(crate) mod hooks;
 mod incidents;
 mod load;
 mod operator;
+mod witness;
 
 use crate::cluster::Cluster;
+use crate::monitoring::{Monitor, SCRAPE_INTERVAL};
+use crate::nemesis::CommandRun;
 use crate::plan::Plan;
 use crate::report::Report;
 use crate::run::{finish_report, set_limits, wait_for_leader};
-use crate::trace::{Level, Recorder};
+use crate::timeline::{FaultKind, Timeline};
+use crate::trace::{Level, Recorder, micros};
 use crate::world::SimWorld;
 use fleet::site::{Site, SiteRole};
 use handle::Handle;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
-use scenarios::Sites;
+use scenarios::{Incident, Sites};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Measures of these runs: the worst value of all failovers of a kind.
-pub(crate) const MEASURES: [&str; 4] = [
+pub(crate) const MEASURES: [&str; 8] = [
+    "standby_ready_ms",
+    "outage_write_pause_ms",
+    "automatic_failover_ms",
+    "automatic_loss_ms",
     "switch_write_pause_ms",
     "forced_failover_ms",
     "site_loss_ms",
     "sites_equal_ms",
 ];
-/// Names of the sites. Their managers are `a1`, `a2`, ...
-const NAMES: [&str; 2] = ["a", "b"];
+/// Names of the sites. Their managers are `east1`, `east2`, ...
+const NAMES: [&str; 2] = ["east", "west"];
 /// Longest wait for something that must happen without faults.
 const WAIT_MAX: Duration = Duration::from_secs(40);
+const LEASE: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Both sites. A clone is the same pair.
@@ -44,7 +55,9 @@ struct Pair {
     sites: [Cluster; 2],
     world: SimWorld,
     recorder: Recorder,
+    settings: Sites,
     has_lease: bool,
+    witness: Option<madsim::task::NodeId>,
     bug: Option<bugs::SiteBug>,
     pair_state: Arc<Mutex<PairState>>,
 }
@@ -59,7 +72,12 @@ struct PairState {
     in_flight: u32,
     /// Writes that were acknowledged since the last incident.
     acknowledged: Vec<load::Write>,
-    acknowledged_count: u64,
+    /// The results of all requests of clients.
+    timeline: Timeline,
+    errors: BTreeMap<String, u64>,
+    commands: Vec<CommandRun>,
+    /// Since when the link between the sites is cut.
+    cut_at: Option<Duration>,
     /// The last file of `site rejoin`.
     export: String,
     measures: BTreeMap<String, f64>,
@@ -70,11 +88,12 @@ pub(crate) async fn simulate(
     sites: &Sites,
     world: SimWorld,
     recorder: Recorder,
+    monitor: Option<Monitor>,
 ) -> Report {
     let plan = Plan {
         groups: false,
         streams: false,
-        two_versions: false,
+        two_versions: plan.two_versions || sites.incidents.concat().contains(&Incident::Upgrade),
         ..plan.clone()
     };
     let mut rng = world.rngs().stream("sites");
@@ -82,7 +101,9 @@ pub(crate) async fn simulate(
     let start = |at: usize| Cluster::start(&plan, NAMES[at], world.clone(), recorders[at].clone());
     let pair = Pair {
         sites: [0, 1].map(start),
-        has_lease: rng.random::<f64>() < sites.lease_share,
+        settings: sites.clone(),
+        has_lease: rng.random::<f64>() < sites.lease_share || sites.witness,
+        witness: sites.witness.then(|| witness::start(&world, &recorder)),
         bug: plan
             .planted_bug
             .and_then(crate::planted::PlantedBug::of_sites),
@@ -94,23 +115,29 @@ pub(crate) async fn simulate(
             is_writing: true,
             in_flight: 0,
             acknowledged: Vec::new(),
-            acknowledged_count: 0,
+            timeline: Timeline::default(),
+            errors: BTreeMap::new(),
+            commands: Vec::new(),
+            cut_at: None,
             export: String::new(),
             measures: BTreeMap::new(),
         })),
     };
-    if let Err(failure) = pair.run(sites).await {
+    if let Err(failure) = pair.run(sites, monitor).await {
         pair.recorder.fail(failure);
     }
+    let end = pair.recorder.now();
+    pair.pause(1..2).await;
     for site in 0..2 {
         pair.power_off(site).await;
     }
+    pair.power_off_witness().await;
     pair.sites[0].stop_all().await;
-    pair.report(&plan)
+    pair.report(&plan, micros(end))
 }
 
 impl Pair {
-    async fn run(&self, sites: &Sites) -> Result<(), String> {
+    async fn run(&self, sites: &Sites, monitor: Option<Monitor>) -> Result<(), String> {
         let [a, b] = &self.sites;
         let formed = tokio::join!(
             wait_for_leader(a, &a.recorder),
@@ -121,42 +148,64 @@ impl Pair {
         }
         tokio::join!(set_limits(a), set_limits(b));
         let delay = Duration::from_millis(sites.delay_ms.at(self.pair_state().rng.random()) as u64);
-        for (from, to) in self.links(0).into_iter().chain(self.links(1)) {
+        let links = [0, 1].map(|site| [self.links(site), self.witness_links(site)].concat());
+        for (from, to) in links.concat() {
             self.world
                 .network
                 .slow(&from, &to, delay, Duration::from_secs(3_600));
         }
         load::start(self, 0);
         self.pause(200..1_500).await;
-        let mode = if self.has_lease {
-            "lease --lease 4s"
-        } else {
-            "manual"
-        };
-        self.command(&format!("site pair --primary a --standby b --mode {mode}"))
-            .await?;
+        self.pair("").await?;
         load::start(self, 1);
+        madsim::task::spawn(self.clone().log_roles());
         madsim::task::spawn(checks::watch_transactions(self.clone()));
         self.settle().await?;
+        if let Some(monitor) = &monitor {
+            monitor.start(
+                [0, 1]
+                    .map(|at| (Some(NAMES[at]), self.sites[at].clone()))
+                    .into(),
+            );
+        }
         madsim::task::spawn(bugs::inject(self.clone()));
         for choices in sites.incidents.iter().filter(|choices| !choices.is_empty()) {
             let incident = choices[self.pair_state().rng.random_range(0..choices.len())];
             self.pause(1_000..2_500).await;
-            self.recorder
-                .log("storm", Level::Story, format!("incident: {incident:?}"));
+            self.recorder.log(
+                "storm",
+                Level::Story,
+                format!("— {}", incidents::describe(incident)),
+            );
             let printed = incidents::run(self, incident).await?;
             self.pause(500..1_500).await;
             let former = self.pair_state().primary;
             let state = self.settle().await?;
             checks::check_writes(self, incident, former, printed, &state)?;
         }
+        if monitor.is_some() {
+            // Alerts must end.
+            madsim::time::sleep(2 * SCRAPE_INTERVAL).await;
+        }
         Ok(())
     }
 
     /// Ends all faults, lets a fenced site rejoin, and waits until both sites are equal.
     async fn settle(&self) -> Result<checks::Data, String> {
+        let (healed, cut_at) = (self.recorder.now(), self.pair_state().cut_at.take());
+        if let Some(cut_at) = cut_at {
+            self.recorder
+                .log("storm", Level::Story, "— The network heals.");
+            self.recorder.add_fault(
+                "net",
+                FaultKind::Cut,
+                (cut_at, healed),
+                "sites are cut apart",
+            );
+        }
         self.world.network.heal_all();
         (0..2).for_each(|site| self.power_on(site));
+        self.power_on_witness();
         let (primary, other) = self
             .wait_for("sites_differ: no single primary", || {
                 let roles = [self.site(0)?.state, self.site(1)?.state];
@@ -170,12 +219,34 @@ impl Pair {
             self.rejoin(1 - primary).await?;
         }
         self.wait_until_synced(1 - primary).await?;
+        self.measure("standby_ready_ms", self.recorder.now() - healed);
         self.pair_state().is_writing = false;
         let began = self.recorder.now();
         let state = checks::wait_until_equal(self, primary).await?;
         self.measure("sites_equal_ms", self.recorder.now() - began);
+        self.wait_for_hooks().await?;
         self.pair_state().is_writing = true;
         Ok(state)
+    }
+
+    async fn log_roles(self) {
+        let mut known = [None; 2];
+        loop {
+            for (at, known) in known.iter_mut().enumerate() {
+                let role = self
+                    .site(at)
+                    .map(|site| (site.state.role, site.state.epoch));
+                if let Some((role, epoch)) = role.filter(|role| Some(*role) != *known) {
+                    *known = Some((role, epoch));
+                    self.recorder.log(
+                        NAMES[at],
+                        Level::Story,
+                        format!("is {role} in epoch {epoch}"),
+                    );
+                }
+            }
+            madsim::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Waits until the standby says that it has everything up to now.
@@ -223,6 +294,16 @@ impl Pair {
         own.iter().flat_map(from).collect()
     }
 
+    /// The links between the managers of `site` and the witness, in both directions.
+    fn witness_links(&self, site: usize) -> Vec<(String, String)> {
+        let names = self.sites[site].manager_names().into_iter();
+        let host = || witness::HOST.to_owned();
+        let names = names.filter(|_| self.witness.is_some());
+        names
+            .flat_map(|name| [(name.clone(), host()), (host(), name)])
+            .collect()
+    }
+
     fn endpoints(&self, site: usize) -> Vec<String> {
         let names = self.sites[site].manager_names();
         names.iter().map(|name| format!("{name}:8080")).collect()
@@ -250,7 +331,22 @@ impl Pair {
         self.pair_state.lock().expect("no panic under this lock")
     }
 
-    fn report(&self, plan: &Plan) -> Report {
+    /// The timeline of both sites; none unless lines are recorded.
+    fn timeline(&self, clients: &Timeline, end_us: u64) -> Option<Timeline> {
+        let read = |site: &Cluster| site.recorder.read(|recorded| recorded.timeline.cloned());
+        let (first, second) = (read(&self.sites[0])?, read(&self.sites[1])?);
+        let mut state_changes = [first.state_changes, second.state_changes].concat();
+        state_changes.sort_by_key(|change| change.at_us);
+        Some(Timeline {
+            calm_us: end_us,
+            end_us,
+            state_changes,
+            fault_intervals: first.fault_intervals,
+            ..clients.clone()
+        })
+    }
+
+    fn report(&self, plan: &Plan, end_us: u64) -> Report {
         let state = self.pair_state();
         for expectation in &plan.scenario.expect {
             let value = state.measures.get(&expectation.key());
@@ -258,21 +354,30 @@ impl Pair {
                 self.recorder.fail(broken);
             }
         }
+        let acknowledged = state.timeline.acknowledged_us.len() as u64;
         let mut report = Report {
             scenario: plan.scenario.name.clone(),
             seed: plan.seed,
             nodes: plan.nodes,
             profile: format!("{:?}", plan.profile).to_lowercase(),
             measures: state.measures.clone(),
-            acknowledged: state.acknowledged_count,
+            acknowledged,
+            operations: acknowledged + state.errors.values().sum::<u64>(),
+            errors: state.errors.clone(),
+            commands: state.commands.clone(),
+            timeline: self.timeline(&state.timeline, end_us),
             ..Report::default()
         };
         let mut second = Report::default();
         finish_report(&mut second, &self.sites[1].recorder);
-        self.recorder.log("b", Level::All, second.hash);
+        self.recorder.log(NAMES[1], Level::All, second.hash);
         finish_report(&mut report, &self.recorder);
         report.failures.extend(second.failures);
         report.lines.extend(second.lines);
+        // Not how the simulator switches the machines off.
+        report
+            .lines
+            .retain(|line| line.at_us <= end_us || line.place == "checker");
         report.lines.sort_by_key(|line| line.at_us);
         report
     }
