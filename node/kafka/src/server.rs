@@ -370,15 +370,16 @@ impl Connection {
 
     /// Sends a reply, in one write with those of the following `Produce` requests that are ready.
     async fn answer(&mut self, mut reply: Reply) -> Result<(), String> {
-        let mut answers = BytesMut::new();
+        let mut answers = Bytes::new();
         let result = loop {
             match reply {
                 // A copy would not count as memory in use.
-                Reply::Answer(bytes) if answers.is_empty() && bytes.len() > PIPELINED_BYTES_MAX => {
-                    return self.send(&bytes).await;
+                Reply::Answer(bytes) if answers.is_empty() => answers = bytes,
+                Reply::Answer(bytes) => {
+                    let mut joined = BytesMut::from(answers);
+                    joined.extend_from_slice(&bytes);
+                    answers = joined.freeze();
                 }
-                Reply::Answer(bytes) if answers.is_empty() => answers = bytes.into(),
-                Reply::Answer(bytes) => answers.extend_from_slice(&bytes),
                 Reply::None => {}
                 Reply::Close(reason) => break Err(reason),
             }
