@@ -35,7 +35,7 @@ impl Scenario {
 
     /// Whether all clients of a run can have credentials.
     fn supports_auth(&self) -> bool {
-        self.sites.is_none() && !self.workload.streams
+        self.sites.is_none() && self.procedure.is_none() && !self.workload.streams
     }
 
     /// What does not fit the auth mode.
@@ -47,7 +47,9 @@ impl Scenario {
             )
         };
         if self.has_auth() && !self.supports_auth() {
-            return Some("clients of streams and sites have no credentials: auth must be off");
+            return Some(
+                "clients of streams, sites and procedures have no credentials: auth must be off",
+            );
         }
         (self.step.iter().any(needs_auth) && !self.requires_auth())
             .then_some("a step needs certificates: set cluster.auth = \"required\"")
