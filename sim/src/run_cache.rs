@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 /// Reports are kept of seeds 1 to this one: as many as a page of the handbook needs. The sweep
 /// of `ci/test` must reach it, or the check of the handbook makes the missing runs itself.
-pub const SEEDS: u64 = 24;
+pub const SEEDS: u64 = 16;
 /// Level of the events in the reports, as pages need them.
 pub const LEVEL: Level = Level::Story;
 
