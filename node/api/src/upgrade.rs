@@ -4,7 +4,7 @@ use super::kv::{commit_outside_session, unexpected_outcome};
 use super::logs::{WorkerRequest, ask_json, once_only};
 use super::reply::{Reply, reply};
 use super::request::ApiRequest;
-use super::{access, nodes};
+use super::{caller, nodes};
 use api_types::exec::INCARNATION_HEADER;
 use api_types::params::NODE;
 use api_types::upgrade::{RestartAnswer, UpgradeAnswer, UpgradeRequest, WORKER_RESTART_PATH};
@@ -47,7 +47,7 @@ pub(super) async fn restart_worker(call: ApiRequest) -> Result<Reply<RestartAnsw
     let details =
         details.ok_or_else(|| Error::new(Code::Conflict, format!("{name} has no address")))?;
     tracing::info!(
-        user = access::user(&call),
+        user = caller::user(&call),
         worker = name,
         "restarting a worker"
     );
