@@ -4,7 +4,7 @@
 use super::remote::Remote;
 use api_types::Call;
 use api_types::kv::LeaseRequest;
-use api_types::operations::{GrantLease, KeepLease, PutKey, RevokeLease, ShowSite};
+use api_types::operations::{GrantLease, KeepLease, PutKey, RevokeLease, ShowReadOnly, ShowSite};
 use api_types::params::{IF_ABSENT, KEY, LEASE, LEASE_ID};
 use base::error::{Code, Error};
 use base::types::LeaseId;
@@ -24,8 +24,12 @@ pub(super) struct RestartLock<'a> {
 }
 
 impl<'a> RestartLock<'a> {
-    /// False on a site that is not the primary.
+    /// False in read-only mode, and on a site that is not the primary.
     pub(super) async fn is_possible(remote: &Remote) -> bool {
+        let mode = remote.call(Call::<ShowReadOnly>::new()).await;
+        if mode.is_ok_and(|(mode, _)| mode.since_ms.is_some()) {
+            return false;
+        }
         let answer = remote.call(Call::<ShowSite>::new()).await;
         let site = answer.ok().and_then(|(answer, _)| answer.site);
         site.is_none_or(|site| site.refusal.is_none())

@@ -102,7 +102,7 @@ pub(super) async fn restart(
         restart_all(&members, true, remote, context).await?;
     } else if !RestartLock::is_possible(remote).await {
         context.err(
-            "this site accepts no writes, so there is no lock: run only one restart at a time\n",
+            "the cluster takes no writes, so there is no lock: run only one restart at a time\n",
         );
         restart_all(&members, false, remote, context).await?;
     } else {

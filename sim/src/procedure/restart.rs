@@ -216,6 +216,9 @@ async fn enter_and_leave_read_only(run: &Run, load: &Load) -> Result<(), String>
         return Err("step_not_refused: a read-only cluster acknowledges writes".to_owned());
     }
     if !ends_by_itself {
+        // The lock of this command is a key, which cannot be written now.
+        let member = &run.cluster.member_names()[0];
+        run.succeed(&format!("cluster restart {member}")).await?;
         run.succeed("cluster read-only off").await?;
     }
     let written = run.wait_for("a write", || load.first_after(began)).await?;
