@@ -10,7 +10,7 @@ use crate::trace::Level;
 use handle::Condition;
 use identity::JoinToken;
 use scenarios::Crash;
-use simdisk::CrashMode;
+use simdisk::{CrashMode, disk};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -43,10 +43,15 @@ pub(super) async fn give_on_request(cluster: Cluster) {
 }
 
 fn asks_for_token(cluster: &Cluster, name: &str) -> bool {
+    waits_with(cluster, name, "token")
+}
+
+/// Whether the reason for which a manager waits contains `words`.
+fn waits_with(cluster: &Cluster, name: &str, words: &str) -> bool {
     let condition = cluster.handle(name).map(|handle| handle.status().condition);
     match condition {
         Some(Condition::Starting { waiting_for: text } | Condition::Rejoining { reason: text }) => {
-            text.contains("token")
+            text.contains(words)
         }
         _ => false,
     }
@@ -65,9 +70,17 @@ async fn give(cluster: &Cluster, name: &str) {
         let recorder = &cluster.recorder;
         recorder.sometimes("a manager without data got a new token");
         recorder.log(name, Level::Story, "gets a new token from an operator");
+        // An earlier token has admitted it, and the answer was lost. The handbook says what to do.
+        let is_admitted = waits_with(cluster, name, "has not admitted it");
         cluster
             .end_process(name, Crash::Kill, CrashMode::KeepAll)
             .await;
+        if is_admitted {
+            recorder.log(name, Level::Story, "an operator empties its data directory");
+            disk(name).wipe();
+            recorder.clear_id(name);
+            cluster.write_member_list(name);
+        }
         cluster.start_process(name);
         madsim::time::sleep(JOIN_TIME).await;
     }

@@ -375,7 +375,7 @@ async fn restore_by_old_runbook(run: &Run, load: &Load) -> Result<(), String> {
     }
     run.recorder
         .sometimes("managers without their logs created no cluster");
-    run.command("cluster health").await;
+    run.expect_refusal("cluster health", "log").await?;
     run.power_off(&names).await;
     Ok(())
 }
