@@ -6,16 +6,20 @@
 //! not depend on other crates of the workspace: `sim` and `live` carry out the steps, `workloads`
 //! runs the clients.
 
+mod auth;
 mod defaults;
 mod error;
 mod live;
+mod procedure;
 mod registry;
 mod sites;
 mod step;
 mod streams;
 
+pub use auth::Auth;
 pub use error::Error;
 pub use live::{LiveMeasure, LiveRecord, LiveRun};
+pub use procedure::Procedure;
 pub use registry::{all, find, with_handbook_page};
 pub use sites::{Incident, Sites};
 pub use step::{Action, Crash, CutDirection, CutShape, Step, Target, TokenKind, Trigger};
@@ -123,6 +127,9 @@ pub struct Scenario {
     /// If set, the run has two clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sites: Option<Sites>,
+    /// If set, an operator follows this procedure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub procedure: Option<Procedure>,
     /// Services that run from the start, written like users' specifications. Their commands say how
     /// their tasks behave.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -167,7 +174,7 @@ impl Alerts {
 
 /// Settings of a scenario without a script. Each seed draws the fault families, the time and kind
 /// of each fault, the cluster size, the membership changes and the clients. `cluster` and
-/// `workload` of the file are ignored, except for `workload.streams`.
+/// `workload` of the file are ignored, except for `cluster.auth` and `workload.streams`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Random {
@@ -226,6 +233,9 @@ pub struct Cluster {
     /// Bandwidth of each link, KiB per second; `None` draws one that is never a bottleneck.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link_kb_s: Option<Span>,
+    /// The auth mode with which the cluster is created; `None` lets each seed draw it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub auth: Option<Auth>,
 }
 
 /// What clients do. Weights are relative. A seed disables whole kinds of operations (swarm
@@ -377,6 +387,9 @@ impl Scenario {
                 "sites have incidents: remove step, random, workload and workers".to_owned(),
             );
         }
+        if let Some(Err(message)) = self.procedure.map(|procedure| procedure.check(self)) {
+            return wrong(message.to_owned());
+        }
         let mut actions = self.step.iter().map(|step| &step.action);
         let needs_streams = !self.streams.is_empty() || actions.any(Action::needs_streams);
         if needs_streams && !self.workload.streams {
@@ -386,6 +399,9 @@ impl Scenario {
         let has_group = self.streams.members > 0 || self.step.iter().any(churns);
         if has_group && self.streams.partitions == 0 {
             return wrong("a consumer group needs a topic: set streams.partitions".to_owned());
+        }
+        if let Some(message) = self.auth_problem() {
+            return wrong(message.to_owned());
         }
         if self.one_in == 0 {
             return wrong("one_in must be at least 1".to_owned());

@@ -3,7 +3,7 @@
 use super::Scenario;
 
 /// The files, in the order of the handbook.
-const FILES: [(&str, &str); 73] = [
+const FILES: [(&str, &str); 89] = [
     ("leader-crash", include_str!("../files/leader-crash.toml")),
     (
         "follower-crash",
@@ -66,6 +66,25 @@ const FILES: [(&str, &str); 73] = [
     ("canary-drop", include_str!("../files/canary-drop.toml")),
     ("clock-set", include_str!("../files/clock-set.toml")),
     ("secrets", include_str!("../files/secrets.toml")),
+    (
+        "certificates-expire",
+        include_str!("../files/certificates-expire.toml"),
+    ),
+    (
+        "off-for-a-year",
+        include_str!("../files/off-for-a-year.toml"),
+    ),
+    (
+        "clock-past-expiry",
+        include_str!("../files/clock-past-expiry.toml"),
+    ),
+    ("rotate-keys", include_str!("../files/rotate-keys.toml")),
+    (
+        "stolen-certificate",
+        include_str!("../files/stolen-certificate.toml"),
+    ),
+    ("lost-identity", include_str!("../files/lost-identity.toml")),
+    ("require-auth", include_str!("../files/require-auth.toml")),
     ("many-faults", include_str!("../files/many-faults.toml")),
     ("add-a-manager", include_str!("../files/add-a-manager.toml")),
     (
@@ -104,6 +123,35 @@ const FILES: [(&str, &str); 73] = [
     (
         "untrusted-but-votes",
         include_str!("../files/untrusted-but-votes.toml"),
+    ),
+    ("restore", include_str!("../files/restore.toml")),
+    (
+        "restore-damaged",
+        include_str!("../files/restore-damaged.toml"),
+    ),
+    (
+        "restore-archive",
+        include_str!("../files/restore-archive.toml"),
+    ),
+    (
+        "restore-old-cluster",
+        include_str!("../files/restore-old-cluster.toml"),
+    ),
+    (
+        "restore-workers",
+        include_str!("../files/restore-workers.toml"),
+    ),
+    (
+        "forced-recovery",
+        include_str!("../files/forced-recovery.toml"),
+    ),
+    (
+        "rolling-restart",
+        include_str!("../files/rolling-restart.toml"),
+    ),
+    (
+        "rolling-upgrade",
+        include_str!("../files/rolling-upgrade.toml"),
     ),
     ("site-switch", include_str!("../files/site-switch.toml")),
     ("site-lost", include_str!("../files/site-lost.toml")),
@@ -161,6 +209,10 @@ const FILES: [(&str, &str); 73] = [
     (
         "streams-broker-lost",
         include_str!("../files/streams-broker-lost.toml"),
+    ),
+    (
+        "streams-two-of-five",
+        include_str!("../files/streams-two-of-five.toml"),
     ),
     ("streams-drain", include_str!("../files/streams-drain.toml")),
     ("streams-moves", include_str!("../files/streams-moves.toml")),

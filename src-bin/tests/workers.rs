@@ -179,17 +179,63 @@ fn tasks_survive_their_worker_and_restart_after_a_kill() {
     assert_eq!(first, again, "a healthy task is not restarted");
     assert!(again.iter().all(|process| is_alive(process)));
 
+    let unproven = ask::<Value>(worker.http, "POST", "/v1/restart", "").unwrap_err();
+    assert!(unproven.to_string().contains("only managers"), "{unproven}");
+    let open_files = |process: &String| {
+        let pid = process.split('.').next().unwrap();
+        let limits = std::fs::read_to_string(format!("/proc/{pid}/limits")).unwrap();
+        let mut lines = limits.lines().map(str::to_owned);
+        lines.find(|line| line.contains("open files")).unwrap()
+    };
+    let limit = open_files(&first[0]);
+    let restart = format!("cluster restart w1 --endpoints {http}");
+    assert!(program(dir.path(), &restart).status().unwrap().success());
+    let log = std::fs::read_to_string(dir.path().join("log")).unwrap();
+    assert_eq!(log.matches("worker started").count(), 3);
+    assert_eq!(worker.running(2), Some(again));
+
     signal(&first[0], "KILL");
     let next = until(WAIT_TIMEOUT, "another process", || {
         worker.running(2).filter(|now| now[0] != first[0])
     });
     assert_eq!(next[1], first[1]);
+    assert_eq!(open_files(&next[0]), limit);
 
     let _: Value = ask(http, "DELETE", "/v1/services/web", "").unwrap();
     until(WAIT_TIMEOUT, "no task", || {
         worker.tasks()?.is_empty().then_some(())
     });
     assert!(!next.iter().any(|process| is_alive(process)));
+}
+
+#[test]
+fn quit_cancels_a_restart_and_stops_all_tasks() {
+    let dir = tempfile::tempdir().unwrap();
+    let (servers, mut worker) = joined(dir.path());
+    let (http, shown) = (servers[0].http, dir.path().display());
+    // The single writer ignores TERM, and ends with the file `up`.
+    let script =
+        format!("trap '' TERM; touch {shown}/up; while [ -e {shown}/up ]; do sleep 0.1; done");
+    let volumes = json!([{ "volume": "data", "target": "/data" }]);
+    for spec in [
+        json!({ "name": "db", "command": ["sh", "-c", script], "volumes": volumes }),
+        json!({ "name": "web", "command": ["sleep", "1000"] }),
+    ] {
+        let _: Value = ask(http, "POST", "/v1/services", &spec.to_string()).unwrap();
+    }
+    let up = dir.path().join("up");
+    let tasks = until(WAIT_TIMEOUT, "two tasks", || {
+        worker.running(2).filter(|_| up.exists())
+    });
+    let _: Value = ask(http, "POST", "/v1/nodes/w1/restart", "").unwrap();
+    until(WAIT_TIMEOUT, "the stop of db", || worker.running(1));
+    signal_program(&worker.child, "QUIT");
+    until(WAIT_TIMEOUT, "the end of web", || {
+        (!is_alive(&tasks[1])).then_some(())
+    });
+    std::fs::remove_file(up).unwrap();
+    let status = until(WAIT_TIMEOUT, "the end", || worker.child.try_wait().unwrap());
+    assert!(status.success(), "{status}");
 }
 
 /// Whether a file below `dir` contains `needle`. Uses grep, because logs are long and tests are not

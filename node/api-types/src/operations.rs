@@ -19,8 +19,9 @@
 //! it is needed for the whole cluster. `Admin + Tokens` also needs an [`ExtraRight`].
 
 use crate::access::{
-    ApiKeyCreated, ApiKeyRequest, ApiKeysAnswer, AuthAnswer, AuthRequest, KeysRequest,
-    ReadOnlyAnswer, ReadOnlyRequest, RotateRequest,
+    ApiKeyCreated, ApiKeyRequest, ApiKeysAnswer, AuthAnswer, AuthRequest, CertificateIssued,
+    CertificateRequest, KeysRequest, ReadOnlyAnswer, ReadOnlyRequest, RotateRequest,
+    SignedTokenIssued, SignedTokenRequest,
 };
 use crate::backup::{
     BackupCheckpoint, BackupLogPart, BackupRecords, BackupSettingsAnswer, BackupSnapshot,
@@ -32,6 +33,7 @@ use crate::cluster::{
     RaftState, ReadyAnswer, RunbookLeader, RunbookLeave, RunbookNodes, SlowRequestsAnswer,
     SnapshotAnswer, StatsAnswer, TransferRequest,
 };
+use crate::diagnostics::{ManagerLogAnswer, ProfileAnswer};
 use crate::events::EventsAnswer;
 use crate::exec::{ExecOutput, ExecRequest, ExecStarted};
 use crate::explain::{ExplainAnswer, PlanAnswer};
@@ -305,6 +307,10 @@ operations! {
     /// Lets a drained worker receive tasks again.
     ActivateNode: POST "/v1/nodes/{name}/activate" -> Json<WriteHeader>,
         Write, Admin, [NODE], [NotFound, Conflict];
+    /// Restarts a worker with the program that is installed on its machine. Its tasks keep running,
+    /// except those with a single-writer volume.
+    RestartWorker: POST "/v1/nodes/{name}/restart" -> Json<RestartAnswer>,
+        Write, Admin, [NODE], [NotFound, Conflict, Unreachable];
     /// Sets and removes labels of a worker. Labels that are not in the request stay unchanged.
     LabelNode: PUT "/v1/nodes/{name}/labels" (Json<LabelsRequest>) -> Json<WriteHeader>,
         Write, Admin, [NODE], [NotFound, Conflict];
@@ -358,6 +364,14 @@ operations! {
     /// meanwhile. Nodes get new certificates within minutes.
     RotateKeys: POST "/v1/auth/rotate" (Optional<KeysRequest>) -> Json<WriteHeader>,
         Write, Admin + AllRights, [], [Conflict];
+    /// Returns a short-lived JSON Web Token with the rights of the caller's API key. Every API key
+    /// may do this.
+    IssueSignedToken: POST "/v1/auth/token" (Optional<SignedTokenRequest>) -> Json<SignedTokenIssued>,
+        Node, Read, [], [Conflict, Timeout, TooStale, ReadOnly, ShuttingDown, Poisoned];
+    /// Returns a client certificate with the rights of the caller's API key. Every API key may do
+    /// this.
+    IssueCertificate: POST "/v1/auth/certificate" (Json<CertificateRequest>) -> Json<CertificateIssued>,
+        Node, Read, [], [Conflict, Timeout, TooStale, ReadOnly, ShuttingDown, Poisoned];
     /// Creates an API key. Only this response contains the key itself.
     CreateApiKey: POST "/v1/api-keys" (Json<ApiKeyRequest>) -> Created<ApiKeyCreated>,
         Write, Admin + Tokens, [], [Conflict];
@@ -377,6 +391,12 @@ operations! {
     /// and `error` events.
     FollowEvents: GET "/v1/events/follow" -> Events,
         Stream, Read(Service), [AFTER_EVENT, OF_SERVICE, ON_NODE, OF_TASK, LAST_EVENT_ID], [];
+    /// Lists the newest entries of the audit log, or the next ones after a log entry, oldest first.
+    ListAudit: GET "/v1/audit" -> Json<EventsAnswer>,
+        Read, Admin, [AFTER_EVENT, OF_SERVICE, ON_NODE, EVENTS_LIMIT], [];
+    /// Streams the audit log, as `/v1/events/follow` streams events.
+    FollowAudit: GET "/v1/audit/follow" -> Events,
+        Stream, Admin, [AFTER_EVENT, OF_SERVICE, ON_NODE, LAST_EVENT_ID], [];
 
     // Topics and consumer groups.
 
@@ -465,6 +485,9 @@ operations! {
         Write, Admin + Tokens, [MEMBER, LOSE_RECORDS], [NotFound, Conflict];
     /// Promotes a learner that has caught up to a voter.
     PromoteMember: POST "/v1/cluster/members/{id}/promote" -> Json<MemberAnswer>,
+        Write, Admin + Tokens, [MEMBER], [NotFound, Conflict];
+    /// Makes a voter a learner, until it is promoted. A leader first transfers its leadership.
+    DemoteMember: POST "/v1/cluster/members/{id}/demote" -> Json<MemberAnswer>,
         Write, Admin + Tokens, [MEMBER], [NotFound, Conflict];
     /// Transfers leadership to another member.
     TransferLeadership: POST "/v1/cluster/transfer" (Optional<TransferRequest>) -> Json<MemberAnswer>,
@@ -576,6 +599,12 @@ operations! {
     /// Lists the latest requests to this node that took at least half a second, the newest first.
     ListSlowRequests: GET "/v1/requests/slow" -> Json<SlowRequestsAnswer>,
         Node, Admin, [], [];
+    /// Returns the latest lines of this node's log, which it keeps in memory.
+    ShowManagerLog: GET "/v1/admin/log" -> Json<ManagerLogAnswer>,
+        Node, Admin, [], [];
+    /// Measures the processor time of each thread of this node. One profile runs at a time.
+    ShowProfile: GET "/v1/admin/profile" -> Json<ProfileAnswer>,
+        Node, Admin, [PROFILE_MS], [Conflict, ShuttingDown];
     /// Returns this document.
     ShowOpenapi: GET "/openapi.json" -> Json<serde_json::Value>,
         Node, Anyone, [], [];
@@ -653,7 +682,7 @@ operations! {
     /// Waits for newer assignments of a worker. A `conflict` error means that the worker must
     /// register again.
     PollAssignments: GET "/v1/workers/{id}/assignments" -> Json<AssignmentsAnswer>,
-        Node, Worker, [WORKER, CLUSTER, EPOCH, ASSIGNMENTS_VERSION, WAIT_MS],
+        Node, Worker, [WORKER, CLUSTER, EPOCH, INCARNATION, ASSIGNMENTS_VERSION, WAIT_MS],
         [Conflict, NoLeader, ShuttingDown];
     /// Waits until healthy tasks behind published ports change.
     PollEndpoints: GET "/v1/workers/{id}/endpoints" -> Json<EndpointsAnswer>,

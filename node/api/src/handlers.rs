@@ -8,7 +8,7 @@ use super::{
     leases, logs, managers, nodes, plan, quotas, read_only, records, secrets, services,
     slow_requests, tokens, topics, traffic, upgrade, volumes, watch, workers,
 };
-use super::{brokers, site, site_feed};
+use super::{brokers, credentials, site, site_feed};
 use api_types::Operation;
 use api_types::operation::Request;
 use api_types::operations::{self, Id};
@@ -139,6 +139,7 @@ handlers! {
     RemoveNode => nodes::remove,
     DrainNode => nodes::drain,
     ActivateNode => nodes::activate,
+    RestartWorker => upgrade::restart_worker,
     LabelNode => nodes::label,
     CreateVolume => volumes::create,
     ListVolumes => volumes::list,
@@ -160,12 +161,16 @@ handlers! {
     RunbookListSlowRequests => slow_requests::list,
     ShowReadOnly => read_only::show,
     SetReadOnly => read_only::set,
+    IssueSignedToken => credentials::token,
+    IssueCertificate => credentials::certificate,
     CreateApiKey => api_keys::create,
     ListApiKeys => api_keys::list,
     RotateApiKey => api_keys::rotate,
     RevokeApiKey => api_keys::revoke,
     ListEvents => events::list,
     FollowEvents => events::follow,
+    ListAudit => events::list,
+    FollowAudit => events::follow,
 
     CreateTopic => topics::create,
     ListTopics => topics::list,
@@ -194,6 +199,7 @@ handlers! {
     AddMember => cluster::add,
     RemoveMember => cluster::remove,
     PromoteMember => cluster::promote,
+    DemoteMember => cluster::demote,
     TransferLeadership => cluster::transfer,
     UpgradeCluster => upgrade::upgrade,
     RestartManager => upgrade::restart,
@@ -225,6 +231,8 @@ handlers! {
     CheckLive => health::live,
     ShowMetrics => health::metrics,
     ShowStats => health::stats,
+    ShowManagerLog => super::diagnostics::log,
+    ShowProfile => super::diagnostics::profile,
     ShowOpenapi => health::openapi,
 
     RunbookListNodes => cluster::nodes,

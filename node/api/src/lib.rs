@@ -4,11 +4,15 @@
 //! the permission check; `handlers`, the handler of each operation; `reply`, responses; `kv` with
 //! `txn`, `leases`, `watch`, `cluster` and `health`, the handlers; `http_server`, connections and
 //! their limits; `openapi`, the OpenAPI document; `web_page`, the files of the web page, and
-//! `managers`, which it needs. The operations and their JSON types are in [`api_types`].
+//! `managers`, which it needs; `exposure`, warnings about open listeners. The operations and their
+//! JSON types are in [`api_types`].
 //!
 //! Handlers of orchestration: `services`, `nodes`, `volumes`, `secrets`, `tokens`, `api_keys`,
 //! `events`, `explain`, `plan`, `logs`, with `lists`, pages and filters, and `fleet_watch`, watches
 //! on `fleet_stream`. `workers` serves the messages of workers.
+//!
+//! Around the permission check: `caller`, who sends a request; `credentials`, signed tokens and
+//! certificates; `audit`, entries of the audit log.
 //!
 //! Handlers of streams: `topics`, `records` and `groups`, with `streams`, what they share, and
 //! `leaders`, requests to other leaders of partitions. `stream_metrics` reports their state.
@@ -30,14 +34,19 @@
 
 mod access;
 mod api_keys;
+mod audit;
 mod backup;
 mod backup_topics;
 mod brokers;
+mod caller;
 mod cluster;
+mod credentials;
+mod diagnostics;
 mod disk_forecast;
 mod events;
 mod exec;
 mod explain;
+mod exposure;
 mod fleet_responses;
 mod fleet_stream;
 mod fleet_watch;
@@ -84,11 +93,15 @@ mod workers;
 #[cfg(test)]
 mod access_tests;
 #[cfg(test)]
+mod audit_tests;
+#[cfg(test)]
 mod bounds_tests;
 #[cfg(test)]
 mod browser_tests;
 #[cfg(test)]
 mod contract_tests;
+#[cfg(test)]
+mod credential_tests;
 #[cfg(test)]
 mod fleet_tests;
 #[cfg(test)]
@@ -135,6 +148,8 @@ const ANONYMOUS_KIB_MAX: usize = 32 << 10;
 pub struct Options {
     /// The node's name, sent in every response (`Seaworthy-Node`).
     pub name: String,
+    /// See [`base::config::Config::addresses_that_need_auth`].
+    pub addresses_that_need_auth: Vec<String>,
     pub limits: Limits,
     /// Refuses requests of web pages of other sites.
     pub guard: CrossSiteGuard,
@@ -162,7 +177,9 @@ struct Api {
     token_rng: Mutex<ChaCha8Rng>,
     /// When a request without the necessary rights was last logged.
     unauthorized_at: Mutex<Option<Instant>>,
+    audit: audit::Recorder,
     slow_requests: slow_requests::SlowRequests,
+    diagnostics: diagnostics::Diagnostics,
     disk_forecast: Mutex<disk_forecast::DiskForecast>,
     /// Cancelled when the node is stopping.
     closing: CancellationToken,
@@ -224,7 +241,9 @@ pub fn serve(
         node_header: signature,
         token_rng: Mutex::new(rng),
         unauthorized_at: Mutex::new(None),
+        audit: audit::Recorder::default(),
         slow_requests: slow_requests::SlowRequests::default(),
+        diagnostics: diagnostics::Diagnostics::new(env),
         disk_forecast: Mutex::default(),
         closing: CancellationToken::new(),
         dialer: Dialer {
@@ -237,6 +256,11 @@ pub fn serve(
         endpoints: Mutex::default(),
     });
     tasks.spawn(http_server::upkeep_metrics(Arc::clone(&api)));
+    if !api.options.addresses_that_need_auth.is_empty() {
+        tasks.spawn(exposure::log_problem(Arc::clone(&api)));
+    }
+    tasks.spawn(audit::write_changes(Arc::clone(&api)));
+    tasks.spawn(audit::write_access(Arc::clone(&api)));
     if let Some(broker) = api.streams.clone() {
         tasks.spawn(stream_metrics::run(Arc::clone(&api), broker));
     }

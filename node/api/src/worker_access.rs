@@ -6,7 +6,7 @@ use super::access::Scope;
 use super::request::ApiRequest;
 use api_types::Role;
 use api_types::operations::Id;
-use api_types::params::WORKER;
+use api_types::params::{INCARNATION, WORKER};
 use base::error::{Code, Error};
 use base::types::{ClusterId, WorkerId};
 use fleet::access::AuthMode;
@@ -19,6 +19,8 @@ use serde::Deserialize;
 /// What a connection has proven about its caller.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Connected {
+    /// Where the connection comes from, `host:port`.
+    pub(super) address: String,
     pub(super) encrypted: bool,
     /// The holder of the caller's certificate.
     pub(super) peer: Option<Peer>,
@@ -51,11 +53,28 @@ pub(super) fn check_caller(call: &ApiRequest) -> Result<(), Error> {
     }
 }
 
-/// Whether a request for workers comes from somebody without a certificate, although auth is
-/// `required`.
+/// Whether a request for workers comes from somebody without the certificate of a node, although
+/// auth is `required`.
 pub(super) fn is_anonymous(call: &ApiRequest) -> bool {
     let is_required = || call.api.handle.fleet().access.mode == AuthMode::Required;
-    call.route.role == Role::Worker && call.connected.peer.is_none() && is_required()
+    let peer = call.connected.peer.as_ref();
+    let is_node = peer.is_some_and(|peer| peer.identity.subject.is_node());
+    call.route.role == Role::Worker && !is_node && is_required()
+}
+
+/// Refuses the certificate of a disk that was replaced, if auth is `required`: the new disk has the
+/// same id, but only it knows its incarnation. `fleet` must have the caller's epoch.
+pub(super) fn check_incarnation(
+    call: &ApiRequest,
+    fleet: &Fleet,
+    worker: WorkerId,
+) -> Result<(), Error> {
+    let known = fleet.worker_details.get(&worker).map(|one| one.incarnation);
+    if call.api.handle.auth_mode() != AuthMode::Required || call.get(&INCARNATION) == known {
+        return Ok(());
+    }
+    let message = format!("the caller does not have the data directory of worker {worker}");
+    Err(not_registered(message))
 }
 
 /// Not retryable: the worker registers again, and learns that it was removed, or gets a
@@ -139,9 +158,13 @@ fn check_registration(fleet: &Fleet, call: &ApiRequest) -> Result<(), Error> {
     // removed worker that it was removed.
     let changed = known.filter(has_incarnation);
     let changed = changed.map_or(identity.worker, |worker| worker.id);
-    // The workers of the cluster from which this one was restored may ask whether it adopts them.
-    let restored = fleet.backup.restored.map(|from| from.cluster);
-    let mut clusters = restored.into_iter().chain([own_cluster(call)]);
+    // The workers of former clusters may ask whether this one adopts them. One that names this
+    // cluster, or none, would adopt itself.
+    let own = own_cluster(call);
+    let asks = identity.cluster.0 != 0 && identity.cluster != own;
+    let former = fleet.backup.former.iter().copied();
+    let former = former.filter(|cluster| asks || fleet.backup.adopts_from(*cluster));
+    let mut clusters = former.chain([own]);
     let is_own = |peer: &Peer| clusters.any(|cluster| holds(peer, cluster, changed));
     match call.connected.peer.as_ref().is_some_and(is_own) {
         true => Ok(()),

@@ -4,14 +4,14 @@
 use super::remote::Remote;
 use api_types::Call;
 use api_types::kv::LeaseRequest;
-use api_types::operations::{GrantLease, KeepLease, PutKey, RevokeLease, ShowSite};
+use api_types::operations::{GrantLease, KeepLease, PutKey, RevokeLease, ShowReadOnly, ShowSite};
 use api_types::params::{IF_ABSENT, KEY, LEASE, LEASE_ID};
 use base::error::{Code, Error};
 use base::types::LeaseId;
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The key that exists while managers are being restarted.
+/// The key that exists while nodes are being restarted.
 pub(super) const LOCK: &str = "seaworthy/cluster-restart";
 /// Time after which the lock of a command that was killed expires.
 const TTL: Duration = Duration::from_secs(60);
@@ -24,8 +24,12 @@ pub(super) struct RestartLock<'a> {
 }
 
 impl<'a> RestartLock<'a> {
-    /// False on a site that is not the primary.
+    /// False in read-only mode, and on a site that is not the primary.
     pub(super) async fn is_possible(remote: &Remote) -> bool {
+        let mode = remote.call(Call::<ShowReadOnly>::new()).await;
+        if mode.is_ok_and(|(mode, _)| mode.since_ms.is_some()) {
+            return false;
+        }
         let answer = remote.call(Call::<ShowSite>::new()).await;
         let site = answer.ok().and_then(|(answer, _)| answer.site);
         site.is_none_or(|site| site.refusal.is_none())
@@ -51,13 +55,27 @@ impl<'a> RestartLock<'a> {
                         let hint = format!(
                             "wait until it has ended; if it was killed, try again after {seconds} s"
                         );
-                        let text = "another `cluster restart` is running; no manager was stopped";
+                        let text = "another `cluster restart` is running";
                         Error::new(Code::Conflict, text).hint(hint).into()
                     }
                     _ => error.into(),
                 })
             }
         }
+    }
+
+    /// Runs `restart` while the lock is held, and then removes the lock.
+    pub(super) async fn hold(
+        self,
+        restart: impl Future<Output = Result<(), super::exit::Error>>,
+    ) -> Result<(), super::exit::Error> {
+        let result = tokio::select! {
+            biased; // A completed restart counts, even if the lock was lost at the same time.
+            result = restart => result,
+            error = self.lost() => Err(error.into()),
+        };
+        self.release().await;
+        result
     }
 
     /// Renews the lock, and returns when that has failed for too long.

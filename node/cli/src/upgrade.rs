@@ -30,22 +30,23 @@ pub struct Upgrade {
 
 #[derive(Clone, Debug, Args)]
 pub struct Restart {
-    /// Ids or names of managers [default: all]
-    #[arg(value_name = "MANAGER")]
+    /// Ids or names of managers, or names of workers [default: all]
+    #[arg(value_name = "NODE")]
     pub managers: Vec<String>,
     /// Only check whether the cluster keeps its majority without this manager; exit code 7 if not
     #[arg(long, requires = "managers")]
     pub check: bool,
-    /// Restart managers even if the cluster has no majority meanwhile, as with one or two managers
+    /// Restart managers even if the cluster has no majority meanwhile, as with one or two managers;
+    /// drain a worker even if it is the only active one
     #[arg(long, conflicts_with = "check")]
     pub force: bool,
 }
 
 /// Pause between two looks at the cluster.
-const PAUSE: Duration = Duration::from_millis(250);
+pub(super) const PAUSE: Duration = Duration::from_millis(250);
 
 /// Longest time for one step of a restart: a manager with much data may have to rebuild its state.
-const STEP_MAX: Duration = Duration::from_secs(300);
+pub(super) const STEP_MAX: Duration = Duration::from_secs(300);
 
 /// Maximum number of entries that a manager may lack when the next one stops.
 const LAG_MAX: u64 = 100;
@@ -85,7 +86,9 @@ pub(super) async fn restart(
     }
     let mut members = members(remote).await?;
     let voters = members.iter().filter(|one| one.role != Role::Learner);
-    if voters.count() < 3 && !command.force {
+    let voters: Vec<NodeId> = voters.map(|one| one.id).collect();
+    let stops_voter = ids.is_empty() || ids.iter().any(|id| voters.contains(id));
+    if stops_voter && voters.len() < 3 && !command.force {
         let message = "a cluster with fewer than three voters stops while one of them restarts";
         return Err(error::Error::new(Code::Conflict, message)
             .hint("use --force to interrupt it for a moment")
@@ -99,18 +102,13 @@ pub(super) async fn restart(
         restart_all(&members, true, remote, context).await?;
     } else if !RestartLock::is_possible(remote).await {
         context.err(
-            "this site accepts no writes, so there is no lock: run only one restart at a time\n",
+            "the cluster takes no writes, so there is no lock: run only one restart at a time\n",
         );
         restart_all(&members, false, remote, context).await?;
     } else {
         let lock = RestartLock::take(remote).await?;
-        let result = tokio::select! {
-            biased; // A completed restart counts, even if the lock was lost at the same time.
-            result = restart_all(&members, false, remote, context) => result,
-            error = lock.lost() => Err(error.into()),
-        };
-        lock.release().await;
-        result?;
+        lock.hold(restart_all(&members, false, remote, context))
+            .await?;
     }
     let names: Vec<&str> = members.iter().map(|one| one.name.as_str()).collect();
     let text = format!("restarted {}\n", names.join(", "));
@@ -139,6 +137,15 @@ async fn restart_all(
 async fn check(ids: &[NodeId], remote: &Remote) -> Result<(CommandOutput, Exit), Error> {
     let members = members(remote).await?;
     let mut why: Vec<String> = ids.iter().flat_map(|id| obstacles(&members, *id)).collect();
+    if why.is_empty() {
+        // For an election timeout, the leader still reports a stopped manager as active.
+        let voters = members.iter().filter(|one| one.role != Role::Learner);
+        for other in voters.filter(|one| ids.iter().any(|id| *id != one.id)) {
+            if !is_ready(other, remote).await {
+                why.push(format!("{} is not ready", other.name));
+            }
+        }
+    }
     why.sort_unstable();
     why.dedup();
     let json = json!({ "spare": why.is_empty(), "reasons": why });
@@ -252,8 +259,7 @@ async fn has_returned(member: &MemberInfo, asked: Instant, remote: &Remote) -> b
     if u128::from(stats.uptime_ms) > since.as_millis() {
         return false; // Still the old process.
     }
-    let ready = remote.send_to(http, Call::<CheckReady>::new()).await;
-    if !ready.is_ok_and(|answer| answer.status == 200) {
+    if !is_ready(member, remote).await {
         return false;
     }
     let known = members(remote).await.unwrap_or_default();
@@ -261,6 +267,11 @@ async fn has_returned(member: &MemberInfo, asked: Instant, remote: &Remote) -> b
     known.is_some_and(|one| {
         one.active == Some(true) && one.replication_lag.is_some_and(|lag| lag <= LAG_MAX)
     })
+}
+
+async fn is_ready(member: &MemberInfo, remote: &Remote) -> bool {
+    let ready = remote.send_to(&member.http, Call::<CheckReady>::new());
+    ready.await.is_ok_and(|answer| answer.status == 200)
 }
 
 #[cfg(test)]

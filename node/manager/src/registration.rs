@@ -127,6 +127,15 @@ fn check_replacement(
         error
     };
     let name = &worker.name;
+    // Also if it is down: a replacement keeps the id, so nothing would watch its heartbeats.
+    if fleet.backup.awaits_adoption(worker.id) {
+        return Err(later(
+            format!(
+                "worker {name} of the old cluster has another data directory, and may still run"
+            ),
+            "if its disk is lost, remove it with `seaworthy node rm --force`, or run `seaworthy backup adopt --yes` and wait until it is marked down",
+        ));
+    }
     if worker.status == Status::Ready {
         return Err(later(
             format!("a worker named {name} is already running with another data directory"),
@@ -384,6 +393,22 @@ mod tests {
         }
         let hint = register(&fleet, 9).unwrap_err().hint.unwrap();
         assert!(hint.contains("adopt --from 0000000000000009"), "{hint}");
+    }
+
+    #[test]
+    fn an_old_worker_is_not_replaced_before_the_adoption() {
+        let mut fleet = fleet(Status::Down);
+        fleet.backup.restored = Some(fleet::backup::RestoredFrom {
+            cluster: ClusterId(8),
+            index: base::types::Index(5),
+            time_ms: 1,
+            adopts_workers: false,
+        });
+        let error = judge(register_call(0, 1), &fleet, 99).unwrap_err();
+        assert!(error.retryable && error.message.contains("old cluster"));
+        fleet.backup.restored.as_mut().unwrap().adopts_workers = true;
+        let decision = judge(register_call(0, 1), &fleet, 99).unwrap();
+        assert!(matches!(decision, Decision::Propose(_)));
     }
 
     #[test]

@@ -24,13 +24,13 @@ use super::executor::Executor;
 use super::manager_client::ManagerEvent;
 use super::outbox::{Heartbeat, Outbox};
 use super::ports::TaskPorts;
+use super::proxy_handle::ProxyHandle;
 use super::status::{ConnectionStatus, Status, TaskStatus};
 use super::task_types::{self, ExecutorError, NO_LEASE_NEEDED};
 use super::traffic::Local;
 use super::worker_types::{Effect, Input, RunningAttempt};
 use base::types::TaskId;
 use fleet::assignment::Assignment;
-use proxy::Proxy;
 use rt::clock::{Deadline, Sleep};
 use rt::net::BoxFuture;
 use rt::{Clock, Instant, TaskGroup};
@@ -128,7 +128,7 @@ pub(super) struct Context {
     pub(super) ports: TaskPorts,
     /// The healthy tasks behind published ports.
     pub(super) serving: watch::Sender<Local>,
-    pub(super) proxy: Proxy,
+    pub(super) proxy: Arc<dyn ProxyHandle>,
     /// Cancelled when the worker must stop.
     pub(super) stop: CancellationToken,
     /// For log messages.
@@ -169,8 +169,8 @@ struct Agent {
     orphans: BTreeSet<(TaskId, u32)>,
     /// The end of the lease that was last given to the watchdogs, milliseconds.
     watchdog_deadline_ms: u64,
-    /// Whether a shutdown has begun.
-    is_shutting_down: bool,
+    /// Whether the shutdown stops all tasks; none before it begins.
+    stops_all_tasks: Option<bool>,
 }
 
 /// What wakes the loop.
@@ -199,7 +199,7 @@ pub(super) async fn run(
     // Read before any task starts: everything on disk now is from earlier runs.
     let kept = around.executor.tasks_with_data().await;
     let (worker, effects) = Worker::resume(saved, found.clone(), timing);
-    around.ports.resume(&worker, &around.proxy).await;
+    around.ports.resume(&worker).await;
     let mut shell = Agent {
         time: WorkerTime::new(&around.clock, worker.time_ms()),
         retry: Deadline::new(&around.clock),
@@ -214,7 +214,7 @@ pub(super) async fn run(
         connection: ConnectionStatus::default(),
         orphans: BTreeSet::new(),
         watchdog_deadline_ms: 0,
-        is_shutting_down: false,
+        stops_all_tasks: None,
     };
     shell.remove_stale_data(kept, &found);
     shell.watch(found);
@@ -367,7 +367,7 @@ impl Agent {
 
     /// Tells the proxy which tasks serve, before any of them gets a signal.
     fn update_proxy(&self) {
-        let serving = Local::of(self.worker.tasks());
+        let serving = Local::of(self.worker.tasks(), self.connection.removed);
         self.context.serving.send_if_modified(|known| {
             let has_changed = *known != serving;
             *known = serving;
@@ -614,7 +614,12 @@ impl Agent {
     /// Begins a shutdown, once. Returns the number of tasks that have not ended, and how long the
     /// last of them may still take.
     fn shut_down(&mut self, is_all: bool, grace_max: Duration) -> (usize, Duration) {
-        if !std::mem::replace(&mut self.is_shutting_down, true) {
+        // A stop of all tasks may follow one of the single writers.
+        if self
+            .stops_all_tasks
+            .is_none_or(|was_all| is_all && !was_all)
+        {
+            self.stops_all_tasks = Some(is_all);
             let grace_max_ms = u64::try_from(grace_max.as_millis()).unwrap_or(u64::MAX);
             self.step(Input::Shutdown {
                 all_tasks: is_all,

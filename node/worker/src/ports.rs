@@ -10,7 +10,6 @@ use super::process::temporary_error;
 use super::task_types::{ExecutorError, Listening};
 use base::types::TaskId;
 use fleet::assignment::{Assignment, ContainerAddress};
-use proxy::Proxy;
 use rt::Net;
 use service::check::LIST_LEN_MAX;
 use std::collections::BTreeMap;
@@ -58,7 +57,7 @@ impl TaskPorts {
     }
 
     /// Records the ports and addresses of tasks from an earlier run of the worker.
-    pub(super) async fn resume(&self, worker: &Worker, proxy: &Proxy) {
+    pub(super) async fn resume(&self, worker: &Worker) {
         let mut containers = Vec::new();
         for task in worker.tasks().filter(|task| !task.state.is_end()) {
             let assignment = task.assignment();
@@ -71,13 +70,17 @@ impl TaskPorts {
             }
         }
         if let Some(network) = self.networking.own() {
-            network.resume(proxy.clone(), containers).await;
+            network.resume(containers).await;
         }
     }
 
     /// Why containers cannot be reached, one sentence each.
     pub(super) fn problems(&self) -> Vec<String> {
-        Vec::from_iter(self.networking.own().and_then(Network::problem))
+        Vec::from_iter(match &self.networking {
+            Networking::Own(network) => network.problem(),
+            Networking::Host(_) => None,
+            Networking::Refused(why) => Some(why.clone()),
+        })
     }
 
     /// The task does not run again.
@@ -103,6 +106,7 @@ impl TaskPorts {
         self.release(task);
         let (network, container) = match (&spec.image, &self.networking) {
             (None, _) => (None, None),
+            (Some(_), Networking::Refused(why)) => return Err(temporary_error(why.clone())),
             (Some(_), Networking::Host(why)) => return self.take_targets(assignment, why).await,
             (Some(_), Networking::Own(network)) => {
                 let named = [spec.port_targets(), spec.host_ports()].concat();

@@ -11,13 +11,17 @@ use super::executor::Executor;
 use super::http_server;
 use super::manager_client::{ManagerClient, ManagerClientConfig};
 use super::managers::Managers;
+use super::network::Networking;
 use super::outbox::Outbox;
 use super::ports::TaskPorts;
+use super::proxy_handle::ProxyHandle;
+use super::restart_request::RestartRequest;
 use super::security::Security;
 use super::status::Status;
 use super::task_types::Timing;
 use super::traffic::{self, Catalog};
 use base::browsers::CrossSiteGuard;
+use base::config::is_loopback_address;
 use base::feature_level::Release;
 use base::knobs::Knobs;
 use base::types::Incarnation;
@@ -37,6 +41,8 @@ use zeroize::Zeroizing;
 const ASKS_LEN_MAX: usize = 64;
 /// Pause between two checks whether stopped tasks have ended.
 const END_LOOK: Duration = Duration::from_millis(50);
+/// Time for the response to a request to restart, before the HTTP server stops.
+const RESPONSE_PAUSE: Duration = Duration::from_millis(200);
 
 /// Why a worker could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -59,10 +65,12 @@ pub enum StartError {
 pub struct RunningWorker {
     /// Address of its HTTP server.
     pub http_address: String,
+    /// Whether it runs containers in the network of the machine.
+    pub shares_network: bool,
     /// For requests to the main loop.
     handle: WorkerHandle,
     executor: Arc<dyn Executor>,
-    proxy: Proxy,
+    proxy: Arc<dyn ProxyHandle>,
     clock: Clock,
     tasks: TaskGroup,
     /// Cancelled when the worker must stop.
@@ -71,6 +79,7 @@ pub struct RunningWorker {
     loop_ended: CancellationToken,
     /// Upper bound of a graceful stop.
     stop_timeout: Duration,
+    restart: Arc<RestartRequest>,
 }
 
 /// A handle for requests to the worker's main loop.
@@ -99,12 +108,23 @@ impl WorkerHandle {
 }
 
 /// Starts a worker: opens its file and its HTTP server, then returns. In the background, the worker
-/// lists the running processes, adopts them, and connects to the managers.
+/// lists the running processes, adopts them, and connects to the managers. It contains its proxy.
 pub async fn start(
     env: Env,
     config: WorkerConfig,
     knobs: Knobs,
     executor: Arc<dyn Executor>,
+) -> Result<RunningWorker, StartError> {
+    start_with_proxy(env, config, knobs, executor, None).await
+}
+
+/// As [`start`], with a proxy that runs elsewhere if one is given.
+pub async fn start_with_proxy(
+    env: Env,
+    config: WorkerConfig,
+    knobs: Knobs,
+    executor: Arc<dyn Executor>,
+    proxy: Option<Arc<dyn ProxyHandle>>,
 ) -> Result<RunningWorker, StartError> {
     config.validate().map_err(StartError::Config)?;
     let listener = env.net.listen(&config.listen).await;
@@ -139,6 +159,7 @@ pub async fn start(
             managers,
             security,
             catalog,
+            proxy,
         },
     ))
 }
@@ -169,6 +190,7 @@ struct StartArgs {
     security: Security,
     /// The last known tasks behind published ports.
     catalog: Catalog,
+    proxy: Option<Arc<dyn ProxyHandle>>,
 }
 
 /// Spawns the worker's tasks.
@@ -184,6 +206,9 @@ fn begin(
     if machine.address.is_empty() {
         machine.address.clone_from(&http_address);
     }
+    // Otherwise it would get tasks that other workers can run.
+    machine.containers &= !matches!(executor.networking(), Networking::Refused(_));
+    let shares_network = machine.containers && matches!(executor.networking(), Networking::Host(_));
     machine.public_key = Some(opening.pair.public());
     machine.release = Release::own(knobs.feature_level_max);
     let own = [&machine.name, &machine.address, &config.listen];
@@ -200,7 +225,13 @@ fn begin(
     let (serving, healthy) = watch::channel(traffic::Local::default());
     let (tables, followed) = watch::channel(Arc::default());
     let host = config.publish_host;
-    let proxy = Proxy::new(env, &tasks, host.clone(), Limits::default());
+    let limits = Limits {
+        allows_loopback: is_loopback_address(&machine.address),
+        ..Limits::default()
+    };
+    let proxy = opening
+        .proxy
+        .unwrap_or_else(|| Arc::new(Proxy::new(env, &tasks, host.clone(), limits)));
     tasks.spawn(traffic::save_changes(
         env.clock.clone(),
         opening.disk.clone(),
@@ -208,7 +239,7 @@ fn begin(
     ));
     let certificates = Certificates::new(Arc::clone(&opening.pair));
     tasks.spawn(traffic::make_tables(known, healthy, certificates, tables));
-    tasks.spawn(proxy.clone().run(followed));
+    tasks.spawn(proxy.run(followed));
     let around = Context {
         clock: env.clock.clone(),
         tasks: tasks.clone(),
@@ -224,7 +255,7 @@ fn begin(
             config.task_ports,
         ),
         serving,
-        proxy: proxy.clone(),
+        proxy: Arc::clone(&proxy),
         stop: stop.clone(),
         name: machine.name.clone(),
         retry: knobs.worker_save_retry,
@@ -251,13 +282,16 @@ fn begin(
         drop((ends, claim));
     });
     tasks.spawn(ManagerClient::new(env, &tasks, knobs, plan).run());
+    let restart = Arc::<RestartRequest>::default();
     let server = http_server::Server {
         worker: view.clone(),
         executor: Arc::clone(&executor),
         clock: env.clock.clone(),
         guard,
         security: opening.security,
-        proxy: proxy.clone(),
+        proxy: Arc::clone(&proxy),
+        started_at: env.clock.now(),
+        restart: Arc::clone(&restart),
     };
     tasks.spawn(http_server::serve(&tasks, opening.listener, server));
     tasks.spawn(tidy(
@@ -267,6 +301,7 @@ fn begin(
     ));
     RunningWorker {
         http_address,
+        shares_network,
         handle: view,
         executor,
         proxy,
@@ -275,6 +310,7 @@ fn begin(
         stop,
         loop_ended: gone,
         stop_timeout: knobs.stop_timeout,
+        restart,
     }
 }
 
@@ -292,15 +328,21 @@ impl RunningWorker {
         self.handle.status().await
     }
 
-    /// Allows as many connections to published ports as fit into a process with `open_files` file
-    /// descriptors.
-    pub fn set_open_files(&self, open_files: u64) {
-        self.proxy.set_open_files(open_files);
-    }
-
     /// Completes when the worker has ended, for whatever reason.
     pub async fn ended(&self) {
         self.loop_ended.cancelled().await;
+    }
+
+    /// Completes when a manager has requested a restart. The caller must then stop the worker and
+    /// start it again. If nobody calls this, such requests are refused.
+    pub async fn restart_requested(&self) {
+        self.restart.wait().await;
+        self.clock.sleep(RESPONSE_PAUSE).await;
+    }
+
+    /// The slow part of [`RunningWorker::stop`]. Either kind of stop may interrupt or follow it.
+    pub async fn stop_single_writers(&self) {
+        self.stop_tasks(false, Duration::MAX).await;
     }
 
     /// Stops the worker gracefully. Its tasks keep running, except those with a single-writer
@@ -310,9 +352,11 @@ impl RunningWorker {
         self.stop_tasks(false, Duration::MAX).await;
         self.stop_loop().await;
         self.executor.networking().close().await;
+        self.proxy.detach().await;
     }
 
-    /// Stops all tasks, each with its grace period but at most `grace_max`, and then the worker.
+    /// Stops all tasks, each with its grace period but at most `grace_max`, and then the worker and
+    /// its proxy.
     pub async fn stop_with_tasks(self, grace_max: Duration) {
         self.stop_tasks(true, grace_max).await;
         self.stop_loop().await;
@@ -320,6 +364,7 @@ impl RunningWorker {
         for found in self.executor.list_running().await.unwrap_or_default() {
             self.executor.end_orphan(found.task, found.attempt).await;
         }
+        self.proxy.stop().await;
         self.executor.networking().close().await;
     }
 

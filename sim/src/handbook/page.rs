@@ -43,6 +43,14 @@ const SITE_CHECKS: [&str; 6] = [
     "After each incident, both sites had the same keys, leases, services and secrets.",
 ];
 
+/// The other checks of every run with a procedure: its clients only write.
+const PROCEDURE_CHECKS: [&str; 4] = [
+    "No acknowledged write was lost, except after the entry that a restore or a forced recovery printed.",
+    "If a cluster was restored, it had a new id and the secrets of the old one. Its revisions, entries, terms and member ids were above the old ones.",
+    "Each unsafe step lost nothing, or was refused with its reason.",
+    "At the end, all nodes followed one leader and had the same state.",
+];
+
 pub fn write(model: &PageData) -> String {
     let scenario = &model.scenario;
     let run = model.shown_run();
@@ -58,9 +66,10 @@ pub fn write(model: &PageData) -> String {
     page.section("Live runs", &live::section(model.live.as_ref()));
     page.section("Commands and their output", &commands(run));
     let of_streams = STREAM_CHECKS.iter().filter(|_| scenario.workload.streams);
-    let checks = match scenario.sites {
-        Some(_) => [&CHECKS[..RAFT_CHECKS], &SITE_CHECKS].concat(),
-        None => CHECKS.to_vec(),
+    let checks = match (&scenario.sites, &scenario.procedure) {
+        (Some(_), _) => [&CHECKS[..RAFT_CHECKS], &SITE_CHECKS].concat(),
+        (_, Some(_)) => [&CHECKS[..RAFT_CHECKS], &PROCEDURE_CHECKS].concat(),
+        _ => CHECKS.to_vec(),
     };
     let checks = checks.iter().chain(of_streams);
     let checks: Vec<String> = checks.map(|fact| format!("- {fact}")).collect();
@@ -127,7 +136,9 @@ fn picture(model: &PageData, run: &Report) -> String {
          is the highest. This is seed {}, the first one in which {}.",
         run.seed,
         run.seed,
-        if run.labels.len() == labelled_steps(model) {
+        if model.scenario.procedure.is_some() {
+            "the most steps happened".to_owned()
+        } else if run.labels.len() == labelled_steps(model) {
             "all events of the scenario happened".to_owned()
         } else {
             format!(

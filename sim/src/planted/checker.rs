@@ -70,6 +70,12 @@ pub enum Checker {
     Secrets,
     /// No member has joined with an invalid token.
     Admission,
+    /// A caller without credentials changes nothing.
+    Strangers,
+    /// A worker's certificate allows nothing but to be that worker.
+    StolenCertificate,
+    /// After the faults, each node has a valid certificate of the current authority.
+    Certificates,
     /// Terms, votes and acknowledgements are on disk before they are sent.
     DurableBeforeSent,
     /// Members do not refuse each other.
@@ -100,6 +106,20 @@ pub enum Checker {
     SitesEqual,
     /// A standby shows only whole transactions.
     SiteTransactions,
+    /// A restore has everything up to the backup, the archived entry, or the logs of a majority.
+    RestoreComplete,
+    /// A restore ends at the entry that it prints.
+    RestoreLoss,
+    /// A restored cluster has a new id, and its counters are above those of the old one.
+    Counters,
+    /// A restored cluster and the members of the old one refuse each other.
+    OldMembers,
+    /// A step that would lose data is refused with a reason.
+    UnsafeSteps,
+    /// A rolling restart stops a manager only while all others run.
+    OneAtATime,
+    /// Tasks run until the adoption of their workers, and those in the backup also after it.
+    TasksKept,
     /// Acknowledged records are there, at their offsets.
     Records,
     /// Records of idempotent producers are there once, in order.
@@ -123,7 +143,14 @@ pub enum Checker {
 }
 
 /// The words by which failures of each checker are recognised.
-const PATTERNS: [(Checker, &str); 68] = [
+const PATTERNS: [(Checker, &str); 78] = [
+    (Checker::RestoreComplete, "restore_incomplete: "),
+    (Checker::RestoreLoss, "restore_loss_hidden: "),
+    (Checker::Counters, "counters_reused: "),
+    (Checker::OldMembers, "old_member_accepted: "),
+    (Checker::UnsafeSteps, "step_not_refused: "),
+    (Checker::OneAtATime, "managers_down_at_once: "),
+    (Checker::TasksKept, "tasks_not_kept: "),
     (Checker::OneLeader, "two leaders in term"),
     (Checker::OnePrimary, "two_primaries: "),
     (Checker::SiteLoss, "site_loss_hidden: "),
@@ -173,6 +200,9 @@ const PATTERNS: [(Checker, &str); 68] = [
     (Checker::NoPlaintextSecrets, "secrets_in_clear: "),
     (Checker::Secrets, "secrets_right: "),
     (Checker::Admission, "token_not_good: "),
+    (Checker::Strangers, "stranger_accepted: "),
+    (Checker::StolenCertificate, "thief_accepted: "),
+    (Checker::Certificates, "certificates_not_current: "),
     (Checker::Ranges, "ranges_inconsistent: "),
     (Checker::Promotion, " was made a voter by entry "),
     (Checker::DurableBeforeSent, " sent without durable state: "),
@@ -243,6 +273,9 @@ impl Checker {
             Checker::NoPlaintextSecrets => "no plaintext secrets",
             Checker::Secrets => "assigned secrets",
             Checker::Admission => "no join with an invalid token",
+            Checker::Strangers => "no change without credentials",
+            Checker::StolenCertificate => "limits of a worker's certificate",
+            Checker::Certificates => "current certificates",
             Checker::DurableBeforeSent => "durable before sent",
             Checker::Refusal => "no refusals between members",
             Checker::Ranges => "consistent ranges",
@@ -258,6 +291,13 @@ impl Checker {
             Checker::SiteExport => "export of lost writes",
             Checker::SitesEqual => "equal sites",
             Checker::SiteTransactions => "whole transactions",
+            Checker::RestoreComplete => "complete restore",
+            Checker::RestoreLoss => "printed end of a restore",
+            Checker::Counters => "new counters",
+            Checker::OldMembers => "old members refused",
+            Checker::UnsafeSteps => "unsafe steps refused",
+            Checker::OneAtATime => "one manager at a time",
+            Checker::TasksKept => "tasks survive a restore",
             Checker::Records => "acknowledged records",
             Checker::RecordOrder => "order of records",
             Checker::LeaderEpochs => "leader epochs",

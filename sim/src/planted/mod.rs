@@ -16,6 +16,7 @@
 //! Left out: bugs inside a pure state machine that have no effect at these interfaces (property
 //! tests and fuzzers cover them).
 
+mod access_bugs;
 pub mod checker;
 mod client_proxy;
 pub mod command;
@@ -28,6 +29,7 @@ mod kafka_proxy;
 mod partition_bugs;
 mod partition_files;
 mod peer_proxy;
+mod procedure_bugs;
 pub mod search;
 mod site_bugs;
 mod worker_bugs;
@@ -94,6 +96,10 @@ enum Injection {
     WorkerProtocol(WorkerProtocolBug),
     /// Managers of two sites get wrong commands.
     Site(crate::sites::bugs::SiteBug),
+    /// Commands of a procedure get other arguments or objects, or their result is replaced.
+    Procedure(crate::procedure::bugs::ProcedureBug),
+    /// Auth mode, certificates or the authority are changed.
+    Access(crate::access::AccessBug),
     /// Nothing ends with a worker's process.
     NoWatchdogs,
     /// Syncs of a worker's state file succeed, but do nothing.
@@ -167,7 +173,9 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
     BUGS.iter()
         .chain(&etcd_bugs::ETCD_BUGS)
         .chain(&WORKER_BUGS)
+        .chain(&access_bugs::ACCESS_BUGS)
         .chain(&site_bugs::SITE_BUGS)
+        .chain(&procedure_bugs::PROCEDURE_BUGS)
         .chain(&KAFKA_BUGS)
         .chain(&partition_bugs::PARTITION_BUGS)
 }

@@ -132,6 +132,7 @@ impl Control {
                 self.plan_add(name.clone(), peer.clone(), http.clone())
             }
             MemberChange::Promote { id } => self.plan_promote(host, *id),
+            MemberChange::Demote { id } => self.plan_demote(host, *id),
             MemberChange::Remove { id } => self.plan_remove(host, *id),
             MemberChange::Transfer { to } => return self.transfer(host, *to, responder),
         };
@@ -233,25 +234,31 @@ impl Control {
             );
         }
         if voters.contains(&id.0) {
-            let progress = self.progress(host);
-            let rest = voters.len() - 1;
-            let alive = voters
-                .iter()
-                .filter(|one| **one != id.0)
-                .filter(|one| **one == host.identity.id.0 || is_active(&progress, NodeId(**one)))
-                .count();
-            if alive * 2 <= rest {
-                let message = format!(
-                    "without member {id} only {alive} of {rest} voters would be alive: the cluster would stop"
-                );
-                return Err(Error::new(Code::Conflict, message)
-                    .hint("restart other members, or add and promote a new one first"));
-            }
+            self.check_majority_without(host, id)?;
         }
         Ok(conf_change(ConfChangeType::RemoveNode, member))
     }
 
-    fn member(&self, id: NodeId) -> Result<&Member, Error> {
+    /// Checks that a majority of the voters other than the voter `id` is alive.
+    pub(super) fn check_majority_without(&self, host: &Host, id: NodeId) -> Result<(), Error> {
+        let (voters, progress) = (self.raft().configuration().voters, self.progress(host));
+        let rest = voters.len() - 1;
+        let alive = voters
+            .iter()
+            .filter(|one| **one != id.0)
+            .filter(|one| **one == host.identity.id.0 || is_active(&progress, NodeId(**one)))
+            .count();
+        if alive * 2 <= rest {
+            let message = format!(
+                "without member {id} only {alive} of {rest} voters would be alive: the cluster would stop"
+            );
+            return Err(Error::new(Code::Conflict, message)
+                .hint("restart other members, or add and promote a new one first"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn member(&self, id: NodeId) -> Result<&Member, Error> {
         let known = self.members.all.iter().find(|one| one.id == id.0);
         known.ok_or_else(|| {
             Error::new(Code::NotFound, format!("there is no member {id}"))
@@ -277,7 +284,7 @@ impl Control {
         self.step(host, input);
     }
 
-    fn progress(&self, host: &Host) -> BTreeMap<NodeId, Progress> {
+    pub(super) fn progress(&self, host: &Host) -> BTreeMap<NodeId, Progress> {
         self.group.replica.progress(host.now())
     }
 
@@ -329,6 +336,11 @@ impl Control {
             .iter()
             .find(|one| one.incarnation == join.incarnation);
         if let Some(known) = known {
+            if known.name != join.name {
+                let message = format!("this data directory belongs to member '{}'", known.name);
+                let error = Error::new(Code::Conflict, message).hint("use that name");
+                return drop(reply.send(Err(error)));
+            }
             let created = host.shared.status.borrow().created.clone();
             let created = created.unwrap_or_default();
             // Until the new member has applied the log, it follows this.
@@ -465,7 +477,12 @@ impl Control {
             .iter()
             .find(|one| one.name == join.name && one.incarnation == 0)
             .cloned();
+        // Only an admission lets a token get a certificate.
+        let needs_admission = !join.signing_request.is_empty();
         if let Some(expected) = expected {
+            if needs_admission && self.admission(host, join)?.is_none() {
+                return Ok(());
+            }
             let member = Member {
                 incarnation: join.incarnation,
                 peer: join.peer.clone(),
@@ -490,7 +507,11 @@ impl Control {
         }
         let token = if named().any(|one| one.peer == join.peer) {
             // A node that lost its disk before it became a voter still becomes one.
-            named().map(|one| one.token).find(|token| *token != 0)
+            let earlier = named().map(|one| one.token).find(|token| *token != 0);
+            if needs_admission && self.admission(host, join)?.is_none() {
+                return Ok(());
+            }
+            earlier
         } else {
             // A node on another machine may be a copy of one that is only restarting: its name
             // alone is not enough.
@@ -534,6 +555,11 @@ impl Control {
             );
             return Err(Error::new(Code::Conflict, message).hint("remove it first"));
         }
+        self.admission(host, join)
+    }
+
+    /// Returns the token of `join` once the log has recorded its use; proposes that if necessary.
+    fn admission(&mut self, host: &mut Host, join: &Join) -> Result<Option<u64>, Error> {
         let (hash, incarnation) = (token_hash(&join.token), Incarnation(join.incarnation));
         let fleet = host.shared.fleet.fleet();
         if let Some(token) = fleet.admission(&hash, &join.name, incarnation) {
@@ -635,7 +661,7 @@ fn with_new_addresses(member: &Member, named: &Addresses) -> Option<Member> {
 }
 
 /// Builds a configuration change that contains the member's record.
-fn conf_change(kind: ConfChangeType, member: &Member) -> ConfChange {
+pub(super) fn conf_change(kind: ConfChangeType, member: &Member) -> ConfChange {
     let mut change = ConfChange::default();
     change.set_change_type(kind);
     change.node_id = member.id;

@@ -296,7 +296,7 @@ pub(super) struct TestCluster {
     pub(super) table: TestExecutor,
     pub(super) knobs: Knobs,
     script: Arc<Mutex<Script>>,
-    env: Env,
+    pub(super) env: Env,
     _tasks: TaskGroup,
 }
 
@@ -457,6 +457,7 @@ async fn serve(
         return std::future::pending().await; // Nothing is published.
     }
     if request.method() == http::Method::GET {
+        assert!(request.headers().contains_key("seaworthy-incarnation"));
         let query = request.uri().query().unwrap_or_default().to_owned();
         return assignments(clock, script, &query).await;
     }

@@ -4,7 +4,8 @@
 //! Reading order: this file; [`server`], a manager and its signals; [`worker`], a worker and its
 //! signals; [`init`], process 1 of a container; [`dev`] with [`dev_workers`], a development
 //! cluster; [`start`], the start of a node; [`restore`] and [`drill`], new clusters from backups;
-//! [`witness`]; [`logs`]; [`wal`]. Every command that a scenario can run is in the crate `cli`.
+//! [`restart`]; [`witness`]; [`logs`]; [`wal`]. Every command that a scenario can run is in the
+//! crate `cli`.
 #![expect(
     clippy::disallowed_methods,
     reason = "only the program uses the operating system directly: runtime, files, environment"
@@ -15,6 +16,7 @@ mod dev_workers;
 mod drill;
 mod init;
 mod logs;
+mod restart;
 mod restore;
 mod restore_topics;
 mod server;
@@ -66,6 +68,12 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     let runtime = runtime(&args)?;
     if std::process::id() == 1 && has_command(&args, &["worker", "dev"]) {
         return runtime.block_on(init::run(&args));
+    }
+    #[cfg(not(madsim))]
+    if args.get(1).is_some_and(|word| word == bridge::RUN_PROXY) {
+        let ended = runtime.block_on(worker::run_proxy(&args[2..]));
+        runtime.shutdown_background();
+        return ended.map(|()| 0);
     }
     let world = Context::new(
         real::env("cli")?,
@@ -122,7 +130,7 @@ const SINGLE_THREAD_CORES_MAX: usize = 2;
 /// Nodes use all cores. Other commands use one thread, to leave the cores to a node on the same
 /// machine.
 fn runtime(args: &[String]) -> io::Result<Runtime> {
-    let runs_nodes = has_command(args, &["server", "worker", "dev"]);
+    let runs_nodes = has_command(args, &["server", "worker", "dev", "run-proxy"]);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut builder = match runs_nodes && cores > SINGLE_THREAD_CORES_MAX {
         true => Builder::new_multi_thread(),
@@ -200,18 +208,17 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
             backup,
             adopt_workers,
             output,
-        } => restore::run(*config, backup, adopt_workers, output).await,
+        } => restore::run(restore::env()?, *config, backup, adopt_workers, output).await,
         HostCommand::Drill {
             backup,
             fetch_time,
-            newest,
             output,
-        } => drill::run(backup, fetch_time, newest, output).await,
+        } => drill::run(backup, fetch_time, output).await,
         HostCommand::Recover {
             config,
             options,
             output,
-        } => restore::recover(*config, options, output).await,
+        } => restore::recover(restore::env()?, *config, options, output).await,
         HostCommand::Write { dir, files } => write(&dir, &files),
     }
 }
