@@ -147,7 +147,7 @@ pub fn compare((name, one): (&str, &Fleet), (other_name, other): (&str, &Fleet))
         secrets,
         keyring,
         access,
-        users,
+        audit,
         api_keys,
         revocations,
         backup,

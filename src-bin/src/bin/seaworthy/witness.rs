@@ -6,7 +6,7 @@ use cli::{Error, Exit};
 use std::path::Path;
 
 pub(crate) async fn run(data_dir: &str, listen: &str) -> Result<Exit, Error> {
-    logs::init("info", LogFormat::Text)?;
+    logs::init("info", LogFormat::Text, None)?;
     let failed = |why: String| Error::local(format!("the witness cannot run: {why}"), "");
     let env = rt::real::env("witness").map_err(|error| failed(error.to_string()))?;
     let interrupted = crate::catch_interrupt().map_err(|error| failed(error.to_string()))?;
