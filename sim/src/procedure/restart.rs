@@ -37,7 +37,7 @@ pub(super) async fn restart(run: &Run, load: &Load) -> Result<(), String> {
         run.measure("restart_ms", run.now() - began);
         Ok(())
     };
-    one_at_a_time(run, load, restart_all).await?;
+    measure_pause(run, load, restart_all).await?;
     for name in &names {
         let starts = run.cluster.start_count(name);
         if starts != 2 + u64::from(*name == lagging) {
@@ -94,7 +94,7 @@ pub(super) async fn upgrade(run: &Run, load: &Load) -> Result<(), String> {
         };
         run.wait_for("the new feature level", is_raised).await
     };
-    one_at_a_time(run, load, install_all).await?;
+    measure_pause(run, load, install_all).await?;
     run.recorder.sometimes("the feature level was raised");
 
     run.step("Too late, a manager goes back to the old version.");
@@ -140,10 +140,23 @@ async fn wait_until_spare(run: &Run, name: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Runs `procedure` as [`one_at_a_time`] does, and measures the longest pause of writes.
+async fn measure_pause(
+    run: &Run,
+    load: &Load,
+    procedure: impl Future<Output = Result<(), String>>,
+) -> Result<(), String> {
+    let began = run.now();
+    one_at_a_time(run, procedure).await?;
+    let ended = run.now();
+    let written = run.wait_for("a write", || load.first_after(ended)).await?;
+    run.measure("restart_pause_ms", load.longest_pause(began, written));
+    Ok(())
+}
+
 /// Runs `procedure`, and restarts the managers that exit. Two must never be down at once.
 async fn one_at_a_time(
     run: &Run,
-    load: &Load,
     procedure: impl Future<Output = Result<(), String>>,
 ) -> Result<(), String> {
     let watch = async {
@@ -170,16 +183,12 @@ async fn one_at_a_time(
             cluster.supervise().await;
         }
     });
-    let began = run.now();
     tokio::select! {
         biased; // A violation counts, also at the very end.
         failure = watch => return Err(failure),
         result = procedure => result?,
     }
     supervisor.abort();
-    let ended = run.now();
-    let written = run.wait_for("a write", || load.first_after(ended)).await?;
-    run.measure("restart_pause_ms", load.longest_pause(began, written));
     Ok(())
 }
 
@@ -217,8 +226,8 @@ async fn enter_and_leave_read_only(run: &Run, load: &Load) -> Result<(), String>
     }
     if !ends_by_itself {
         // The lock of this command is a key, which cannot be written now.
-        let member = &run.cluster.member_names()[0];
-        run.succeed(&format!("cluster restart {member}")).await?;
+        let line = format!("cluster restart {}", run.cluster.member_names()[0]);
+        one_at_a_time(run, async { run.succeed(&line).await.map(drop) }).await?;
         run.succeed("cluster read-only off").await?;
     }
     let written = run.wait_for("a write", || load.first_after(began)).await?;
