@@ -19,6 +19,7 @@
 use super::caller::{self, Caller, Credential, identify};
 use super::kv::key_range;
 use super::request::ApiRequest;
+use super::reserved_ports;
 use super::secrets;
 use super::txn::txn_command;
 use super::worker_access;
@@ -308,12 +309,22 @@ fn check_extra_right(fleet: &Fleet, call: &ApiRequest, caller: &Caller<'_>) -> R
     let Some(right) = call.route.extra_right else {
         return Ok(());
     };
+    let check_new_spec = |spec: &Spec| {
+        check_spec(spec, caller)?;
+        let Some(port) = reserved_ports::find(spec, fleet, &call.api.handle.status().members)
+        else {
+            return Ok(());
+        };
+        let checked = caller.check(&Needed::Right(Right::HostCommands, spec.name.as_bytes()));
+        let hint = format!("port {port} is privileged, or a node uses it: choose another one");
+        checked.map_err(|error| error.hint(hint))
+    };
     match right {
-        ExtraRight::Spec => check_spec(&call.json()?, caller),
+        ExtraRight::Spec => check_new_spec(&call.json()?),
         ExtraRight::PreviousSpec => {
             let service = fleet.service(&call.required(&SERVICE));
             match service.and_then(|service| service.rollback_target()) {
-                Some(target) => check_spec(&target.spec, caller),
+                Some(target) => check_new_spec(&target.spec),
                 None => Ok(()),
             }
         }

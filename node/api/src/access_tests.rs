@@ -378,6 +378,18 @@ async fn containers_need_rights_for_what_they_get_from_their_worker() {
         assert_eq!(status, if missing.is_empty() { 201 } else { 403 }, "{text}");
         assert!(text.contains(missing), "{text}");
     }
+    // The managers of this cluster use 7000 and 8000.
+    for (ports, expected) in [
+        (r#""ports":[{"host":8000}]"#, 403),
+        (r#""ports":[{"host":22,"mode":"host"}]"#, 403),
+        (r#""routes":[{"host":"*","port":7000,"target":80}]"#, 403),
+        (r#""ports":[{"host":443},{"host":8999}]"#, 201),
+    ] {
+        let body = format!(r#"{{"name":"open","image":"a",{ports}}}"#);
+        let answer = world.request_with_headers("POST", "/v1/services", &headers, body.as_bytes());
+        let (status, text) = answer.await;
+        assert_eq!(status, expected, "{ports}: {text}");
+    }
     world.stop().await;
 }
 

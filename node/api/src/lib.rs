@@ -68,6 +68,7 @@ mod read_only;
 mod records;
 mod reply;
 mod request;
+mod reserved_ports;
 mod responses;
 mod routes;
 mod runbook_paths;

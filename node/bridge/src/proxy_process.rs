@@ -573,16 +573,19 @@ mod tests {
     #[tokio::test]
     async fn host_ports_stay_open_when_a_stopped_worker_drops_them() {
         let proxy = start(true).await;
-        let supervisor = Supervisor::new(&proxy.env, proxy.options).unwrap();
+        let own = free_port();
+        let listen = format!("0.0.0.0:{own}");
+        let supervisor = Supervisor::new(&proxy.env, proxy.options, &listen).unwrap();
         let (_tables, followed) = watch::channel(Arc::new(proxy.table));
         supervisor.run(followed).await;
         let port = free_port();
-        let named = Named {
+        let named = |port| Named {
             name: "1.web".to_owned(),
             stack: None,
             port,
         };
-        let held = supervisor.hold_host_port(named).await.unwrap();
+        assert!(supervisor.hold_host_port(named(own)).await.is_err());
+        let held = supervisor.hold_host_port(named(port)).await.unwrap();
         supervisor.detach().await;
         drop(held);
         supervisor.flush().await;

@@ -18,6 +18,7 @@ use rt::{Clock, Env, Instant, IoThread, TaskGroup};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
+use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -42,6 +43,8 @@ struct Shared {
     tasks: TaskGroup,
     io_thread: IoThread,
     options: ProxyOptions,
+    /// The address on which the worker itself listens.
+    listen: String,
     /// Those of a proxy that this worker starts.
     arguments: Vec<String>,
     state: Mutex<State>,
@@ -87,8 +90,8 @@ impl Drop for HostPort {
 
 impl Supervisor {
     /// Does nothing before [`ProxyHandle::run`]. This program must call [`crate::run_proxy`] if its
-    /// first argument is [`crate::RUN_PROXY`].
-    pub fn new(env: &Env, options: ProxyOptions) -> io::Result<Self> {
+    /// first argument is [`crate::RUN_PROXY`]. `listen` is the worker's own address.
+    pub fn new(env: &Env, options: ProxyOptions, listen: &str) -> io::Result<Self> {
         let (asks, queue) = mpsc::channel(ASKS_LEN_MAX);
         Ok(Supervisor(Arc::new(Shared {
             clock: env.clock.clone(),
@@ -96,6 +99,7 @@ impl Supervisor {
             io_thread: env.io_threads.open("proxy"),
             arguments: options.arguments()?,
             options,
+            listen: listen.to_owned(),
             state: Mutex::new(State {
                 asks: Some(queue),
                 tables: watch::Sender::default().subscribe(),
@@ -154,7 +158,7 @@ impl Supervisor {
             let known = lock(&self.0.state).sockets.get(&name).cloned();
             let socket = match known {
                 Some(socket) => socket,
-                None => Arc::new(sockets::bind(role, &address).await?),
+                None => Arc::new(self.0.bind_for_service(role, &address).await?),
             };
             both.insert(name, socket);
         }
@@ -238,6 +242,16 @@ impl ProxyHandle for Supervisor {
 }
 
 impl Shared {
+    /// Refuses the worker's own port. It is free while the worker starts and stops, and the proxy
+    /// would keep it from the next worker.
+    async fn bind_for_service(&self, role: Role, address: &str) -> io::Result<OwnedFd> {
+        let port = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
+        if port(address) == port(&self.listen) {
+            return Err(io::Error::other("this worker uses that port"));
+        }
+        sockets::bind(role, address).await
+    }
+
     /// This ends all proxies of the worker within a second, also those that drain.
     async fn remove_socket_file(&self) {
         let path = self.options.dir.join(SOCKET_FILE);
@@ -339,7 +353,7 @@ impl Loop {
             let name = Role::Port.name(&address);
             let is_bound = lock(&self.shared.state).sockets.contains_key(&name);
             if !is_bound {
-                match sockets::bind(Role::Port, &address).await {
+                match self.shared.bind_for_service(Role::Port, &address).await {
                     Ok(socket) => lock(&self.shared.state).sockets.insert(name, socket.into()),
                     Err(error) => {
                         let (_, port) = address.rsplit_once(':').unwrap_or_default();

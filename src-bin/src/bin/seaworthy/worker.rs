@@ -232,7 +232,7 @@ impl Linux {
             ends_with_worker: means.ends_with_program,
             allows_loopback: base::config::is_loopback_address(advertised),
         };
-        bridge::Supervisor::new(env, options).map(Linux)
+        bridge::Supervisor::new(env, options, &worker.listen).map(Linux)
     }
 
     fn proxy(self) -> Option<Arc<dyn ProxyHandle>> {
