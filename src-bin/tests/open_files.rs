@@ -75,6 +75,8 @@ fn many_connections_leave_descriptors_for_the_log() {
     let mut writer = BufReader::new(TcpStream::connect(all[0]).unwrap());
     let timeout = Some(Duration::from_secs(20));
     writer.get_ref().set_read_timeout(timeout).unwrap();
+    // A connection that has sent nothing may be evicted for a new one.
+    put(&mut writer, "first", b"");
     let (bytes, count) = VALUE;
     let value = vec![b'x'; bytes];
     // The server closes these idle connections after ten seconds, which is longer than the writes

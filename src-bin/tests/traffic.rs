@@ -322,6 +322,11 @@ fn the_proxy_outlives_its_worker_and_is_replaced_without_a_failed_call() {
     for worker in [&w1, &w2, &w3] {
         until(WAIT_TIMEOUT, "a response", || get(worker.published).ok());
     }
+    // A restarted worker begins with the services on its disk, which it saves once a second.
+    until(WAIT_TIMEOUT, "the service on the worker's disk", || {
+        let saved = std::fs::read_to_string(w1.home.join("data/endpoints.json")).ok()?;
+        saved.contains("\"web\"").then_some(())
+    });
     let (first, load) = (w1.proxies(1), Load::start(&[&w1]));
     let mut held = hold(w1.published);
     let socket = std::fs::metadata(w1.home.join("data/proxy.sock")).unwrap();
