@@ -34,6 +34,8 @@ fetch() {
 install_archive() {
     mkdir root
     tar --extract --gzip --file "$1" --directory root --no-same-owner
+    # Otherwise `backup restore` creates it for root alone, and the manager cannot start.
+    [ -d /var/lib/seaworthy ] || install -d -m 755 /var/lib/seaworthy
     mkdir -p /etc/seaworthy
     for file in root/etc/seaworthy/*; do
         name=${file##*/}
@@ -77,11 +79,17 @@ fetch "$file"
 grep -F -- " $file" SHA256SUMS | sha256sum --check --quiet ||
     die "$file is damaged: it does not match SHA256SUMS; nothing was installed"
 
+is_upgrade=false
+[ ! -e /usr/bin/seaworthy ] || is_upgrade=true
 case $file in
     # Without recommended packages, which this machine may be unable to download, and without
     # questions about changed configuration files.
     *.deb) apt-get install --yes --no-install-recommends -o Dpkg::Options::=--force-confold "./$file" ;;
     *) install_archive "$file" ;;
 esac
-echo "Installed $(seaworthy version). Next: configure /etc/seaworthy, then"
-echo "  systemctl enable --now seaworthy-manager    (or seaworthy-worker)"
+if $is_upgrade; then
+    echo "Upgraded to $(seaworthy version). Running nodes were restarted."
+else
+    echo "Installed $(seaworthy version). Next: configure /etc/seaworthy, then"
+    echo "  systemctl enable --now seaworthy-manager    (or seaworthy-worker)"
+fi

@@ -10,6 +10,7 @@ use super::caller;
 use super::request::ApiRequest;
 use api_types::Route;
 use api_types::operations::Id;
+use api_types::upgrade::UpgradeRequest;
 use base::error::{Code, Error};
 use fleet::Command;
 use fleet::access::AuthMode;
@@ -68,7 +69,7 @@ impl Attempt {
         let (route, api) = (call.route, &call.api);
         let kind = kind_of(route);
         let may_be_refused = matches!(route.id, Id::CreateApiKey | Id::RotateApiKey);
-        if (kind.is_none() && !may_be_refused) || is_off(api) {
+        if (kind.is_none() && !may_be_refused) || is_off(api) || is_dry_upgrade(call) {
             return None;
         }
         let mut text = format!("{} {}", route.method, printable(&uri.to_string()));
@@ -199,6 +200,11 @@ fn may_stop_manager(route: &Route) -> bool {
         route.id,
         Id::RestartManager | Id::RemoveMember | Id::RunbookRemoveMember
     )
+}
+
+fn is_dry_upgrade(call: &ApiRequest) -> bool {
+    matches!(call.route.id, Id::UpgradeCluster)
+        && call.json::<UpgradeRequest>().is_ok_and(|body| body.dry_run)
 }
 
 fn is_off(api: &Api) -> bool {

@@ -93,6 +93,7 @@ pub(super) async fn run(
         ]
     });
     let mut text = match rows.is_empty() {
+        true if silent.len() == nodes.nodes.len() => "no worker responds\n".to_owned(),
         true => "the workers that respond have no tasks\n".to_owned(),
         false => table::table(&["worker", "service", "task", "then"], listed),
     };

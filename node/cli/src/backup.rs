@@ -30,7 +30,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt;
 use rt::IoThread;
-use secrets::recovery::RecoveryKey;
+use secrets::recovery::{PREFIX, RecoveryKey};
 use secrets::seal::DataKey;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -43,6 +43,11 @@ use std::time::Duration;
 const STORAGE_VARIABLE: &str = "SEAWORTHY_BACKUP_STORAGE";
 /// The variable with the recovery key.
 const KEY_VARIABLE: &str = "SEAWORTHY_RECOVERY_KEY";
+/// Follows a new recovery key on stderr, so that a file gets only the key.
+const KEY_NOTE: &str = "\
+This is the recovery key. It is not shown again, and the cluster does not have it.
+Keep it outside the cluster: after a total loss it opens the secrets in backups made from now on.
+";
 /// Timeout of the snapshot; the node itself waits as long.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a restore waits for the old cluster to name its last entry.
@@ -178,7 +183,11 @@ pub async fn run(
                 })
                 .await;
         }
-        Backup::Key { replace } => create_key(replace, &remote()?, context).await?,
+        Backup::Key { replace } => {
+            context.print(output, &create_key(replace, &remote()?, context).await?)?;
+            context.err(KEY_NOTE);
+            return Ok(Exit::Ok);
+        }
         Backup::Adopt { from, yes } => super::adopt::run(from, yes, &remote()?).await?,
     };
     context.print(output, &answer)?;
@@ -564,7 +573,7 @@ fn data_key(
         }
     };
     let text = zeroize::Zeroizing::new(text);
-    let key = RecoveryKey::parse(&text).map_err(|why| Error::usage(why, ""))?;
+    let key = RecoveryKey::parse(key_in(&text)).map_err(|why| Error::usage(why, ""))?;
     match manifest.data_key(&key.pair()) {
         Some(key) => Ok(Some(key)),
         None => {
@@ -578,6 +587,12 @@ fn data_key(
             ))
         }
     }
+}
+
+/// The first word that begins like a recovery key, or else the whole text.
+fn key_in(text: &str) -> &str {
+    let mut words = text.split_whitespace();
+    words.find(|word| word.starts_with(PREFIX)).unwrap_or(text)
 }
 
 async fn verify(
@@ -641,14 +656,23 @@ async fn create_key(
         .send(Call::<SetRecoveryKey>::new().body(&request))
         .await?;
     let shown = key.to_text();
-    let text = format!(
-        "{}\n\nThis is the recovery key. It is not shown again, and the cluster does not have it.\nKeep it outside the cluster: after a total loss it opens the secrets in backups made from now on.\n",
-        *shown
-    );
+    let text = format!("{}\n", *shown);
     let json = json!({ "recovery_key": *shown, "public_key": public_key });
     Ok(CommandOutput { json, text })
 }
 
 pub(super) fn local(error: impl fmt::Display) -> Error {
     Error::local(error.to_string(), "")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::key_in;
+
+    #[test]
+    fn the_recovery_key_is_found_among_other_words() {
+        assert_eq!(key_in("swr-01\n\nThis is the recovery key.\n"), "swr-01");
+        assert_eq!(key_in("old key: swr-01 swr-02"), "swr-01");
+        assert_eq!(key_in("no key"), "no key");
+    }
 }

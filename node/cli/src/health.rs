@@ -15,7 +15,9 @@ use api_types::Call;
 use api_types::cluster::REMOVED;
 use api_types::header::ConsistencyName;
 use api_types::nodes::NodeInfo;
-use api_types::operations::{ListBrokers, ListNodes, ListServices, ListTopics, ShowHealth};
+use api_types::operations::{
+    ListBrokers, ListNodes, ListServices, ListTopics, ShowBackupSettings, ShowHealth,
+};
 use api_types::params::CONSISTENCY;
 use api_types::services::ServiceInfo;
 use api_types::streams::TopicInfo;
@@ -70,6 +72,8 @@ struct Fleet {
     topics: Vec<TopicInfo>,
     /// How partitions are spread over the brokers; none without topics.
     balance: Option<String>,
+    /// Number of workers from before a restore that await adoption.
+    unadopted: usize,
 }
 
 /// Checks every member, or every endpoint if the members cannot be listed. The exit code is about
@@ -182,6 +186,7 @@ async fn read_fleet(remote: &Remote, cluster: &Value) -> Result<Fleet, String> {
     };
     let mut fleet = Fleet {
         balance: None,
+        unadopted: 0,
         nodes: nodes.map_err(text)?.0.nodes,
         services: services.map_err(text)?.0.services,
         topics: match topics {
@@ -197,7 +202,24 @@ async fn read_fleet(remote: &Remote, cluster: &Value) -> Result<Fleet, String> {
             Err(error) => format!("unknown: {error}"),
         });
     }
+    fleet.unadopted = count_unadopted(remote, &fleet.nodes).await;
     Ok(fleet)
+}
+
+/// Zero if the cluster does not tell, for example because the caller lacks the right.
+async fn count_unadopted(remote: &Remote, nodes: &[NodeInfo]) -> usize {
+    if nodes.iter().all(|node| node.worker.is_none()) {
+        return 0;
+    }
+    let call = Call::<ShowBackupSettings>::new().with(&CONSISTENCY, ConsistencyName::Local);
+    let settings = remote.call(call).await.ok();
+    let from = settings.and_then(|(settings, _)| settings.restored_from);
+    let Some(from) = from.filter(|from| !from.adopts_workers) else {
+        return 0;
+    };
+    // Workers that have joined after the restore have higher ids.
+    let is_old = |node: &&NodeInfo| node.worker.is_some() && node.id <= from.index.0;
+    nodes.iter().filter(is_old).count()
 }
 
 impl Disk {
@@ -245,6 +267,7 @@ fn report(
 ) -> CommandOutput {
     let mut problems = manager_problems(checked);
     if let Ok(fleet) = fleet {
+        problems.extend(adoption_problem(fleet.unadopted));
         problems.extend(worker_problems(&fleet.nodes));
         problems.extend(service_problems(&fleet.services));
         problems.extend(topic_problems(&fleet.topics));
@@ -383,6 +406,16 @@ fn is_down(node: &NodeInfo) -> bool {
 fn is_drained(node: &NodeInfo) -> bool {
     let worker = node.worker.as_ref();
     worker.is_some_and(|worker| worker.availability == Availability::Drain)
+}
+
+fn adoption_problem(unadopted: usize) -> Option<Problem> {
+    let what = match unadopted {
+        0 => return None,
+        1 => "1 worker awaits adoption".to_owned(),
+        count => format!("{count} workers await adoption"),
+    };
+    let next = "seaworthy backup adopt".to_owned();
+    Some(Problem { what, next })
 }
 
 fn worker_problems(nodes: &[NodeInfo]) -> Vec<Problem> {
