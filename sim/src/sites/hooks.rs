@@ -58,10 +58,8 @@ impl Pair {
                 .cloned()?;
             let wanted = format!("{} in epoch {}", site.state.role, site.state.epoch);
             let fleet = self.leader(at)?.fleet();
-            let events = fleet.events.values();
-            let event = events
-                .filter(|event| event.kind.starts_with("site.hook_"))
-                .last()?;
+            let mut events = fleet.events.values();
+            let event = events.rfind(|event| event.kind.starts_with("site.hook_"))?;
             if event.message.contains("killed") {
                 self.recorder.sometimes("a hook was killed");
             }
