@@ -109,17 +109,23 @@ impl Worker {
                 false => drop(worker.orphans.insert((task, attempt), now_ms)),
             }
         }
+        // A permit starts the next attempt of a waiting task. That one is not from before the
+        // restart, so it has not ended just because it was not found.
+        let tasks = worker.saved.tasks.iter();
+        let inputs: Vec<_> = tasks
+            .map(|(id, task)| {
+                let found = taken.remove(id);
+                match task.is_waiting() {
+                    true => (*id, task_types::Input::Tick),
+                    false => (*id, task_types::Input::Resumed { found }),
+                }
+            })
+            .collect();
         let mut effects = Vec::new();
         // Permits first: a task that needs no lease must not be treated as if it had lost one.
         worker.grant_permits(now_ms, &mut effects);
-        for id in worker.ids() {
-            let found = taken.remove(&id);
-            worker.step_task(
-                id,
-                task_types::Input::Resumed { found },
-                now_ms,
-                &mut effects,
-            );
+        for (id, input) in inputs {
+            worker.step_task(id, input, now_ms, &mut effects);
         }
         worker.do_due(now_ms, &mut effects);
         (worker, in_order(effects))

@@ -218,6 +218,23 @@ fn tasks_are_restarted_without_managers() {
     );
 }
 
+/// Each orderly shutdown of a machine leaves its tasks in this state.
+#[test]
+fn an_attempt_that_begins_with_the_worker_has_not_ended() {
+    let mut before = worker(vec![plain(1)]);
+    start(&mut before, 1);
+    let shutdown = worker_types::Input::Shutdown {
+        all_tasks: true,
+        grace_max_ms: 1_000,
+    };
+    before.step(shutdown, 0);
+    let exit = Exit::UNKNOWN;
+    tell(&mut before, 1, Input::Exited { attempt: 1, exit });
+    let (after, _) = Worker::resume(before.saved().clone(), Vec::new(), timing());
+    let task = after.task(TaskId(1)).unwrap();
+    assert_eq!((task.attempts(), task.may_have_process()), (2, true));
+}
+
 #[test]
 fn a_lease_needs_the_newest_assignments() {
     let mut worker = worker(vec![assignment(1, writer("v"))]);
