@@ -311,8 +311,7 @@ fn check_extra_right(fleet: &Fleet, call: &ApiRequest, caller: &Caller<'_>) -> R
     };
     let check_new_spec = |spec: &Spec| {
         check_spec(spec, caller)?;
-        let Some(port) = reserved_ports::find(spec, fleet, &call.api.handle.status().members)
-        else {
+        let Some(port) = reserved_ports::find(spec, fleet, &call.api) else {
             return Ok(());
         };
         let checked = caller.check(&Needed::Right(Right::HostCommands, spec.name.as_bytes()));

@@ -378,8 +378,9 @@ async fn containers_need_rights_for_what_they_get_from_their_worker() {
         assert_eq!(status, if missing.is_empty() { 201 } else { 403 }, "{text}");
         assert!(text.contains(missing), "{text}");
     }
-    // The managers of this cluster use 7000 and 8000.
+    // The managers of this cluster advertise 7000 and 8000, and this one listens on 8001.
     for (ports, expected) in [
+        (r#""ports":[{"host":8001}]"#, 403),
         (r#""ports":[{"host":8000}]"#, 403),
         (r#""ports":[{"host":22,"mode":"host"}]"#, 403),
         (r#""routes":[{"host":"*","port":7000,"target":80}]"#, 403),

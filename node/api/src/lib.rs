@@ -151,6 +151,8 @@ pub struct Options {
     pub name: String,
     /// See [`base::config::Config::addresses_that_need_auth`].
     pub addresses_that_need_auth: Vec<String>,
+    /// Where this manager listens. It may advertise other ports.
+    pub listen: Vec<String>,
     pub limits: Limits,
     /// Refuses requests of web pages of other sites.
     pub guard: CrossSiteGuard,

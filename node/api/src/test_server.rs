@@ -170,6 +170,7 @@ impl TestServer {
         let options = Options {
             name: "n1".to_owned(),
             addresses_that_need_auth: Vec::new(),
+            listen: vec!["0.0.0.0:8001".to_owned()],
             limits,
             guard: base::browsers::CrossSiteGuard::default(),
             watch_progress: Duration::from_millis(100),

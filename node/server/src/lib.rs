@@ -143,7 +143,13 @@ pub async fn start_with_remote(
     let advertise_kafka = config.listen.advertise_kafka.clone();
     let (peer_address, http_address) =
         (peer_listener.local_address(), http_listener.local_address());
+    let listen = &config.listen;
+    let listen = [&listen.http, &listen.peer]
+        .into_iter()
+        .chain(&listen.kafka)
+        .chain(&listen.etcd);
     let options = api::Options {
+        listen: listen.cloned().collect(),
         name: config.name.clone(),
         addresses_that_need_auth: config.addresses_that_need_auth(),
         limits: config.limits.clone(),
