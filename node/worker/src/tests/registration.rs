@@ -230,7 +230,9 @@ fn an_attempt_that_begins_with_the_worker_has_not_ended() {
     before.step(shutdown, 0);
     let exit = Exit::UNKNOWN;
     tell(&mut before, 1, Input::Exited { attempt: 1, exit });
-    let (after, _) = Worker::resume(before.saved().clone(), Vec::new(), timing());
+    // Only what is on the disk: a clone would still be shutting down.
+    let saved = serde_json::from_slice(&serde_json::to_vec(before.saved()).unwrap()).unwrap();
+    let (after, _) = Worker::resume(saved, Vec::new(), timing());
     let task = after.task(TaskId(1)).unwrap();
     assert_eq!((task.attempts(), task.may_have_process()), (2, true));
 }
