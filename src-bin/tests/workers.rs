@@ -213,9 +213,10 @@ fn quit_cancels_a_restart_and_stops_all_tasks() {
     let dir = tempfile::tempdir().unwrap();
     let (servers, mut worker) = joined(dir.path());
     let (http, shown) = (servers[0].http, dir.path().display());
-    // The single writer ignores TERM, and ends with the file `up`.
-    let script =
-        format!("trap '' TERM; touch {shown}/up; while [ -e {shown}/up ]; do sleep 0.1; done");
+    // The single writer only notes TERM, and ends with the file `up`.
+    let script = format!(
+        "trap 'touch {shown}/term' TERM; touch {shown}/up; while [ -e {shown}/up ]; do sleep 0.1; done"
+    );
     let volumes = json!([{ "volume": "data", "target": "/data" }]);
     for spec in [
         json!({ "name": "db", "command": ["sh", "-c", script], "volumes": volumes }),
@@ -228,7 +229,10 @@ fn quit_cancels_a_restart_and_stops_all_tasks() {
         worker.running(2).filter(|_| up.exists())
     });
     let _: Value = ask(http, "POST", "/v1/nodes/w1/restart", "").unwrap();
-    until(WAIT_TIMEOUT, "the stop of db", || worker.running(1));
+    let term = dir.path().join("term");
+    until(WAIT_TIMEOUT, "the signal for db", || {
+        term.exists().then_some(())
+    });
     signal_program(&worker.child, "QUIT");
     until(WAIT_TIMEOUT, "the end of web", || {
         (!is_alive(&tasks[1])).then_some(())
