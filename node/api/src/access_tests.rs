@@ -200,14 +200,7 @@ async fn certificate_of_a_worker_permits_nothing_but_to_be_that_worker() {
         world.certify(other);
         check_every_operation_in(world, Proof::ApiKey, None, None).await;
     }
-    let mut world = TestServer::new().await;
-    load_sample_fleet(&world).await;
-    set_up(&world, AuthMode::Required, &[]);
-    world.fleet(|fleet| {
-        let known = fleet.worker_details.get_mut(&WorkerId(1)).unwrap();
-        known.incarnation = Incarnation(7);
-    });
-    world.certify(Subject::Worker(WorkerId(1)));
+    let world = with_certificate_of_w1().await;
     for route in ROUTES.iter().filter(|route| route.role != Role::Anyone) {
         let (target, body) = sample(route.id);
         let (status, text) = world
@@ -220,9 +213,8 @@ async fn certificate_of_a_worker_permits_nothing_but_to_be_that_worker() {
     world.stop().await;
 }
 
-/// After two restores, workers may still have certificates of the first cluster.
-#[tokio::test]
-async fn workers_of_all_former_clusters_may_ask_to_register() {
+/// A cluster that requires authentication. Requests have the certificate of its first worker.
+async fn with_certificate_of_w1() -> TestServer {
     let mut world = TestServer::new().await;
     load_sample_fleet(&world).await;
     set_up(&world, AuthMode::Required, &[]);
@@ -231,6 +223,13 @@ async fn workers_of_all_former_clusters_may_ask_to_register() {
         known.incarnation = Incarnation(7);
     });
     world.certify(Subject::Worker(WorkerId(1)));
+    world
+}
+
+/// After two restores, workers may still have certificates of the first cluster.
+#[tokio::test]
+async fn workers_of_all_former_clusters_may_ask_to_register() {
+    let world = with_certificate_of_w1().await;
     let first = world.status.borrow().cluster_id;
     world
         .status

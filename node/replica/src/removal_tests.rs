@@ -85,16 +85,15 @@ async fn change(
     ended.expect("the change ends in time")
 }
 
-#[tokio::test]
-async fn a_removed_member_is_not_found_only_after_the_confirmation() {
-    let home = tempfile::tempdir().unwrap();
+/// Starts three founders, and waits until they know a leader.
+async fn start_three(home: &Path) -> Vec<(Running, Arc<RwLock<()>>)> {
     let mut members = Vec::new();
     for name in ["n1", "n2", "n3"] {
         members.push(founder(name, &free().await));
     }
     let mut nodes = Vec::new();
     for one in &members {
-        nodes.push(start(home.path(), one, &members).await);
+        nodes.push(start(home, one, &members).await);
     }
     for (node, _) in &nodes {
         wait_for_status(node, |status| {
@@ -102,6 +101,13 @@ async fn a_removed_member_is_not_found_only_after_the_confirmation() {
         })
         .await;
     }
+    nodes
+}
+
+#[tokio::test]
+async fn a_removed_member_is_not_found_only_after_the_confirmation() {
+    let home = tempfile::tempdir().unwrap();
+    let mut nodes = start_three(home.path()).await;
     let leads = |node: &Running| node.handle.status().leader == node.handle.status().id;
     nodes.sort_by_key(|(node, _)| leads(node));
     let (id, leader) = (nodes[0].0.handle.status().id, &nodes[2].0);
@@ -127,20 +133,8 @@ async fn a_removed_member_is_not_found_only_after_the_confirmation() {
 #[tokio::test]
 async fn a_demotion_keeps_a_majority_and_a_voter() {
     let home = tempfile::tempdir().unwrap();
-    let mut members = Vec::new();
-    for name in ["n1", "n2", "n3"] {
-        members.push(founder(name, &free().await));
-    }
-    let mut nodes = Vec::new();
-    for one in &members {
-        nodes.push(start(home.path(), one, &members).await.0);
-    }
-    for node in &nodes {
-        wait_for_status(node, |status| {
-            status.applied_index.0 > 0 && status.leader.0 != 0
-        })
-        .await;
-    }
+    let started = start_three(home.path()).await;
+    let mut nodes: Vec<Running> = started.into_iter().map(|(node, _)| node).collect();
     let id = |node: &Running| node.handle.status().id;
     nodes.sort_by_key(|node| node.handle.status().leader == id(node));
     let (dead, follower, leader) = (nodes.remove(0), nodes.remove(0), nodes.remove(0));
