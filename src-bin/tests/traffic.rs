@@ -10,7 +10,7 @@
 
 mod common;
 
-use common::{PROGRAM, Server, ask, free_ports, logged, signal, three, until, whole};
+use common::{PROGRAM, Server, ask, free_ports, logged, signal, task_ports, three, until, whole};
 use serde_json::{Value, json};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -51,8 +51,8 @@ fn respond(mut client: TcpStream) -> io::Result<()> {
         return io::copy(&mut client.try_clone()?, &mut client).map(drop);
     }
     thread::sleep(WORK);
-    let of = |name| std::env::var(name).unwrap_or_default();
-    let body = json!({ "task": of("SEAWORTHY_TASK"), "look": of("LOOK") }).to_string();
+    let look = std::env::var("LOOK").unwrap_or_default();
+    let body = json!({ "pid": std::process::id(), "look": look }).to_string();
     let length = body.len();
     write!(
         client,
@@ -78,9 +78,9 @@ impl Worker {
         let join: Vec<String> = join.collect();
         let (name, home) = (format!("w{number}"), dir.join(format!("w{number}")));
         std::fs::create_dir(&home).unwrap();
-        let join = join.join(",");
+        let (join, ports) = (join.join(","), task_ports());
         let line = format!(
-            "worker start --join {join} --token {token} --name {name} --listen {http} --publish-address {host} --cpu 2 --memory 1GiB --data-dir"
+            "worker start --join {join} --token {token} --name {name} --listen {http} --publish-address {host} --task-ports {ports} --cpu 2 --memory 1GiB --data-dir"
         );
         Worker {
             child: run(Path::new(PROGRAM), &home, &line),
@@ -290,9 +290,9 @@ fn a_published_port_answers_everywhere_whatever_happens_to_its_tasks() {
     servers.iter_mut().for_each(Server::kill);
     let load = Load::start(&[&w1, &w2]);
     for _ in 0..3 {
-        let victim = get(w2.published).unwrap()["task"].to_string();
-        let victim = victim.trim_matches('"');
-        signal(pid_of(victim), "KILL");
+        // Not by the id of the task: the clusters of other tests have the same ids.
+        let victim = get(w2.published).unwrap()["pid"].as_u64().unwrap();
+        signal(victim.try_into().unwrap(), "KILL");
         thread::sleep(Duration::from_millis(700));
     }
     let [once, twice] = load.end();
@@ -497,17 +497,12 @@ fn is_last_request(stream: &mut TcpStream) -> bool {
     stream.write_all(request).unwrap();
     let (mut answer, mut byte) = (String::new(), [0]);
     while !answer.ends_with('}') {
-        stream.read_exact(&mut byte).unwrap();
+        let read = stream.read_exact(&mut byte);
+        assert!(read.is_ok(), "{read:?} after {answer:?}");
         answer.push(byte[0].into());
     }
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     answer.to_lowercase().contains("connection: close")
-}
-
-/// The process of a task.
-fn pid_of(task: &str) -> u32 {
-    let found = processes("environ", &format!("SEAWORTHY_TASK={task}\0"));
-    *found.first().expect("the task runs")
 }
 
 /// The processes that have `wanted` in this file of `/proc`.

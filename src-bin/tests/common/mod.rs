@@ -13,6 +13,7 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -152,14 +153,27 @@ pub(crate) fn three(dir: &Path) -> Vec<Server> {
     (0..3).map(server).collect()
 }
 
-/// Addresses that were free a moment ago.
+/// Addresses that are free, and that no other test of this process gets. They are below the ports
+/// of tasks, and below those that the kernel gives to outgoing connections.
 pub(crate) fn free_ports(count: usize) -> Vec<SocketAddr> {
-    let held: Vec<TcpListener> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
-        .collect();
-    held.iter()
-        .map(|listener| listener.local_addr().unwrap())
-        .collect()
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let candidates = (0..9_000).map(|_| {
+        // Tests in other processes begin elsewhere.
+        let number = std::process::id() % 90 * 100 + NEXT.fetch_add(1, Ordering::Relaxed);
+        let port = u16::try_from(11_000 + number % 9_000).unwrap();
+        SocketAddr::from(([127, 0, 0, 1], port))
+    });
+    let is_free = |address: &SocketAddr| TcpListener::bind(("0.0.0.0", address.port())).is_ok();
+    candidates.filter(is_free).take(count).collect()
+}
+
+/// A value for `--task-ports` that no other worker of this process gets. Workers choose ports by
+/// the ids of tasks, and the clusters of tests that run side by side have the same ids.
+pub(crate) fn task_ports() -> String {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let number = std::process::id() % 10 * 10 + NEXT.fetch_add(1, Ordering::Relaxed);
+    let first = 20_000 + number % 100 * 100;
+    format!("{first}-{}", first + 99)
 }
 
 /// Sends one request on a new connection. After an error the outcome is unknown.
