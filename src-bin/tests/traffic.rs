@@ -385,6 +385,41 @@ fn the_proxy_outlives_its_worker_and_is_replaced_without_a_failed_call() {
     w1.proxies(0);
 }
 
+/// N-F2, U-12.
+#[test]
+fn a_reset_makes_an_open_breaker_half_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut servers = three(dir.path());
+    servers.iter_mut().for_each(Server::start);
+    whole(&servers);
+    let http = servers[0].http;
+    let token: Value = ask(http, "POST", "/v1/tokens", "{}").unwrap();
+    let (token, port) = (token["token"].as_str().unwrap(), free_ports(1)[0].port());
+    let worker = Worker::start(dir.path(), 1, &servers, token, port);
+    let spec = json!({
+        "name": "web",
+        "command": ["sleep", "600"], // It refuses all connections.
+        "ports": [{ "host": port, "target": 80 }],
+        "traffic": { "breaker": { "failures": 1, "open_ms": 600_000 } },
+    });
+    let _: Value = ask(http, "POST", "/v1/services", &spec.to_string()).unwrap();
+    let is = |state: &str| {
+        let traffic: Value = ask(worker.http, "GET", "/v1/traffic", "").ok()?;
+        (traffic["services"][0]["tasks"][0]["reachable"] == state).then_some(())
+    };
+    for which in ["web", "--all"] {
+        until(WAIT_TIMEOUT, "an open breaker", || {
+            get(worker.published).ok();
+            is("no")
+        });
+        let reset = format!("{PROGRAM} --endpoints {http} service traffic reset {which}");
+        until(WAIT_TIMEOUT, &reset, || {
+            shell(dir.path(), &reset).0.then_some(())
+        });
+        until(WAIT_TIMEOUT, "a half-open breaker", || is("probing"));
+    }
+}
+
 #[test]
 fn etcdctl_reaches_an_etcd_task_through_routes() {
     if !shell(

@@ -253,6 +253,11 @@ operations! {
     /// Returns the connections to a service by worker and task, and its calls by service.
     ShowServiceTraffic: GET "/v1/services/{name}/traffic" -> Json<TrafficAnswer>,
         Read, Read(Service), [SERVICE], [NotFound];
+    /// Makes the open breakers of a service half-open, and ends its ejections, on all workers.
+    ResetServiceBreakers: POST "/v1/services/{name}/traffic/reset" -> Json<WriteHeader>,
+        Write, Operate(Service), [SERVICE], [NotFound, Conflict];
+    /// Makes the open breakers of all services half-open, and ends their ejections.
+    ResetBreakers: POST "/v1/traffic/reset" -> Json<WriteHeader>, Write, Operate, [], [];
     /// Returns which service calls which, as the proxies of all workers have counted it.
     ShowTraffic: GET "/v1/traffic" -> Json<CallsAnswer>,
         Read, Read, [], [];

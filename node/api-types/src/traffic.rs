@@ -15,6 +15,8 @@ pub enum Reachable {
     Yes,
     /// After failures, a few connections test it.
     Probing,
+    /// Only if no other task can be reached: it has failed or was slow (`traffic.outliers`).
+    Ejected,
     /// Not now, because connections to it have failed.
     No,
     /// It was taken out, and its last connections are ending.
@@ -63,6 +65,18 @@ pub struct ServiceTraffic {
     pub waiting: u64,
     /// Connections that were closed because of a limit.
     pub refused: u64,
+    /// Those of them that were refused because of their class (`traffic.shed`).
+    #[serde(default)]
+    pub shed: u64,
+    /// Requests that were sent again.
+    #[serde(default)]
+    pub retries: u64,
+    /// Tries that got no response in time.
+    #[serde(default)]
+    pub timeouts: u64,
+    /// Times that a task was ejected as an outlier.
+    #[serde(default)]
+    pub ejections: u64,
     /// Connections that were closed because no task could be reached.
     pub unserved: u64,
     pub tasks: Vec<TaskTraffic>,

@@ -123,6 +123,8 @@ handlers! {
     RestartService => services::restart,
     ExplainService => explain::explain,
     ShowServiceTraffic => traffic::traffic,
+    ResetServiceBreakers => super::breakers::reset,
+    ResetBreakers => super::breakers::reset_all,
     ShowTraffic => traffic::calls,
     ListServiceTasks => services::tasks,
     ListTasks => services::all_tasks,

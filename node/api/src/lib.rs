@@ -12,7 +12,7 @@
 //! on `fleet_stream`. `workers` serves the messages of workers.
 //!
 //! Around the permission check: `caller`, who sends a request; `credentials`, signed tokens and
-//! certificates; `audit`, entries of the audit log.
+//! certificates; `audit`, entries of the audit log. `overload` then limits the requests.
 //!
 //! Handlers of streams: `topics`, `records` and `groups`, with `streams`, what they share, and
 //! `leaders`, requests to other leaders of partitions. `stream_metrics` reports their state.
@@ -37,6 +37,7 @@ mod api_keys;
 mod audit;
 mod backup;
 mod backup_topics;
+mod breakers;
 mod brokers;
 mod caller;
 mod cluster;
@@ -62,6 +63,7 @@ mod logs;
 mod managers;
 mod nodes;
 mod openapi;
+mod overload;
 mod plan;
 mod quotas;
 mod read_only;
@@ -180,6 +182,8 @@ struct Api {
     token_rng: Mutex<ChaCha8Rng>,
     /// When a request without the necessary rights was last logged.
     unauthorized_at: Mutex<Option<Instant>>,
+    /// None: requests have no limits.
+    admission: Option<Arc<proxy::admission::Admission>>,
     audit: audit::Recorder,
     slow_requests: slow_requests::SlowRequests,
     diagnostics: diagnostics::Diagnostics,
@@ -238,6 +242,7 @@ pub fn serve(
         streams,
         clock: env.clock.clone(),
         metrics,
+        admission: overload::admission(&options.limits),
         options,
         started_at: env.clock.now(),
         process: env.process.clone(),

@@ -8,7 +8,7 @@ use api_types::params;
 use axum::response::Response;
 use base::error::{Code, Error};
 use bytes::Bytes;
-use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG};
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, RETRY_AFTER};
 use http::{HeaderValue, StatusCode};
 use serde::Serialize;
 
@@ -110,5 +110,9 @@ pub(super) fn error_response(api: &Api, mut error: Error) -> Response {
     let status =
         StatusCode::from_u16(error.code.http_status()).expect("every code's status is a valid one");
     let body = serde_json::to_vec(&error).expect("an error is plain text and numbers");
-    content_response(status, "application/json", Bytes::from(body))
+    let mut response = content_response(status, "application/json", Bytes::from(body));
+    if let Some(seconds) = error.retry_after_s {
+        response.headers_mut().insert(RETRY_AFTER, seconds.into());
+    }
+    response
 }

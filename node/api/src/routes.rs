@@ -5,6 +5,7 @@ use super::access::{self, Checked, Scope};
 use super::audit::{self, Attempt};
 use super::handlers;
 use super::http_server::ClientQuota;
+use super::overload;
 use super::reply::error_response;
 use super::request::{ApiRequest, discard_body};
 use super::runbook_paths;
@@ -202,6 +203,7 @@ async fn serve(
     {
         quota.leave_anonymous();
     }
+    let _admitted = overload::admit(&call).await?;
     if route.class == Class::Stream {
         let watcher = call.without_body();
         let response = handlers::handle(route.id, call).await?;

@@ -16,7 +16,7 @@ const PATHS: &[(&str, &str)] = &[
     ),
     (
         "/resilience/circuit-breakers",
-        "use GET /v1/services/{name}/traffic",
+        "use GET /v1/services/{name}/traffic; to reset them, POST /v1/traffic/reset",
     ),
     ("/admin/brokers", "use GET /v1/brokers"),
     (

@@ -5,12 +5,13 @@
 //!
 //! This file has the settings as types. [`keys`] is the table of their names, [`load`] merges file,
 //! environment and flags, [`check`] validates the result. `listeners` reads named listeners.
-//! `site` has the settings for sites.
+//! `site` has the settings for sites. `requests` checks the limits for requests.
 
 pub mod check;
 pub mod keys;
 mod listeners;
 pub mod load;
+mod requests;
 mod site;
 
 pub use check::{Finding, Level};
@@ -266,6 +267,18 @@ pub struct Limits {
     /// Clients that take longer than this to send a request's head, or to receive a response, are
     /// disconnected, milliseconds.
     pub slow_client_ms: u64,
+    /// Requests to the HTTP API that are served at the same time. Zero: no limit.
+    pub requests_max: u32,
+    /// Requests per second. Zero: no limit.
+    pub requests_per_s: u32,
+    /// Requests at once, after a time with fewer than that. Zero: as many as in one second.
+    pub requests_burst: u32,
+    /// Requests that may wait when one of these limits is reached.
+    pub requests_waiting_max: u32,
+    /// How long they wait, milliseconds.
+    pub requests_wait_ms: u64,
+    /// Share of these limits from which the least important requests are refused, percent.
+    pub requests_shed_percent: u32,
 }
 
 impl Default for Limits {
@@ -278,6 +291,12 @@ impl Default for Limits {
             txn_ops_max: 128,
             connections_max: 4_096,
             slow_client_ms: 10_000,
+            requests_max: 0,
+            requests_per_s: 0,
+            requests_burst: 0,
+            requests_waiting_max: 0,
+            requests_wait_ms: 500,
+            requests_shed_percent: 80,
         }
     }
 }

@@ -145,6 +145,9 @@ pub struct Error {
     pub retryable: bool,
     /// True if the command may have taken effect, or still may.
     pub outcome_unknown: bool,
+    /// Seconds that a client must wait before it tries again, as in the header `Retry-After`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_after_s: Option<u16>,
     /// None if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<Leader>,
@@ -161,6 +164,7 @@ impl Error {
             message: message.into(),
             retryable: code.is_retryable(),
             outcome_unknown: false,
+            retry_after_s: None,
             leader: None,
             hint: None,
         }

@@ -120,7 +120,7 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["circuit-breaker"],
-        "`seaworthy service traffic NAME` shows which tasks the workers avoid. Breakers close by themselves; to turn them off: seaworthy service update NAME --breaker off",
+        "`seaworthy service traffic NAME` shows which tasks the workers avoid. To make open breakers half-open: seaworthy service traffic reset NAME, or --all",
     ),
     (
         &["rate-limit"],
@@ -132,7 +132,7 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["load-shed"],
-        "a service refuses connections above its limits: seaworthy service update NAME --connections-max 100 --connections-waiting 0",
+        "a service refuses less important calls first: seaworthy service update NAME --connections-max 100 --shed-threshold 80",
     ),
     (
         &["degradation"],

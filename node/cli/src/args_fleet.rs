@@ -7,6 +7,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 #[derive(Clone, Debug, Subcommand)]
+pub enum TrafficVerb {
+    /// Make open circuit breakers half-open, and end the ejection of outliers
+    Reset(super::traffic_reset::Reset),
+}
+
+#[derive(Clone, Debug, Subcommand)]
 pub enum Service {
     /// Create a service from a file or from flags
     #[command(after_help = "\
@@ -108,7 +114,10 @@ Examples:
 With several tasks, each line starts with service, slot and node.")]
     Logs(Logs),
     /// Show which service calls which, and the connections to the tasks of one service
+    #[command(args_conflicts_with_subcommands = true)]
     Traffic {
+        #[command(subcommand)]
+        verb: Option<TrafficVerb>,
         /// The service; without it, the calls between all services
         name: Option<String>,
     },

@@ -68,6 +68,7 @@ mod top;
 pub mod topic;
 mod traffic;
 mod traffic_flags;
+mod traffic_reset;
 pub mod txn;
 mod upgrade;
 pub mod volume;

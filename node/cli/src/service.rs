@@ -60,8 +60,13 @@ pub async fn run(
         }
         Service::Exec(options) => return super::exec::run(options, remote, output, context).await,
         Service::Logs(options) => return logs::run(&options, remote, output, context).await,
-        Service::Traffic { name: Some(name) } => traffic::traffic(&name, remote).await?,
-        Service::Traffic { name: None } => traffic::calls(remote).await?,
+        Service::Traffic { verb, name } => match (verb, name) {
+            (Some(super::args_fleet::TrafficVerb::Reset(options)), _) => {
+                super::traffic_reset::run(options, remote).await?
+            }
+            (None, Some(name)) => traffic::traffic(&name, remote).await?,
+            (None, None) => traffic::calls(remote).await?,
+        },
         Service::Explain(options) => explain::explain(&options, remote).await?,
         Service::Plan(options) => explain::plan(&options, remote, context).await?,
         Service::Convert {

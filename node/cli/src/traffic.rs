@@ -17,6 +17,8 @@ struct Row {
     sum: TaskTraffic,
     /// Workers that send it no connections because of failures.
     avoided_by: Vec<String>,
+    /// Whether one of them has ejected it as an outlier.
+    is_ejected: bool,
 }
 
 pub(super) async fn traffic(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {
@@ -63,12 +65,14 @@ fn calls_table(calls: &[ServiceCalls]) -> String {
 /// and node of each task.
 fn text(answer: &TrafficAnswer, places: &BTreeMap<TaskId, (String, String)>) -> String {
     let rows = rows(&answer.nodes);
-    let rows = rows.into_iter().map(|(task, Row { sum, avoided_by })| {
+    let rows = rows.into_iter().map(|(task, row)| {
+        let (sum, avoided_by) = (row.sum, row.avoided_by);
         let unknown = ("-".to_owned(), "-".to_owned());
         let (slot, node) = places.get(&task).cloned().unwrap_or(unknown);
         let state = match (sum.reachable, avoided_by.is_empty()) {
             (Reachable::Draining, _) => "draining".to_owned(),
             (_, true) => "ok".to_owned(),
+            _ if row.is_ejected => format!("outlier, avoided by {}", avoided_by.join(", ")),
             _ => format!("avoided by {}", avoided_by.join(", ")),
         };
         let average = sum.connect_us / sum.connections.max(1);
@@ -118,7 +122,8 @@ fn rows(nodes: &[NodeTraffic]) -> BTreeMap<TaskId, Row> {
             row.sum.connect_us += task.connect_us;
             row.sum.connect_max_us = row.sum.connect_max_us.max(task.connect_max_us);
             row.sum.reachable = row.sum.reachable.max(task.reachable);
-            if matches!(task.reachable, Reachable::No | Reachable::Probing) {
+            row.is_ejected |= task.reachable == Reachable::Ejected;
+            if !matches!(task.reachable, Reachable::Yes | Reachable::Draining) {
                 row.avoided_by.push(one.node.clone());
             }
         }
@@ -145,6 +150,16 @@ fn notes(node: &NodeTraffic) -> String {
     ] {
         if count > 0 {
             text += &format!("{name}: {count} connections {what}\n");
+        }
+    }
+    for (count, what) in [
+        (traffic.shed, "calls were shed because of their class"),
+        (traffic.timeouts, "tries got no response in time"),
+        (traffic.retries, "retries of requests"),
+        (traffic.ejections, "ejections of outliers"),
+    ] {
+        if count > 0 {
+            text += &format!("{name}: {count} {what}\n");
         }
     }
     text

@@ -8,6 +8,7 @@
 
 mod access;
 mod backup;
+mod breakers;
 mod events;
 mod placement;
 mod plan;
@@ -111,6 +112,7 @@ impl Fleet {
             Command::ServiceRollBack { name } => self.roll_service_back(name, at),
             Command::ServicePause { name, paused } => self.pause_service(name, *paused, at),
             Command::ServiceRebalance { name } => self.rebalance_service(name, at),
+            Command::BreakersReset { name } => self.reset_breakers(name.as_deref(), at),
             Command::ServiceRemove { name, condition } => self.remove_service(name, *condition, at),
             Command::WorkerRegister(registration) => self.register_worker(registration, at),
             Command::WorkerReports { batch } => Ok(self.apply_reports(batch, at)),

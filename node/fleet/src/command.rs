@@ -61,6 +61,13 @@ pub enum Command {
     /// Moves copies of a replicated service, one at a time, until no move improves the spread.
     /// Returns [`CommandResult::Service`].
     ServiceRebalance { name: String },
+    /// Makes the open breakers of a service half-open, and ends its ejections, in all proxies.
+    /// Returns [`CommandResult::Nothing`].
+    BreakersReset {
+        /// None: all services that have a breaker or eject outliers.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        name: Option<String>,
+    },
     /// Removes a service and its tasks. The record of the service is deleted when all its tasks
     /// have ended. Returns [`CommandResult::Service`].
     ServiceRemove {

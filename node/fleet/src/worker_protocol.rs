@@ -219,6 +219,9 @@ pub struct ServiceEndpoints {
     pub ports: Vec<(u16, u16)>,
     #[serde(default)]
     pub traffic: Traffic,
+    /// Changes when an operator resets its breakers.
+    #[serde(default)]
+    pub resets: u64,
     /// The version whose template new tasks have.
     #[serde(default)]
     pub version: u64,

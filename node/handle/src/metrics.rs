@@ -251,6 +251,12 @@ impl Metrics {
         self.connections_refused.increment(1);
     }
 
+    pub fn count_shed_request(&self, class: &'static str) {
+        let labels = vec![Label::from_static_parts("class", class)];
+        self.counter("seaworthy_http_requests_shed_total", labels)
+            .increment(1);
+    }
+
     fn set_keys(&self, count: u64) {
         self.keys.set(float(count));
     }
@@ -402,6 +408,7 @@ mod tests {
         metrics.observe_http("GET", "/health", 200, Duration::from_millis(1));
         metrics.observe_http("PUT", "/v1/kv/{key}", 200, Duration::from_millis(1));
         metrics.observe_storage("put", "success", Duration::from_micros(20));
+        metrics.count_shed_request("low");
         metrics.set_replication_lag("2", 4);
         metrics.set_nodes("manager", "active", 3);
         metrics.count_records_in("orders", 1, 80);

@@ -100,7 +100,9 @@ impl Attempts {
             Idempotency::NotIdempotent => !self.unknown,
         };
         let again = error.retryable && harmless && self.count < self.tries_max;
-        again.then(|| self.backoff.next(rng))
+        // The random part keeps clients that were refused together from returning together.
+        let asked = Duration::from_secs(error.retry_after_s.unwrap_or(0).into());
+        again.then(|| asked + self.backoff.next(rng))
     }
 
     /// The next pause, at most `longest`, for a caller whose protocol says that it must try again.
@@ -145,6 +147,15 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let mut tries = Attempts::new(&Retry::default(), again, in_session);
         tries.next(error, &mut rng).is_some()
+    }
+
+    #[test]
+    fn a_client_waits_as_long_as_the_server_asks() {
+        let mut refused = Error::new(Code::Overloaded, "x");
+        refused.retry_after_s = Some(2);
+        let mut rng = ChaCha8Rng::seed_from_u64(1);
+        let pause = Attempts::idempotent(&Retry::default()).next(&refused, &mut rng);
+        assert!((2_010..=2_020).contains(&pause.unwrap().as_millis()));
     }
 
     #[test]

@@ -127,6 +127,7 @@ fn of_service(fleet: &Fleet, service: &Service) -> ServiceEndpoints {
         stack: spec.stack.clone(),
         ports: spec.published_ports().collect(),
         traffic: spec.traffic,
+        resets: service.breaker_resets,
         version: service.current.template_version,
         tasks: healthy.filter_map(|task| endpoint(fleet, task)).collect(),
         replicas: match spec.mode {

@@ -1,32 +1,57 @@
-//! Lets connections in, as far as the limits of their service allow.
+//! Lets calls in, as far as their limits allow: [`crate::shed`], then [`crate::rate`], then
+//! [`crate::gate`]. It protects each service in a proxy, and the HTTP API of a manager.
 
 use crate::gate::{Entry, Gate};
 use crate::rate::Rate;
-use rt::Clock;
+use crate::shed;
+use rt::{Clock, Instant};
+use service::class::Class;
 use service::spec::Traffic;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The connections that are inside or wait.
+/// The limits, as in [`Traffic`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rules {
+    pub open_max: u32,
+    pub waiting_max: u32,
+    pub rate_max: u32,
+    pub burst_max: u32,
+    /// None: all classes may use the whole limits.
+    pub shed_percent: Option<u32>,
+}
+
+/// Why a call was not let in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refused {
+    /// A limit is reached, and the queue is full or too slow.
+    Limit,
+    /// The rest of a limit is for more important calls.
+    Shed,
+}
+
+/// The calls that are inside or wait.
 #[derive(Default)]
-pub(crate) struct Admission(Mutex<Inner>);
+pub struct Admission(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    limits: Traffic,
+    rules: Rules,
     gate: Gate,
     rate: Rate,
-    /// Connections that wait for their moment.
+    /// Calls that wait for their moment.
     delayed: u32,
     /// Tells those in the queue of the gate that they are inside.
     waiting: BTreeMap<u64, oneshot::Sender<()>>,
     refused: u64,
+    /// Those of the refused calls that were shed.
+    shed: u64,
 }
 
-/// A connection that was let in, until this value is dropped.
-pub(crate) struct Admitted(Arc<Admission>);
+/// A call that was let in, until this value is dropped.
+pub struct Admitted(Arc<Admission>);
 
 impl Drop for Admitted {
     fn drop(&mut self) {
@@ -36,15 +61,8 @@ impl Drop for Admitted {
     }
 }
 
-/// A connection that waits for its moment, until this value is dropped.
+/// A call that waits for its moment, until this value is dropped.
 struct Delayed<'a>(&'a Admission);
-
-impl<'a> Delayed<'a> {
-    fn new(admission: &'a Admission) -> Self {
-        admission.lock().delayed += 1;
-        Delayed(admission)
-    }
-}
 
 impl Drop for Delayed<'_> {
     fn drop(&mut self) {
@@ -52,56 +70,90 @@ impl Drop for Delayed<'_> {
     }
 }
 
-/// What a connection must do to come in.
-enum Turn {
-    Inside,
-    Wait(u64, oneshot::Receiver<()>),
-    Refused,
+/// A call in the queue of the gate. If its client gives up, dropping it frees its place there, or
+/// the place inside that it has just got.
+struct Queued<'a> {
+    admission: &'a Arc<Admission>,
+    ticket: Option<u64>,
+}
+
+impl Queued<'_> {
+    /// Ends the wait. None if the call is not inside.
+    fn end(&mut self) -> Option<Admitted> {
+        let ticket = self.ticket.take()?;
+        let mut inner = self.admission.lock();
+        inner.waiting.remove(&ticket);
+        (!inner.gate.give_up(ticket)).then(|| Admitted(Arc::clone(self.admission)))
+    }
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        drop(self.end());
+    }
 }
 
 impl Inner {
     /// Lets in those whose turn it is.
     fn admit(&mut self) {
-        while let Some(ticket) = self.gate.next(self.limits.connections_max) {
-            let waits = self.waiting.remove(&ticket);
-            if waits.is_none_or(|waits| waits.send(()).is_err()) {
-                self.gate.leave(); // It has given up.
+        while let Some(ticket) = self.gate.next(self.rules.open_max) {
+            if let Some(waits) = self.waiting.remove(&ticket) {
+                waits.send(()).ok(); // See `Queued`.
             }
         }
     }
 
-    /// How long a new connection must wait because of the rate; none if it is refused.
-    fn delay(&mut self, clock: &Clock, longest: Duration) -> Option<Duration> {
-        let Traffic {
-            rate_max,
-            burst_max,
-            waiting_max,
-            ..
-        } = self.limits;
-        if rate_max == 0 {
-            return Some(Duration::ZERO);
+    fn check_load(&self, class: Class) -> Result<(), Refused> {
+        let limits = (self.rules.open_max, self.rules.waiting_max);
+        match self.rules.shed_percent {
+            Some(percent) if shed::is_shed(class, percent, self.gate.load(), limits) => {
+                Err(Refused::Shed)
+            }
+            _ => Ok(()),
         }
-        let burst = if burst_max == 0 { rate_max } else { burst_max };
-        let longest = match self.delayed < waiting_max {
-            true => longest,
-            false => Duration::ZERO,
-        };
-        self.rate.reserve(rate_max, burst, clock.now(), longest)
     }
 
-    fn enter(&mut self) -> Turn {
-        let Traffic {
-            connections_max,
-            waiting_max,
-            ..
-        } = self.limits;
-        match self.gate.enter(connections_max, waiting_max) {
-            Entry::Open => Turn::Inside,
-            Entry::Refused => Turn::Refused,
+    /// How long a new call must wait because of the rate. If it must, it counts as delayed.
+    fn delay(
+        &mut self,
+        class: Class,
+        now: Instant,
+        longest: Duration,
+    ) -> Result<Duration, Refused> {
+        let rules = self.rules;
+        if rules.rate_max == 0 {
+            return Ok(Duration::ZERO);
+        }
+        // A call that is shed anyway must not use up the rate.
+        self.check_load(class)?;
+        let threshold = rules.shed_percent.filter(|_| class != Class::Critical);
+        let part = |limit| threshold.map_or(limit, |percent| shed::part(limit, class, percent));
+        let burst = match rules.burst_max {
+            0 => part(rules.rate_max),
+            burst => part(burst),
+        };
+        let never_waits = threshold.is_some() && class == Class::Low;
+        let longest = match never_waits || self.delayed >= part(rules.waiting_max) {
+            true => Duration::ZERO,
+            false => longest,
+        };
+        let delay = self.rate.reserve(rules.rate_max, burst, now, longest);
+        let delay = delay.ok_or(threshold.map_or(Refused::Limit, |_| Refused::Shed))?;
+        self.delayed += u32::from(!delay.is_zero());
+        Ok(delay)
+    }
+
+    /// None if the call is inside. Otherwise its ticket, and what tells it that it is inside.
+    fn enter(&mut self, class: Class) -> Result<Option<(u64, oneshot::Receiver<()>)>, Refused> {
+        self.check_load(class)?;
+        let rules = self.rules;
+        match self.gate.enter(class, rules.open_max, rules.waiting_max) {
+            Entry::Open => Ok(None),
+            Entry::Refused => Err(Refused::Limit),
             Entry::Wait(ticket) => {
                 let (sender, receiver) = oneshot::channel();
                 self.waiting.insert(ticket, sender);
-                Turn::Wait(ticket, receiver)
+                Ok(Some((ticket, receiver)))
             }
         }
     }
@@ -115,56 +167,75 @@ impl Admission {
     }
 
     /// Sets the limits. Those that wait come in if there is more space now.
-    pub(crate) fn set_limits(&self, limits: Traffic) {
+    pub fn set_rules(&self, rules: Rules) {
         let mut inner = self.lock();
-        inner.limits = limits;
+        if rules.rate_max != inner.rules.rate_max {
+            // What a lower rate has reserved would hold back a higher one.
+            inner.rate = Rate::default();
+        }
+        inner.rules = rules;
         inner.admit();
     }
 
-    /// Connections that wait, and how many were refused.
+    pub(crate) fn set_limits(&self, limits: Traffic) {
+        self.set_rules(Rules {
+            open_max: limits.connections_max,
+            waiting_max: limits.waiting_max,
+            rate_max: limits.rate_max,
+            burst_max: limits.burst_max,
+            shed_percent: limits.shed.map(|shed| shed.threshold_percent),
+        });
+    }
+
+    /// Calls that wait, and how many were refused.
     pub(crate) fn counts(&self) -> (u64, u64) {
         let inner = self.lock();
         let waiting = inner.gate.waiting() as u64 + u64::from(inner.delayed);
         (waiting, inner.refused)
     }
 
-    /// Waits for at most `longest`, first because of the rate, then for a place. None if the
-    /// connection is refused.
-    pub(crate) async fn enter(
-        self: &Arc<Self>,
-        clock: &Clock,
-        longest: Duration,
-    ) -> Option<Admitted> {
-        let entered = self.try_enter(clock, longest).await;
-        if entered.is_none() {
-            self.lock().refused += 1;
-        }
-        entered
+    /// How many of the refused calls were shed.
+    pub(crate) fn shed(&self) -> u64 {
+        self.lock().shed
     }
 
-    async fn try_enter(self: &Arc<Self>, clock: &Clock, longest: Duration) -> Option<Admitted> {
-        let delay = self.lock().delay(clock, longest)?;
+    /// Waits for at most `longest` in all, first because of the rate, then for a place. It may be
+    /// cancelled.
+    pub async fn enter(
+        self: &Arc<Self>,
+        clock: &Clock,
+        class: Class,
+        longest: Duration,
+    ) -> Result<Admitted, Refused> {
+        let entered = self.try_enter(clock, class, longest).await;
+        entered.inspect_err(|why| {
+            let mut inner = self.lock();
+            inner.refused += 1;
+            inner.shed += u64::from(*why == Refused::Shed);
+        })
+    }
+
+    async fn try_enter(
+        self: &Arc<Self>,
+        clock: &Clock,
+        class: Class,
+        longest: Duration,
+    ) -> Result<Admitted, Refused> {
+        let delay = self.lock().delay(class, clock.now(), longest)?;
         if !delay.is_zero() {
-            let _delayed = Delayed::new(self);
+            let _delayed = Delayed(self);
             clock.sleep(delay).await;
         }
-        let turn = self.lock().enter();
-        let (ticket, mut receiver) = match turn {
-            Turn::Inside => return Some(Admitted(Arc::clone(self))),
-            Turn::Refused => return None,
-            Turn::Wait(ticket, receiver) => (ticket, receiver),
+        let Some((ticket, inside)) = self.lock().enter(class)? else {
+            return Ok(Admitted(Arc::clone(self)));
         };
-        if let Ok(Ok(())) = clock.timeout(longest, &mut receiver).await {
-            return Some(Admitted(Arc::clone(self)));
-        }
-        let mut inner = self.lock();
-        // It may have come in after the timeout. Under the lock, that is certain.
-        if receiver.try_recv().is_ok() {
-            return Some(Admitted(Arc::clone(self)));
-        }
-        inner.waiting.remove(&ticket);
-        inner.gate.give_up(ticket);
-        None
+        let mut queued = Queued {
+            admission: self,
+            ticket: Some(ticket),
+        };
+        // It may come in after the timeout. Under the lock, that is certain.
+        clock.timeout(longest - delay, inside).await.ok();
+        queued.end().ok_or(Refused::Limit)
     }
 }
 
@@ -175,6 +246,7 @@ impl Admission {
 )]
 mod tests {
     use super::*;
+    use futures::FutureExt;
     use rt::real;
 
     #[tokio::test]
@@ -188,15 +260,62 @@ mod tests {
         });
         let longest = Duration::from_millis(2);
         for round in 0..200 {
-            let first = admission.enter(&clock, longest).await;
-            assert!(first.is_some(), "round {round}: the place was lost");
+            let first = admission.enter(&clock, Class::Normal, longest).await;
+            assert!(first.is_ok(), "round {round}: the place was lost");
             let leaves = async {
                 clock.sleep(longest).await;
                 drop(first);
             };
-            let (second, ()) = tokio::join!(admission.enter(&clock, longest), leaves);
+            let (second, ()) =
+                tokio::join!(admission.enter(&clock, Class::Normal, longest), leaves);
             drop(second);
         }
         assert_eq!(admission.counts().0, 0);
+    }
+
+    #[tokio::test]
+    async fn a_client_that_gives_up_keeps_no_place() {
+        let clock = real::env("test").unwrap().clock;
+        let admission = Arc::new(Admission::default());
+        admission.set_rules(Rules {
+            open_max: 1,
+            waiting_max: 1,
+            ..Rules::default()
+        });
+        let enter = || Box::pin(admission.enter(&clock, Class::Normal, Duration::from_secs(600)));
+        let first = enter().await;
+        assert!(enter().now_or_never().is_none());
+        let mut third = enter();
+        assert!((&mut third).now_or_never().is_none(), "the queue is full");
+        // It is let in, and gives up before it learns that.
+        drop(first);
+        drop(third);
+        assert!(enter().now_or_never().unwrap().is_ok());
+    }
+
+    /// N-F14, N-S4: a rate of 100 with a burst of 200.
+    #[test]
+    fn a_flood_leaves_a_part_of_the_rate_to_higher_classes() {
+        let admission = Admission::default();
+        let mut rules = Rules {
+            rate_max: 100,
+            burst_max: 200,
+            waiting_max: 10,
+            shed_percent: Some(80),
+            ..Rules::default()
+        };
+        admission.set_rules(rules);
+        let flood = |class| {
+            let (now, longest) = (Instant::default(), Duration::from_secs(1));
+            let delay = || admission.lock().delay(class, now, longest).ok();
+            let (pass, wait): (Vec<_>, Vec<_>) =
+                std::iter::from_fn(delay).partition(Duration::is_zero);
+            (pass.len(), wait.len())
+        };
+        let classes = [Class::Low, Class::Normal, Class::Critical];
+        assert_eq!(classes.map(flood), [(160, 0), (20, 9), (11, 1)]);
+        rules.rate_max = 1_000;
+        admission.set_rules(rules);
+        assert_eq!(flood(Class::Low), (160, 0), "a new rate applies at once");
     }
 }

@@ -19,6 +19,9 @@ pub enum Outcome {
     Success,
     /// The task could not be reached, or ended the connection without a response.
     Failure,
+    /// The task did not respond to a caller outside of the cluster, whose request may be the cause.
+    /// The pool decides whether that is a failure.
+    Doubtful,
     /// The client ended the connection first.
     Unknown,
 }
@@ -89,10 +92,31 @@ impl Breaker {
                 since: now,
             });
         }
-        if let State::HalfOpen { probes, .. } = &mut self.state {
+        if let State::HalfOpen { probes, since, .. } = &mut self.state {
+            if *probes == 0 {
+                *since = now;
+            }
             *probes += 1;
         }
         self.epoch
+    }
+
+    /// The number for the outcome of a further request on a connection. None unless it is closed:
+    /// only new connections test a task.
+    pub fn closed_epoch(&self) -> Option<u64> {
+        matches!(self.state, State::Closed { .. }).then_some(self.epoch)
+    }
+
+    /// An operator ends the wait. The breaker becomes half-open, so that the task does not get all
+    /// calls at once.
+    pub fn reset(&mut self, now: Instant) {
+        if let State::Open { .. } = self.state {
+            self.change(State::HalfOpen {
+                probes: 0,
+                successes: 0,
+                since: now,
+            });
+        }
     }
 
     /// A connection has its outcome. Each connection has one.
@@ -124,7 +148,8 @@ impl Breaker {
                     self.change(State::Closed { failures: 0 });
                 }
             }
-            (State::Closed { .. }, Outcome::Unknown) | (State::Open { .. }, _) => {}
+            (State::Closed { .. }, Outcome::Unknown | Outcome::Doubtful)
+            | (State::Open { .. }, _) => {}
         }
     }
 
@@ -151,7 +176,7 @@ mod tests {
     }
 
     /// Runs a script and returns the state after each step. `+` and `-` are whole connections, `<`
-    /// one that stays open, and a number lets so many seconds pass.
+    /// one that stays open, `reset` an operator, and a number lets so many seconds pass.
     fn script(steps: &str) -> String {
         let (mut breaker, mut now_ms) = (Breaker::default(), 0);
         let mut lines = String::new();
@@ -171,6 +196,7 @@ mod tests {
                         breaker.end(epoch, outcome, &RULES, now);
                     }
                 }
+                "reset" => breaker.reset(now),
                 seconds => now_ms += 1_000 * seconds.parse::<u64>().unwrap(),
             }
             let state = match breaker.state() {
@@ -185,6 +211,7 @@ mod tests {
         lines
     }
 
+    /// T-28, N-F2.
     #[test]
     fn five_failures_open_it_and_three_successes_close_it() {
         let lines = script("- - - - + - - - - - + 29 + 1 + + - 30 + + +");
@@ -221,6 +248,31 @@ mod tests {
             lines.ends_with("< testing 3 0\n< testing 3 0\n+ testing 3 0\n"),
             "{lines}"
         );
+    }
+
+    /// U-12.
+    #[test]
+    fn a_reset_leads_to_half_open_and_never_to_closed() {
+        let lines = script("- reset - - - - reset reset - reset 99 < < < < reset");
+        let expected = "\
+- closed 1
+reset closed 1
+- closed 2
+- closed 3
+- closed 4
+- open
+reset testing 0 0
+reset testing 0 0
+- open
+reset testing 0 0
+99 testing 0 0
+< testing 1 0
+< testing 2 0
+< testing 3 0
+< testing 3 0
+reset testing 3 0
+";
+        assert_eq!(lines, expected);
     }
 
     proptest! {

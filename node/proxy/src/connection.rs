@@ -3,7 +3,9 @@
 use crate::breaker::Outcome;
 use crate::callers::Caller;
 use crate::listener::{Proxy, Shared};
+use crate::outlier::Sample;
 use crate::pool::{Choice, Nobody, Target};
+use crate::response_time::ResponseTime;
 use base::config::is_forbidden_ip;
 use base::types::TaskId;
 use futures::future;
@@ -20,6 +22,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 const BUFFER_BYTES: usize = 16 << 10;
 /// A connection that its task has ended is closed when the client sends nothing for this long.
 const HALF_CLOSED_MAX: Duration = Duration::from_secs(30);
+/// How often [`silent`] looks at a connection within its time.
+const SILENT_CHECKS: u32 = 8;
 /// First and longest pause before all tasks are tried again. A change ends it.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
@@ -48,6 +52,45 @@ impl ConnectionGuard {
             self.shared.changed.send_replace(());
         }
     }
+
+    /// Records what became of a call that the task has got, for its breaker and for outlier
+    /// removal. A connection can carry many calls.
+    pub(crate) fn record(&self, caller: Caller, sample: Sample) {
+        let outcome = match (sample, caller) {
+            (Sample::NoResponse, None) => Outcome::Doubtful,
+            (Sample::NoResponse, Some(_)) => Outcome::Failure,
+            // Any caller can cause a status from 500, so it opens no breaker.
+            (Sample::Served(_) | Sample::ServerError, _) => Outcome::Success,
+        };
+        let (task, now) = (self.choice.task, self.clock.now());
+        let mut pool = self.shared.pool();
+        let works_again = match self.is_judged.swap(true, Ordering::Relaxed) {
+            false => pool.judge(&self.choice, outcome, now),
+            true => pool.judge_again(task, outcome, now),
+        };
+        let ejected = pool.outliers.observe(task, sample, now);
+        drop(pool);
+        if let Some(reason) = ejected {
+            self.shared.ejections.fetch_add(1, Ordering::Relaxed);
+            tracing::info!(%task, ?reason, "ejected an outlier");
+        }
+        if works_again {
+            self.shared.changed.send_replace(());
+        }
+    }
+
+    /// A connection with several calls has failed. That counts once, and only if it served none.
+    pub(crate) fn record_loss(&self, caller: Caller) {
+        if !self.is_judged.load(Ordering::Relaxed) {
+            self.record(caller, Sample::NoResponse);
+        }
+    }
+
+    /// A call got no response in time.
+    pub(crate) fn record_timeout(&self, caller: Caller) {
+        self.shared.timeouts.fetch_add(1, Ordering::Relaxed);
+        self.record(caller, Sample::NoResponse);
+    }
 }
 
 impl Drop for ConnectionGuard {
@@ -68,17 +111,27 @@ pub(crate) async fn forward(
 ) {
     shared.callers().begin(caller);
     let failed = || shared.callers().fail(caller);
+    let timeouts = shared.pool().limits().timeouts;
+    let queue_max = proxy.limits.queue_max(&timeouts);
+    let proxy = proxy.with_timeouts(&timeouts);
     let (clock, limits) = (&proxy.clock, &proxy.limits);
-    let Some(_admitted) = shared.admission.enter(clock, limits.wait_max).await else {
+    let class = proxy.table().class_of(caller);
+    let Ok(_admitted) = shared.admission.enter(clock, class, queue_max).await else {
         return failed();
     };
     let Some((place, server)) = connect(&proxy, &shared, target, BTreeSet::new()).await else {
         shared.unserved.fetch_add(1, Ordering::Relaxed);
         return failed();
     };
+    let time = ResponseTime::new(clock);
     let ended = tokio::select! {
         biased; // Data before the end of the idle time.
-        ended = exchange(&place, limits.idle_max, client, server, failed) => ended,
+        ended = exchange(&place, (caller, &time), limits.idle_max, client, server, failed) => ended,
+        () = time.passed(timeouts.response_ms.map(Duration::from_millis)) => {
+            failed();
+            place.record_timeout(caller);
+            Err(io::ErrorKind::TimedOut.into())
+        }
         () = lost(&place, limits.lost_max) => Err(io::ErrorKind::TimedOut.into()),
     };
     if let Err(error) = ended {
@@ -196,6 +249,7 @@ fn allowed_ips(is_local: bool, allows_loopback: bool) -> IpFilter {
 /// failed: then `failed` is called.
 async fn exchange(
     place: &ConnectionGuard,
+    (caller, time): (Caller, &ResponseTime),
     idle_max: Duration,
     client: Stream,
     server: Stream,
@@ -205,12 +259,16 @@ async fn exchange(
     let (from_server, to_server) = tokio::io::split(server);
     let (client_ended, server_ended) = (AtomicBool::new(false), AtomicBool::new(false));
     let requests = async {
-        copy(from_client, to_server, &place.received, || {}).await?;
+        copy(from_client, to_server, &place.received, || time.ask()).await?;
         client_ended.store(true, Ordering::Relaxed);
         Ok(())
     };
     let responses = async {
-        let responded = || place.judge(Outcome::Success);
+        let responded = || {
+            if time.respond() {
+                place.record(caller, time.sample(false));
+            }
+        };
         let ended = copy(from_server, to_client, &place.sent, responded).await;
         server_ended.store(true, Ordering::Relaxed);
         let is_waiting = !client_ended.load(Ordering::Relaxed);
@@ -219,7 +277,7 @@ async fn exchange(
             && place.sent.load(Ordering::Relaxed) == 0
         {
             failed();
-            place.judge(Outcome::Failure);
+            place.record(caller, Sample::NoResponse);
             place
                 .shared
                 .pool()
@@ -230,7 +288,7 @@ async fn exchange(
     tokio::select! {
         biased; // Data before the end of the idle time.
         ended = future::try_join(requests, responses) => ended.map(|_| ()),
-        () = idle(place, idle_max) => Err(io::ErrorKind::TimedOut.into()),
+        () = silent(place, Some(idle_max)) => Err(io::ErrorKind::TimedOut.into()),
         () = half_closed(place, &server_ended) => Ok(()),
     }
 }
@@ -287,6 +345,21 @@ pub(crate) async fn idle(place: &ConnectionGuard, longest: Duration) {
             return;
         }
         seen = moved();
+    }
+}
+
+/// As [`idle`], but at most an eighth later than `longest`. Without that it never completes.
+pub(crate) async fn silent(place: &ConnectionGuard, longest: Option<Duration>) {
+    let Some(longest) = longest else {
+        return future::pending().await;
+    };
+    let moved = || place.received.load(Ordering::Relaxed) + place.sent.load(Ordering::Relaxed);
+    let (mut seen, mut since) = (moved(), place.clock.now());
+    while place.clock.now().since(since) < longest {
+        place.clock.sleep(longest / SILENT_CHECKS).await;
+        if moved() != seen {
+            (seen, since) = (moved(), place.clock.now());
+        }
     }
 }
 

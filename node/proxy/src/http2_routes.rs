@@ -6,15 +6,18 @@
 //! destination. If its task is taken out, the next request opens another one.
 //!
 //! A request that a task may have received is never sent again: those of gRPC are not idempotent.
-//! There is no timeout for a response either, because a stream may begin with a long silence.
+//! A stream may begin with a long silence, so only a service can set a timeout for the response.
+//! It counts from the end of the request.
 
-use crate::breaker::Outcome;
 use crate::connection::{self, ConnectionGuard};
 use crate::http_headers;
 use crate::http_routes::{
-    ATTEMPTS_MAX, BAD_PATH, BUFFER_BYTES_MAX, Call, Client, Destination, Error, FAILED, NO_TASK,
-    READ_MAX, Refusal,
+    BAD_PATH, BUFFER_BYTES_MAX, Call, Client, Destination, Error, FAILED, NO_TASK, READ_MAX,
+    Refusal, SILENT,
 };
+use crate::outlier::Sample;
+use crate::response_time::ResponseTime;
+use crate::retry::TRIES_MAX;
 use base::types::TaskId;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -32,6 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::{pending, poll_fn};
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
+use std::time::Duration;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Requests of one connection at the same time.
@@ -146,16 +150,18 @@ impl Relay {
             _ = poll_fn(|context| respond.poll_reset(context)) => return Ok(()),
             sent = sending => sent?,
         };
+        let time = ResponseTime::new(&self.client.proxy.clock);
         let requests = async {
             if has_body {
                 // An error shows in the response, too, unless the task needs no more of the body.
                 pipe(&mut body, &mut sent.body).await.ok();
             }
+            time.ask();
             pending().await
         };
         tokio::select! {
             biased; // The end of the response is the end of the call.
-            ended = respond_with(sent.response, &sent.upstream, &mut call, respond) => ended,
+            ended = respond_with(sent.response, &sent.upstream, &time, &mut call, respond) => ended,
             never = requests => never,
         }
     }
@@ -183,13 +189,15 @@ impl Relay {
             Arc::clone(upstreams.entry(call.destination).or_default())
         };
         let proxy = &self.client.proxy;
-        let locking = proxy.clock.timeout(proxy.limits.wait_max, slot.lock());
+        let wait_ms = call.traffic.timeouts.no_task_ms;
+        let wait_max = wait_ms.map_or(proxy.limits.wait_max, Duration::from_millis);
+        let locking = proxy.clock.timeout(wait_max, slot.lock());
         let mut slot = locking.await.map_err(|_| NO_TASK)?;
         let mut failed = BTreeSet::new();
-        for _ in 0..ATTEMPTS_MAX {
+        for _ in 0..TRIES_MAX {
             let is_serving = |last: &Arc<Upstream>| {
                 let pool = call.shared.pool();
-                pool.is_serving(last.place.choice.task)
+                pool.may_reuse(last.place.choice.task, proxy.clock.now())
             };
             let upstream = match slot.take().filter(is_serving) {
                 Some(upstream) => {
@@ -225,7 +233,7 @@ impl Relay {
         let (sender, driver) = handshake.await.map_err(|_| FAILED)?;
         let (closed, watched) = (CancellationToken::new(), Arc::clone(&place));
         let _close = closed.clone().drop_guard();
-        let lost_max = self.client.proxy.limits.lost_max;
+        let (lost_max, idle_max) = (self.client.proxy.limits.lost_max, call.idle_max());
         self.client.proxy.tasks.spawn(async move {
             // Whoever waits for a response gets the error.
             tokio::select! {
@@ -233,6 +241,7 @@ impl Relay {
                 _ = driver => {}
                 () = closed.cancelled() => {}
                 () = connection::lost(&watched, lost_max) => {}
+                () = connection::silent(&watched, idle_max) => {}
             }
         });
         Ok(Upstream {
@@ -247,6 +256,7 @@ impl Relay {
 async fn respond_with(
     response: ResponseFuture,
     upstream: &Upstream,
+    time: &ResponseTime,
     call: &mut Call,
     respond: &mut SendResponse<Bytes>,
 ) -> Result<(), Refusal> {
@@ -254,21 +264,30 @@ async fn respond_with(
         biased; // A client that has given up gets nothing more.
         _ = poll_fn(|context| respond.poll_reset(context)) => return Ok(()),
         response = response => response,
+        () = time.passed(call.response_max()) => {
+            upstream.place.record_timeout(call.caller);
+            return Err(SILENT);
+        }
     };
     let (head, mut body) = match response {
         Ok(response) => response.into_parts(),
         Err(error) => {
             // With its reason the client knows whether it may send the request again.
             if let Some(reason) = reset_by_peer(&error) {
+                upstream.place.record(call.caller, Sample::NoResponse);
                 respond.send_reset(reason);
                 return Ok(());
             }
-            // No failure for the breaker: any client can send HTTP/2 to a task without it.
+            // Not if it sent something else: any client can send HTTP/2 to a task without it.
+            if !error.is_library() {
+                upstream.place.record_loss(call.caller);
+            }
             return Err(FAILED);
         }
     };
-    upstream.place.judge(Outcome::Success);
     call.is_served = !head.status.is_server_error();
+    let sample = time.sample(!call.is_served);
+    upstream.place.record(call.caller, sample);
     let kind = head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
     let is_grpc = kind
         .is_some_and(|kind| kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));

@@ -4,13 +4,15 @@
 //! A connection of a client has at most one connection to a task. It is used again for the next
 //! request with the same destination, unless the task was taken out meanwhile.
 
-use crate::admission::Admitted;
-use crate::breaker::Outcome;
+use crate::admission::{Admitted, Refused};
 use crate::callers::Caller;
 use crate::connection::{self, ConnectionGuard};
 use crate::listener::{Proxy, Shared};
 use crate::metered::Metered;
+use crate::outlier::Sample;
 use crate::pool::Target;
+use crate::response_time::{AskOnDrop, ResponseTime};
+use crate::retry::{Failure, Tries};
 use crate::{http_headers, http2_routes, tls};
 use base::types::{ServiceId, TaskId};
 use bytes::Bytes;
@@ -25,8 +27,11 @@ use hyper::client::conn::http1::SendRequest;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use identity::first_bytes::FirstBytes;
+use rand_chacha::rand_core::RngCore;
 use rt::Stream;
 use rt::net::{Accepted, BoxFuture};
+use service::class::Class;
+use service::spec::Traffic;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,8 +45,6 @@ pub(crate) const READ_MAX: Duration = Duration::from_secs(30);
 const REUSE_MAX: Duration = Duration::from_millis(100);
 /// Maximum size of a head, and of a body that is kept for retries.
 pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
-/// Attempts of an idempotent request.
-pub(crate) const ATTEMPTS_MAX: usize = 3;
 
 type Body = BoxBody<Bytes, hyper::Error>;
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -59,12 +62,16 @@ const MISDIRECTED: Refusal = (
     "this route has another certificate",
 );
 const LIMITED: Refusal = (StatusCode::TOO_MANY_REQUESTS, "the service is at its limit");
+const SHED: Refusal = (
+    StatusCode::TOO_MANY_REQUESTS,
+    "the service is busy with more important requests",
+);
 pub(crate) const FAILED: Refusal = (StatusCode::BAD_GATEWAY, "the task sent no valid response");
 pub(crate) const NO_TASK: Refusal = (
     StatusCode::SERVICE_UNAVAILABLE,
     "the service has no healthy task",
 );
-const SILENT: Refusal = (
+pub(crate) const SILENT: Refusal = (
     StatusCode::GATEWAY_TIMEOUT,
     "the task did not respond in time",
 );
@@ -93,6 +100,9 @@ struct Upstream {
     destination: Destination,
     sender: SendRequest<Body>,
     place: Arc<ConnectionGuard>,
+    /// Time without a byte after which it is closed, unless a request waits for its response.
+    idle_max: Option<Duration>,
+    is_waiting: Arc<AtomicBool>,
     _close: DropGuard,
 }
 
@@ -100,11 +110,25 @@ struct Upstream {
 pub(crate) struct Call {
     pub(crate) shared: Arc<Shared>,
     pub(crate) destination: Destination,
-    caller: Caller,
+    pub(crate) caller: Caller,
+    /// The settings of the service when the request began.
+    pub(crate) traffic: Traffic,
     /// Whether a task has responded with a status below 500.
     pub(crate) is_served: bool,
     /// Its place within the limits of the service.
     admitted: Option<Admitted>,
+}
+
+impl Call {
+    /// The limit of the service for the time until a response begins.
+    pub(crate) fn response_max(&self) -> Option<Duration> {
+        self.traffic.timeouts.response_ms.map(Duration::from_millis)
+    }
+
+    /// The limit of the service for the time without a byte.
+    pub(crate) fn idle_max(&self) -> Option<Duration> {
+        self.traffic.timeouts.idle_ms.map(Duration::from_millis)
+    }
 }
 
 impl Drop for Call {
@@ -181,9 +205,14 @@ impl Client {
         let serving: BoxFuture<'static, hyper::Result<()>> = Box::pin(serving.with_upgrades());
         serving.await?;
         let upgrade = client.state().upgrade.take();
-        if let Some((near, far, _admitted)) = upgrade {
+        let upstream = client.state().upstream.take();
+        if let Some(((near, far, _admitted), upstream)) = upgrade.zip(upstream) {
             let (mut near, mut far) = (TokioIo::new(near.await?), TokioIo::new(far.await?));
-            tokio::io::copy_bidirectional(&mut near, &mut far).await?;
+            tokio::select! {
+                biased; // Data before the end of the idle time.
+                copied = tokio::io::copy_bidirectional(&mut near, &mut far) => drop(copied?),
+                () = connection::silent(&upstream.place, upstream.idle_max) => {}
+            }
         }
         Ok(())
     }
@@ -228,20 +257,26 @@ impl Client {
     /// Finds the service of a request, and waits until its limits let the request in.
     pub(crate) async fn admit(&self, head: &Parts) -> Result<(Authority, Call), Refusal> {
         let host = http_headers::authority(head).ok_or(BAD_HOST)?;
-        let destination = self.route(host.host(), head.uri.path())?;
+        let (destination, class) = self.route(host.host(), head.uri.path())?;
         let shared = self.proxy.service(destination.0).ok_or(NO_ROUTE)?;
         shared.callers().begin(self.caller);
+        let traffic = *shared.pool().limits();
         // Counts also if the client gives up, and this future is dropped.
         let mut call = Call {
             shared,
             destination,
             caller: self.caller,
+            traffic,
             is_served: false,
             admitted: None,
         };
-        let (clock, wait_max) = (&self.proxy.clock, self.proxy.limits.wait_max);
-        let entering = call.shared.admission.enter(clock, wait_max);
-        call.admitted = Some(entering.await.ok_or(LIMITED)?);
+        let (clock, limits) = (&self.proxy.clock, &self.proxy.limits);
+        let queue_max = limits.queue_max(&traffic.timeouts);
+        let entered = call.shared.admission.enter(clock, class, queue_max).await;
+        call.admitted = Some(entered.map_err(|why| match why {
+            Refused::Limit => LIMITED,
+            Refused::Shed => SHED,
+        })?);
         Ok((host, call))
     }
 
@@ -249,14 +284,15 @@ impl Client {
         http_headers::set_origin(head, host, &self.peer, self.certificate.is_some());
     }
 
-    fn route(&self, host: &str, path: &str) -> Result<Destination, Refusal> {
+    fn route(&self, host: &str, path: &str) -> Result<(Destination, Class), Refusal> {
         let host = host.trim_end_matches('.').to_ascii_lowercase();
         let path = http_headers::route_path(path).ok_or(BAD_PATH)?;
         let table = self.proxy.table();
         let (service, route) = table.route(self.port, &host, &path).ok_or(NO_ROUTE)?;
+        let class = route.class.unwrap_or_else(|| table.class_of(self.caller));
         // A service gets no requests under a certificate that it has no right to.
         match route.certificate == self.certificate {
-            true => Ok((service, route.target)),
+            true => Ok(((service, route.target), class)),
             false => Err(MISDIRECTED),
         }
     }
@@ -273,55 +309,107 @@ impl Client {
             .size_hint()
             .exact()
             .is_some_and(|size| size <= BUFFER_BYTES_MAX as u64);
+        let time = Arc::new(ResponseTime::new(&self.proxy.clock));
         let (mut unsent, copy) = if is_small && head.method.is_idempotent() {
             let read = self.proxy.clock.timeout(READ_MAX, body.collect()).await;
             let bytes = read.ok().and_then(Result::ok).ok_or(BAD_BODY)?.to_bytes();
             (None, Some(Request::from_parts(head, bytes)))
         } else {
+            let end = AskOnDrop(Arc::clone(&time));
+            let body = body.map_err(move |error| {
+                let _held = &end;
+                error
+            });
             (Some(Request::from_parts(head, body.boxed())), None)
         };
-        let mut failed = BTreeSet::new();
-        for _ in 0..ATTEMPTS_MAX {
+        if let Some(retry) = call.traffic.retry {
+            let budget = &mut call.shared.pool().request_budget;
+            budget.earn_percent(retry.budget_percent);
+        }
+        let response_max = call.response_max();
+        let response_max = response_max.or(Some(self.proxy.limits.response_max));
+        let (mut failed, mut tries) = (BTreeSet::new(), Tries::default());
+        loop {
             let request = unsent.take().or_else(|| Some(copy.clone()?.map(full)));
             let request = request.ok_or(FAILED)?;
             let mut upstream = match self.reuse(&call.shared, call.destination).await {
                 Some(upstream) => upstream,
                 None => self.connect(call, failed.clone()).await?,
             };
+            if copy.is_some() {
+                time.ask();
+            }
+            upstream.is_waiting.store(true, Ordering::Relaxed);
             let result = tokio::select! {
                 biased; // The response before the timeout.
-                result = upstream.sender.try_send_request(request) => result,
-                () = connection::idle(&upstream.place, self.proxy.limits.response_max) => {
-                    // While a body is being sent, the client may be the silent one.
-                    if copy.is_some() {
-                        upstream.place.judge(Outcome::Failure);
-                    }
-                    return Err(SILENT);
-                }
+                result = upstream.sender.try_send_request(request) => Some(result),
+                () = connection::silent(&upstream.place, response_max) => None,
             };
-            match result {
-                Ok(response) => {
-                    upstream.place.judge(Outcome::Success);
-                    self.state().upstream = Some(upstream);
-                    return Ok(response);
+            upstream.is_waiting.store(false, Ordering::Relaxed);
+            let place = &upstream.place;
+            let (result, failure) = match result {
+                Some(Ok(response)) => {
+                    let status = response.status();
+                    place.record(call.caller, time.sample(status.is_server_error()));
+                    let failure = is_unavailable(status).then_some(Failure::Unavailable);
+                    (Ok(response), failure)
                 }
-                Err(mut error) => {
+                Some(Err(mut error)) => {
                     unsent = error.take_message();
                     // A client that breaks off its body must not open the breaker of a task.
-                    if !error.into_error().is_user() {
-                        upstream.place.judge(Outcome::Failure);
+                    if unsent.is_some() {
+                        place.record_loss(call.caller);
+                    } else if !error.into_error().is_user() {
+                        place.record(call.caller, Sample::NoResponse);
                     }
-                    failed.insert(upstream.place.choice.task);
+                    let failure = unsent.as_ref().map(|_| Failure::Unsent);
+                    (Err(FAILED), failure.or(Some(Failure::Connection)))
                 }
+                None => {
+                    // While a body is being sent, the client may be the silent one.
+                    if time.is_asked() {
+                        place.record_timeout(call.caller);
+                    }
+                    (Err(SILENT), Some(Failure::Unavailable))
+                }
+            };
+            let failure = failure.filter(|_| unsent.is_some() || copy.is_some());
+            let Some(pause) = failure.and_then(|failure| self.retry(call, &mut tries, failure))
+            else {
+                self.state().upstream = result.is_ok().then_some(upstream);
+                return result;
+            };
+            failed.insert(place.choice.task);
+            drop((result, upstream));
+            if !pause.is_zero() {
+                self.proxy.clock.sleep(pause).await;
             }
         }
-        Err(FAILED)
+    }
+
+    /// The pause before the next try of a request that may be sent again. None if there is none.
+    fn retry(&self, call: &Call, tries: &mut Tries, failure: Failure) -> Option<Duration> {
+        let rules = call.traffic.retry.as_ref();
+        let random = rules.map_or(0, |_| {
+            let rng = self.proxy.rng.lock();
+            let mut rng = rng.expect("no code panics while it holds this lock");
+            rng.next_u32()
+        });
+        let mut pool = call.shared.pool();
+        let pause = tries.next(failure, rules, &mut pool.request_budget, random)?;
+        if failure == Failure::Unavailable {
+            // It is paid for, and must not use up the attempts for tasks that cannot be reached.
+            pool.budget.earn_percent(100);
+        }
+        call.shared.retries.fetch_add(1, Ordering::Relaxed);
+        Some(pause)
     }
 
     /// The connection of the last request, if it can serve this one.
     async fn reuse(&self, shared: &Shared, destination: Destination) -> Option<Upstream> {
         let mut last = self.state().upstream.take()?;
-        if last.destination != destination || !shared.pool().is_serving(last.place.choice.task) {
+        let (task, now) = (last.place.choice.task, self.proxy.clock.now());
+        if last.destination != destination || !shared.pool().may_reuse(task, now) {
             return None;
         }
         self.proxy
@@ -341,7 +429,8 @@ impl Client {
         failed: BTreeSet<TaskId>,
     ) -> Result<(Arc<ConnectionGuard>, Stream), Refusal> {
         let (shared, target) = (&call.shared, Target::any(call.destination.1));
-        let Some((place, stream)) = connection::connect(&self.proxy, shared, target, failed).await
+        let proxy = self.proxy.clone().with_timeouts(&call.traffic.timeouts);
+        let Some((place, stream)) = connection::connect(&proxy, shared, target, failed).await
         else {
             shared.unserved.fetch_add(1, Ordering::Relaxed);
             return Err(NO_TASK);
@@ -366,17 +455,44 @@ impl Client {
         let driver: BoxFuture<'static, hyper::Result<()>> = Box::pin(driver.with_upgrades());
         let closed = CancellationToken::new();
         let _close = closed.clone().drop_guard();
+        let (idle_max, is_waiting) = (call.idle_max(), Arc::new(AtomicBool::new(true)));
+        let idle = idle_upstream(Arc::clone(&place), idle_max, Arc::clone(&is_waiting));
         self.proxy.tasks.spawn(async move {
             // Whoever waits for a response gets the error.
-            closed.run_until_cancelled(driver).await;
+            tokio::select! {
+                biased; // Data before the end of the idle time.
+                _ = closed.run_until_cancelled(driver) => {}
+                () = idle => {}
+            }
         });
         Ok(Upstream {
             destination: call.destination,
             sender,
             place,
+            idle_max,
+            is_waiting,
             _close,
         })
     }
+}
+
+/// Completes when a connection to a task is silent, and no request waits for its response.
+async fn idle_upstream(
+    place: Arc<ConnectionGuard>,
+    longest: Option<Duration>,
+    is_waiting: Arc<AtomicBool>,
+) {
+    loop {
+        connection::silent(&place, longest).await;
+        if !is_waiting.load(Ordering::Relaxed) {
+            return;
+        }
+    }
+}
+
+/// Whether a task says that another try may succeed.
+fn is_unavailable(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 502..=504)
 }
 
 fn full(bytes: Bytes) -> Body {

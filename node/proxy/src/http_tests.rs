@@ -10,14 +10,14 @@ use rt::Stream;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-async fn world() -> World {
+pub(crate) async fn world() -> World {
     let mut world = World::new().await;
     world.routes = vec![format!("shop:{}/api=80", world.port).parse().unwrap()];
     world
 }
 
 /// Reads the head and the body of a message.
-async fn read(stream: &mut Stream) -> io::Result<String> {
+pub(crate) async fn read(stream: &mut Stream) -> io::Result<String> {
     let mut text = String::new();
     while !text.ends_with("\r\n\r\n") {
         text.push(stream.read_u8().await?.into());
@@ -32,7 +32,7 @@ async fn read(stream: &mut Stream) -> io::Result<String> {
 }
 
 /// A task that responds with its port and the request. One that `crashes` only reads the request.
-async fn task(world: &World, crashes: bool) -> u16 {
+pub(crate) async fn task(world: &World, crashes: bool) -> u16 {
     let mut listener = world.env.net.listen("127.0.0.1:0").await.unwrap();
     let (port, tasks) = (port(&*listener), world.tasks.clone());
     world.tasks.spawn(async move {
@@ -65,7 +65,7 @@ async fn respond(mut stream: Stream, port: u16, crashes: bool) -> io::Result<u64
 }
 
 /// `rest` follows the header `host`.
-async fn ask(client: &mut Stream, line: &str, rest: &str) -> String {
+pub(crate) async fn ask(client: &mut Stream, line: &str, rest: &str) -> String {
     let request = format!("{line} HTTP/1.1\r\nhost: Shop:1\r\n{rest}");
     client.write_all(request.as_bytes()).await.unwrap();
     read(client).await.unwrap()

@@ -17,10 +17,11 @@
 //! - The limits of a service ([`service::traffic`]) hold for the connections of this proxy.
 //!
 //! Reading order: [`table`], what the proxy knows. The pure machines: [`pool`], the choice of a
-//! task, with [`breaker`], [`retry`] and [`share`]; [`rate`] and [`gate`], the limits of a service.
-//! [`callers`] counts who calls a service. Then `listener`, the ports; `admission`, the wait for a
-//! place; `connection`, the life of one connection. For HTTP: `http_routes` and `http2_routes`,
-//! with `http_headers`, `metered` and `tls`.
+//! task, with [`breaker`], [`outlier`], [`retry`] and [`share`]; [`shed`], [`rate`] and [`gate`],
+//! the limits of a service. [`callers`] counts who calls a service. Then `listener`, the ports;
+//! [`admission`], the wait for a place; `connection`, the life of one connection, with
+//! `response_time`. For HTTP: `http_routes` and `http2_routes`, with `http_headers`, `metered` and
+//! `tls`.
 //!
 //! The proxy knows neither workers nor managers, so it can be a process of its own (crate
 //! `bridge`). It uses only the runtime interface ([`rt`]).
@@ -28,7 +29,7 @@
 //! Caveats: only TCP. Tasks see the address of the proxy. If a task resets its connection, the
 //! client sees an ordinary end, because the runtime interface cannot reset.
 
-mod admission;
+pub mod admission;
 pub mod breaker;
 pub mod callers;
 mod connection;
@@ -38,10 +39,13 @@ mod http_headers;
 mod http_routes;
 mod listener;
 mod metered;
+pub mod outlier;
 pub mod pool;
 pub mod rate;
+mod response_time;
 pub mod retry;
 pub mod share;
+pub mod shed;
 pub mod table;
 mod tls;
 
@@ -53,5 +57,7 @@ pub use tls::Certificate;
 mod http2_tests;
 #[cfg(test)]
 mod http_tests;
+#[cfg(test)]
+mod resilience_tests;
 #[cfg(test)]
 mod tests;

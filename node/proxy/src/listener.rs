@@ -5,11 +5,12 @@ use crate::callers::{Caller, Callers, Calls};
 use crate::pool::{Listed, Pool, Target};
 use crate::table::{Frontend, Named, Service, Table};
 use crate::{connection, http_routes};
-use base::types::ServiceId;
+use base::types::{ServiceId, TaskId};
 use rand_chacha::ChaCha8Rng;
 use rt::net::{Accepted, LimitedListener, Listener};
 use rt::{Clock, Env, Net, Stream, TaskGroup};
-use std::collections::BTreeMap;
+use service::spec::Timeouts;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -67,6 +68,15 @@ impl Default for Limits {
     }
 }
 
+impl Limits {
+    /// How long a call to a service with these time-outs waits because of a limit.
+    pub(crate) fn queue_max(&self, timeouts: &Timeouts) -> Duration {
+        timeouts
+            .queue_ms
+            .map_or(self.wait_max, Duration::from_millis)
+    }
+}
+
 /// A published service, as its connections use it.
 #[derive(Default)]
 pub(crate) struct Shared {
@@ -79,6 +89,10 @@ pub(crate) struct Shared {
     pub(crate) changed: watch::Sender<()>,
     /// Connections that were closed because no task could be reached.
     pub(crate) unserved: AtomicU64,
+    /// See [`ServiceCounts`].
+    pub(crate) retries: AtomicU64,
+    pub(crate) timeouts: AtomicU64,
+    pub(crate) ejections: AtomicU64,
 }
 
 impl Shared {
@@ -112,6 +126,16 @@ pub struct ServiceCounts {
     pub waiting: u64,
     /// Connections that were closed because of a limit.
     pub refused: u64,
+    /// Those of them that were refused because of their class.
+    pub shed: u64,
+    /// Requests that were sent again.
+    pub retries: u64,
+    /// Tries that got no response in time.
+    pub timeouts: u64,
+    /// Times that a task was ejected.
+    pub ejections: u64,
+    /// The tasks that are ejected now.
+    pub ejected: BTreeSet<TaskId>,
     /// Connections that were closed because no task could be reached.
     pub unserved: u64,
     pub tasks: Vec<Listed>,
@@ -183,6 +207,19 @@ impl Proxy {
     /// The same proxy, but it gets its listeners from `listeners`.
     pub fn listening_on(self, listeners: Net) -> Self {
         Proxy { listeners, ..self }
+    }
+
+    /// The same proxy, with the time-outs of a service in its limits.
+    pub(crate) fn with_timeouts(mut self, timeouts: &Timeouts) -> Self {
+        let limits = &mut self.limits;
+        for (limit, ms) in [
+            (&mut limits.connect_max, timeouts.connect_ms),
+            (&mut limits.wait_max, timeouts.no_task_ms),
+            (&mut limits.idle_max, timeouts.idle_ms),
+        ] {
+            *limit = ms.map_or(*limit, Duration::from_millis);
+        }
+        self
     }
 
     /// Follows `tables` until their sender is dropped. Then the proxy drains: it closes its
@@ -264,6 +301,7 @@ impl Proxy {
         });
         let counts = shown.map(|(id, shared)| {
             let (waiting, refused) = shared.admission.counts();
+            let ejected = shared.pool().outliers.ejected(self.clock.now()).collect();
             let name = shared.name.lock();
             ServiceCounts {
                 service: *id,
@@ -272,6 +310,11 @@ impl Proxy {
                     .clone(),
                 waiting,
                 refused,
+                shed: shared.admission.shed(),
+                retries: shared.retries.load(Ordering::Relaxed),
+                timeouts: shared.timeouts.load(Ordering::Relaxed),
+                ejections: shared.ejections.load(Ordering::Relaxed),
+                ejected,
                 unserved: shared.unserved.load(Ordering::Relaxed),
                 tasks: shared.pool().tasks().collect(),
                 callers: shared.callers().counts(),
@@ -295,6 +338,8 @@ impl Proxy {
         services.retain(|id, _| table.services.contains_key(id));
         for (id, service) in &table.services {
             let shared = services.entry(*id).or_default();
+            let now = self.clock.now();
+            shared.pool().follow_resets(service.resets, now);
             shared.update(service);
         }
         self.table.send_replace(Arc::clone(table));

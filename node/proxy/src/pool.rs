@@ -1,10 +1,11 @@
 //! Chooses the task for a new connection, and counts. Pure.
 //!
-//! In this order: tasks whose last connections have not failed; the version whose turn it is, if
-//! the service divides its traffic; tasks of this machine; the task with fewest connections; the
-//! one whose last turn was longest ago.
+//! In this order: tasks whose last connections have not failed; tasks that are not ejected; the
+//! version whose turn it is, if the service divides its traffic; tasks of this machine, unless they
+//! are slow; the task with fewest connections; the one whose last turn was longest ago.
 
 use crate::breaker::{Breaker, Outcome, State};
+use crate::outlier::Outliers;
 use crate::retry::Budget;
 use crate::share::Share;
 use crate::table::{Backend, Service};
@@ -39,6 +40,11 @@ pub struct Pool {
     share: Share,
     /// Attempts after failed ones.
     pub budget: Budget,
+    /// Retries of requests that a task was too slow for, or has refused.
+    pub request_budget: Budget,
+    pub outliers: Outliers,
+    /// The last value of [`Service::resets`].
+    resets: u64,
     /// Number of the last choice, for turns.
     turn: u64,
 }
@@ -67,7 +73,7 @@ pub struct Counts {
     pub open: u64,
     /// Connections that the task accepted.
     pub connections: u64,
-    /// Connections with [`Outcome::Failure`].
+    /// Connections and requests with [`Outcome::Failure`] or [`Outcome::Doubtful`].
     pub errors: u64,
     /// Bytes from clients.
     pub received: u64,
@@ -145,7 +151,19 @@ impl Pool {
             let member = self.members.entry(*task).or_default();
             member.backend = Some(backend.clone());
         }
+        let tasks = service.tasks.keys().copied();
+        self.outliers.update(service.limits.outliers, tasks);
         self.forget_ended();
+    }
+
+    /// If [`Service::resets`] has changed, makes open breakers half-open and ends ejections.
+    pub fn follow_resets(&mut self, resets: u64, now: Instant) {
+        if std::mem::replace(&mut self.resets, resets) != resets {
+            for member in self.members.values_mut() {
+                member.breaker.reset(now);
+            }
+            self.outliers.reset();
+        }
     }
 
     /// Keeps the counts of some ended tasks: a task returns when its worker has restarted it.
@@ -188,8 +206,9 @@ impl Pool {
             let order = (
                 now < member.avoided_until,
                 !is_allowed,
+                self.outliers.is_ejected(*task, now),
                 !is_turn,
-                !backend.is_local,
+                !backend.is_local || self.outliers.is_slow(*task, now),
                 member.counts.open,
                 member.chosen,
             );
@@ -231,6 +250,11 @@ impl Pool {
         })
     }
 
+    /// As [`Pool::is_serving`], but not for an ejected task.
+    pub fn may_reuse(&self, task: TaskId, now: Instant) -> bool {
+        self.is_serving(task) && !self.outliers.is_ejected(task, now)
+    }
+
     /// Whether `task` was taken out.
     pub fn is_out(&self, task: TaskId) -> bool {
         self.members
@@ -257,13 +281,39 @@ impl Pool {
 
     /// Records the outcome of a choice. Returns whether the task works again after failures.
     pub fn judge(&mut self, choice: &Choice, outcome: Outcome, now: Instant) -> bool {
+        self.end(choice.task, choice.epoch, outcome, now)
+    }
+
+    /// As [`Pool::judge`], for each further request on the connection.
+    pub fn judge_again(&mut self, task: TaskId, outcome: Outcome, now: Instant) -> bool {
+        let member = self.members.get(&task);
+        let epoch = member.and_then(|member| member.breaker.closed_epoch());
+        epoch.is_some_and(|epoch| self.end(task, epoch, outcome, now))
+    }
+
+    /// Whether calls from outside may open the breaker of this task. A stranger may know a request
+    /// that no task answers, so half of the tasks stay in service.
+    fn may_blame(&self, task: TaskId) -> bool {
+        let tasks = self.members.iter().filter(|(_, one)| one.backend.is_some());
+        let others = tasks.clone().filter(|(other, _)| **other != task);
+        let closed = others.filter(|(_, one)| one.breaker.closed_epoch().is_some());
+        // Without a breaker, a failing task is only tried last.
+        self.limits.breaker.is_none() || closed.count() * 2 >= tasks.count()
+    }
+
+    fn end(&mut self, task: TaskId, epoch: u64, outcome: Outcome, now: Instant) -> bool {
         let rules = self.limits.breaker.unwrap_or(LAST_CHOICE);
-        let Some(member) = self.members.get_mut(&choice.task) else {
+        let is_error = matches!(outcome, Outcome::Failure | Outcome::Doubtful);
+        let outcome = match outcome {
+            Outcome::Doubtful if self.may_blame(task) => Outcome::Failure,
+            outcome => outcome,
+        };
+        let Some(member) = self.members.get_mut(&task) else {
             return false;
         };
         let had_failed = member.breaker.state() != State::Closed { failures: 0 };
-        member.counts.errors += u64::from(outcome == Outcome::Failure);
-        member.breaker.end(choice.epoch, outcome, &rules, now);
+        member.counts.errors += u64::from(is_error);
+        member.breaker.end(epoch, outcome, &rules, now);
         let works = had_failed && outcome == Outcome::Success;
         if works {
             self.budget.refill();
@@ -410,6 +460,66 @@ mod tests {
         pool.update(&service(&[]));
         pool.update(&web);
         assert_eq!(next(&mut pool, &[]), Ok(1));
+    }
+
+    /// A pool of `count` tasks with breakers. The first one is local.
+    fn protected(count: u64) -> Pool {
+        let tasks: Vec<_> = (1..=count).map(|id| (id, id == 1, 2)).collect();
+        let (mut pool, mut web) = (Pool::default(), service(&tasks));
+        web.limits.breaker = Some(Rules::default());
+        web.limits.outliers = Some(service::spec::Outliers::default());
+        pool.update(&web);
+        pool
+    }
+
+    fn open_breakers(pool: &Pool) -> usize {
+        let is_open = |one: &Listed| matches!(one.breaker, State::Open { .. });
+        pool.tasks().filter(is_open).count()
+    }
+
+    #[test]
+    fn strangers_open_at_most_half_of_the_breakers() {
+        for count in 1..=5 {
+            let mut pool = protected(count);
+            for _ in 0..100 {
+                let choice = pool.choose(Target::any(80), &BTreeSet::new(), NOW).unwrap();
+                pool.judge(&choice, Outcome::Doubtful, NOW);
+                pool.closed(choice.task, (0, 0));
+            }
+            assert_eq!(open_breakers(&pool) as u64, count / 2);
+            assert_eq!(pool.tasks().map(|one| one.counts.errors).sum::<u64>(), 100);
+        }
+    }
+
+    /// U-12.
+    #[test]
+    fn each_reset_lets_three_probes_through_once() {
+        let mut pool = protected(1);
+        fail(&mut pool, 5);
+        pool.follow_resets(1, NOW);
+        fail(&mut pool, 1);
+        pool.follow_resets(1, NOW);
+        assert_eq!(open_breakers(&pool), 1, "the same reset in the next table");
+        pool.follow_resets(2, NOW);
+        let probes = [(); 4].map(|()| next(&mut pool, &[]));
+        assert_eq!(probes, [Ok(1), Ok(1), Ok(1), Err(Nobody::Broken)]);
+    }
+
+    #[test]
+    fn a_slow_local_task_is_compared_with_remote_ones_and_ejected() {
+        let mut pool = protected(2);
+        let mut calls = String::new();
+        for _ in 0..40 {
+            let task = TaskId(next(&mut pool, &[]).unwrap());
+            let took = Duration::from_millis(if task.0 == 1 { 500 } else { 20 });
+            let sample = crate::outlier::Sample::Served(Some(took));
+            pool.outliers.observe(task, sample, NOW);
+            pool.closed(task, (0, 0));
+            calls += &task.to_string();
+        }
+        assert_eq!(calls, "1".repeat(11) + &"21".repeat(11) + &"2".repeat(7));
+        assert!(!pool.may_reuse(TaskId(1), NOW));
+        assert_eq!(next(&mut pool, &[2]), Ok(1), "the last choice");
     }
 
     #[test]

@@ -52,6 +52,27 @@ mod tests {
         assert_eq!(waits, expected);
     }
 
+    /// T-29, N-F3. Each line: a time, the calls that arrive then, and what becomes of them.
+    #[test]
+    fn a_burst_of_2000_is_followed_by_1000_each_second() {
+        let (mut rate, longest) = (Rate::default(), Duration::from_millis(500));
+        let line = |(ms, calls): (u64, usize)| {
+            let now = Instant(Duration::from_millis(ms));
+            let waits = (0..calls).filter_map(|_| rate.reserve(1_000, 2_000, now, longest));
+            let (pass, wait): (Vec<_>, Vec<_>) = waits.partition(Duration::is_zero);
+            let (pass, wait) = (pass.len(), wait.len());
+            format!("{ms} ms, {calls}: {pass} pass, {wait} wait\n")
+        };
+        let steps = [(0, 3_000), (500, 1), (1_500, 1_000), (9_000, 2_001)];
+        let expected = "\
+0 ms, 3000: 2000 pass, 500 wait
+500 ms, 1: 0 pass, 1 wait
+1500 ms, 1000: 999 pass, 1 wait
+9000 ms, 2001: 2000 pass, 1 wait
+";
+        assert_eq!(steps.map(line).concat(), expected);
+    }
+
     proptest! {
         /// In any span, no more connections begin than the burst and the rate allow.
         #[test]

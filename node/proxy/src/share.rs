@@ -21,6 +21,24 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    #[test]
+    fn the_current_version_gets_evenly_spaced_turns() {
+        let mut share = Share::default();
+        let line = |percent| {
+            let turns = (0..20).map(|_| if share.next(percent) { 'C' } else { '.' });
+            format!("{percent:3} {}\n", turns.collect::<String>())
+        };
+        let expected = "\
+100 CCCCCCCCCCCCCCCCCCCC
+ 75 .CCC.CCC.CCC.CCC.CCC
+ 50 .C.C.C.C.C.C.C.C.C.C
+ 25 ...C...C...C...C...C
+ 10 .........C.........C
+  0 ....................
+";
+        assert_eq!([100, 75, 50, 25, 10, 0].map(line).concat(), expected);
+    }
+
     proptest! {
         /// The share is exact at any time, not only on average.
         #[test]

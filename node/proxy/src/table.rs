@@ -4,6 +4,7 @@ use crate::callers::Caller;
 use crate::tls::Certificate;
 use base::types::{ServiceId, TaskId};
 use serde::{Deserialize, Serialize};
+use service::class::Class;
 use service::spec::{Route, Traffic};
 use service::upstreams::slot_and_service;
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,6 +72,8 @@ pub struct Service {
     pub name: String,
     pub stack: Option<String>,
     pub limits: Traffic,
+    /// Changes when an operator resets its breakers.
+    pub resets: u64,
     /// The version whose template new tasks have.
     pub version: u64,
     /// Published ports, each with its target.
@@ -132,6 +135,12 @@ impl Table {
     /// As [`Table::caller`], for the `host:port` of an accepted connection.
     pub(crate) fn caller_at(&self, peer: &str) -> Caller {
         self.caller(peer.parse::<SocketAddr>().ok()?.ip())
+    }
+
+    /// The class of a caller's calls, unless their route has one. It never depends on what a
+    /// caller sends.
+    pub(crate) fn class_of(&self, _caller: Caller) -> Class {
+        Class::Normal
     }
 
     /// The route of a request: the most specific host, then the longest path.

@@ -20,7 +20,7 @@ pub(crate) struct World {
     pub(crate) env: Env,
     pub(crate) tasks: TaskGroup,
     tables: watch::Sender<Arc<Table>>,
-    proxy: Proxy,
+    pub(crate) proxy: Proxy,
     pub(crate) port: u16,
     /// With routes, the port serves them and is not published.
     pub(crate) routes: Vec<Route>,
@@ -117,7 +117,7 @@ impl World {
 
     /// A task that answers with its own port and what it has received, once the client has sent
     /// all.
-    async fn task(&self) -> u16 {
+    pub(crate) async fn task(&self) -> u16 {
         let mut listener = self.env.net.listen("127.0.0.1:0").await.unwrap();
         let (port, tasks) = (port(&*listener), self.tasks.clone());
         self.tasks.spawn(async move {

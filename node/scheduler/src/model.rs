@@ -165,6 +165,9 @@ pub struct Service {
     /// Whether its copies are being moved for a better spread.
     #[serde(default)]
     pub rebalancing: bool,
+    /// Counts the resets of its breakers. Proxies act when it changes.
+    #[serde(default)]
+    pub breaker_resets: u64,
 }
 
 /// One version of a service.
@@ -398,6 +401,7 @@ impl Service {
             rollout: Rollout::default(),
             removing: false,
             rebalancing: false,
+            breaker_resets: 0,
         }
     }
 

@@ -49,6 +49,7 @@ impl Spec {
         self.check_routes(&mut faults);
         self.check_upstreams(&mut faults);
         self.traffic.check(self.is_reachable(), &mut faults);
+        self.traffic.check_tables(&self.routes, &mut faults);
         if self.labels.keys().any(String::is_empty) {
             faults.push("`labels` has an empty key: set it or remove the label".to_owned());
         }

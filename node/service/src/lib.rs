@@ -10,10 +10,13 @@
 //! `warren`; [`project`], the surroundings of a Compose file; [`container`]; [`schedule`], times of
 //! jobs; [`units`], parsers for amounts; [`task`], the states of a task.
 //!
+//! [`resilience`] has the tables inside `[traffic]`, and [`class`] the priorities of calls.
+//!
 //! Pure: no clock, no disk, no network. Not here: scheduling (crate `scheduler`) and running tasks
 //! (crate `worker`).
 
 pub mod check;
+pub mod class;
 mod compose;
 pub mod constraint;
 pub mod container;
@@ -21,6 +24,7 @@ pub mod file;
 mod mount;
 pub mod ports;
 pub mod project;
+pub mod resilience;
 pub mod routes;
 pub mod schedule;
 pub mod serde_arc;

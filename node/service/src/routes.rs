@@ -2,7 +2,9 @@
 
 use crate::Spec;
 use crate::check::{self, SECRET_NAME_PATTERN};
+use crate::class::Class;
 use schemars::JsonSchema;
+use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -20,6 +22,9 @@ pub struct Route {
     #[serde(default = "root")]
     #[schemars(pattern("^/"))]
     pub path: String,
+    /// The class of its requests, for `traffic.shed` and the order of the queue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<Class>,
     /// Port of the workers. 0: 443 with a certificate, otherwise 80.
     #[serde(default)]
     pub port: u16,
@@ -118,7 +123,7 @@ impl fmt::Display for Route {
     }
 }
 
-/// Parses the form of the command line: `HOST[:PORT][/PATH]=TARGET[,SECRET]`.
+/// Parses the form of the command line: `HOST[:PORT][/PATH]=TARGET[:CLASS][,SECRET]`.
 impl FromStr for Route {
     type Err = String;
 
@@ -128,16 +133,21 @@ impl FromStr for Route {
             let (address, path) = from.split_once('/').unwrap_or((from, ""));
             let (host, port) = address.split_once(':').unwrap_or((address, "0"));
             let mut to = to.splitn(2, ',');
+            let mut target = to.next()?.splitn(2, ':');
+            let class = |name| Class::deserialize(StrDeserializer::<Error>::new(name));
+            let (target, class) = (target.next()?, target.next().map(class));
             Some(Route {
                 host: host.to_owned(),
                 path: format!("/{path}"),
+                class: class.transpose().ok()?,
                 port: port.parse().ok()?,
-                target: to.next()?.parse().ok()?,
+                target: target.parse().ok()?,
                 certificate: to.next().map(str::to_owned),
             })
         };
         parse().ok_or_else(|| {
-            "use HOST[:PORT][/PATH]=TARGET[,SECRET], such as example.com/api=8000".to_owned()
+            "use HOST[:PORT][/PATH]=TARGET[:CLASS][,SECRET], such as example.com/api=8000"
+                .to_owned()
         })
     }
 }
@@ -195,6 +205,14 @@ mod tests {
             let faults = spec(routes).check().unwrap_err().join("\n");
             assert!(faults.contains(expected), "{routes}: {faults}");
         }
+    }
+
+    #[test]
+    fn a_class_follows_the_target() {
+        let route: Route = "a:81/pay=80:critical,pem".parse().unwrap();
+        assert_eq!((route.target, route.class), (80, Some(Class::Critical)));
+        assert!("a=80:urgent".parse::<Route>().is_err());
+        assert!(!spec("a=80").needs_rollout(&spec("a=80:low")));
     }
 
     #[test]

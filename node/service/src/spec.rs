@@ -14,6 +14,7 @@ use std::fmt;
 pub use crate::container::Container;
 pub use crate::mount::Mount;
 pub use crate::ports::{Port, PortMode};
+pub use crate::resilience::{Outliers, Retry, Shed, Timeouts};
 pub use crate::routes::Route;
 pub use crate::signal::StopSignal;
 pub use crate::traffic::{Breaker, Traffic};

@@ -1,6 +1,8 @@
 //! Limits for the connections to the published ports of a service. Each worker applies them to the
 //! connections that it forwards.
 
+use crate::resilience::{Outliers, Retry, Shed, Timeouts};
+use crate::routes::Route;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +28,17 @@ pub struct Traffic {
     /// a task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub breaker: Option<Breaker>,
+    #[serde(default, skip_serializing_if = "Timeouts::is_default")]
+    pub timeouts: Timeouts,
+    /// Without it, an idempotent request is repeated only if its connection fails: twice, at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry: Option<Retry>,
+    /// Without it, all classes of calls are refused only at the limits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shed: Option<Shed>,
+    /// Without it, no task is ejected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outliers: Option<Outliers>,
     /// Share of new connections for tasks of the current version while others still run, percent.
     /// Default: no distinction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -68,6 +81,24 @@ fn is_zero(number: &u32) -> bool {
 }
 
 impl Traffic {
+    /// Adds the errors of the tables in [`crate::resilience`].
+    pub(crate) fn check_tables(&self, routes: &[Route], faults: &mut Vec<String>) {
+        self.timeouts.check(faults);
+        self.retry.inspect(|retry| retry.check(faults));
+        self.shed.inspect(|shed| shed.check(faults));
+        self.outliers.inspect(|outliers| outliers.check(faults));
+        let mut fault = |text: &str| faults.push(text.to_owned());
+        if self.timeouts.queue_ms.is_some() && self.waiting_max == 0 {
+            fault("`traffic.timeouts.queue_ms` needs a queue: set `traffic.waiting_max`");
+        }
+        if self.retry.is_some() && routes.is_empty() {
+            fault("`traffic.retry` needs a route: only HTTP requests can be repeated");
+        }
+        if self.shed.is_some() && self.connections_max == 0 && self.rate_max == 0 {
+            fault("`traffic.shed` needs a limit: set `traffic.connections_max` or `rate_max`");
+        }
+    }
+
     /// Adds all errors, one sentence each.
     pub(crate) fn check(&self, is_reachable: bool, faults: &mut Vec<String>) {
         let mut fault = |text: &str| faults.push(text.to_owned());

@@ -9,6 +9,7 @@ import { count, plural, size } from "./words.js";
 const REACHABLE = {
   yes: { word: "reachable", kind: "ok" },
   probing: { word: "probing", kind: "wait" },
+  ejected: { word: "ejected", kind: "bad" },
   no: { word: "unreachable", kind: "bad" },
   draining: { word: "draining", kind: "off" },
 };

@@ -154,6 +154,7 @@ impl Catalog {
                 name: known.name.clone(),
                 stack: known.stack.clone(),
                 limits: known.traffic,
+                resets: known.resets,
                 version: known.version,
                 ports,
                 routes: known.routes.clone(),

@@ -15,11 +15,16 @@ pub(super) fn report(proxy: &Proxy) -> WorkerTraffic {
 }
 
 fn service(counts: ServiceCounts) -> ServiceTraffic {
+    let task = |listed: &Listed| task(listed, counts.ejected.contains(&listed.task));
     ServiceTraffic {
         service: counts.service,
         name: counts.name,
         waiting: counts.waiting,
         refused: counts.refused,
+        shed: counts.shed,
+        retries: counts.retries,
+        timeouts: counts.timeouts,
+        ejections: counts.ejections,
         unserved: counts.unserved,
         tasks: counts.tasks.iter().map(task).collect(),
         callers: counts.callers.into_iter().map(caller).collect(),
@@ -34,7 +39,7 @@ fn caller((caller, calls): (Caller, Calls)) -> CallerTraffic {
     }
 }
 
-fn task(listed: &Listed) -> TaskTraffic {
+fn task(listed: &Listed, is_ejected: bool) -> TaskTraffic {
     let counts = &listed.counts;
     let micros = |span: Duration| u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
     TaskTraffic {
@@ -48,6 +53,7 @@ fn task(listed: &Listed) -> TaskTraffic {
         connect_max_us: micros(counts.connect_max),
         reachable: match listed.breaker {
             _ if listed.is_out => Reachable::Draining,
+            State::Closed { .. } if is_ejected => Reachable::Ejected,
             State::Closed { .. } => Reachable::Yes,
             State::HalfOpen { .. } => Reachable::Probing,
             State::Open { .. } => Reachable::No,
@@ -112,7 +118,7 @@ const OF_TASKS: [TaskMetric; 7] = [
     ),
 ];
 
-const OF_SERVICES: [ServiceMetric; 3] = [
+const OF_SERVICES: [ServiceMetric; 7] = [
     (
         "waiting",
         "Connections that wait because of a limit.",
@@ -124,6 +130,30 @@ const OF_SERVICES: [ServiceMetric; 3] = [
         "Connections that were closed because of a limit.",
         "counter",
         |one| one.refused as f64,
+    ),
+    (
+        "shed_total",
+        "Calls that were refused before a limit, because of their class.",
+        "counter",
+        |one| one.shed as f64,
+    ),
+    (
+        "retries_total",
+        "Requests that were sent again.",
+        "counter",
+        |one| one.retries as f64,
+    ),
+    (
+        "timeouts_total",
+        "Tries that got no response in time.",
+        "counter",
+        |one| one.timeouts as f64,
+    ),
+    (
+        "ejections_total",
+        "Times that a task was ejected as an outlier.",
+        "counter",
+        |one| one.ejections as f64,
     ),
     (
         "unserved_total",

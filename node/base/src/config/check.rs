@@ -97,6 +97,7 @@ impl Config {
         self.check_count(&mut found);
         self.check_zone(&mut found);
         self.check_limits(&mut found);
+        self.limits.check_requests(&mut found);
         self.check_storage(&mut found);
         self.check_workers(&mut found);
         self.site.check(&mut found);

@@ -83,6 +83,12 @@ keys! {
     "limits.txn_ops_max" Kind::Number, false, "most operations in one transaction";
     "limits.connections_max" Kind::Number, false, "maximum number of client connections on each port";
     "limits.slow_client_ms" Kind::Number, false, "timeout for slow clients, milliseconds";
+    "limits.requests_max" Kind::Number, false, "requests to the HTTP API at the same time; 0 for no limit";
+    "limits.requests_per_s" Kind::Number, false, "requests to the HTTP API per second; 0 for no limit";
+    "limits.requests_burst" Kind::Number, false, "burst size of that rate; 0 for the rate";
+    "limits.requests_waiting_max" Kind::Number, false, "requests that may wait when one of these limits is reached";
+    "limits.requests_wait_ms" Kind::Number, false, "how long they wait, milliseconds";
+    "limits.requests_shed_percent" Kind::Number, false, "share of these limits from which lists and watches are refused, percent";
     "storage.snapshot_entries" Kind::Number, false, "log entries between snapshots";
     "storage.disk_low_bytes" Kind::Number, false, "free disk space, besides a copy of the data, below which writes are refused, bytes";
     "storage.remote" Kind::Text, false, "remote storage of topics, the same on all managers: s3://BUCKET/PREFIX or a shared directory";

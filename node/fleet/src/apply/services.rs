@@ -332,7 +332,7 @@ impl Fleet {
     }
 
     /// The service, unless it is being removed.
-    fn present_service(&self, name: &str) -> Result<&Service, Refused> {
+    pub(super) fn present_service(&self, name: &str) -> Result<&Service, Refused> {
         match self.service(name) {
             Some(service) if service.removing => refuse(
                 Refusal::Conflict,

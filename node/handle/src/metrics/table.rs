@@ -215,6 +215,11 @@ const LABELLED: &[Family] = &[
         "HTTP requests by method, route and status.",
     ),
     family(
+        "seaworthy_http_requests_shed_total",
+        Kind::Counter,
+        "HTTP requests that were refused because of the limits for requests, by class.",
+    ),
+    family(
         "seaworthy_http_request_duration_seconds",
         Kind::Histogram(&SLOW_SECONDS),
         "Time from receiving a request's headers to sending the response headers, by route.",

@@ -43,6 +43,7 @@ enum Step {
     RollBack(usize),
     Pause(usize, bool),
     Rebalance(usize),
+    ResetBreakers(usize),
     RemoveService(usize),
     Register(usize, RegistrationKind),
     Report(usize, usize, u64, usize),
@@ -91,6 +92,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => name.clone().prop_map(Step::RollBack),
         1 => (name.clone(), any::<bool>()).prop_map(|(name, paused)| Step::Pause(name, paused)),
         1 => name.clone().prop_map(Step::Rebalance),
+        1 => name.clone().prop_map(Step::ResetBreakers),
         1 => name.clone().prop_map(Step::RemoveService),
         5 => (worker.clone(), hail()).prop_map(|(worker, hail)| Step::Register(worker, hail)),
         16 => (worker.clone(), 0..9usize, 0..3u64, 0..REPORTED.len())
@@ -249,6 +251,9 @@ impl Pair {
                 paused: *paused,
             },
             Step::Rebalance(at) => Command::ServiceRebalance { name: name(at) },
+            Step::ResetBreakers(at) => Command::BreakersReset {
+                name: (at > 0).then(|| name(at)),
+            },
             Step::RemoveService(at) => Command::ServiceRemove {
                 name: name(at),
                 condition: PutCondition::None,

@@ -606,6 +606,28 @@ fn rebalance_starts_on_request_or_when_a_worker_joins() {
     assert_eq!(test.refused(ask("each"), "is global"), Refusal::Invalid);
 }
 
+/// N-F2: reset one or all.
+#[test]
+fn a_reset_of_breakers_is_counted_and_makes_no_version() {
+    let mut test = TestFleet::with_workers(&["w1"]);
+    let mut web = spec("web", 1);
+    web.expose = vec![80];
+    web.traffic.breaker = Some(service::spec::Breaker::default());
+    test.create(web);
+    test.create(spec("api", 1));
+    let reset = |name: Option<&str>| Command::BreakersReset {
+        name: name.map(str::to_owned),
+    };
+    for name in [Some("web"), None] {
+        test.apply_ok(reset(name));
+        assert_eq!(test.event_kinds(), ["service.breakers_reset"]);
+    }
+    let (web, api) = (test.service("web"), test.service("api"));
+    assert_eq!((web.breaker_resets, api.breaker_resets), (2, 0));
+    assert_eq!(web.current.version, 1);
+    assert_eq!(test.refused(reset(Some("db")), "db"), Refusal::NotFound);
+}
+
 #[test]
 fn number_of_services_and_volumes_is_limited() {
     use fleet::NAMES_MAX;
