@@ -252,7 +252,7 @@ impl Pair {
             },
             Step::Rebalance(at) => Command::ServiceRebalance { name: name(at) },
             Step::ResetBreakers(at) => Command::BreakersReset {
-                name: (at > 0).then(|| name(at)),
+                name: (*at > 0).then(|| name(at)),
             },
             Step::RemoveService(at) => Command::ServiceRemove {
                 name: name(at),
