@@ -287,6 +287,82 @@ groups:
           summary: "{{ $value }} tasks of {{ $labels.service }} get no connections"
           description: "Connections to them have failed. `seaworthy service traffic NAME` names the tasks."
           runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthybreakeropen
+  - name: seaworthy-services
+    rules:
+      - alert: SeaworthyBreakerProbing
+        expr: >-
+          max by (cluster, service) (count_over_time((seaworthy_traffic_breakers{state="half_open"} > 0)[10m:1m])) >= 3
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Breakers of {{ $labels.service }} test their tasks again and again"
+          description: "Tasks fail now and then. `seaworthy service traffic NAME` names them."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthybreakerprobing
+      - alert: SeaworthyServiceErrors
+        expr: >-
+          sum by (cluster, service) (rate(seaworthy_traffic_call_errors_total[5m]))
+          / sum by (cluster, service) (rate(seaworthy_traffic_calls_total[5m])) > 0.01
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.service }} fail"
+          description: "`seaworthy service explain NAME` names the service at which the failures begin."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyserviceerrors
+      - alert: SeaworthyServiceFails
+        expr: >-
+          sum by (cluster, service) (rate(seaworthy_traffic_call_errors_total[5m]))
+          / sum by (cluster, service) (rate(seaworthy_traffic_calls_total[5m])) > 0.05
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.service }} fail"
+          description: "`seaworthy service explain NAME` names the service at which the failures begin."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyservicefails
+      - alert: SeaworthyServiceSlow
+        expr: >-
+          histogram_quantile(0.95,
+          sum by (cluster, service, le) (rate(seaworthy_traffic_call_duration_seconds_bucket[5m]))) > 0.2
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "5 % of the calls to {{ $labels.service }} take more than {{ $value | humanizeDuration }}"
+          description: "`seaworthy service traffic NAME` shows the latency of each task."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyserviceslow
+      - alert: SeaworthyServiceVerySlow
+        expr: >-
+          histogram_quantile(0.95,
+          sum by (cluster, service, le) (rate(seaworthy_traffic_call_duration_seconds_bucket[5m]))) > 0.5
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "5 % of the calls to {{ $labels.service }} take more than {{ $value | humanizeDuration }}"
+          description: "`seaworthy service traffic NAME` shows the latency of each task."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyserviceveryslow
+      - alert: SeaworthyServiceBudgetLow
+        expr: >-
+          sum by (cluster, service) (seaworthy_traffic_slo_window_bad_calls)
+          / sum by (cluster, service) (seaworthy_traffic_slo_window_calls)
+          / (1 - max by (cluster, service) (seaworthy_traffic_slo_objective_ratio)) > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.service }} has used {{ $value | humanizePercentage }} of its error budget"
+          description: "`seaworthy service traffic NAME` shows the budget and its burn rates."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyservicebudgetlow
+      - alert: SeaworthyServiceBudgetBurns
+        expr: >-
+          sum by (cluster, service) (rate(seaworthy_traffic_slo_bad_calls_total[1h]))
+          / sum by (cluster, service) (rate(seaworthy_traffic_slo_calls_total[1h]))
+          / (1 - max by (cluster, service) (seaworthy_traffic_slo_objective_ratio)) > 14.4
+          and sum by (cluster, service) (rate(seaworthy_traffic_slo_bad_calls_total[5m]))
+          / sum by (cluster, service) (rate(seaworthy_traffic_slo_calls_total[5m]))
+          / (1 - max by (cluster, service) (seaworthy_traffic_slo_objective_ratio)) > 14.4
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.service }} uses its error budget {{ $value | humanize }} times too fast"
+          description: "`seaworthy service traffic NAME` shows the budget and its burn rates."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyservicebudgetburns
   - name: seaworthy-monitoring
     rules:
       - alert: SeaworthyNotMonitored

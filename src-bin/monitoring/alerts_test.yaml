@@ -402,6 +402,102 @@ tests:
         eval_time: 6m
         exp_samples:
           - { labels: '{cluster="over"}', value: 1 }
+  # N-A2. One test after a restart of a task is normal.
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_traffic_breakers{cluster="over",service="web",state="half_open"}', values: '0 1 0 1 0 1 0+0x3' }
+      - { series: 'seaworthy_traffic_breakers{cluster="at",service="web",state="half_open"}', values: '0 1 0 0 0 1 0+0x3' }
+      - { series: 'seaworthy_traffic_breakers{cluster="open",service="web",state="open"}', values: '1+0x9' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyBreakerProbing",alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }
+  # N-A3. A quotient of rates is not exact, so these are just below and above each limit.
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_traffic_calls_total{cluster="under",service="web"}', values: '0+10000x20' }
+      - { series: 'seaworthy_traffic_call_errors_total{cluster="under",service="web"}', values: '0+99x20' }
+      - { series: 'seaworthy_traffic_calls_total{cluster="over",service="web"}', values: '0+10000x20' }
+      - { series: 'seaworthy_traffic_call_errors_total{cluster="over",service="web"}', values: '0+101x20' }
+      - { series: 'seaworthy_traffic_calls_total{cluster="below",service="web"}', values: '0+10000x20' }
+      - { series: 'seaworthy_traffic_call_errors_total{cluster="below",service="web"}', values: '0+499x20' }
+      - { series: 'seaworthy_traffic_calls_total{cluster="above",service="web"}', values: '0+10000x20' }
+      - { series: 'seaworthy_traffic_call_errors_total{cluster="above",service="web"}', values: '0+501x20' }
+      - { series: 'seaworthy_traffic_calls_total{cluster="new",service="web"}', values: '0+10000x20' }
+      - { series: 'seaworthy_traffic_call_errors_total{cluster="new",service="web"}', values: '0+0x12 5000+5000x7' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyServiceErrors",alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{cluster="above"}', value: 1 }
+          - { labels: '{cluster="below"}', value: 1 }
+          - { labels: '{cluster="over"}', value: 1 }
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyServiceFails",alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{cluster="above"}', value: 1 }
+  # N-A4.
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_traffic_call_duration_seconds_bucket{cluster="under",service="web",le="0.2"}', values: '0+951x20' }
+      - { series: 'seaworthy_traffic_call_duration_seconds_bucket{cluster="under",service="web",le="0.5"}', values: '0+1000x20' }
+      - { series: 'seaworthy_traffic_call_duration_seconds_bucket{cluster="under",service="web",le="1"}', values: '0+1000x20' }
+      - { series: 'seaworthy_traffic_call_duration_seconds_bucket{cluster="under",service="web",le="+Inf"}', values: '0+1000x20' }
+      - { series: 'seaworthy_traffic_call_duration_seconds_bucket{cluster="over",service="web",le="0.2"}', values: '0+949x20' }
+      - { series: 'seaworthy_traffic_call_duration_seconds_bucket{cluster="over",service="web",le="0.5"}', values: '0+951x20' }
+      - { series: 'seaworthy_traffic_call_duration_seconds_bucket{cluster="over",service="web",le="1"}', values: '0+1000x20' }
+      - { series: 'seaworthy_traffic_call_duration_seconds_bucket{cluster="over",service="web",le="+Inf"}', values: '0+1000x20' }
+      - { series: 'seaworthy_traffic_call_duration_seconds_bucket{cluster="above",service="web",le="0.2"}', values: '0+900x20' }
+      - { series: 'seaworthy_traffic_call_duration_seconds_bucket{cluster="above",service="web",le="0.5"}', values: '0+949x20' }
+      - { series: 'seaworthy_traffic_call_duration_seconds_bucket{cluster="above",service="web",le="1"}', values: '0+1000x20' }
+      - { series: 'seaworthy_traffic_call_duration_seconds_bucket{cluster="above",service="web",le="+Inf"}', values: '0+1000x20' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyServiceSlow",alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{cluster="above"}', value: 1 }
+          - { labels: '{cluster="over"}', value: 1 }
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyServiceVerySlow",alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{cluster="above"}', value: 1 }
+  # N-A11. The budget is that of all workers together.
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_traffic_slo_objective_ratio{cluster="under",service="web"}', values: '0.99+0x9' }
+      - { series: 'seaworthy_traffic_slo_window_calls{cluster="under",service="web",instance="w1"}', values: '9900+0x9' }
+      - { series: 'seaworthy_traffic_slo_window_calls{cluster="under",service="web",instance="w2"}', values: '100+0x9' }
+      - { series: 'seaworthy_traffic_slo_window_bad_calls{cluster="under",service="web",instance="w2"}', values: '79+0x9' }
+      - { series: 'seaworthy_traffic_slo_objective_ratio{cluster="over",service="web"}', values: '0.99+0x9' }
+      - { series: 'seaworthy_traffic_slo_window_calls{cluster="over",service="web",instance="w1"}', values: '9900+0x9' }
+      - { series: 'seaworthy_traffic_slo_window_calls{cluster="over",service="web",instance="w2"}', values: '100+0x9' }
+      - { series: 'seaworthy_traffic_slo_window_bad_calls{cluster="over",service="web",instance="w2"}', values: '81+0x9' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyServiceBudgetLow",alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }
+  # N-A11. Both the last hour and the last five minutes must be bad.
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_traffic_slo_objective_ratio{cluster="under",service="web"}', values: '0.99+0x70' }
+      - { series: 'seaworthy_traffic_slo_calls_total{cluster="under",service="web"}', values: '0+1000x70' }
+      - { series: 'seaworthy_traffic_slo_bad_calls_total{cluster="under",service="web"}', values: '0+143x70' }
+      - { series: 'seaworthy_traffic_slo_objective_ratio{cluster="over",service="web"}', values: '0.99+0x70' }
+      - { series: 'seaworthy_traffic_slo_calls_total{cluster="over",service="web"}', values: '0+1000x70' }
+      - { series: 'seaworthy_traffic_slo_bad_calls_total{cluster="over",service="web"}', values: '0+145x70' }
+      - { series: 'seaworthy_traffic_slo_objective_ratio{cluster="ended",service="web"}', values: '0.99+0x70' }
+      - { series: 'seaworthy_traffic_slo_calls_total{cluster="ended",service="web"}', values: '0+1000x70' }
+      - { series: 'seaworthy_traffic_slo_bad_calls_total{cluster="ended",service="web"}', values: '0+500x60 30000+0x9' }
+      - { series: 'seaworthy_traffic_slo_objective_ratio{cluster="new",service="web"}', values: '0.99+0x70' }
+      - { series: 'seaworthy_traffic_slo_calls_total{cluster="new",service="web"}', values: '0+1000x70' }
+      - { series: 'seaworthy_traffic_slo_bad_calls_total{cluster="new",service="web"}', values: '0+0x64 500+500x5' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyServiceBudgetBurns",alertstate="firing"})
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }
   # Prometheus has targets, but none in the right job.
   - interval: 1m
     input_series:

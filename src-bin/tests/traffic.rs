@@ -9,6 +9,7 @@
 )]
 
 mod common;
+mod ramp;
 
 use common::{PROGRAM, Server, ask, free_ports, logged, signal, three, until, whole};
 use serde_json::{Value, json};
@@ -54,9 +55,11 @@ fn respond(mut client: TcpStream) -> io::Result<()> {
     let of = |name| std::env::var(name).unwrap_or_default();
     let body = json!({ "task": of("SEAWORTHY_TASK"), "look": of("LOOK") }).to_string();
     let length = body.len();
+    let is_broken = of("LOOK") == "bad" && request.starts_with(b"GET /work");
+    let status = if is_broken { 500 } else { 200 };
     write!(
         client,
-        "HTTP/1.1 200 OK\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
+        "HTTP/1.1 {status} OK\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
     )
 }
 

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 pub struct ExplainAnswer {
     /// A summary in a few sentences.
     pub summary: Vec<String>,
+    /// Where failing calls begin: at this service, or at those that it calls, directly or not.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub roots: Vec<crate::slo::CascadeRoot>,
     /// Tasks by slot, the newest of a slot first, including recently ended ones. If there are too
     /// many, tasks with problems are kept.
     pub tasks: Vec<TaskExplained>,

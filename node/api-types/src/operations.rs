@@ -67,6 +67,7 @@ use crate::streams::{
     RunbookPartitionHealth, RunbookPartitions, SettingsAnswer, SettingsRequest, TopicAnswer,
     TopicInfo, TopicRequest, TopicsAnswer,
 };
+use crate::switches::{AdmitRequest, DegradationRequest, FeatureRequest, SwitchesAnswer};
 use crate::tokens::{TokenCreated, TokenRequest, TokensAnswer};
 use crate::traffic::{CallsAnswer, TrafficAnswer};
 use crate::txn::{TxnAnswer, TxnRequest};
@@ -256,6 +257,24 @@ operations! {
     /// Returns which service calls which, as the proxies of all workers have counted it.
     ShowTraffic: GET "/v1/traffic" -> Json<CallsAnswer>,
         Read, Read, [], [];
+    /// Sets the share of a service's calls that the proxies let in.
+    AdmitCalls: PUT "/v1/services/{name}/admitted" (Json<AdmitRequest>) -> Json<ServiceWritten>,
+        Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
+    /// Raises that share to 100 percent in checked steps.
+    ResumeCalls: POST "/v1/services/{name}/admitted/ramp" -> Json<ServiceWritten>,
+        Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
+    /// Returns the degradation level and the feature switches.
+    ShowSwitches: GET "/v1/switches" -> Json<SwitchesAnswer>,
+        Read, Read, [], [];
+    /// Watches them. Streams server-sent events: `put` with all of them, `progress` and `error`.
+    WatchSwitches: GET "/v1/watch/switches" -> Events,
+        Stream, Read, [CONSISTENCY, MAX_AGE_MS], [NotLeader, Timeout, TooStale];
+    /// Sets the degradation level: proxies refuse calls to services of lower classes.
+    SetDegradation: PUT "/v1/switches/degradation" (Json<DegradationRequest>) -> Json<WriteHeader>,
+        Write, Admin, [], [Conflict];
+    /// Switches a feature or a category on or off.
+    SetFeature: PUT "/v1/switches/features" (Json<FeatureRequest>) -> Json<WriteHeader>,
+        Write, Operate, [], [Conflict];
     /// Lists the tasks of a service, including recently ended ones.
     ListServiceTasks: GET "/v1/services/{name}/tasks" -> Json<TasksAnswer>,
         Read, Read(Service), [SERVICE, LIMIT, CONTINUE, ON_NODE, IN_STATE], [NotFound];

@@ -58,6 +58,9 @@ pub struct ServiceInfo {
     #[serde(default)]
     pub rebalancing: bool,
     pub rollout: RolloutInfo,
+    /// Present while an operator lets in only a part of its calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub admitted: Option<scheduler::ramp::AdmittedShare>,
     /// Version that a rollback would restore, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_version: Option<u64>,
@@ -75,8 +78,11 @@ pub struct RolloutInfo {
     pub started_ms: u64,
     /// Tasks that failed during the rollout.
     pub failures: u32,
-    /// Number of completed canary steps.
+    /// Number of completed steps, of a canary or of a ramp.
     pub canary: u32,
+    /// Share of the calls for the current version while tasks of another one run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub current_percent: Option<u32>,
 }
 
 /// Response with one service.

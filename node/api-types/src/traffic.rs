@@ -1,5 +1,6 @@
 //! Connections to services, and who calls whom.
 
+use crate::slo::{CallOutcomes, CascadeRoot, ErrorBudget, Percentiles};
 use base::types::{ServiceId, TaskId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -52,6 +53,9 @@ pub struct CallerTraffic {
     pub calls: u64,
     /// Calls that were refused, reached no task, got no response, or got a status from 500.
     pub errors: u64,
+    /// Calls that have ended in the last minute. Bad ones are errors.
+    #[serde(default)]
+    pub recent: service::slo::Tally,
 }
 
 /// The connections to one service, through one worker.
@@ -68,6 +72,8 @@ pub struct ServiceTraffic {
     pub tasks: Vec<TaskTraffic>,
     #[serde(default)]
     pub callers: Vec<CallerTraffic>,
+    #[serde(default)]
+    pub outcomes: CallOutcomes,
 }
 
 /// What the proxy of one worker has forwarded.
@@ -89,13 +95,22 @@ pub struct NodeTraffic {
 }
 
 /// Response with the connections to a service.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficAnswer {
     /// One entry for each worker that is not down.
     pub nodes: Vec<NodeTraffic>,
     /// The calls from and to the service, without services that the request may not read.
     #[serde(default)]
     pub calls: Vec<ServiceCalls>,
+    /// Of the calls of the last five minutes. Absent without any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub latency: Option<Percentiles>,
+    /// Absent if the service has no objective.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub budget: Option<ErrorBudget>,
+    /// What limits or divides the calls now, one sentence each.
+    #[serde(default)]
+    pub controls: Vec<String>,
 }
 
 /// The calls from one service to another, through all workers, since these started.
@@ -114,10 +129,16 @@ pub struct ServiceCalls {
 }
 
 /// Response with the calls between all services.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CallsAnswer {
     /// Ordered by caller, then by service.
     pub calls: Vec<ServiceCalls>,
     /// For each worker that is not down and was not read: why. Its calls are missing.
     pub problems: Vec<String>,
+    /// Of all services with an objective.
+    #[serde(default)]
+    pub budgets: Vec<ErrorBudget>,
+    /// Where failing calls begin.
+    #[serde(default)]
+    pub roots: Vec<CascadeRoot>,
 }

@@ -188,6 +188,14 @@ async fn every_documented_request_gets_a_documented_response() {
         if matches!(route.id, Id::IssueSignedToken | Id::IssueCertificate) {
             continue; // They need an API key: see `credential_tests`.
         }
+        if route.id == Id::AdmitCalls {
+            // It needs a service with a port.
+            world.fleet(|fleet| {
+                let id = fleet.service("web").unwrap().id;
+                let web = &mut fleet.view.services.get_mut(&id).unwrap().current;
+                std::sync::Arc::make_mut(&mut web.spec).expose = vec![80];
+            });
+        }
         if route.id == Id::RemoveMember {
             // It would wait for replicas that no leader moves here.
             world.fleet(|fleet| fleet.streams.partitions = Default::default());

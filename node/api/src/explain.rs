@@ -46,6 +46,7 @@ struct TaskReason<'a> {
 pub(super) async fn explain(call: ApiRequest) -> Result<Reply<ExplainAnswer>, Error> {
     let (fleet, fresh) = read(&call).await?;
     let service = find(&fleet, &call.required(&SERVICE))?;
+    let (roots, unread) = super::traffic::roots(&call, &fleet, service).await?;
     let leader_context = leader_clock(call.api.clock.wall_ms().max(fleet.newest_ms()));
     let leaderless = call.api.handle.status().leader == NodeId(0);
     let mut explainer = Explainer::new(&fleet.view, &leader_context);
@@ -54,12 +55,20 @@ pub(super) async fn explain(call: ApiRequest) -> Result<Reply<ExplainAnswer>, Er
         .into_iter()
         .map(|task| TaskReason::of(&fleet, &mut explainer, service, task))
         .collect();
-    let summary = summary(&fleet, service, &stories, leaderless);
+    let mut summary = summary(&fleet, service, &stories, leaderless);
+    summary.extend(super::ramps::controls(&fleet, service));
+    summary.extend(roots.iter().map(ToString::to_string));
+    if unread > 0 {
+        summary.push(format!(
+            "{unread} workers did not report their calls; `seaworthy service traffic` says why"
+        ));
+    }
     let (selected, left_out) = select_tasks(service, stories);
     let mut events = events_of(&fleet, service);
     let about = events.remove(&None).unwrap_or_default();
     reply(ExplainAnswer {
         summary,
+        roots,
         tasks: explain_tasks(&fleet, selected, events),
         left_out,
         events: about,

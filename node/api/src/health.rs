@@ -17,6 +17,7 @@ use handle::{Condition, Status};
 use http::StatusCode;
 use serde::Serialize;
 use serde_json::{Map, Value};
+use service::policy::DegradationLevel;
 
 /// Maximum number of committed but unapplied entries of a node that counts as ready.
 const READY_LAG_MAX: u64 = 1_000;
@@ -59,6 +60,14 @@ pub(super) fn own_health(api: &Api) -> HealthAnswer {
     let storage = &mut answer.components.storage;
     if let Some(message) = problem.filter(|_| storage.status == HealthStatus::Healthy) {
         *storage = component(HealthStatus::Degraded, message);
+        answer.status = answer.status.max(HealthStatus::Degraded);
+    }
+    let level = fleet.switches.level;
+    if level != DegradationLevel::Normal && answer.components.api.status == HealthStatus::Healthy {
+        let message = format!(
+            "the degradation level is {level}: services of lower classes refuse calls; `seaworthy cluster degradation set normal` ends it"
+        );
+        answer.components.api = component(HealthStatus::Degraded, message);
         answer.status = answer.status.max(HealthStatus::Degraded);
     }
     if let Some(message) = super::exposure::problem(api) {

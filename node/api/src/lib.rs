@@ -11,6 +11,9 @@
 //! `events`, `explain`, `plan`, `logs`, with `lists`, pages and filters, and `fleet_watch`, watches
 //! on `fleet_stream`. `workers` serves the messages of workers.
 //!
+//! Calls to services: `traffic` asks the workers, for `budgets` and `cascade`; `ramps` with
+//! `ramp_trial` does so on the leader; `switches` has what operators switch off.
+//!
 //! Around the permission check: `caller`, who sends a request; `credentials`, signed tokens and
 //! certificates; `audit`, entries of the audit log.
 //!
@@ -38,7 +41,9 @@ mod audit;
 mod backup;
 mod backup_topics;
 mod brokers;
+mod budgets;
 mod caller;
+mod cascade;
 mod cluster;
 mod credentials;
 mod diagnostics;
@@ -64,6 +69,8 @@ mod nodes;
 mod openapi;
 mod plan;
 mod quotas;
+mod ramp_trial;
+mod ramps;
 mod read_only;
 mod records;
 mod reply;
@@ -79,6 +86,7 @@ mod site_feed;
 mod slow_requests;
 mod stream_metrics;
 mod streams;
+mod switches;
 mod tokens;
 mod topics;
 mod traffic;
@@ -264,6 +272,7 @@ pub fn serve(
     }
     tasks.spawn(audit::write_changes(Arc::clone(&api)));
     tasks.spawn(audit::write_access(Arc::clone(&api)));
+    tasks.spawn(ramps::run(Arc::clone(&api)));
     if let Some(broker) = api.streams.clone() {
         tasks.spawn(stream_metrics::run(Arc::clone(&api), broker));
     }

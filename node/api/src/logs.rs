@@ -1,5 +1,6 @@
 //! What managers read from workers: the output of tasks, and the tasks that a worker has.
 
+use super::Api;
 use super::fleet_responses::worker_name;
 use super::nodes;
 use super::reply::{Reply, reply};
@@ -93,7 +94,7 @@ pub(super) async fn logs(call: ApiRequest) -> Result<Reply<LogsAnswer>, Error> {
         return Err(Error::new(Code::NotFound, message));
     };
     let target = target(&call, id).into();
-    let page = ask(&call, (worker, &node, &address), target, Clusters::Own).await?;
+    let page = ask(&call.api, (worker, &node, &address), target, Clusters::Own).await?;
     answer(id, node, page)
 }
 
@@ -106,17 +107,26 @@ pub(super) async fn worker_tasks(call: ApiRequest) -> Result<Reply<WorkerTasksAn
     // The worker's list has the same path as that of managers.
     let target = Call::<ListTasks>::new().into_parts().target;
     let clusters = Clusters::for_task_list(&fleet.backup, worker);
-    let response = ask(&call, (worker, &name, address), target.into(), clusters).await?;
+    let response = ask(&call.api, (worker, &name, address), target.into(), clusters).await?;
     reply(decode(&name, address, response)?)
 }
 
 /// Reads JSON from a worker, given with its name and address.
 pub(super) async fn ask_json<T: DeserializeOwned>(
     call: &ApiRequest,
+    worker: (WorkerId, &str, &str),
+    target: impl Into<WorkerRequest>,
+) -> Result<T, Error> {
+    read_json(&call.api, worker, target).await
+}
+
+/// As [`ask_json`], without the request of a client.
+pub(super) async fn read_json<T: DeserializeOwned>(
+    api: &Api,
     (worker, name, address): (WorkerId, &str, &str),
     target: impl Into<WorkerRequest>,
 ) -> Result<T, Error> {
-    let response = ask(call, (worker, name, address), target.into(), Clusters::Own).await?;
+    let response = ask(api, (worker, name, address), target.into(), Clusters::Own).await?;
     decode(name, address, response)
 }
 
@@ -145,13 +155,13 @@ pub(super) fn once_only(error: Error) -> Error {
 
 /// Sends a request to a worker, given with its name and address.
 async fn ask(
-    call: &ApiRequest,
+    api: &Api,
     (worker, node, address): (WorkerId, &str, &str),
     target: WorkerRequest,
     clusters: Clusters,
 ) -> Result<NodeResponse, Error> {
-    let asking = request(call, (worker, address), target, clusters);
-    match call.api.clock.timeout(WORKER_TIMEOUT, asking).await {
+    let asking = request(api, (worker, address), target, clusters);
+    match api.clock.timeout(WORKER_TIMEOUT, asking).await {
         Ok(Ok(page)) => Ok(page),
         Ok(Err(reason)) => Err(worker_unreachable(node, address, &reason)),
         Err(_) => Err(worker_unreachable(node, address, "no response in time")),
@@ -171,12 +181,12 @@ fn target(call: &ApiRequest, id: TaskId) -> String {
 
 /// Sends a request to a worker. The error is the reason of the failure.
 async fn request(
-    call: &ApiRequest,
+    api: &Api,
     (worker, address): (WorkerId, &str),
     target: WorkerRequest,
     clusters: Clusters,
 ) -> Result<NodeResponse, String> {
-    let connection = connect_in(call, Expected::Worker(worker), address, clusters).await?;
+    let connection = connect_in(api, Expected::Worker(worker), address, clusters).await?;
     let request = target
         .head
         .header(http::header::HOST, address)
@@ -208,16 +218,16 @@ pub(super) async fn connect(
     node: Expected,
     address: &str,
 ) -> Result<Connection, String> {
-    connect_in(call, node, address, Clusters::Own).await
+    connect_in(&call.api, node, address, Clusters::Own).await
 }
 
 async fn connect_in(
-    call: &ApiRequest,
+    api: &Api,
     node: Expected,
     address: &str,
     clusters: Clusters,
 ) -> Result<Connection, String> {
-    let (env, handle) = (&call.api.dialer, &call.api.handle);
+    let (env, handle) = (&api.dialer, &api.handle);
     if let Some(tls) = handle.tls().filter(|tls| tls.has_certificate()) {
         let stream = env.net.connect(address).await;
         let stream = stream.map_err(|error| error.to_string())?;
@@ -226,7 +236,7 @@ async fn connect_in(
             Err(tls::Error::Rejected(Rejection::OtherCluster(cluster)))
                 if clusters.has_former(cluster) =>
             {
-                return connect_as(call, cluster, node, address).await;
+                return connect_as(api, cluster, node, address).await;
             }
             Err(error) if handle.auth_mode() == AuthMode::Required => {
                 return Err(error.to_string());
@@ -239,12 +249,12 @@ async fn connect_in(
 
 /// Connects to a node of another cluster with the same authority, as a manager of that cluster.
 async fn connect_as(
-    call: &ApiRequest,
+    api: &Api,
     cluster: ClusterId,
     node: Expected,
     address: &str,
 ) -> Result<Connection, String> {
-    let (env, handle) = (&call.api.dialer, &call.api.handle);
+    let (env, handle) = (&api.dialer, &api.handle);
     let vault = handle.vault().map_err(|error| error.message)?;
     let issuer = Issuer::new(handle, vault.clone());
     let tls = issuer.tls_for_cluster(cluster).await;

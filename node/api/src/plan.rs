@@ -14,7 +14,8 @@ use fleet::apply::EntryContext;
 use fleet::{Command, Fleet, PutCondition};
 use handle::refusal;
 use scheduler::Change;
-use scheduler::model::{ClusterView, LeaderContext, Status, Task};
+use scheduler::model::{ClusterView, LeaderContext, Service, Status, Task};
+use scheduler::ramp::RampKind;
 use service::{Desired, Spec, State};
 use state::command::Refused;
 use std::collections::BTreeMap;
@@ -163,7 +164,7 @@ impl DryRun {
             self.fleet.view.apply(change, self.leader_context.now_ms);
         }
         let moved = simulate_workers(&mut self.fleet.view, self.leader_context.now_ms);
-        if moved || !plan.changes.is_empty() {
+        if moved || !plan.changes.is_empty() || self.pass_ramp_step() {
             return true;
         }
         let horizon_ms = self.began_ms.saturating_add(HORIZON_MS);
@@ -177,6 +178,18 @@ impl DryRun {
                 false
             }
         }
+    }
+
+    /// Lets the step of the service's ramp pass after its hold. False if none is held.
+    fn pass_ramp_step(&mut self) -> bool {
+        let is_held = |one: &&mut Service| one.holds().any(|hold| hold.kind == RampKind::Rollout);
+        let services = &mut self.fleet.view.services;
+        let Some(service) = services.get_mut(&self.service).filter(is_held) else {
+            return false;
+        };
+        self.leader_context.now_ms += service.ramp_settings().hold_ms;
+        service.pass_rollout_step();
+        true
     }
 
     /// Counts a change that starts or stops a task on a node.
@@ -281,4 +294,20 @@ fn simulate_workers(snapshot: &mut ClusterView, now_ms: u64) -> bool {
         moved = true;
     }
     moved
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_plan_of_a_ramp_includes_all_its_holds() {
+        let mut spec = Spec::new("web", &["sleep", "2"]);
+        (spec.expose, spec.update.ramp) = (vec![80], Some(Default::default()));
+        let mut run = DryRun::new(&crate::fleet_tests::sample_fleet(), spec, 1_000).unwrap();
+        while run.step() {}
+        let answer = &run.answer;
+        assert_eq!((answer.complete, answer.starts, answer.stops), (true, 1, 1));
+        assert!(run.leader_context.now_ms - run.began_ms >= 5 * 60_000);
+    }
 }

@@ -140,7 +140,7 @@ pub(super) async fn remove(call: ApiRequest) -> Result<Reply<ServiceWritten>, Er
     write_service(&call, name, command).await
 }
 
-async fn write_service(
+pub(super) async fn write_service(
     call: &ApiRequest,
     name: String,
     command: Command,

@@ -1,22 +1,30 @@
 //! The connections to services and their callers, as the proxies of all workers have counted them.
 
 use super::access::caller_grants;
-use super::logs::ask_json;
+use super::budgets::Budgets;
+use super::cascade::CallMap;
+use super::logs::read_json;
 use super::reply::{Reply, reply};
 use super::request::ApiRequest;
 use super::services::{find, read};
+use super::{Api, ramps};
 use api_types::params::SERVICE;
+use api_types::slo::{CascadeRoot, Percentiles};
 use api_types::traffic::{CallsAnswer, NodeTraffic, ServiceCalls, TrafficAnswer, WorkerTraffic};
 use base::error::Error;
 use base::types::ServiceId;
 use fleet::Fleet;
 use futures::{Stream, StreamExt, stream};
 use identity::rights::{Kind, Needed, Object, Role};
-use scheduler::model::{Status, Worker};
+use scheduler::model::{Service, Status, Worker};
+use service::latency::Histogram;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Workers that are asked at the same time.
 const ASKED_MAX: usize = 32;
+/// How long an explanation waits for workers: it is needed most when some of them are silent.
+const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Path of the worker's own API.
 const TARGET: &str = "/v1/traffic";
 
@@ -25,13 +33,15 @@ type Report = (String, Result<WorkerTraffic, Error>);
 
 pub(super) async fn traffic(call: ApiRequest) -> Result<Reply<TrafficAnswer>, Error> {
     let (fleet, _) = read(&call).await?;
-    let service = find(&fleet, &call.required(&SERVICE))?.id;
+    let found = find(&fleet, &call.required(&SERVICE))?;
+    let (service, mut budgets) = (found.id, Budgets::default());
     let (mut nodes, mut sums) = (Vec::new(), Sums::default());
-    let mut reports = reports(&call, &fleet);
+    let mut reports = reports(&call.api, &fleet);
     while let Some((node, response)) = reports.next().await {
         let error = response.as_ref().err().map(|error| error.message.clone());
         let response = response.unwrap_or_default();
         sums.add(&response);
+        budgets.add(&response);
         let traffic = response
             .services
             .into_iter()
@@ -43,44 +53,98 @@ pub(super) async fn traffic(call: ApiRequest) -> Result<Reply<TrafficAnswer>, Er
         });
     }
     sums.keep_those_of(service);
-    let grants = caller_grants(&call)?;
-    let may_read = |name: &&str| {
+    let may_read = readable_services(&call)?;
+    let calls = sums.named(|id| name_of(&fleet, id).filter(|name| may_read(name)));
+    let mut latency = Histogram::default();
+    for one in nodes.iter().flat_map(|node| &node.traffic) {
+        latency += one.outcomes.recent_latency;
+    }
+    reply(TrafficAnswer {
+        nodes,
+        calls,
+        latency: Percentiles::of(&latency),
+        budget: budgets.of(found),
+        controls: ramps::controls(&fleet, found),
+    })
+}
+
+/// Tells by its name whether the caller may read a service.
+fn readable_services(call: &ApiRequest) -> Result<impl Fn(&str) -> bool + use<>, Error> {
+    let grants = caller_grants(call)?;
+    Ok(move |name: &str| {
         let object = Object::Named(Kind::Service, name.as_bytes());
         grants.check(&Needed::Role(Role::Read, object)).is_ok()
-    };
-    let calls = sums.named(|id| name_of(&fleet, id).filter(may_read));
-    reply(TrafficAnswer { nodes, calls })
+    })
+}
+
+/// The roots of failing calls at or below a service, and the number of workers that were not read.
+pub(super) async fn roots(
+    call: &ApiRequest,
+    fleet: &Fleet,
+    service: &Service,
+) -> Result<(Vec<CascadeRoot>, usize), Error> {
+    let spec = &service.current.spec;
+    if !spec.is_reachable() && spec.upstreams.is_empty() {
+        return Ok((Vec::new(), 0));
+    }
+    let asking = requests(&call.api, fleet);
+    let (mut map, mut unread) = (CallMap::default(), asking.len());
+    let reports = stream::iter(asking).buffer_unordered(ASKED_MAX);
+    let mut reports = reports.take_until(call.api.clock.sleep(EXPLAIN_TIMEOUT));
+    while let Some((_, report)) = reports.next().await {
+        if let Ok(report) = report {
+            map.add(&report);
+            unread -= 1;
+        }
+    }
+    let roots = map.roots(fleet, Some(&spec.name), readable_services(call)?);
+    Ok((roots, unread))
 }
 
 pub(super) async fn calls(call: ApiRequest) -> Result<Reply<CallsAnswer>, Error> {
     let (fleet, _) = read(&call).await?;
     let (mut problems, mut sums) = (Vec::new(), Sums::default());
-    let mut reports = reports(&call, &fleet);
+    let (mut budgets, mut map) = (Budgets::default(), CallMap::default());
+    let mut reports = reports(&call.api, &fleet);
     while let Some((_, response)) = reports.next().await {
         match response {
-            Ok(response) => sums.add(&response),
+            Ok(response) => {
+                sums.add(&response);
+                budgets.add(&response);
+                map.add(&response);
+            }
             Err(error) => problems.push(error.message),
         }
     }
     let calls = sums.named(|id| name_of(&fleet, id));
-    reply(CallsAnswer { calls, problems })
+    let services = fleet.view.services.values();
+    reply(CallsAnswer {
+        calls,
+        problems,
+        budgets: services.filter_map(|one| budgets.of(one)).collect(),
+        roots: map.roots(&fleet, None, |_| true),
+    })
 }
 
 /// Asks each worker that is not down.
-fn reports(call: &ApiRequest, fleet: &Fleet) -> impl Stream<Item = Report> + Unpin {
+pub(super) fn reports(api: &Api, fleet: &Fleet) -> impl Stream<Item = Report> + Unpin {
+    stream::iter(requests(api, fleet)).buffered(ASKED_MAX)
+}
+
+fn requests(api: &Api, fleet: &Fleet) -> Vec<impl Future<Output = Report>> {
     let workers = fleet.view.workers.values();
     let mut asking = Vec::new();
     for worker in workers.filter(|worker| worker.status != Status::Down) {
-        asking.push(report(call, fleet, worker));
+        asking.push(report(api, fleet, worker));
     }
-    stream::iter(asking).buffered(ASKED_MAX)
+    asking
 }
 
-async fn report(call: &ApiRequest, fleet: &Fleet, worker: &Worker) -> Report {
+async fn report(api: &Api, fleet: &Fleet, worker: &Worker) -> Report {
     let details = fleet.worker_details.get(&worker.id);
     let address = details.map_or("", |details| details.address.as_str());
     let to = (worker.id, worker.name.as_str(), address);
-    let response = ask_json(call, to, TARGET.to_owned()).await;
+    let response = read_json(api, to, TARGET.to_owned()).await;
     (worker.name.clone(), response)
 }
 

@@ -24,6 +24,9 @@ pub const ALIASES: &[(&[&str], &[&str])] = &[
     (&["node", "demote"], &["cluster", "members", "demote"]),
     (&["node", "promote"], &["cluster", "members", "promote"]),
     (&["service", "dependency-map"], &["service", "traffic"]),
+    (&["service", "find-root-failure"], &["service", "traffic"]),
+    (&["error-budget", "status"], &["service", "traffic"]),
+    (&["degradation"], &["cluster", "degradation"]),
     (&["exec"], &["service", "exec"]),
     (&["raft", "status"], &["cluster", "info"]),
     (&["raft", "leader"], &["cluster", "info"]),
@@ -115,10 +118,6 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
         "change --cpu and --memory in /etc/seaworthy/worker.env, then run `systemctl restart seaworthy-worker`: its tasks keep running",
     ),
     (
-        &["service", "find-root-failure"],
-        "`seaworthy service traffic` shows which calls fail, `seaworthy service explain NAME` why tasks do",
-    ),
-    (
         &["circuit-breaker"],
         "`seaworthy service traffic NAME` shows which tasks the workers avoid. Breakers close by themselves; to turn them off: seaworthy service update NAME --breaker off",
     ),
@@ -135,20 +134,8 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
         "a service refuses connections above its limits: seaworthy service update NAME --connections-max 100 --connections-waiting 0",
     ),
     (
-        &["degradation"],
-        "there are no levels; to stop a service that can wait: seaworthy service scale NAME 0; to stop writes: seaworthy cluster read-only on",
-    ),
-    (
-        &["feature"],
-        "Seaworthy has no switches for features of services; to stop a service: seaworthy service scale NAME 0",
-    ),
-    (
         &["traffic"],
-        "to limit the connections to a service: seaworthy service update NAME --connection-rate 100; for the share of a new version: --current-share PERCENT; to see them: seaworthy service traffic NAME",
-    ),
-    (
-        &["error-budget"],
-        "the alert SeaworthyErrorBudget watches the errors of the API; `seaworthy service traffic` counts those of services",
+        "each service has its own share: `seaworthy service traffic set NAME --percent 10`, `seaworthy service traffic stop NAME`, `seaworthy service traffic resume NAME --gradual`; for its priority: seaworthy service update NAME --class critical",
     ),
     (
         &["memory", "profile"],
@@ -223,6 +210,11 @@ const FLAG_ANSWERS: &[(&[&str], &str, &str)] = &[
         &["cluster", "read-only"],
         "--site",
         "seaworthy cluster read-only on --context CONTEXT",
+    ),
+    (
+        &["cluster", "degradation"],
+        "--level",
+        "seaworthy cluster degradation set LEVEL",
     ),
     (
         &["node"],

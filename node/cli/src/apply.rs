@@ -442,6 +442,13 @@ fn keep_settings_without_keys(new: &mut Spec, old: &Spec) {
     }
     if new.is_reachable() {
         new.traffic.clone_from(&old.traffic);
+        (new.feature, new.slo) = (old.feature.clone(), old.slo);
+    }
+    new.class = old.class;
+    // The file decides on the order of an update, which may not allow a ramp.
+    new.update.ramp.clone_from(&old.update.ramp);
+    if new.update.ramp.is_some() && new.check().is_err() {
+        new.update.ramp = None;
     }
 }
 

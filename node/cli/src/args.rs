@@ -114,6 +114,9 @@ Signals:
     Stack(super::args_stack::Stack),
     /// Show the processor time and memory that tasks use
     Top(super::args_stack::Top),
+    /// Switch features of services on and off
+    #[command(subcommand)]
+    Feature(super::args_traffic::Feature),
     /// Manage nodes: managers and workers
     #[command(subcommand)]
     Node(args_fleet::Node),
@@ -565,6 +568,8 @@ records. Tasks, leases and reads go on, and tasks that fail are replaced.")]
         #[arg(long = "for", value_name = "TIME", value_parser = nonzero_duration)]
         ttl: Option<Duration>,
     },
+    /// Show or set the degradation level: services of lower classes refuse calls
+    Degradation(super::args_traffic::Degradation),
     /// Replace the key that encrypts secrets, and the certificate authority
     #[command(after_help = "\
 Use it after the removal of a manager whose disk may be in the wrong hands. Nothing stops meanwhile.

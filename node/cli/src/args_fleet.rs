@@ -107,11 +107,8 @@ Examples:
 
 With several tasks, each line starts with service, slot and node.")]
     Logs(Logs),
-    /// Show which service calls which, and the connections to the tasks of one service
-    Traffic {
-        /// The service; without it, the calls between all services
-        name: Option<String>,
-    },
+    /// Show calls, latency and error budgets; stop and resume the calls to a service
+    Traffic(super::args_traffic::Traffic),
     /// Explain why tasks are pending, were moved or failed
     Explain(Explain),
     /// Show what a file would change, without applying it

@@ -55,6 +55,7 @@ pub async fn run(
         Cluster::Auth { mode } => super::key::auth(mode, remote).await?,
         Cluster::Ca => super::key::authority(remote).await?,
         Cluster::ReadOnly { mode, ttl } => super::key::read_only(mode, ttl, remote).await?,
+        Cluster::Degradation(options) => super::switches::degradation(options, remote).await?,
         Cluster::RotateKeys { finish } => super::key::rotate_keys(finish, remote).await?,
         Cluster::Recover(options) => {
             let config = Box::new(super::config::of_file(options.config.clone(), context)?);

@@ -23,6 +23,7 @@ pub mod args_secret;
 pub mod args_site;
 pub mod args_stack;
 pub mod args_stream;
+pub mod args_traffic;
 pub mod backup;
 pub mod backup_loss;
 mod backup_output;
@@ -59,9 +60,12 @@ pub mod secret;
 pub mod service;
 mod site;
 mod site_export;
+mod slo_flags;
+mod slo_output;
 mod spec_flags;
 mod stack;
 mod stack_secrets;
+mod switches;
 pub mod table;
 mod token;
 mod top;
@@ -173,6 +177,7 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         }
         Command::Stack(command) => stack::run(command, &remote()?, output, context).await,
         Command::Top(options) => top::run(&options, &remote()?, output, context).await,
+        Command::Feature(command) => switches::feature(command, &remote()?, output, context).await,
         Command::Node(command) => node::run(command, &remote()?, output, context).await,
         Command::Volume(command) => volume::run(command, &remote()?, output, context).await,
         Command::Secret(command) => secret::run(command, &remote()?, output, context).await,

@@ -18,7 +18,8 @@ const COMMANDS: &str = "
     service ls | service list | service ps | service ps web | service inspect web
     service create -f web.yaml | service create web --replicas 5 | service delete web
     service update web --replicas 2 | service update web --image web:2
-    service dependency-map
+    service dependency-map | service find-root-failure | error-budget status
+    feature disable --category=a
     cluster token create --role manager | cluster join-token manager
     cluster status | cluster health | cluster health-score | cluster check-partition
     raft status | raft leader | raft snapshot create
@@ -44,12 +45,12 @@ const ANSWERED: &str = "
     node fence --node=a --force | node rejoin --node=a --force-resync | node replace --node=a
     node is-healthy --node=a | node resize --memory=1G --cpu=1
     partition identify-majority | partition list-minority
-    service find-root-failure | logs tail --service=a | deploy rollback --version=1
+    logs tail --service=a | deploy rollback --version=1
     circuit-breaker status | circuit-breaker state --service=a | circuit-breaker reset-all
     circuit-breaker reset --service=a
     rate-limit status | rate-limit set --rps=1 --burst=2 | load-shed enable --threshold=80
-    bulkhead status | bulkhead enable --service=all | error-budget status
-    degradation set --level=emergency | feature disable --category=a
+    bulkhead status | bulkhead enable --service=all
+    degradation set --level=emergency
     traffic set --percent=10 | traffic prioritize --class=a | traffic stop
     traffic resume --gradual
     metrics list | metrics get --name=a --aggregate=max | metrics check-health

@@ -6,7 +6,7 @@ use super::context::{CommandOutput, Context};
 use super::exit::{Error, Exit};
 use super::remote::Remote;
 use super::table::{self, ago, field};
-use super::{explain, logs, spec_flags, traffic};
+use super::{explain, logs, spec_flags, switches};
 use api_types::etag::{ETag, IfMatch};
 use api_types::operations::{
     ContinueService, CreateService, ListServiceTasks, ListServices, ListTasks, PauseService,
@@ -60,8 +60,7 @@ pub async fn run(
         }
         Service::Exec(options) => return super::exec::run(options, remote, output, context).await,
         Service::Logs(options) => return logs::run(&options, remote, output, context).await,
-        Service::Traffic { name: Some(name) } => traffic::traffic(&name, remote).await?,
-        Service::Traffic { name: None } => traffic::calls(remote).await?,
+        Service::Traffic(options) => switches::traffic(options, remote).await?,
         Service::Explain(options) => explain::explain(&options, remote).await?,
         Service::Plan(options) => explain::plan(&options, remote, context).await?,
         Service::Convert {
@@ -578,6 +577,9 @@ async fn inspect(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {
         let schedule = service::schedule::Schedule::parse(schedule).ok();
         let next_ms = schedule.and_then(|schedule| schedule.next_ms(remote.clock.wall_ms()));
         rows.extend(next_ms.map(|at_ms| ("next run", table::time(at_ms))));
+    }
+    if let Some(share) = one.admitted {
+        rows.push(("calls let in", format!("{} %", share.percent)));
     }
     if let Some(version) = one.previous_version {
         rows.push(("rollback to", format!("version {version}")));

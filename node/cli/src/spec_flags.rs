@@ -161,6 +161,8 @@ pub struct SpecFlags {
     pub container: super::container_flags::ContainerFlags,
     #[command(flatten)]
     pub traffic: TrafficFlags,
+    #[command(flatten)]
+    pub slo: super::slo_flags::SloFlags,
     /// Command and arguments; with an image, they replace those of the image
     #[arg(last = true, value_name = "COMMAND", help_heading = SERVICE_HEADING)]
     pub command: Vec<String>,
@@ -175,7 +177,7 @@ pub(super) fn apply(flags: &SpecFlags, spec: &mut Spec) -> Result<(), Error> {
     apply_health(flags, spec)?;
     apply_restart_and_stop(flags, spec);
     apply_rollout(flags, spec);
-    Ok(())
+    flags.slo.apply(spec)
 }
 
 fn apply_task(flags: &SpecFlags, spec: &mut Spec) {

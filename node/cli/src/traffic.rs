@@ -3,7 +3,7 @@
 use super::context::CommandOutput;
 use super::exit::Error;
 use super::remote::Remote;
-use super::table;
+use super::{slo_output, table};
 use api_types::Call;
 use api_types::operations::{ListServiceTasks, ShowServiceTraffic, ShowTraffic};
 use api_types::params::SERVICE;
@@ -40,6 +40,10 @@ pub(super) async fn calls(remote: &Remote) -> Result<CommandOutput, Error> {
         true => "no calls yet to a published port, a route or the name of a service\n".to_owned(),
         false => calls_table(&answer.calls),
     };
+    text += &slo_output::budgets(&answer.budgets);
+    for (at, root) in answer.roots.iter().enumerate() {
+        text += &format!("{}{root}\n", if at == 0 { "\n" } else { "" });
+    }
     for problem in &answer.problems {
         text += &format!("{problem}\n");
     }
@@ -97,11 +101,11 @@ fn text(answer: &TrafficAnswer, places: &BTreeMap<TaskId, (String, String)>) -> 
     if !answer.calls.is_empty() {
         text += &format!("\n{}", calls_table(&answer.calls));
     }
-    text
+    text + &slo_output::of_service(answer, places)
 }
 
 /// Thousandths of a second with one decimal.
-fn millis(us: u64) -> String {
+pub(super) fn millis(us: u64) -> String {
     format!("{}.{}", us / 1_000, us % 1_000 / 100)
 }
 
@@ -181,6 +185,7 @@ mod tests {
                 calls: 9,
                 errors: 5,
             }],
+            ..TrafficAnswer::default()
         };
         let places = BTreeMap::from([(TaskId(7), ("web.1".to_owned(), "w1".to_owned()))]);
         let text = text(&answer, &places);

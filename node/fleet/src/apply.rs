@@ -4,7 +4,7 @@
 //! nothing. Each change marks the records that it touches and emits one event.
 //!
 //! Map: `services`, `workers` with `register`, `plan`, `volumes`, `tokens`, `secrets`, `access`,
-//! `backup` and `topics`, each with its commands; `events`, the events and the audit log.
+//! `backup`, `traffic` and `topics`, each with its commands; `events`, the events and the audit log.
 
 mod access;
 mod backup;
@@ -18,6 +18,7 @@ mod services;
 mod site;
 mod tokens;
 mod topics;
+mod traffic;
 mod volumes;
 mod workers;
 
@@ -111,6 +112,21 @@ impl Fleet {
             Command::ServiceRollBack { name } => self.roll_service_back(name, at),
             Command::ServicePause { name, paused } => self.pause_service(name, *paused, at),
             Command::ServiceRebalance { name } => self.rebalance_service(name, at),
+            Command::ServiceAdmit { name, percent } => self.admit_calls(name, *percent, at),
+            Command::ServiceResumeCalls { name } => self.resume_calls(name, at),
+            Command::RampVerdict {
+                service,
+                version,
+                hold,
+                has_passed,
+                reason,
+            } => Ok(self.judge_ramp((*service, *version), *hold, (*has_passed, reason), at)),
+            Command::DegradationSet { level } => self.set_degradation(*level, at),
+            Command::FeatureSet {
+                name,
+                is_category,
+                is_enabled,
+            } => self.switch_feature((name, *is_category), *is_enabled, at),
             Command::ServiceRemove { name, condition } => self.remove_service(name, *condition, at),
             Command::WorkerRegister(registration) => self.register_worker(registration, at),
             Command::WorkerReports { batch } => Ok(self.apply_reports(batch, at)),

@@ -16,12 +16,13 @@ pub const ACCESS_MAX: usize = 1_000;
 const ACCESS_PREFIX: &str = "access.";
 
 /// Events that report what the cluster does by itself: whole kinds, or their beginnings.
-const NOT_AUDITED: [&str; 12] = [
+const NOT_AUDITED: [&str; 13] = [
     "task.",
     "node.down",
     "node.ready",
     "node.restarted",
     "service.rollout.",
+    "service.ramp.",
     "service.rebalanced",
     "service.deleted",
     "volume.placed",

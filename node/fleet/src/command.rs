@@ -61,6 +61,32 @@ pub enum Command {
     /// Moves copies of a replicated service, one at a time, until no move improves the spread.
     /// Returns [`CommandResult::Service`].
     ServiceRebalance { name: String },
+    /// Sets the share of a service's calls that proxies let in, and ends a gradual resume. Returns
+    /// [`CommandResult::Service`].
+    ServiceAdmit { name: String, percent: u32 },
+    /// Begins to raise that share in steps. Returns [`CommandResult::Service`].
+    ServiceResumeCalls { name: String },
+    /// Ends a step of a ramp. Ignored if the service has another version or has left the step.
+    /// Returns [`CommandResult::Nothing`].
+    RampVerdict {
+        service: ServiceId,
+        version: u64,
+        hold: scheduler::ramp::Hold,
+        /// False aborts the ramp.
+        has_passed: bool,
+        /// What the leader has seen, for the event.
+        reason: String,
+    },
+    /// Sets the degradation level. Returns [`CommandResult::Nothing`].
+    DegradationSet {
+        level: service::policy::DegradationLevel,
+    },
+    /// Switches a feature or a category on or off. Returns [`CommandResult::Nothing`].
+    FeatureSet {
+        name: String,
+        is_category: bool,
+        is_enabled: bool,
+    },
     /// Removes a service and its tasks. The record of the service is deleted when all its tasks
     /// have ended. Returns [`CommandResult::Service`].
     ServiceRemove {

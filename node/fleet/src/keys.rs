@@ -29,6 +29,7 @@ const FLEET_TOPIC: u8 = 0x72;
 const FLEET_PARTITION: u8 = 0x73;
 const FLEET_AUDIT: u8 = 0x78;
 const FLEET_SITE: u8 = 0x7a;
+const FLEET_SWITCHES: u8 = 0x7d;
 /// End (exclusive) of the families reserved for the fleet.
 const FLEET_END: u8 = 0x80;
 
@@ -48,6 +49,7 @@ pub fn record_key(of: &Key) -> Bytes {
         Key::Removed(id) => key(FLEET_REMOVED, &[id.0], &[]),
         Key::Access => key(FLEET_ACCESS, &[], &[]),
         Key::Audit(index, number) => key(FLEET_AUDIT, &[*index], &number.to_be_bytes()),
+        Key::Switches => key(FLEET_SWITCHES, &[], &[]),
         Key::ApiKey(id) => key(FLEET_API_KEY, &[], id.as_bytes()),
         Key::Revocation(serial) => key(FLEET_REVOCATION, &[], serial.to_string().as_bytes()),
         Key::Site => key(FLEET_SITE, &[], &[]),
@@ -83,6 +85,7 @@ pub fn parts(record_key: &[u8]) -> Option<Key> {
         (FLEET_KEYRING, 0) => Some(Key::Keyring),
         (FLEET_REMOVED, 8) => Some(Key::Removed(WorkerId(first()))),
         (FLEET_ACCESS, 0) => Some(Key::Access),
+        (FLEET_SWITCHES, 0) => Some(Key::Switches),
         (FLEET_AUDIT, 12) => Some(Key::Audit(first(), within_entry()?)),
         (FLEET_API_KEY, _) => text().map(Key::ApiKey),
         (FLEET_REVOCATION, _) => text()?.parse().ok().map(Key::Revocation),

@@ -14,7 +14,7 @@
 //! Reading order: [`command`], commands and their results; [`event`]; [`apply`]; [`records`] with
 //! [`keys`]; [`secret`], sealed values and who can open them; [`access`], the authority and API
 //! keys; [`audit`]; [`backup`], the recovery key; [`streams`], topics and their partitions;
-//! [`placement`], which brokers get their replicas;
+//! [`placement`], which brokers get their replicas; [`switches`], what operators have switched off;
 //! [`worker_protocol`], messages between workers and managers, with [`assignment`] and [`report`];
 //! [`publisher`], publishes the fleet to other tasks of this node; [`site`], standby clusters.
 //!
@@ -38,6 +38,7 @@ pub mod report;
 pub mod secret;
 pub mod site;
 pub mod streams;
+pub mod switches;
 #[cfg(test)]
 mod tolerant_tests;
 pub mod worker_protocol;
@@ -88,6 +89,7 @@ pub struct Fleet {
     pub secrets: PersistentMap<String, secret::Secret>,
     pub keyring: Arc<secret::Keyring>,
     pub access: Arc<access::Access>,
+    pub switches: Arc<switches::Switches>,
     /// API keys, by id.
     pub api_keys: PersistentMap<String, ApiKey>,
     /// Revoked certificates, by serial number.

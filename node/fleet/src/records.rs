@@ -45,6 +45,7 @@ pub enum Key {
     Keyring,
     Removed(WorkerId),
     Access,
+    Switches,
     Audit(u64, u32),
     #[expect(clippy::enum_variant_names, reason = "an API key is called that")]
     ApiKey(String),
@@ -71,6 +72,7 @@ impl Key {
             | Key::Keyring
             | Key::Removed(_)
             | Key::Access
+            | Key::Switches
             | Key::ApiKey(_)
             | Key::Revocation(_)
             | Key::Backup
@@ -192,6 +194,7 @@ impl Fleet {
                 let access: Access = read(&key, value)?;
                 self.access = Arc::new(access);
             }
+            Key::Switches => self.switches = Arc::new(read(&key, value)?),
             Key::Audit(index, number) => {
                 let event: Event = read(&key, value)?;
                 let (part, _) = self.audit.part_mut(&event.kind);
@@ -257,6 +260,7 @@ impl Fleet {
             Key::Keyring => Some(write(&*self.keyring)),
             Key::Removed(id) => self.view.removed.get(id).map(write),
             Key::Access => Some(write(&*self.access)),
+            Key::Switches => Some(write(&*self.switches)),
             Key::Audit(index, number) => self.audit.get((*index, *number)).map(write),
             Key::ApiKey(id) => self.api_keys.get(id).map(write),
             Key::Revocation(serial) => self.revocations.get(serial).map(write),

@@ -11,7 +11,7 @@ use fleet::Fleet;
 use fleet::assignment::{SealedSecret, port_map};
 use fleet::worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
 use scheduler::model::{Service, Task};
-use service::spec::Mode;
+use service::spec::{Mode, Traffic};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Tasks of a service that one worker learns. Of a larger service, each worker learns another part.
@@ -103,6 +103,7 @@ fn part(service: &ServiceEndpoints, worker: WorkerId) -> ServiceEndpoints {
         stack: service.stack.clone(),
         ports: service.ports.clone(),
         routes: service.routes.clone(),
+        policy: service.policy.clone(),
         certificates: service.certificates.clone(),
         ..*service
     }
@@ -126,7 +127,10 @@ fn of_service(fleet: &Fleet, service: &Service) -> ServiceEndpoints {
         name: spec.name.clone(),
         stack: spec.stack.clone(),
         ports: spec.published_ports().collect(),
-        traffic: spec.traffic,
+        traffic: Traffic {
+            current_percent: service.current_percent(),
+            ..spec.traffic
+        },
         version: service.current.template_version,
         tasks: healthy.filter_map(|task| endpoint(fleet, task)).collect(),
         replicas: match spec.mode {
@@ -134,6 +138,7 @@ fn of_service(fleet: &Fleet, service: &Service) -> ServiceEndpoints {
             Mode::Global => 0,
         },
         routes: spec.routes.clone(),
+        policy: fleet.switches.policy(service),
         certificates: spec.certificates().filter_map(certificate).collect(),
     }
 }

@@ -2,11 +2,17 @@
 //!
 //! A call is a connection, or a request to an HTTP route.
 
+use crate::sliding::Sliding;
 use base::types::ServiceId;
+use rt::Instant;
+use service::slo::Tally;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Callers of one service whose counts are kept. A new one replaces the least recent one.
 const CALLERS_MAX: usize = 128;
+/// The window of [`Calls::recent`].
+const RECENT: Duration = Duration::from_secs(60);
 
 /// The service whose task makes a call. None: a client outside, or one that cannot be identified.
 pub type Caller = Option<ServiceId>;
@@ -18,12 +24,14 @@ pub struct Calls {
     pub total: u64,
     /// Calls that have failed for the caller. An attempt that another task made up for is none.
     pub errors: u64,
+    /// Calls that have ended in the last minute. Bad ones are errors.
+    pub recent: Tally,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Callers {
     /// With the number of each caller's last call.
-    counts: BTreeMap<Caller, (u64, Calls)>,
+    counts: BTreeMap<Caller, (u64, Calls, Sliding<Tally>)>,
     /// Number of the last call.
     turn: u64,
 }
@@ -31,20 +39,21 @@ pub(crate) struct Callers {
 impl Callers {
     pub(crate) fn begin(&mut self, caller: Caller) {
         self.turn += 1;
-        let (last, calls) = self.counts.entry(caller).or_default();
+        let (last, calls, _) = self.counts.entry(caller).or_default();
         *last = self.turn;
         calls.total += 1;
         if self.counts.len() > CALLERS_MAX {
-            let oldest = self.counts.values().map(|(last, _)| *last).min();
-            self.counts.retain(|_, (last, _)| Some(*last) != oldest);
+            let oldest = self.counts.values().map(|(last, ..)| *last).min();
+            self.counts.retain(|_, (last, ..)| Some(*last) != oldest);
         }
     }
 
-    /// A call that has begun has failed.
-    pub(crate) fn fail(&mut self, caller: Caller) {
+    /// A call that has begun has its outcome.
+    pub(crate) fn end(&mut self, caller: Caller, is_error: bool, now: Instant) {
         // The caller may have been replaced since the call began.
-        if let Some((_, calls)) = self.counts.get_mut(&caller) {
-            calls.errors = calls.total.min(calls.errors + 1);
+        if let Some((_, calls, recent)) = self.counts.get_mut(&caller) {
+            calls.errors = calls.total.min(calls.errors + u64::from(is_error));
+            recent.add(Tally::of(is_error), RECENT, now);
         }
     }
 
@@ -52,9 +61,12 @@ impl Callers {
         self.turn > 0
     }
 
-    pub(crate) fn counts(&self) -> BTreeMap<Caller, Calls> {
-        let counts = self.counts.iter();
-        counts.map(|(id, (_, calls))| (*id, *calls)).collect()
+    pub(crate) fn counts(&self, now: Instant) -> BTreeMap<Caller, Calls> {
+        let counts = self.counts.iter().map(|(id, (_, calls, recent))| {
+            let recent = recent.sum(RECENT, now);
+            (*id, Calls { recent, ..*calls })
+        });
+        counts.collect()
     }
 }
 
@@ -69,8 +81,8 @@ mod tests {
             callers.begin(Some(ServiceId(id)));
             callers.begin(None);
         }
-        callers.fail(Some(ServiceId(0)));
-        let counts = callers.counts();
+        callers.end(Some(ServiceId(0)), true, Instant::default());
+        let counts = callers.counts(Instant::default());
         assert_eq!(counts.len(), CALLERS_MAX);
         assert_eq!(counts[&None].total, 1_000);
         assert!(counts.contains_key(&Some(ServiceId(999))));

@@ -3,6 +3,7 @@
 use crate::breaker::Outcome;
 use crate::callers::Caller;
 use crate::listener::{Proxy, Shared};
+use crate::measured::Measured;
 use crate::pool::{Choice, Nobody, Target};
 use base::config::is_forbidden_ip;
 use base::types::TaskId;
@@ -66,8 +67,10 @@ pub(crate) async fn forward(
     target: Target,
     client: Stream,
 ) {
-    shared.callers().begin(caller);
-    let failed = || shared.callers().fail(caller);
+    let Ok(call) = Measured::begin(&shared, &proxy.clock, caller, None) else {
+        return;
+    };
+    let failed = || call.end(true);
     let (clock, limits) = (&proxy.clock, &proxy.limits);
     let Some(_admitted) = shared.admission.enter(clock, limits.wait_max).await else {
         return failed();
@@ -78,7 +81,7 @@ pub(crate) async fn forward(
     };
     let ended = tokio::select! {
         biased; // Data before the end of the idle time.
-        ended = exchange(&place, limits.idle_max, client, server, failed) => ended,
+        ended = exchange(&place, limits.idle_max, client, server, &call) => ended,
         () = lost(&place, limits.lost_max) => Err(io::ErrorKind::TimedOut.into()),
     };
     if let Err(error) = ended {
@@ -193,24 +196,30 @@ fn allowed_ips(is_local: bool, allows_loopback: bool) -> IpFilter {
 
 /// Forwards both directions until both have ended, one fails, or both are idle for `idle_max`. A
 /// task that ends the connection without a byte, although the client waits for a response, has
-/// failed: then `failed` is called.
+/// failed.
 async fn exchange(
     place: &ConnectionGuard,
     idle_max: Duration,
     client: Stream,
     server: Stream,
-    failed: impl Fn(),
+    call: &Measured,
 ) -> io::Result<()> {
+    call.sent_to(place.choice.task);
     let (from_client, to_client) = tokio::io::split(client);
     let (from_server, to_server) = tokio::io::split(server);
     let (client_ended, server_ended) = (AtomicBool::new(false), AtomicBool::new(false));
     let requests = async {
-        copy(from_client, to_server, &place.received, || {}).await?;
+        copy(from_client, to_server, &place.received, || call.requested()).await?;
         client_ended.store(true, Ordering::Relaxed);
         Ok(())
     };
     let responses = async {
-        let responded = || place.judge(Outcome::Success);
+        let responded = || {
+            if call.responded(false) {
+                call.end(false);
+            }
+            place.judge(Outcome::Success);
+        };
         let ended = copy(from_server, to_client, &place.sent, responded).await;
         server_ended.store(true, Ordering::Relaxed);
         let is_waiting = !client_ended.load(Ordering::Relaxed);
@@ -218,7 +227,7 @@ async fn exchange(
             && place.received.load(Ordering::Relaxed) > 0
             && place.sent.load(Ordering::Relaxed) == 0
         {
-            failed();
+            call.end(true);
             place.judge(Outcome::Failure);
             place
                 .shared

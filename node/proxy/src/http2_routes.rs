@@ -188,8 +188,8 @@ impl Relay {
         let mut failed = BTreeSet::new();
         for _ in 0..ATTEMPTS_MAX {
             let is_serving = |last: &Arc<Upstream>| {
-                let pool = call.shared.pool();
-                pool.is_serving(last.place.choice.task)
+                let (mut pool, task) = (call.shared.pool(), last.place.choice.task);
+                pool.is_serving(task) && pool.takes_turn(task, call.destination.1)
             };
             let upstream = match slot.take().filter(is_serving) {
                 Some(upstream) => {
@@ -201,6 +201,7 @@ impl Relay {
             let request = Request::from_parts(head.clone(), ());
             match upstream.sender.clone().send_request(request, !has_body) {
                 Ok((response, body)) => {
+                    call.measured.sent_to(upstream.place.choice.task);
                     *slot = Some(Arc::clone(&upstream));
                     return Ok(Sent {
                         upstream,
@@ -269,6 +270,7 @@ async fn respond_with(
     };
     upstream.place.judge(Outcome::Success);
     call.is_served = !head.status.is_server_error();
+    call.measured.responded(!call.is_served);
     let kind = head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
     let is_grpc = kind
         .is_some_and(|kind| kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));

@@ -9,7 +9,9 @@ use crate::breaker::Outcome;
 use crate::callers::Caller;
 use crate::connection::{self, ConnectionGuard};
 use crate::listener::{Proxy, Shared};
+use crate::measured::Measured;
 use crate::metered::Metered;
+use crate::outcomes::SwitchedOff;
 use crate::pool::Target;
 use crate::{http_headers, http2_routes, tls};
 use base::types::{ServiceId, TaskId};
@@ -27,6 +29,7 @@ use hyper_util::rt::TokioIo;
 use identity::first_bytes::FirstBytes;
 use rt::Stream;
 use rt::net::{Accepted, BoxFuture};
+use service::policy::Feature;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -64,6 +67,14 @@ pub(crate) const NO_TASK: Refusal = (
     StatusCode::SERVICE_UNAVAILABLE,
     "the service has no healthy task",
 );
+const SERVICE_OFF: Refusal = (
+    StatusCode::SERVICE_UNAVAILABLE,
+    "an operator has limited the calls to this service",
+);
+const FEATURE_OFF: Refusal = (
+    StatusCode::SERVICE_UNAVAILABLE,
+    "this feature is switched off",
+);
 const SILENT: Refusal = (
     StatusCode::GATEWAY_TIMEOUT,
     "the task did not respond in time",
@@ -100,7 +111,7 @@ struct Upstream {
 pub(crate) struct Call {
     pub(crate) shared: Arc<Shared>,
     pub(crate) destination: Destination,
-    caller: Caller,
+    pub(crate) measured: Measured,
     /// Whether a task has responded with a status below 500.
     pub(crate) is_served: bool,
     /// Its place within the limits of the service.
@@ -109,9 +120,7 @@ pub(crate) struct Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        if !self.is_served {
-            self.shared.callers().fail(self.caller);
-        }
+        self.measured.end(!self.is_served);
     }
 }
 
@@ -228,14 +237,18 @@ impl Client {
     /// Finds the service of a request, and waits until its limits let the request in.
     pub(crate) async fn admit(&self, head: &Parts) -> Result<(Authority, Call), Refusal> {
         let host = http_headers::authority(head).ok_or(BAD_HOST)?;
-        let destination = self.route(host.host(), head.uri.path())?;
+        let (destination, feature) = self.route(host.host(), head.uri.path())?;
         let shared = self.proxy.service(destination.0).ok_or(NO_ROUTE)?;
-        shared.callers().begin(self.caller);
+        let measured = Measured::begin(&shared, &self.proxy.clock, self.caller, feature.as_ref());
+        let measured = measured.map_err(|why| match why {
+            SwitchedOff::Service => SERVICE_OFF,
+            SwitchedOff::Feature => FEATURE_OFF,
+        })?;
         // Counts also if the client gives up, and this future is dropped.
         let mut call = Call {
             shared,
             destination,
-            caller: self.caller,
+            measured,
             is_served: false,
             admitted: None,
         };
@@ -249,14 +262,14 @@ impl Client {
         http_headers::set_origin(head, host, &self.peer, self.certificate.is_some());
     }
 
-    fn route(&self, host: &str, path: &str) -> Result<Destination, Refusal> {
+    fn route(&self, host: &str, path: &str) -> Result<(Destination, Option<Feature>), Refusal> {
         let host = host.trim_end_matches('.').to_ascii_lowercase();
         let path = http_headers::route_path(path).ok_or(BAD_PATH)?;
         let table = self.proxy.table();
         let (service, route) = table.route(self.port, &host, &path).ok_or(NO_ROUTE)?;
         // A service gets no requests under a certificate that it has no right to.
         match route.certificate == self.certificate {
-            true => Ok((service, route.target)),
+            true => Ok(((service, route.target), route.feature.clone())),
             false => Err(MISDIRECTED),
         }
     }
@@ -288,6 +301,7 @@ impl Client {
                 Some(upstream) => upstream,
                 None => self.connect(call, failed.clone()).await?,
             };
+            call.measured.sent_to(upstream.place.choice.task);
             let result = tokio::select! {
                 biased; // The response before the timeout.
                 result = upstream.sender.try_send_request(request) => result,
@@ -301,6 +315,7 @@ impl Client {
             };
             match result {
                 Ok(response) => {
+                    call.measured.responded(response.status().is_server_error());
                     upstream.place.judge(Outcome::Success);
                     self.state().upstream = Some(upstream);
                     return Ok(response);
@@ -330,6 +345,12 @@ impl Client {
             .await
             .ok()?
             .ok()?;
+        if !shared
+            .pool()
+            .takes_turn(last.place.choice.task, destination.1)
+        {
+            return None;
+        }
         shared.pool().budget.earn();
         Some(last)
     }

@@ -93,6 +93,54 @@ async fn only_idempotent_requests_are_sent_again() {
     }
 }
 
+/// T-30.
+#[tokio::test]
+async fn the_share_of_a_version_holds_for_the_requests_of_one_connection() {
+    let world = world().await;
+    let (old, new) = (task(&world, false).await, task(&world, false).await);
+    let id = base::types::TaskId(new.into());
+    world.publish(&[old, new]);
+    let mut client = world.connect().await;
+    for percent in [25, 100, 0] {
+        let divide = |web: &mut crate::Service| {
+            (web.version, web.limits.current_percent) = (2, Some(percent));
+            web.tasks.get_mut(&id).unwrap().version = 2;
+        };
+        world.change_service(divide).await;
+        let mut got = 0;
+        for _ in 0..8 {
+            let answer = ask(&mut client, "GET /api/broken", "\r\n").await;
+            got += u32::from(answer.contains(&format!("task {new} ")));
+        }
+        assert_eq!(got, 8 * percent / 100);
+    }
+    let (attempts, latency) = world.outcomes().tasks[&id];
+    assert_eq!(
+        (attempts.calls, attempts.bad, latency.count()),
+        (10, 10, 10)
+    );
+}
+
+/// N-F13.
+#[tokio::test]
+async fn only_the_route_of_a_feature_that_is_off_is_refused() {
+    let mut world = world().await;
+    let mut search = world.routes[0].clone();
+    (search.path, search.feature) = ("/search".to_owned(), "search".parse().ok());
+    world.routes.push(search.clone());
+    world.publish(&[task(&world, false).await]);
+    let mut client = world.connect().await;
+    assert_eq!(&ask(&mut client, "GET /search", "\r\n").await[9..12], "200");
+    let switch_off = |web: &mut crate::Service| web.policy.features_off.extend(search.feature);
+    world.change_service(switch_off).await;
+    let answer = ask(&mut client, "GET /search", "\r\n").await;
+    assert!(
+        &answer[9..12] == "503" && answer.ends_with("switched off\n"),
+        "{answer}"
+    );
+    assert_eq!(&ask(&mut client, "GET /api", "\r\n").await[9..12], "200");
+}
+
 #[tokio::test]
 async fn a_connection_of_a_client_outlives_its_task() {
     let world = world().await;

@@ -22,6 +22,9 @@
 //! place; `connection`, the life of one connection. For HTTP: `http_routes` and `http2_routes`,
 //! with `http_headers`, `metered` and `tls`.
 //!
+//! `measured` follows each call for [`outcomes`]: whether the policy of its service lets it in, its
+//! latency, and the error budget, with `sliding`.
+//!
 //! The proxy knows neither workers nor managers, so it can be a process of its own (crate
 //! `bridge`). It uses only the runtime interface ([`rt`]).
 //!
@@ -37,11 +40,14 @@ mod http2_routes;
 mod http_headers;
 mod http_routes;
 mod listener;
+mod measured;
 mod metered;
+pub mod outcomes;
 pub mod pool;
 pub mod rate;
 pub mod retry;
 pub mod share;
+mod sliding;
 pub mod table;
 mod tls;
 

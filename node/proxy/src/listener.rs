@@ -2,6 +2,8 @@
 
 use crate::admission::Admission;
 use crate::callers::{Caller, Callers, Calls};
+use crate::measured::Measured;
+use crate::outcomes::{Outcomes, Summary};
 use crate::pool::{Listed, Pool, Target};
 use crate::table::{Frontend, Named, Service, Table};
 use crate::{connection, http_routes};
@@ -74,6 +76,7 @@ pub(crate) struct Shared {
     name: Mutex<String>,
     pool: Mutex<Pool>,
     callers: Mutex<Callers>,
+    outcomes: Mutex<Outcomes>,
     pub(crate) admission: Arc<Admission>,
     /// Notified when the tasks have changed, or one of them works again.
     pub(crate) changed: watch::Sender<()>,
@@ -96,6 +99,11 @@ impl Shared {
         callers.expect("no code panics while it holds this lock")
     }
 
+    pub(crate) fn outcomes(&self) -> MutexGuard<'_, Outcomes> {
+        let outcomes = self.outcomes.lock();
+        outcomes.expect("no code panics while it holds this lock")
+    }
+
     pub(crate) fn pool(&self) -> MutexGuard<'_, Pool> {
         self.pool
             .lock()
@@ -116,6 +124,7 @@ pub struct ServiceCounts {
     pub unserved: u64,
     pub tasks: Vec<Listed>,
     pub callers: BTreeMap<Caller, Calls>,
+    pub outcomes: Summary,
 }
 
 /// Host and port of a listener.
@@ -274,7 +283,8 @@ impl Proxy {
                 refused,
                 unserved: shared.unserved.load(Ordering::Relaxed),
                 tasks: shared.pool().tasks().collect(),
-                callers: shared.callers().counts(),
+                callers: shared.callers().counts(self.clock.now()),
+                outcomes: shared.outcomes().summary(self.clock.now()),
             }
         });
         counts.collect()
@@ -295,6 +305,7 @@ impl Proxy {
         services.retain(|id, _| table.services.contains_key(id));
         for (id, service) in &table.services {
             let shared = services.entry(*id).or_default();
+            shared.outcomes().update(service, self.clock.now());
             shared.update(service);
         }
         self.table.send_replace(Arc::clone(table));
@@ -381,8 +392,9 @@ impl Proxy {
         };
         let tasks = &table.services[&id].tasks;
         if !tasks.is_empty() && !tasks.values().any(|task| task.ports.contains_key(&port)) {
-            shared.callers().begin(caller);
-            shared.callers().fail(caller);
+            if let Ok(call) = Measured::begin(&shared, &self.clock, caller, None) {
+                call.end(true);
+            }
             // Only now and then, however often the caller tries.
             if (shared.unserved.fetch_add(1, Ordering::Relaxed) + 1).is_power_of_two() {
                 tracing::warn!(

@@ -224,6 +224,21 @@ impl Pool {
         (kinds.len() == 2).then(|| self.share.next(percent))
     }
 
+    /// Whether the next request belongs to the version of `task`, which has an open connection. If
+    /// not, the turn is left to [`Pool::choose`].
+    pub fn takes_turn(&mut self, task: TaskId, port: u16) -> bool {
+        let before = self.share;
+        let Some(turn) = self.turn_of_current(Target::any(port), &BTreeSet::new()) else {
+            return true;
+        };
+        let backend = self.members.get(&task).and_then(|one| one.backend.as_ref());
+        let takes = backend.is_some_and(|one| turn == (one.version == self.version));
+        if !takes {
+            self.share = before;
+        }
+        takes
+    }
+
     /// Whether a connection to `task` may carry another request.
     pub fn is_serving(&self, task: TaskId) -> bool {
         self.members.get(&task).is_some_and(|member| {

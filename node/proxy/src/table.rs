@@ -76,6 +76,8 @@ pub struct Service {
     /// Published ports, each with its target.
     pub ports: Vec<(u16, u16)>,
     pub routes: Vec<Route>,
+    #[serde(default)]
+    pub policy: service::policy::CallPolicy,
     /// Number of slots of a replicated service.
     pub replicas: u32,
     /// Tasks that accept new connections.

@@ -83,6 +83,16 @@ impl World {
             .collect()
     }
 
+    pub(crate) fn outcomes(&self) -> crate::outcomes::Summary {
+        self.proxy.counts().remove(0).outcomes
+    }
+
+    /// Changes the service that was published last.
+    pub(crate) async fn change_service(&self, change: impl FnOnce(&mut Service)) {
+        self.change(|table| change(table.services.values_mut().next().unwrap()))
+            .await;
+    }
+
     /// Publishes tasks that listen on these ports, the first one as the only local one.
     pub(crate) fn publish(&self, ports: &[u16]) {
         self.publish_with(ports, Traffic::default());
@@ -186,6 +196,30 @@ async fn a_task_that_cannot_be_reached_costs_no_request() {
         assert_eq!(ask(world.connect().await, "x").await, format!("{web} x"));
     }
     assert_eq!(world.callers(), [(None, 10, 0)]);
+}
+
+/// N-F14.
+#[tokio::test]
+async fn only_the_admitted_share_of_connections_reaches_a_task() {
+    let world = World::new().await;
+    let web = world.task().await;
+    world.publish(&[web]);
+    let admit_half = |web: &mut Service| web.policy.admitted_percent = Some(50);
+    world.change_service(admit_half).await;
+    for _ in 0..3 {
+        let (mut refused, mut nothing) = (world.connect().await, Vec::new());
+        assert_eq!(refused.read_to_end(&mut nothing).await.unwrap(), 0);
+        assert_eq!(ask(world.connect().await, "x").await, format!("{web} x"));
+    }
+    let outcomes = world.outcomes();
+    assert_eq!((outcomes.switched_off, outcomes.latency.count()), (3, 3));
+    let (attempts, _) = outcomes.tasks[&TaskId(web.into())];
+    assert_eq!(
+        (attempts.calls, attempts.bad),
+        (3, 0),
+        "no fault of the task"
+    );
+    assert_eq!(world.callers(), [(None, 6, 3)]);
 }
 
 #[tokio::test]

@@ -119,6 +119,7 @@ pub mod filter;
 pub mod lookup;
 pub mod model;
 pub mod place;
+pub mod ramp;
 pub mod reconcile;
 pub mod reconciler;
 mod rollout;

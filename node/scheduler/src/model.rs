@@ -4,6 +4,7 @@
 //! values. What only the leader knows (when leases expire) is in [`LeaderContext`].
 
 use super::lookup::{Services, Tasks};
+use super::ramp::AdmittedShare;
 use base::map::PersistentMap;
 use base::types::{Epoch, Incarnation, ServiceId, TaskId, WorkerId};
 use schemars::JsonSchema;
@@ -160,6 +161,9 @@ pub struct Service {
     /// Another version that tasks may still have. See [`Service::rollback_target`].
     pub previous: Option<ServiceVersion>,
     pub rollout: Rollout,
+    /// None: it gets all its calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub admitted: Option<AdmittedShare>,
     /// Whether it is being removed. Its record is deleted when its tasks have ended.
     pub removing: bool,
     /// Whether its copies are being moved for a better spread.
@@ -192,10 +196,13 @@ pub struct Rollout {
     pub started_ms: u64,
     /// Tasks of the new version that failed before they had run for the monitor time.
     pub failures: u32,
-    /// Number of canary steps passed.
+    /// Number of steps passed, of a canary or of a ramp.
     pub canary: u32,
     /// When the current canary step was reached, milliseconds.
     pub canary_since_ms: Option<u64>,
+    /// Whether this rollback began during a ramp: the old version gets all calls at once.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_aborted: bool,
 }
 
 /// Phase of a rollout.
@@ -396,6 +403,7 @@ impl Service {
             },
             previous: None,
             rollout: Rollout::default(),
+            admitted: None,
             removing: false,
             rebalancing: false,
         }
@@ -471,8 +479,10 @@ impl Service {
                 ..Spec::clone(&previous.spec)
             }),
         };
+        let is_aborted = self.ramp().is_some();
         self.previous = Some(std::mem::replace(&mut self.current, revision));
         self.rollout = Rollout::started(Phase::RollingBack, now_ms);
+        self.rollout.is_aborted = is_aborted;
     }
 }
 

@@ -189,7 +189,11 @@ impl<'a> Round<'a> {
         budget: &mut Budget,
     ) -> bool {
         if preferred.is_available() {
-            return preferred.version == other.version || self.is_proven(service, preferred);
+            // An abort of the ramp must find the old tasks.
+            let is_on_trial =
+                service.ramp().is_some() && preferred.version == service.current.template_version;
+            return preferred.version == other.version
+                || !is_on_trial && self.is_proven(service, preferred);
         }
         // A copy that should only move for a better spread stays where it is instead.
         if preferred.state != State::Pending || service.rebalancing || budget.yielding <= 0 {
@@ -226,6 +230,10 @@ impl<'a> Round<'a> {
         let policy = ReplacementPolicy::new(&service.current.spec);
         let mut budget = Budget::new(service, &policy, wanted);
         let moves = self.step(service, &policy, wanted);
+        if service.ramp().is_some() {
+            // The old tasks stay, so the surge limits only how many new ones start at a time.
+            budget.surge = budget.surge.max(moves.len() as i64);
+        }
         for slot in &moves {
             self.replace(
                 service,
@@ -322,7 +330,17 @@ impl<'a> Round<'a> {
         let mut left: Vec<Slot<'a>> = left.cloned().collect();
         if left.is_empty() {
             let several = wanted.iter().any(|slot| slot.count_occupying() > 1);
-            if !several && service.rollout.is_moving() {
+            if let Some(ramp) = service.ramp() {
+                let mut tasks = wanted.iter().flat_map(|slot| &slot.tasks);
+                if tasks.any(|task| task.version != template_version) {
+                    self.hold(service);
+                } else {
+                    // No other version has run here, as on a promoted standby: nothing to divide.
+                    let mut rollout = service.rollout;
+                    rollout.canary = ramp.steps_percent.len() as u32;
+                    self.set_rollout(service, rollout);
+                }
+            } else if !several && service.rollout.is_moving() {
                 self.complete(service);
             }
             return Vec::new();
@@ -372,6 +390,12 @@ impl<'a> Round<'a> {
             let more = limit.saturating_sub(reached(service, wanted));
             return Some(more).filter(|&more| more > 0);
         }
+        self.hold(service);
+        None
+    }
+
+    /// Begins the wait at a step, and ends that of a canary. The leader ends that of a ramp.
+    fn hold(&mut self, service: &Service) {
         let rollout = service.rollout;
         let Some(since_ms) = rollout.canary_since_ms else {
             let canary_since_ms = Some(self.context.now_ms);
@@ -382,10 +406,10 @@ impl<'a> Round<'a> {
                     ..rollout
                 },
             );
-            return None;
+            return;
         };
         let window_ms = service.current.spec.update.canary_window_ms;
-        if self.has_passed(window_ms, since_ms) {
+        if service.ramp().is_none() && self.has_passed(window_ms, since_ms) {
             self.set_rollout(
                 service,
                 Rollout {
@@ -395,7 +419,6 @@ impl<'a> Round<'a> {
                 },
             );
         }
-        None
     }
 
     /// Replaces the task of a slot by one of `version`, in the order that the update policy allows.
@@ -485,10 +508,11 @@ pub(super) fn canary_limit(service: &Service, wanted: &[Slot<'_>]) -> Option<usi
     if service.rollout.phase != Phase::Running {
         return None;
     }
-    let percents = &service.current.spec.update.canary_percent;
+    let (ramp, update) = (service.ramp(), &service.current.spec.update);
+    let percents = ramp.map_or(&update.canary_percent, |ramp| &ramp.steps_percent);
     let percent = *percents.get(service.rollout.canary as usize)? as usize;
     let limit = (wanted.len() * percent).div_ceil(100).max(1);
-    Some(limit).filter(|&limit| limit < wanted.len())
+    Some(limit).filter(|&limit| limit < wanted.len() || ramp.is_some())
 }
 
 /// Slots that have the current template, or get them when their task has ended.

@@ -490,7 +490,10 @@ impl SimulatedCluster {
             let counted = standing.filter(|task| {
                 task.desired != Desired::Remove && !self.ever_lost.contains(&task.id)
             });
-            let most = wanted + policy.surge as usize;
+            // A ramp keeps the old task of each slot.
+            let has_ramp = |one: &ServiceVersion| one.spec.update.ramp.is_some();
+            let has_ramp = has_ramp(&service.current) || service.previous.iter().any(has_ramp);
+            let most = wanted + policy.surge as usize + if has_ramp { wanted } else { 0 };
             let count = counted.count();
             assert!(
                 count <= most,

@@ -48,6 +48,7 @@ impl Spec {
         self.check_ports(&mut faults);
         self.check_routes(&mut faults);
         self.check_upstreams(&mut faults);
+        self.check_policy(&mut faults);
         self.traffic.check(self.is_reachable(), &mut faults);
         if self.labels.keys().any(String::is_empty) {
             faults.push("`labels` has an empty key: set it or remove the label".to_owned());

@@ -10,21 +10,28 @@
 //! `warren`; [`project`], the surroundings of a Compose file; [`container`]; [`schedule`], times of
 //! jobs; [`units`], parsers for amounts; [`task`], the states of a task.
 //!
+//! About calls: [`policy`], which ones are let in; [`slo`] with [`latency`]; [`ramp`].
+//!
 //! Pure: no clock, no disk, no network. Not here: scheduling (crate `scheduler`) and running tasks
 //! (crate `worker`).
 
 pub mod check;
+pub mod class;
 mod compose;
 pub mod constraint;
 pub mod container;
 pub mod file;
+pub mod latency;
 mod mount;
+pub mod policy;
 pub mod ports;
 pub mod project;
+pub mod ramp;
 pub mod routes;
 pub mod schedule;
 pub mod serde_arc;
 mod signal;
+pub mod slo;
 pub mod spec;
 pub mod task;
 pub mod traffic;

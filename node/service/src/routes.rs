@@ -30,6 +30,9 @@ pub struct Route {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(SECRET_NAME_PATTERN))]
     pub certificate: Option<String>,
+    /// While this feature is off, requests to the route get the status 503.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feature: Option<crate::policy::Feature>,
 }
 
 fn root() -> String {
@@ -134,6 +137,7 @@ impl FromStr for Route {
                 port: port.parse().ok()?,
                 target: to.next()?.parse().ok()?,
                 certificate: to.next().map(str::to_owned),
+                feature: None,
             })
         };
         parse().ok_or_else(|| {

@@ -110,6 +110,15 @@ pub struct Spec {
     /// Limits for the connections to the service.
     #[serde(default, skip_serializing_if = "is_unlimited")]
     pub traffic: Traffic,
+    /// Priority of the service. A degradation level refuses the calls to lower classes first.
+    #[serde(default, skip_serializing_if = "crate::policy::is_normal")]
+    pub class: crate::class::Class,
+    /// While this feature is off, all calls to the service are refused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feature: Option<crate::policy::Feature>,
+    /// The objective from which the error budget follows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slo: Option<crate::slo::Slo>,
     /// For people and tools. Changes start no rollout.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
@@ -277,6 +286,9 @@ pub struct Update {
     #[serde(default = "canary_window_ms")]
     #[schemars(range(max = TIME_MS_MAX))]
     pub canary_window_ms: u64,
+    /// Moves the calls to the new version in checked steps, while all old tasks stay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ramp: Option<crate::ramp::Ramp>,
 }
 
 /// Order in which two tasks of a slot are started and stopped.
@@ -475,6 +487,9 @@ impl Spec {
             routes: Vec::new(),
             upstreams: Vec::new(),
             traffic: Traffic::default(),
+            class: Default::default(),
+            feature: None,
+            slo: None,
             labels: BTreeMap::new(),
         }
     }
@@ -508,6 +523,9 @@ impl Spec {
             ports: spec.template_ports(),
             routes: Vec::new(),
             traffic: Traffic::default(),
+            class: Default::default(),
+            feature: None,
+            slo: None,
             placement: Placement {
                 rebalance: Rebalance::default(),
                 ..spec.placement.clone()
@@ -555,6 +573,7 @@ impl Default for Update {
             on_failure: OnFailure::default(),
             canary_percent: Vec::new(),
             canary_window_ms: canary_window_ms(),
+            ramp: None,
         }
     }
 }

@@ -104,6 +104,7 @@
 
 mod agent;
 mod attempt;
+mod call_metrics;
 mod certificates;
 pub mod config;
 pub mod container;

@@ -157,6 +157,7 @@ impl Catalog {
                 version: known.version,
                 ports,
                 routes: known.routes.clone(),
+                policy: known.policy.clone(),
                 replicas: known.replicas,
                 tasks: tasks.collect(),
             };

@@ -23,6 +23,7 @@ fn service(counts: ServiceCounts) -> ServiceTraffic {
         unserved: counts.unserved,
         tasks: counts.tasks.iter().map(task).collect(),
         callers: counts.callers.into_iter().map(caller).collect(),
+        outcomes: super::call_metrics::outcomes(counts.outcomes),
     }
 }
 
@@ -31,6 +32,7 @@ fn caller((caller, calls): (Caller, Calls)) -> CallerTraffic {
         caller,
         calls: calls.total,
         errors: calls.errors,
+        recent: calls.recent,
     }
 }
 
@@ -162,5 +164,5 @@ pub(super) fn metrics(traffic: &WorkerTraffic) -> String {
             }
         }
     }
-    page
+    page + &super::call_metrics::metrics(&traffic.services)
 }

@@ -214,9 +214,12 @@ impl Fleet {
         };
         // Whoever resumes a rollout knows about the failures so far: only new ones pause it again.
         let failures = if paused { rollout.failures } else { 0 };
+        // A paused ramp has no new tasks, so its step begins again.
+        let canary_since_ms = rollout.canary_since_ms.filter(|_| service.ramp().is_none());
         let rollout = Rollout {
             phase,
             failures,
+            canary_since_ms,
             ..rollout
         };
         self.with_service(id, |service| service.set_rollout(rollout));
@@ -332,7 +335,7 @@ impl Fleet {
     }
 
     /// The service, unless it is being removed.
-    fn present_service(&self, name: &str) -> Result<&Service, Refused> {
+    pub(super) fn present_service(&self, name: &str) -> Result<&Service, Refused> {
         match self.service(name) {
             Some(service) if service.removing => refuse(
                 Refusal::Conflict,
@@ -343,7 +346,7 @@ impl Fleet {
         }
     }
 
-    fn service_done(&self, id: ServiceId) -> Result<CommandResult, Refused> {
+    pub(super) fn service_done(&self, id: ServiceId) -> Result<CommandResult, Refused> {
         let service = self.view.services.get(&id);
         let version = service.map_or(0, |service| service.current.version);
         Ok(CommandResult::Service { id, version })

@@ -9,6 +9,7 @@ mod random;
 mod reconnect;
 mod secrets;
 mod services;
+mod traffic;
 mod workers;
 
 use crate::{Memory, Writes};

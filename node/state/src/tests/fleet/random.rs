@@ -43,6 +43,10 @@ enum Step {
     RollBack(usize),
     Pause(usize, bool),
     Rebalance(usize),
+    /// None: a gradual resume.
+    Admit(usize, Option<u32>),
+    Verdict(usize, bool),
+    Switch(usize, bool),
     RemoveService(usize),
     Register(usize, RegistrationKind),
     Report(usize, usize, u64, usize),
@@ -91,6 +95,10 @@ fn step() -> impl Strategy<Value = Step> {
         1 => name.clone().prop_map(Step::RollBack),
         1 => (name.clone(), any::<bool>()).prop_map(|(name, paused)| Step::Pause(name, paused)),
         1 => name.clone().prop_map(Step::Rebalance),
+        1 => (name.clone(), prop::option::of(0..102u32))
+            .prop_map(|(name, percent)| Step::Admit(name, percent)),
+        1 => (name.clone(), any::<bool>()).prop_map(|(name, passed)| Step::Verdict(name, passed)),
+        1 => (name.clone(), any::<bool>()).prop_map(|(name, is_on)| Step::Switch(name, is_on)),
         1 => name.clone().prop_map(Step::RemoveService),
         5 => (worker.clone(), hail()).prop_map(|(worker, hail)| Step::Register(worker, hail)),
         16 => (worker.clone(), 0..9usize, 0..3u64, 0..REPORTED.len())
@@ -249,6 +257,26 @@ impl Pair {
                 paused: *paused,
             },
             Step::Rebalance(at) => Command::ServiceRebalance { name: name(at) },
+            Step::Admit(at, None) => Command::ServiceResumeCalls { name: name(at) },
+            Step::Admit(at, Some(percent)) => Command::ServiceAdmit {
+                name: name(at),
+                percent: *percent,
+            },
+            Step::Verdict(at, has_passed) => {
+                let service = self.fleet.service(NAMES[*at])?;
+                Command::RampVerdict {
+                    service: service.id,
+                    version: service.current.version,
+                    hold: service.holds().next()?,
+                    has_passed: *has_passed,
+                    reason: String::new(),
+                }
+            }
+            Step::Switch(at, is_enabled) => Command::FeatureSet {
+                name: name(at),
+                is_category: *at == 0,
+                is_enabled: *is_enabled,
+            },
             Step::RemoveService(at) => Command::ServiceRemove {
                 name: name(at),
                 condition: PutCondition::None,
@@ -395,6 +423,10 @@ fn service(at: usize, replicas: u32, number: u8) -> Spec {
         2 => OnFailure::Pause,
         _ => OnFailure::Rollback,
     };
+    if NAMES[at] == "web" {
+        spec.expose = vec![80];
+        spec.update.ramp = (number >= 2).then(Default::default);
+    }
     spec.placement.rebalance = match number {
         1 => Rebalance::OnJoin,
         _ => Rebalance::Manual,

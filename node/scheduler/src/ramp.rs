@@ -1,0 +1,212 @@
+//! The replicated state of ramps: of a rollout that moves traffic to its new version, and of a
+//! gradual resume.
+//!
+//! The scheduler starts the tasks of a step and begins its hold. It sees no calls: the leader
+//! watches the hold (`api/src/ramps.rs`), and ends it with a command.
+
+use super::model::{Phase, Service};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use service::ramp::Ramp;
+use service::spec::Mode;
+
+/// An operator lets in only a part of the calls to a service. It is no part of the specification,
+/// so updates and rollbacks keep it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AdmittedShare {
+    pub percent: u32,
+    /// When it was set, milliseconds since the Unix epoch.
+    pub since_ms: u64,
+    /// During a gradual resume: the share at which that began. An abort returns to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resumed_from_percent: Option<u32>,
+}
+
+/// What a ramp raises.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RampKind {
+    /// The share of the new version.
+    Rollout,
+    /// The admitted share.
+    Resume,
+}
+
+/// A step of a ramp that is being watched. A verdict is valid only for an equal one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Hold {
+    pub kind: RampKind,
+    pub percent: u32,
+    /// Time stamp of its beginning, milliseconds.
+    pub since_ms: u64,
+}
+
+impl Service {
+    /// The ramp of an unfinished rollout, until its last step has passed. Meanwhile old tasks stay.
+    /// A return to a version that was rolled out before has none: the other one may be broken.
+    pub fn ramp(&self) -> Option<&Ramp> {
+        let spec = &self.current.spec;
+        let is_unfinished = matches!(self.rollout.phase, Phase::Running | Phase::Paused);
+        let has_tasks = spec.replicas > 0 || spec.mode == Mode::Global;
+        let ramp = spec.update.ramp.as_ref()?;
+        let has_steps = (self.rollout.canary as usize) < ramp.steps_percent.len();
+        (is_unfinished && has_tasks && has_steps && !self.current.rolled_out).then_some(ramp)
+    }
+
+    /// The share of calls for the tasks of the current version. None: no distinction.
+    pub fn current_percent(&self) -> Option<u32> {
+        let rollout = &self.rollout;
+        match (rollout.phase, self.ramp()) {
+            // The current version is the old one again.
+            (Phase::RollingBack, _) if rollout.is_aborted => Some(100),
+            (_, None) => self.current.spec.traffic.current_percent,
+            (Phase::Running, Some(ramp)) => {
+                // Until the tasks of a step run, the share is that of the step before.
+                let begun =
+                    rollout.canary as usize + usize::from(rollout.canary_since_ms.is_some());
+                Some(begun.checked_sub(1).map_or(0, |at| ramp.steps_percent[at]))
+            }
+            (_, Some(_)) => Some(0),
+        }
+    }
+
+    /// The steps that are being watched.
+    pub fn holds(&self) -> impl Iterator<Item = Hold> + use<> {
+        let rollout = || {
+            let ramp = self.ramp().filter(|_| self.rollout.is_moving())?;
+            Some(Hold {
+                kind: RampKind::Rollout,
+                percent: ramp.steps_percent[self.rollout.canary as usize],
+                since_ms: self.rollout.canary_since_ms?,
+            })
+        };
+        let resumed = self
+            .admitted
+            .filter(|one| one.resumed_from_percent.is_some());
+        let resume = resumed.map(|share| Hold {
+            kind: RampKind::Resume,
+            percent: share.percent,
+            since_ms: share.since_ms,
+        });
+        let holds = [rollout(), resume].into_iter().flatten();
+        holds.take(if self.removing { 0 } else { 2 })
+    }
+
+    /// The settings for both kinds of ramps.
+    pub fn ramp_settings(&self) -> Ramp {
+        self.current.spec.update.ramp.clone().unwrap_or_default()
+    }
+
+    /// Ends the hold of the rollout's step. The scheduler goes on with the next one.
+    pub fn pass_rollout_step(&mut self) {
+        self.rollout.canary += 1;
+        self.rollout.canary_since_ms = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{SimulatedCluster, spec};
+    use base::types::ServiceId;
+
+    const WEB: ServiceId = ServiceId(1);
+
+    /// A service whose rollout to version 2 has just begun.
+    fn ramping(replicas: u32) -> SimulatedCluster {
+        let mut world = SimulatedCluster::new(7, 3);
+        world.create(spec("web", replicas));
+        world.converge(20_000);
+        world.revise(WEB, |spec| {
+            spec.update.ramp = Some(Ramp::default());
+            spec.command.push("2".to_owned());
+        });
+        world
+    }
+
+    /// Running tasks of the versions 1 and 2, and the share of the current one.
+    fn state(world: &SimulatedCluster) -> ([usize; 2], Option<u32>) {
+        let count = |version| {
+            let tasks = world.view.tasks.values();
+            let running = tasks.filter(|task| task.is_available());
+            running.filter(|task| task.version == version).count()
+        };
+        ([1, 2].map(count), world.service(1).current_percent())
+    }
+
+    fn web(world: &mut SimulatedCluster) -> &mut Service {
+        world.view.services.get_mut(&WEB).unwrap()
+    }
+
+    /// T-30.
+    #[test]
+    fn old_tasks_stay_until_the_last_step_has_passed() {
+        for (replicas, new_tasks) in [(1, [1; 5]), (4, [1, 1, 2, 3, 4]), (10, [1, 3, 5, 8, 10])] {
+            let (mut world, mut before) = (ramping(replicas), 0);
+            for (new, percent) in new_tasks.into_iter().zip([10, 25, 50, 75, 100]) {
+                assert_eq!(world.service(1).current_percent(), Some(before));
+                // Longer than the hold and than the time limit of a task.
+                world.run(150_000);
+                assert_eq!(state(&world), ([replicas as usize, new], Some(percent)));
+                let holds = world.service(1).holds().map(|hold| hold.percent);
+                assert!(holds.eq([percent]));
+                web(&mut world).pass_rollout_step();
+                before = percent;
+            }
+            world.converge(20_000);
+            assert_eq!(state(&world), ([0, replicas as usize], None));
+            assert_eq!(world.service(1).rollout.phase, Phase::Completed);
+        }
+    }
+
+    #[test]
+    fn without_old_tasks_there_is_no_ramp() {
+        let mut world = ramping(0);
+        world.revise(WEB, |spec| spec.replicas = 3);
+        world.converge(20_000);
+        assert_eq!(state(&world), ([0, 3], None));
+    }
+
+    #[test]
+    fn a_pause_takes_calls_and_tasks_from_the_new_version() {
+        let mut world = ramping(4);
+        world.run(30_000);
+        web(&mut world).rollout.phase = Phase::Paused;
+        assert_eq!(state(&world), ([4, 1], Some(0)));
+        assert_eq!(world.service(1).holds().count(), 0);
+        world.run(30_000);
+        assert_eq!(state(&world), ([4, 0], Some(0)));
+    }
+
+    #[test]
+    fn a_rollback_during_the_ramp_gives_all_calls_to_the_old_version() {
+        let mut world = ramping(4);
+        world.run(30_000);
+        let now_ms = world.now_ms;
+        web(&mut world).roll_back(now_ms);
+        assert_eq!(state(&world), ([4, 1], Some(100)));
+        world.converge(20_000);
+        assert_eq!(state(&world), ([4, 0], None));
+    }
+
+    #[test]
+    fn an_update_to_the_previous_version_has_no_ramp() {
+        let mut world = ramping(2);
+        world.run(30_000);
+        world.revise(WEB, |spec| drop(spec.command.pop()));
+        assert_eq!(world.service(1).current_percent(), None);
+        world.converge(20_000);
+        assert_eq!(state(&world), ([2, 0], None));
+    }
+
+    #[test]
+    fn a_third_version_replaces_the_second_and_begins_with_the_first_step() {
+        let mut world = ramping(2);
+        world.run(30_000);
+        web(&mut world).pass_rollout_step();
+        world.run(30_000);
+        world.revise(WEB, |spec| spec.command.push("3".to_owned()));
+        world.run(30_000);
+        assert_eq!(state(&world), ([2, 0], Some(10)));
+    }
+}
