@@ -53,6 +53,7 @@ async fn every_administrative_change_is_recorded_with_its_user() {
         {
             continue;
         }
+        super::contract_tests::prepare_sample(&world, route.id);
         if route.id == Id::RemoveMember {
             // It would wait for replicas that no leader moves here.
             world.fleet(|fleet| fleet.streams.partitions = Default::default());

@@ -147,6 +147,17 @@ pub(super) fn sample(id: Id) -> (String, String) {
     (target, sample_body(route))
 }
 
+/// Adds to the sample fleet what only this operation needs.
+pub(super) fn prepare_sample(world: &TestServer, id: Id) {
+    if id == Id::AdmitCalls {
+        world.fleet(|fleet| {
+            let id = fleet.service("web").unwrap().id;
+            let web = &mut fleet.view.services.get_mut(&id).unwrap().current;
+            std::sync::Arc::make_mut(&mut web.spec).expose = vec![80];
+        });
+    }
+}
+
 fn sample_body(route: &Route) -> String {
     if let RequestKind::Bytes = route.request {
         return "one".to_owned();
@@ -188,14 +199,7 @@ async fn every_documented_request_gets_a_documented_response() {
         if matches!(route.id, Id::IssueSignedToken | Id::IssueCertificate) {
             continue; // They need an API key: see `credential_tests`.
         }
-        if route.id == Id::AdmitCalls {
-            // It needs a service with a port.
-            world.fleet(|fleet| {
-                let id = fleet.service("web").unwrap().id;
-                let web = &mut fleet.view.services.get_mut(&id).unwrap().current;
-                std::sync::Arc::make_mut(&mut web.spec).expose = vec![80];
-            });
-        }
+        prepare_sample(&world, route.id);
         if route.id == Id::RemoveMember {
             // It would wait for replicas that no leader moves here.
             world.fleet(|fleet| fleet.streams.partitions = Default::default());
