@@ -59,7 +59,7 @@ fn unknown_word(root: &Command, words: &str) -> Option<String> {
         } else if command.has_subcommands() && !word.starts_with('-') {
             match command.find_subcommand(&word) {
                 Some(found) => command = found,
-                // `service traffic` takes a name or a command.
+                // `service traffic web` has a name in the place of a subcommand.
                 None if command.get_positionals().next().is_some() => {}
                 None => return Some(word),
             }

@@ -4,7 +4,7 @@
 //! nothing. Each change marks the records that it touches and emits one event.
 //!
 //! Map: `services`, `workers` with `register`, `plan`, `volumes`, `tokens`, `secrets`, `access`,
-//! `backup`, `traffic` and `topics`, each with its commands; `events`, the events and the audit log.
+//! `backup`, `traffic` and `topics`, each with its commands; `events`, events and the audit log.
 
 mod access;
 mod backup;
