@@ -11,6 +11,9 @@
 //! `events`, `explain`, `plan`, `logs`, with `lists`, pages and filters, and `fleet_watch`, watches
 //! on `fleet_stream`. `workers` serves the messages of workers.
 //!
+//! Calls to services: `traffic` asks the workers, for `budgets` and `cascade`; `ramps` with
+//! `ramp_trial` does so on the leader; `switches` has what operators switch off.
+//!
 //! Around the permission check: `caller`, who sends a request; `credentials`, signed tokens and
 //! certificates; `audit`, entries of the audit log. `overload` then limits the requests.
 //!
@@ -39,7 +42,9 @@ mod backup;
 mod backup_topics;
 mod breakers;
 mod brokers;
+mod budgets;
 mod caller;
+mod cascade;
 mod cluster;
 mod credentials;
 mod diagnostics;
@@ -66,6 +71,8 @@ mod openapi;
 mod overload;
 mod plan;
 mod quotas;
+mod ramp_trial;
+mod ramps;
 mod read_only;
 mod records;
 mod reply;
@@ -81,6 +88,7 @@ mod site_feed;
 mod slow_requests;
 mod stream_metrics;
 mod streams;
+mod switches;
 mod tokens;
 mod topics;
 mod traffic;
@@ -269,6 +277,7 @@ pub fn serve(
     }
     tasks.spawn(audit::write_changes(Arc::clone(&api)));
     tasks.spawn(audit::write_access(Arc::clone(&api)));
+    tasks.spawn(ramps::run(Arc::clone(&api)));
     if let Some(broker) = api.streams.clone() {
         tasks.spawn(stream_metrics::run(Arc::clone(&api), broker));
     }

@@ -7,12 +7,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 #[derive(Clone, Debug, Subcommand)]
-pub enum TrafficVerb {
-    /// Make open circuit breakers half-open, and end the ejection of outliers
-    Reset(super::traffic_reset::Reset),
-}
-
-#[derive(Clone, Debug, Subcommand)]
 pub enum Service {
     /// Create a service from a file or from flags
     #[command(after_help = "\
@@ -113,14 +107,8 @@ Examples:
 
 With several tasks, each line starts with service, slot and node.")]
     Logs(Logs),
-    /// Show which service calls which, and the connections to the tasks of one service
-    #[command(args_conflicts_with_subcommands = true)]
-    Traffic {
-        #[command(subcommand)]
-        verb: Option<TrafficVerb>,
-        /// The service; without it, the calls between all services
-        name: Option<String>,
-    },
+    /// Show calls, latency and error budgets; stop and resume the calls to a service
+    Traffic(super::args_traffic::Traffic),
     /// Explain why tasks are pending, were moved or failed
     Explain(Explain),
     /// Show what a file would change, without applying it

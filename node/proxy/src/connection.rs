@@ -3,6 +3,7 @@
 use crate::breaker::Outcome;
 use crate::callers::Caller;
 use crate::listener::{Proxy, Shared};
+use crate::measured::Measured;
 use crate::outlier::Sample;
 use crate::pool::{Choice, Nobody, Target};
 use crate::response_time::ResponseTime;
@@ -109,8 +110,10 @@ pub(crate) async fn forward(
     target: Target,
     client: Stream,
 ) {
-    shared.callers().begin(caller);
-    let failed = || shared.callers().fail(caller);
+    let Ok(call) = Measured::begin(&shared, &proxy.clock, caller, None) else {
+        return;
+    };
+    let failed = || call.end(true);
     let timeouts = shared.pool().limits().timeouts;
     let queue_max = proxy.limits.queue_max(&timeouts);
     let proxy = proxy.with_timeouts(&timeouts);
@@ -126,7 +129,7 @@ pub(crate) async fn forward(
     let time = ResponseTime::new(clock);
     let ended = tokio::select! {
         biased; // Data before the end of the idle time.
-        ended = exchange(&place, (caller, &time), limits.idle_max, client, server, failed) => ended,
+        ended = exchange(&place, (caller, &time), limits.idle_max, client, server, &call) => ended,
         () = time.passed(timeouts.response_ms.map(Duration::from_millis)) => {
             failed();
             place.record_timeout(caller);
@@ -246,25 +249,33 @@ fn allowed_ips(is_local: bool, allows_loopback: bool) -> IpFilter {
 
 /// Forwards both directions until both have ended, one fails, or both are idle for `idle_max`. A
 /// task that ends the connection without a byte, although the client waits for a response, has
-/// failed: then `failed` is called.
+/// failed.
 async fn exchange(
     place: &ConnectionGuard,
     (caller, time): (Caller, &ResponseTime),
     idle_max: Duration,
     client: Stream,
     server: Stream,
-    failed: impl Fn(),
+    call: &Measured,
 ) -> io::Result<()> {
+    call.sent_to(place.choice.task);
     let (from_client, to_client) = tokio::io::split(client);
     let (from_server, to_server) = tokio::io::split(server);
     let (client_ended, server_ended) = (AtomicBool::new(false), AtomicBool::new(false));
     let requests = async {
-        copy(from_client, to_server, &place.received, || time.ask()).await?;
+        let requested = || {
+            time.ask();
+            call.requested();
+        };
+        copy(from_client, to_server, &place.received, requested).await?;
         client_ended.store(true, Ordering::Relaxed);
         Ok(())
     };
     let responses = async {
         let responded = || {
+            if call.responded(false) {
+                call.end(false);
+            }
             if time.respond() {
                 place.record(caller, time.sample(false));
             }
@@ -276,7 +287,7 @@ async fn exchange(
             && place.received.load(Ordering::Relaxed) > 0
             && place.sent.load(Ordering::Relaxed) == 0
         {
-            failed();
+            call.end(true);
             place.record(caller, Sample::NoResponse);
             place
                 .shared

@@ -196,8 +196,8 @@ impl Relay {
         let mut failed = BTreeSet::new();
         for _ in 0..TRIES_MAX {
             let is_serving = |last: &Arc<Upstream>| {
-                let pool = call.shared.pool();
-                pool.may_reuse(last.place.choice.task, proxy.clock.now())
+                let (mut pool, task) = (call.shared.pool(), last.place.choice.task);
+                pool.may_reuse(task, proxy.clock.now()) && pool.takes_turn(task, call.destination.1)
             };
             let upstream = match slot.take().filter(is_serving) {
                 Some(upstream) => {
@@ -209,6 +209,7 @@ impl Relay {
             let request = Request::from_parts(head.clone(), ());
             match upstream.sender.clone().send_request(request, !has_body) {
                 Ok((response, body)) => {
+                    call.measured.sent_to(upstream.place.choice.task);
                     *slot = Some(Arc::clone(&upstream));
                     return Ok(Sent {
                         upstream,
@@ -288,6 +289,7 @@ async fn respond_with(
     call.is_served = !head.status.is_server_error();
     let sample = time.sample(!call.is_served);
     upstream.place.record(call.caller, sample);
+    call.measured.responded(!call.is_served);
     let kind = head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
     let is_grpc = kind
         .is_some_and(|kind| kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));

@@ -8,7 +8,9 @@ use crate::admission::{Admitted, Refused};
 use crate::callers::Caller;
 use crate::connection::{self, ConnectionGuard};
 use crate::listener::{Proxy, Shared};
+use crate::measured::Measured;
 use crate::metered::Metered;
+use crate::outcomes::SwitchedOff;
 use crate::outlier::Sample;
 use crate::pool::Target;
 use crate::response_time::{AskOnDrop, ResponseTime};
@@ -32,6 +34,7 @@ use rt::Stream;
 use rt::net::{Accepted, BoxFuture};
 use service::class::Class;
 use service::spec::Traffic;
+use service::policy::Feature;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -70,6 +73,14 @@ pub(crate) const FAILED: Refusal = (StatusCode::BAD_GATEWAY, "the task sent no v
 pub(crate) const NO_TASK: Refusal = (
     StatusCode::SERVICE_UNAVAILABLE,
     "the service has no healthy task",
+);
+const SERVICE_OFF: Refusal = (
+    StatusCode::SERVICE_UNAVAILABLE,
+    "an operator has limited the calls to this service",
+);
+const FEATURE_OFF: Refusal = (
+    StatusCode::SERVICE_UNAVAILABLE,
+    "this feature is switched off",
 );
 pub(crate) const SILENT: Refusal = (
     StatusCode::GATEWAY_TIMEOUT,
@@ -113,6 +124,7 @@ pub(crate) struct Call {
     pub(crate) caller: Caller,
     /// The settings of the service when the request began.
     pub(crate) traffic: Traffic,
+    pub(crate) measured: Measured,
     /// Whether a task has responded with a status below 500.
     pub(crate) is_served: bool,
     /// Its place within the limits of the service.
@@ -133,9 +145,7 @@ impl Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        if !self.is_served {
-            self.shared.callers().fail(self.caller);
-        }
+        self.measured.end(!self.is_served);
     }
 }
 
@@ -257,9 +267,13 @@ impl Client {
     /// Finds the service of a request, and waits until its limits let the request in.
     pub(crate) async fn admit(&self, head: &Parts) -> Result<(Authority, Call), Refusal> {
         let host = http_headers::authority(head).ok_or(BAD_HOST)?;
-        let (destination, class) = self.route(host.host(), head.uri.path())?;
+        let (destination, class, feature) = self.route(host.host(), head.uri.path())?;
         let shared = self.proxy.service(destination.0).ok_or(NO_ROUTE)?;
-        shared.callers().begin(self.caller);
+        let measured = Measured::begin(&shared, &self.proxy.clock, self.caller, feature.as_ref());
+        let measured = measured.map_err(|why| match why {
+            SwitchedOff::Service => SERVICE_OFF,
+            SwitchedOff::Feature => FEATURE_OFF,
+        })?;
         let traffic = *shared.pool().limits();
         // Counts also if the client gives up, and this future is dropped.
         let mut call = Call {
@@ -267,6 +281,7 @@ impl Client {
             destination,
             caller: self.caller,
             traffic,
+            measured,
             is_served: false,
             admitted: None,
         };
@@ -284,7 +299,7 @@ impl Client {
         http_headers::set_origin(head, host, &self.peer, self.certificate.is_some());
     }
 
-    fn route(&self, host: &str, path: &str) -> Result<(Destination, Class), Refusal> {
+    fn route(&self, host: &str, path: &str) -> Result<(Destination, Class, Option<Feature>), Refusal> {
         let host = host.trim_end_matches('.').to_ascii_lowercase();
         let path = http_headers::route_path(path).ok_or(BAD_PATH)?;
         let table = self.proxy.table();
@@ -292,7 +307,7 @@ impl Client {
         let class = route.class.unwrap_or_else(|| table.class_of(self.caller));
         // A service gets no requests under a certificate that it has no right to.
         match route.certificate == self.certificate {
-            true => Ok(((service, route.target), class)),
+            true => Ok(((service, route.target), class, route.feature.clone())),
             false => Err(MISDIRECTED),
         }
     }
@@ -340,6 +355,7 @@ impl Client {
                 time.ask();
             }
             upstream.is_waiting.store(true, Ordering::Relaxed);
+            call.measured.sent_to(upstream.place.choice.task);
             let result = tokio::select! {
                 biased; // The response before the timeout.
                 result = upstream.sender.try_send_request(request) => Some(result),
@@ -350,6 +366,7 @@ impl Client {
             let (result, failure) = match result {
                 Some(Ok(response)) => {
                     let status = response.status();
+                    call.measured.responded(status.is_server_error());
                     place.record(call.caller, time.sample(status.is_server_error()));
                     let failure = is_unavailable(status).then_some(Failure::Unavailable);
                     (Ok(response), failure)
@@ -418,6 +435,12 @@ impl Client {
             .await
             .ok()?
             .ok()?;
+        if !shared
+            .pool()
+            .takes_turn(last.place.choice.task, destination.1)
+        {
+            return None;
+        }
         shared.pool().budget.earn();
         Some(last)
     }

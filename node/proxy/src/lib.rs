@@ -23,6 +23,9 @@
 //! `response_time`. For HTTP: `http_routes` and `http2_routes`, with `http_headers`, `metered` and
 //! `tls`.
 //!
+//! `measured` follows each call for [`outcomes`]: whether the policy of its service lets it in, its
+//! latency, and the error budget, with `sliding`.
+//!
 //! The proxy knows neither workers nor managers, so it can be a process of its own (crate
 //! `bridge`). It uses only the runtime interface ([`rt`]).
 //!
@@ -38,7 +41,9 @@ mod http2_routes;
 mod http_headers;
 mod http_routes;
 mod listener;
+mod measured;
 mod metered;
+pub mod outcomes;
 pub mod outlier;
 pub mod pool;
 pub mod rate;
@@ -46,6 +51,7 @@ mod response_time;
 pub mod retry;
 pub mod share;
 pub mod shed;
+mod sliding;
 pub mod table;
 mod tls;
 

@@ -79,6 +79,8 @@ pub struct Service {
     /// Published ports, each with its target.
     pub ports: Vec<(u16, u16)>,
     pub routes: Vec<Route>,
+    #[serde(default)]
+    pub policy: service::policy::CallPolicy,
     /// Number of slots of a replicated service.
     pub replicas: u32,
     /// Tasks that accept new connections.
@@ -139,8 +141,10 @@ impl Table {
 
     /// The class of a caller's calls, unless their route has one. It never depends on what a
     /// caller sends.
-    pub(crate) fn class_of(&self, _caller: Caller) -> Class {
-        Class::Normal
+    pub(crate) fn class_of(&self, caller: Caller) -> Class {
+        let known = |id| self.services.get(&id).map(|one| one.policy.class);
+        let class = caller.and_then(|id| known(id).or(self.classes.get(&id).copied()));
+        class.unwrap_or_default()
     }
 
     /// The route of a request: the most specific host, then the longest path.

@@ -11,6 +11,7 @@
 //! jobs; [`units`], parsers for amounts; [`task`], the states of a task.
 //!
 //! [`resilience`] has the tables inside `[traffic]`, and [`class`] the priorities of calls.
+//! About calls: [`policy`], which ones are let in; [`slo`] with [`latency`]; [`ramp`].
 //!
 //! Pure: no clock, no disk, no network. Not here: scheduling (crate `scheduler`) and running tasks
 //! (crate `worker`).
@@ -21,14 +22,18 @@ mod compose;
 pub mod constraint;
 pub mod container;
 pub mod file;
+pub mod latency;
 mod mount;
+pub mod policy;
 pub mod ports;
 pub mod project;
+pub mod ramp;
 pub mod resilience;
 pub mod routes;
 pub mod schedule;
 pub mod serde_arc;
 mod signal;
+pub mod slo;
 pub mod spec;
 pub mod task;
 pub mod traffic;

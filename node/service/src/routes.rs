@@ -35,6 +35,9 @@ pub struct Route {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(SECRET_NAME_PATTERN))]
     pub certificate: Option<String>,
+    /// While this feature is off, requests to the route get the status 503.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feature: Option<crate::policy::Feature>,
 }
 
 fn root() -> String {
@@ -143,6 +146,7 @@ impl FromStr for Route {
                 port: port.parse().ok()?,
                 target: target.parse().ok()?,
                 certificate: to.next().map(str::to_owned),
+                feature: None,
             })
         };
         parse().ok_or_else(|| {

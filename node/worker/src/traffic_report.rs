@@ -28,6 +28,7 @@ fn service(counts: ServiceCounts) -> ServiceTraffic {
         unserved: counts.unserved,
         tasks: counts.tasks.iter().map(task).collect(),
         callers: counts.callers.into_iter().map(caller).collect(),
+        outcomes: super::call_metrics::outcomes(counts.outcomes),
     }
 }
 
@@ -36,6 +37,7 @@ fn caller((caller, calls): (Caller, Calls)) -> CallerTraffic {
         caller,
         calls: calls.total,
         errors: calls.errors,
+        recent: calls.recent,
     }
 }
 
@@ -192,5 +194,5 @@ pub(super) fn metrics(traffic: &WorkerTraffic) -> String {
             }
         }
     }
-    page
+    page + &super::call_metrics::metrics(&traffic.services)
 }
