@@ -6,8 +6,9 @@ use crate::listener::{Proxy, Shared};
 use crate::pool::{Choice, Nobody, Target};
 use base::config::is_forbidden_ip;
 use base::types::TaskId;
-use futures::future;
-use rt::net::IpFilter;
+use futures::stream::FuturesUnordered;
+use futures::{StreamExt, future};
+use rt::net::{BoxFuture, IpFilter};
 use rt::{Backoff, Clock, Stream};
 use std::collections::BTreeSet;
 use std::io;
@@ -23,9 +24,12 @@ const HALF_CLOSED_MAX: Duration = Duration::from_secs(30);
 /// First and longest pause before all tasks are tried again. A change ends it.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
+/// Time without an answer after which the next task is tried, too, as in Happy Eyeballs (RFC 8305).
+const NEXT_TASK_DELAY: Duration = Duration::from_millis(250);
+
 /// A connection to a task, counted there until this value is dropped.
 pub(crate) struct ConnectionGuard {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     clock: Clock,
     pub(crate) choice: Choice,
     /// Whether its outcome is recorded.
@@ -132,50 +136,103 @@ pub(crate) async fn connect(
     }
 }
 
-/// Tries each task once, as far as the budget for further attempts allows.
+/// Tries each task once. After a failure the next attempt needs the budget. Beside an attempt
+/// without an answer it does not: only one of them gets the client's data.
 async fn try_all(
     proxy: &Proxy,
     shared: &Arc<Shared>,
     target: Target,
     mut tried: BTreeSet<TaskId>,
 ) -> Result<(ConnectionGuard, Stream), Nobody> {
+    let mut attempts = FuturesUnordered::new();
+    let mut is_retry = !tried.is_empty();
     loop {
-        let began = proxy.clock.now();
-        let choice = {
-            let mut pool = shared.pool();
-            if !tried.is_empty() && !pool.budget.has_attempt() {
-                return Err(Nobody::Wait);
+        let chosen = choose(proxy, shared, target, &tried, is_retry);
+        let begun = match chosen {
+            Ok(place) => {
+                let task = place.choice.task;
+                tried.insert(task);
+                attempts.push(attempt(proxy, place));
+                Some(task)
             }
-            let choice = pool.choose(target, &tried, began)?;
-            if !tried.is_empty() {
-                pool.budget.spend();
+            Err(nobody) if attempts.is_empty() => return Err(nobody),
+            Err(_) => None,
+        };
+        let ended = proxy.clock.timeout(NEXT_TASK_DELAY, attempts.next()).await;
+        is_retry = ended.is_ok();
+        if let Ok(Some(Some(connected))) = ended {
+            if !attempts.is_empty() {
+                // Their outcomes tell a slow link from a lost machine.
+                proxy.tasks.spawn(attempts.for_each(|_| async {}));
             }
-            choice
-        };
-        tried.insert(choice.task);
-        let place = ConnectionGuard {
-            shared: Arc::clone(shared),
-            clock: proxy.clock.clone(),
-            choice,
-            is_judged: AtomicBool::new(false),
-            received: AtomicU64::new(0),
-            sent: AtomicU64::new(0),
-        };
-        let (task, address) = (place.choice.task, place.choice.address.clone());
-        let is_allowed = allowed_ips(place.choice.is_local, proxy.limits.allows_loopback);
-        let opening = proxy.net.connect_if(&address, is_allowed);
-        let error = match proxy.clock.timeout(proxy.limits.connect_max, opening).await {
+            return Ok(connected);
+        }
+        if let Some(task) = begun.filter(|_| !is_retry) {
+            shared.pool().silent(task, proxy.clock.now());
+        }
+    }
+}
+
+fn choose(
+    proxy: &Proxy,
+    shared: &Arc<Shared>,
+    target: Target,
+    tried: &BTreeSet<TaskId>,
+    is_retry: bool,
+) -> Result<ConnectionGuard, Nobody> {
+    let mut pool = shared.pool();
+    if is_retry && !pool.budget.has_attempt() {
+        return Err(Nobody::Wait);
+    }
+    let choice = pool.choose(target, tried, proxy.clock.now())?;
+    if is_retry {
+        pool.budget.spend();
+    }
+    Ok(ConnectionGuard {
+        shared: Arc::clone(shared),
+        clock: proxy.clock.clone(),
+        choice,
+        is_judged: AtomicBool::new(false),
+        received: AtomicU64::new(0),
+        sent: AtomicU64::new(0),
+    })
+}
+
+/// Connects to one task, and records the outcome.
+fn attempt(
+    proxy: &Proxy,
+    place: ConnectionGuard,
+) -> BoxFuture<'static, Option<(ConnectionGuard, Stream)>> {
+    let connect_max = proxy.limits.connect_max;
+    let (began, opening) = (proxy.clock.now(), dial(proxy, &place.choice));
+    Box::pin(async move {
+        let (task, address) = (place.choice.task, &place.choice.address);
+        let error = match place.clock.timeout(connect_max, opening).await {
             Ok(Ok(server)) => {
-                let took = proxy.clock.now().since(began);
-                shared.pool().connected(task, took);
-                return Ok((place, server));
+                let now = place.clock.now();
+                let mut pool = place.shared.pool();
+                pool.connected(task, now.since(began));
+                pool.answered(task, now);
+                drop(pool);
+                return Some((place, server));
             }
             Ok(Err(error)) => error.to_string(),
             Err(elapsed) => elapsed.to_string(),
         };
         tracing::debug!(%task, address, error, "trying the next task");
         place.judge(Outcome::Failure);
-    }
+        None
+    })
+}
+
+/// Opens a connection to a task. This may take any time.
+pub(crate) fn dial(
+    proxy: &Proxy,
+    choice: &Choice,
+) -> impl Future<Output = io::Result<Stream>> + use<> {
+    let (net, address) = (proxy.net.clone(), choice.address.clone());
+    let is_allowed = allowed_ips(choice.is_local, proxy.limits.allows_loopback);
+    async move { net.connect_if(&address, is_allowed).await }
 }
 
 /// The addresses that a task may have. Other workers report those of their tasks themselves, and

@@ -10,11 +10,11 @@
 
 use crate::breaker::Outcome;
 use crate::connection::{self, ConnectionGuard};
-use crate::http_headers;
 use crate::http_routes::{
     ATTEMPTS_MAX, BAD_PATH, BUFFER_BYTES_MAX, Call, Client, Destination, Error, FAILED, NO_TASK,
     READ_MAX, Refusal,
 };
+use crate::{http_headers, probe};
 use base::types::TaskId;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -157,6 +157,8 @@ impl Relay {
             biased; // The end of the response is the end of the call.
             ended = respond_with(sent.response, &sent.upstream, &mut call, respond) => ended,
             never = requests => never,
+            // It does not end this call, but the next ones go to another task.
+            () = probe::machine_lost(&self.client.proxy, &sent.upstream.place, None) => Err(FAILED),
         }
     }
 

@@ -10,8 +10,11 @@ use h2::client::SendRequest;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, Request, Response};
-use rt::{Stream, TaskGroup};
+use rt::net::{BoxFuture, Listener, NetDriver};
+use rt::{Net, Stream, TaskGroup};
 use service::spec::{Breaker, Traffic};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
@@ -123,6 +126,55 @@ async fn both_bodies_stream_at_once_and_trailers_pass() {
     drop((request, respond));
     assert!(response.await.unwrap().body().is_end_stream());
     assert_eq!(world.callers(), [(None, 2, 0)]);
+}
+
+/// A network in which new connections to one port get no answer.
+struct LostPort(Net, Arc<AtomicU16>);
+
+impl NetDriver for LostPort {
+    fn listen(&self, address: &str) -> BoxFuture<'static, std::io::Result<Box<dyn Listener>>> {
+        let (net, address) = (self.0.clone(), address.to_owned());
+        Box::pin(async move { net.listen(&address).await })
+    }
+
+    fn connect(&self, address: &str) -> BoxFuture<'static, std::io::Result<Stream>> {
+        if address.ends_with(&format!(":{}", self.1.load(Ordering::Relaxed))) {
+            return Box::pin(std::future::pending());
+        }
+        let (net, address) = (self.0.clone(), address.to_owned());
+        Box::pin(async move { net.connect(&address).await })
+    }
+}
+
+/// N-S1. The simulator shows it for HTTP/1.
+#[tokio::test]
+async fn calls_leave_a_lost_machine_although_its_connection_stays_open() {
+    let (mut env, lost) = (rt::real::env("test").unwrap(), Arc::<AtomicU16>::default());
+    env.net = Net::new(LostPort(env.net, Arc::clone(&lost)));
+    let mut world = World::with_env(env, true).await;
+    let (mut first, mut client) = begin(&mut world).await;
+    let make_remote = |table: &mut crate::Table| {
+        let services = table.services.values_mut();
+        for backend in services.flat_map(|service| service.tasks.values_mut()) {
+            backend.is_local = false;
+        }
+    };
+    world.change(make_remote).await;
+    let _open = call(&mut client, &mut first).await;
+    let mut second = Task::start(&world).await;
+    world.publish(&[second.port, first.port]);
+    lost.store(first.port, Ordering::Relaxed);
+    let (clock, mut calls) = (&world.env.clock, Vec::new());
+    let calling = async {
+        loop {
+            calls.push(client.send_request(request("/api/Get"), true).unwrap());
+            let next = clock.timeout(Duration::from_millis(500), second.requests.recv());
+            if next.await.is_ok() {
+                break;
+            }
+        }
+    };
+    clock.timeout(WAIT_MAX, calling).await.unwrap();
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use crate::connection::{self, ConnectionGuard};
 use crate::listener::{Proxy, Shared};
 use crate::metered::Metered;
 use crate::pool::Target;
-use crate::{http_headers, http2_routes, tls};
+use crate::{http_headers, http2_routes, probe, tls};
 use base::types::{ServiceId, TaskId};
 use bytes::Bytes;
 use http::header::CONNECTION;
@@ -288,9 +288,14 @@ impl Client {
                 Some(upstream) => upstream,
                 None => self.connect(call, failed.clone()).await?,
             };
+            let retry = copy.as_ref().map(|_| Target::any(call.destination.1));
             let result = tokio::select! {
                 biased; // The response before the timeout.
                 result = upstream.sender.try_send_request(request) => result,
+                // Not in `failed`: the pool avoids the task now, and the retry needs no budget.
+                () = probe::machine_lost(&self.proxy, &upstream.place, retry) => {
+                    continue;
+                }
                 () = connection::idle(&upstream.place, self.proxy.limits.response_max) => {
                     // While a body is being sent, the client may be the silent one.
                     if copy.is_some() {

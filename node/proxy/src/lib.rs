@@ -12,6 +12,7 @@
 //!   until it closes them. So a task is taken out of the table first and stopped a little later.
 //! - If a task cannot be reached, the connection tries the next one. Nothing was sent yet, so the
 //!   client does not notice. If no task can be reached, the connection waits for one.
+//! - A task whose machine does not answer is left within a second (`probe`), and then tried last.
 //! - When one side stops sending, the other side learns that, and can still send.
 //!
 //! - The limits of a service ([`service::traffic`]) hold for the connections of this proxy.
@@ -39,6 +40,7 @@ mod http_routes;
 mod listener;
 mod metered;
 pub mod pool;
+mod probe;
 pub mod rate;
 pub mod retry;
 pub mod share;

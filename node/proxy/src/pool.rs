@@ -26,6 +26,9 @@ const LAST_CHOICE: Rules = Rules {
 /// process may be closed after its connections, and would take the retries of their clients.
 const AVOID_TIME: Duration = Duration::from_millis(250);
 
+/// A task whose machine has not answered is tried last for this time, or until it answers.
+const SILENT_TIME: Duration = Duration::from_secs(5);
+
 /// Ended tasks whose counts are kept.
 const ENDED_MAX: usize = 32;
 
@@ -51,12 +54,20 @@ struct Member {
     /// Number of the last choice of this task.
     chosen: u64,
     avoided_until: Instant,
+    /// When its machine last answered a new connection.
+    answered_at: Instant,
+    /// When its machine last failed to answer in time, unless it has answered since.
+    silent_at: Option<Instant>,
     counts: Counts,
 }
 
 impl Member {
     fn has_ended(&self) -> bool {
         self.backend.is_none() && self.counts.open == 0
+    }
+
+    fn is_silent(&self, now: Instant) -> bool {
+        self.silent_at.is_some_and(|at| now.since(at) < SILENT_TIME)
     }
 }
 
@@ -186,6 +197,7 @@ impl Pool {
             }
             let is_turn = turn.is_none_or(|turn| turn == (backend.version == self.version));
             let order = (
+                member.is_silent(now),
                 now < member.avoided_until,
                 !is_allowed,
                 !is_turn,
@@ -226,7 +238,8 @@ impl Pool {
 
     /// Whether a connection to `task` may carry another request.
     pub fn is_serving(&self, task: TaskId) -> bool {
-        self.members.get(&task).is_some_and(|member| {
+        let answering = self.members.get(&task).filter(|it| it.silent_at.is_none());
+        answering.is_some_and(|member| {
             member.backend.is_some() && matches!(member.breaker.state(), State::Closed { .. })
         })
     }
@@ -243,6 +256,35 @@ impl Pool {
         if let Some(member) = self.members.get_mut(&task) {
             member.avoided_until = now.plus(AVOID_TIME);
         }
+    }
+
+    /// The machine of the task has not answered a new connection in time.
+    pub fn silent(&mut self, task: TaskId, now: Instant) {
+        if let Some(member) = self.members.get_mut(&task) {
+            member.silent_at = Some(now);
+        }
+    }
+
+    /// The machine of the task has answered a new connection.
+    pub fn answered(&mut self, task: TaskId, now: Instant) {
+        if let Some(member) = self.members.get_mut(&task) {
+            (member.answered_at, member.silent_at) = (now, None);
+        }
+    }
+
+    /// The time of the last [`Pool::answered`].
+    pub fn answered_at(&self, task: TaskId) -> Instant {
+        let member = self.members.get(&task);
+        member.map_or(Instant::default(), |member| member.answered_at)
+    }
+
+    /// Whether `target` has a task that is neither silent nor stopped by its breaker.
+    pub fn has_usable(&self, target: Target, now: Instant) -> bool {
+        let rules = self.limits.breaker.unwrap_or(LAST_CHOICE);
+        self.members.values().any(|member| {
+            let port = member.backend.as_ref().and_then(|it| target.real_port(it));
+            port.is_some() && !member.is_silent(now) && member.breaker.allows(&rules, now)
+        })
     }
 
     /// The task has accepted a connection.
@@ -381,6 +423,24 @@ mod tests {
         );
         let later = pool.choose(Target::any(80), &BTreeSet::new(), NOW.plus(AVOID_TIME));
         assert_eq!(later.unwrap().task, TaskId(1));
+    }
+
+    /// N-S1.
+    #[test]
+    fn a_silent_task_is_tried_last_until_it_answers() {
+        let mut pool = Pool::default();
+        pool.update(&service(&[(1, true, 2), (2, false, 2)]));
+        pool.silent(TaskId(1), NOW);
+        assert_eq!(
+            (next(&mut pool, &[]), next(&mut pool, &[2])),
+            (Ok(2), Ok(1))
+        );
+        assert!(!pool.is_serving(TaskId(1)) && pool.has_usable(Target::any(80), NOW));
+        pool.silent(TaskId(2), NOW);
+        assert!(!pool.has_usable(Target::any(80), NOW));
+        assert!(pool.has_usable(Target::any(80), NOW.plus(SILENT_TIME)));
+        pool.answered(TaskId(2), NOW);
+        assert!(pool.is_serving(TaskId(2)) && next(&mut pool, &[]) == Ok(2));
     }
 
     /// Lets `count` connections to the next task fail.

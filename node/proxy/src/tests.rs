@@ -41,7 +41,10 @@ impl World {
     }
 
     async fn with_loopback(allows_loopback: bool) -> Self {
-        let env = real::env("test").unwrap();
+        World::with_env(real::env("test").unwrap(), allows_loopback).await
+    }
+
+    pub(crate) async fn with_env(env: Env, allows_loopback: bool) -> Self {
         let (tasks, port) = (env.tasks(), free_port(&env).await);
         let (tables, received) = watch::channel(Arc::default());
         let limits = Limits {
