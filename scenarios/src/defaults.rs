@@ -49,6 +49,7 @@ impl Default for Workload {
             editors: 0,
             streams: false,
             calls: Vec::new(),
+            callers: Vec::new(),
         }
     }
 }

@@ -15,6 +15,7 @@ mod registry;
 mod sites;
 mod step;
 mod streams;
+mod traffic;
 
 pub use auth::Auth;
 pub use error::Error;
@@ -24,6 +25,7 @@ pub use registry::{all, find, with_handbook_page};
 pub use sites::{Incident, Sites};
 pub use step::{Action, Crash, CutDirection, CutShape, Step, Target, TokenKind, Trigger};
 pub use streams::{Replica, Streams, Topic};
+pub use traffic::{Caller, Entrance, RequestFault};
 
 use defaults::{client_timeout, half, is_none, is_nothing, is_one, is_yes, one, yes, zero};
 use serde::{Deserialize, Serialize};
@@ -285,6 +287,9 @@ pub struct Workload {
     /// Services that users call all the time. Users find the copies through the cluster's API.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub calls: Vec<String>,
+    /// Users who call services through the proxies of the workers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub callers: Vec<Caller>,
 }
 
 const PROFILES: [&str; 3] = ["lan", "edge", "wan"];
@@ -301,7 +306,7 @@ pub struct Expectation {
     /// Label of the step from which it is measured, if the measure needs one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
-    /// Service whose calls or copies are measured; `None` for all of them.
+    /// Service or [`Caller`] whose calls, requests or copies are measured; `None` for all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
     /// If set, applies only to runs with this profile.
@@ -403,20 +408,23 @@ impl Scenario {
         if let Some(message) = self.auth_problem() {
             return wrong(message.to_owned());
         }
+        if let Some(message) = self.traffic_problem() {
+            return wrong(message);
+        }
         if self.one_in == 0 {
             return wrong("one_in must be at least 1".to_owned());
         }
         for expectation in &self.expect {
-            let called = |name: &String| self.workload.calls.contains(name);
+            let called =
+                |name: &String| self.workload.calls.contains(name) || self.caller(name).is_some();
             let of_calls = expectation.measure.starts_with("call");
-            let there = |name: &str| {
-                let mut names = self.service.iter().filter_map(|table| table.get("name"));
-                names.any(|known| known.as_str() == Some(name))
+            let known = |name: &String| match of_calls {
+                true => called(name),
+                false => self.service_table(name).is_some(),
             };
-            let known = |name: &String| called(name) || !of_calls && there(name);
             if let Some(name) = expectation.service.as_ref().filter(|name| !known(name)) {
                 return wrong(format!(
-                    "expectation {} refers to service '{name}', which does not exist or is not in workload.calls",
+                    "expectation {} refers to service '{name}', which does not exist or is not in workload.calls or workload.callers",
                     expectation.id
                 ));
             }

@@ -3,7 +3,7 @@
 use super::Scenario;
 
 /// The files, in the order of the handbook.
-const FILES: [(&str, &str); 89] = [
+const FILES: &[(&str, &str)] = &[
     ("leader-crash", include_str!("../files/leader-crash.toml")),
     (
         "follower-crash",
@@ -57,6 +57,34 @@ const FILES: [(&str, &str); 89] = [
     (
         "service-traffic",
         include_str!("../files/service-traffic.toml"),
+    ),
+    ("calls-rollout", include_str!("../files/calls-rollout.toml")),
+    ("calls-canary", include_str!("../files/calls-canary.toml")),
+    (
+        "calls-task-crash",
+        include_str!("../files/calls-task-crash.toml"),
+    ),
+    (
+        "calls-worker-lost",
+        include_str!("../files/calls-worker-lost.toml"),
+    ),
+    (
+        "calls-without-managers",
+        include_str!("../files/calls-without-managers.toml"),
+    ),
+    (
+        "machine-shutdown",
+        include_str!("../files/machine-shutdown.toml"),
+    ),
+    ("cascade", include_str!("../files/cascade.toml")),
+    (
+        "cascade-no-breaker",
+        include_str!("../files/cascade-no-breaker.toml"),
+    ),
+    ("overload", include_str!("../files/overload.toml")),
+    (
+        "calls-many-faults",
+        include_str!("../files/calls-many-faults.toml"),
     ),
     ("rack-loss", include_str!("../files/rack-loss.toml")),
     ("one-rack", include_str!("../files/one-rack.toml")),

@@ -1,7 +1,7 @@
 //! The steps of a scenario: time, target and action.
 
 use super::error::unknown_variant;
-use super::{Replica, Span, Topic};
+use super::{Replica, RequestFault, Span, Topic};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -191,6 +191,40 @@ pub enum Action {
     /// The task executor on workers returns errors. Running tasks continue.
     ExecutorFails {
         who: Target,
+        /// Duration, seconds.
+        for_s: Span,
+    },
+    /// A worker stops with all its tasks, as in the orderly shutdown of its machine.
+    Shutdown {
+        who: Target,
+        /// Time until the restart, seconds.
+        down_s: Span,
+    },
+    /// The process of one task of a service is killed.
+    TaskCrash { service: String },
+    /// Tasks of a service stay healthy, but fail requests or delay them.
+    RequestsFail {
+        service: String,
+        /// How many of its running tasks. Default: all.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        tasks: Option<usize>,
+        /// Ways to fail; a seed chooses one.
+        how: Vec<RequestFault>,
+        /// Additional time of each request.
+        #[serde(default)]
+        delay_ms: u64,
+        /// Duration, seconds.
+        for_s: Span,
+    },
+    /// A caller has another rate for a while.
+    Load {
+        caller: String,
+        per_second: std::num::NonZeroU32,
+        /// Duration, seconds.
+        for_s: Span,
+    },
+    /// Nothing happens. With a label, it gives expectations a time to measure.
+    Observe {
         /// Duration, seconds.
         for_s: Span,
     },

@@ -268,6 +268,8 @@ pub fn check_expectations(
                 }
                 // The observer of streams has taken those that this run has.
                 measure if STREAM_MEASURES.contains(&measure) => None,
+                // Runs with workers have taken them.
+                measure if crate::traffic::MEASURES.contains(&measure) => None,
                 // Runs without authentication do not have them.
                 measure if crate::access::MEASURES.contains(&measure) => None,
                 measure => compute(measure, span, history, recorder),
@@ -290,6 +292,7 @@ pub fn all_measures() -> Vec<&'static str> {
     let of_nodes = of_nodes
         .chain(LEADER_MEASURES)
         .chain(crate::access::MEASURES)
+        .chain(crate::traffic::MEASURES)
         .chain(STREAM_MEASURES)
         .chain(crate::procedure::MEASURES)
         .chain(crate::sites::MEASURES);

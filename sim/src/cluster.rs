@@ -89,6 +89,7 @@ pub struct Cluster {
     pub process_log: ProcessLog,
     /// Outcomes of calls to services.
     pub calls: CallLog,
+    pub traffic: crate::traffic::Traffic,
     /// History of the alert on waiting tasks.
     pub alerts: AlertHistory,
     /// madsim node of the tasks' processes; only with workers.
@@ -128,6 +129,7 @@ impl Cluster {
             groups: plan.groups.then(|| GroupOwner::new(recorder.clone())),
             process_log: ProcessLog::new(recorder.clone(), plan.knobs.worker_lease, CAPACITY),
             calls: CallLog::default(),
+            traffic: crate::traffic::Traffic::default(),
             alerts: AlertHistory::default(),
             tasks_node: home,
             recorder,
@@ -260,7 +262,7 @@ impl Cluster {
             return; // A plan without workers starts none.
         };
         let rng = self.world.rngs().stream(&format!("tasks.{name}"));
-        let machine = Machine::new(name, home, self.process_log.clone(), rng);
+        let machine = Machine::new(name, home, self, rng);
         let boot = WorkerProcess {
             cluster: self.clone(),
             name: name.to_owned(),

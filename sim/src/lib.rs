@@ -9,6 +9,7 @@
 //! - `plan`: everything that a seed will do.
 //! - `cluster`, `groups`, `streams`, `workers`, `nemesis`, `operator`: managers, their groups, the
 //!   clients of topics, workers, faults and operators' commands.
+//! - `traffic`: callers, proxies, and tasks that answer requests.
 //! - `access`: runs with certificates and API keys.
 //! - `sites`: runs with two clusters. `procedure`: backups, restores, restarts and upgrades.
 //! - `monitoring`: reads the nodes' metrics, as Prometheus does.
@@ -85,6 +86,7 @@ mod text_map;
 pub mod timeline;
 mod timer;
 pub mod trace;
+pub mod traffic;
 pub mod workers;
 pub mod world;
 

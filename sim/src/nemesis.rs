@@ -10,6 +10,7 @@ use crate::plan::{PlannedStep, seconds};
 use crate::streams::StreamObserver;
 use crate::timeline::FaultKind;
 use crate::trace::Level;
+use crate::traffic;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -246,6 +247,35 @@ impl Faults {
                 }
                 madsim::time::sleep(span).await;
             }
+            Action::Shutdown { who, down_s } => {
+                let names = self.resolve_target(who);
+                for machine in names.iter().filter_map(|name| self.cluster.machine(name)) {
+                    machine.begin_shutdown();
+                }
+                self.crash(names, Crash::Stop, span(down_s, 0)).await;
+            }
+            Action::TaskCrash { service } => {
+                traffic::crash_task(&self.cluster, service, self.fork_rng());
+            }
+            Action::RequestsFail {
+                service,
+                tasks,
+                how,
+                delay_ms,
+                for_s,
+            } => {
+                let how = (*planned.pick(how, 0), Duration::from_millis(*delay_ms));
+                let (span, rng) = (span(for_s, 1), self.fork_rng());
+                traffic::fail_requests(&self.cluster, (service, *tasks), how, span, rng).await;
+            }
+            Action::Load {
+                caller,
+                per_second,
+                for_s,
+            } => {
+                traffic::set_load(&self.cluster, caller, per_second.get(), span(for_s, 0)).await;
+            }
+            Action::Observe { for_s } => madsim::time::sleep(span(for_s, 0)).await,
             Action::FleetCommand { command } => {
                 let command =
                     crate::workers::resolve_worker_names(command, |who| self.resolve_target(who));

@@ -19,6 +19,7 @@ use crate::report::{EventLine, Report};
 use crate::streams::StreamClients;
 use crate::timeline::Timeline;
 use crate::trace::{Level, Recorder, micros};
+use crate::traffic;
 use crate::workers;
 use crate::world::SimWorld;
 use base::knobs::Knobs;
@@ -265,6 +266,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
             );
             madsim::task::spawn(call)
         })
+        .chain(traffic::start_callers(cluster, &done))
         .collect();
     let watching = workers::alert::is_expected(&plan.scenario).then(|| {
         let watch = workers::alert::evaluate_rule(cluster.clone(), Arc::clone(&done));
@@ -344,6 +346,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
                 .measures
                 .insert("services_converged_after_faults_ms".to_owned(), took_ms);
             workers::check_stays_converged(cluster).await;
+            traffic::check_reachable(cluster, "after the faults").await;
         }
         if let (Some(churn), Some(observer)) = (churn, &cluster.observer) {
             let fleet = observer.newest();
@@ -381,6 +384,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         cluster.process_log.check_leases(None, recorder.now());
         workers::secrets::search_disks(cluster);
         checks::check_tasks(&workers, &happened, report, &recorder);
+        traffic::check_requests(cluster, &happened, (start, calm), report);
     }
     checks::check_expectations(
         &plan.scenario,

@@ -187,6 +187,7 @@ fn length_of(action: &mut Action) -> Option<&mut Span> {
     match action {
         Action::Crash { down_s, .. }
         | Action::DiskSyncError { down_s, .. }
+        | Action::Shutdown { down_s, .. }
         | Action::BitRot { down_s, .. }
         | Action::Wipe { down_s, .. } => Some(down_s),
         Action::Partition { for_s, .. }
@@ -198,6 +199,8 @@ fn length_of(action: &mut Action) -> Option<&mut Span> {
         | Action::DiskFalseSyncs { for_s, .. }
         | Action::ClockFreeze { for_s, .. }
         | Action::ConnectionTableFull { for_s, .. }
+        | Action::RequestsFail { for_s, .. }
+        | Action::Load { for_s, .. }
         | Action::GroupChurn { for_s }
         | Action::ExecutorFails { for_s, .. } => Some(for_s),
         _ => None,

@@ -13,6 +13,8 @@
 //! | `ignore-term` | ends only when it is killed |
 //! | `refuse`, `refuse-on HOST` | the image does not exist, on all workers or on one |
 //! | `prepare-fails P`, `start-fails P` | a temporary error, with this chance |
+//! | `latency T` | mean time for a request, in runs with callers; default 0 |
+//! | `capacity N` | requests at the same time; further ones wait. Default: no limit |
 
 use std::time::Duration;
 
@@ -39,6 +41,10 @@ pub struct Behaviour {
     /// Chance that preparing fails.
     pub prepare_fails: f64,
     pub start_fails: f64,
+    /// Mean time for a request.
+    pub latency: Duration,
+    /// Requests at the same time.
+    pub capacity: Option<u16>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +97,11 @@ impl Behaviour {
             "refuse-on" => self.refused = Some(value.to_owned()),
             "prepare-fails" => self.prepare_fails = chance(value)?,
             "start-fails" => self.start_fails = chance(value)?,
+            "latency" => self.latency = span(value)?,
+            "capacity" => {
+                let count = value.parse();
+                self.capacity = Some(count.map_err(|error| format!("{value:?}: {error}"))?);
+            }
             other => {
                 return Err(format!(
                     "unknown word `{other}` in the command of a simulated task"

@@ -8,6 +8,7 @@
 //! computes the numbers that expectations refer to. [`streams`] has the clients of topics. For
 //! workers and tasks: [`behaviour`] says what a task does, [`ledger`] records which processes ran,
 //! [`samples`] what managers report, [`service_measures`] and [`concurrency`] compute the numbers.
+//! [`calls`] has what users of services saw, and [`requests`] what reached their tasks.
 //! The checkers are pure: no clock, no random numbers, no I/O. The same history always gives the
 //! same verdict with the same text.
 
@@ -22,6 +23,7 @@ pub mod ledger;
 pub mod measure;
 pub mod nemesis;
 pub mod random;
+pub mod requests;
 pub mod samples;
 pub mod sampling;
 pub mod service_edits;

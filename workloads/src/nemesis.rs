@@ -116,7 +116,7 @@ impl<H: Host> Nemesis<H> {
         }
         if !matches!(
             planned.step.action,
-            Action::Command { .. } | Action::FleetCommand { .. }
+            Action::Command { .. } | Action::FleetCommand { .. } | Action::Observe { .. }
         ) {
             log.faults.push(period);
         }

@@ -76,7 +76,7 @@ pub fn busy_times(steps: &[PlannedStep]) -> Vec<(Duration, Duration)> {
     let calm = |step: &PlannedStep| {
         matches!(
             step.step.action,
-            Action::Command { .. } | Action::FleetCommand { .. }
+            Action::Command { .. } | Action::FleetCommand { .. } | Action::Observe { .. }
         )
     };
     let breaks = |step: &&PlannedStep| !calm(step);

@@ -173,6 +173,9 @@ impl Plan {
             let why = "continuous changes by operators are checked at every log entry, and only the simulator sees each entry";
             reasons.push((why.to_owned(), true));
         }
+        if !self.scenario.workload.callers.is_empty() {
+            reasons.push(("live tasks do not answer requests".to_owned(), true));
+        }
         if self.scenario.workload.streams {
             let why = "live managers do not serve Kafka clients";
             reasons.push((why.to_owned(), true));
@@ -374,6 +377,11 @@ fn unsupported_reason(planned: &PlannedStep) -> Option<&'static str> {
         | Action::HideOnlyReplica { .. }
         | Action::CopyDataDir { .. }
         | Action::GroupChurn { .. } => return Some("live runs have no Kafka clients"),
+        Action::Shutdown { .. }
+        | Action::TaskCrash { .. }
+        | Action::RequestsFail { .. }
+        | Action::Load { .. }
+        | Action::Observe { .. } => return Some("only the simulator has this step"),
         Action::ExecutorFails { .. } => {
             return Some("the operating system cannot be made to refuse a process");
         }

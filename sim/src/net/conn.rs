@@ -70,8 +70,10 @@ impl Conns {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ProcessId {
     pub(super) host: HostId,
-    /// Number of earlier processes of the host.
+    /// Number of earlier processes of the host's node. Beside the node: number of power losses.
     pub(super) incarnation: u32,
+    /// Whether it runs beside the host's node, and outlives its process.
+    pub(super) is_beside: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -55,6 +55,7 @@ pub(super) struct Host {
     pub(super) up: bool,
     /// Number of processes that have ended.
     pub(super) incarnation: u32,
+    pub(super) power_losses: u32,
     /// Next ephemeral port.
     next_port: u16,
 }
@@ -209,6 +210,7 @@ impl Core {
             name,
             up: true,
             incarnation: 0,
+            power_losses: 0,
             next_port: EPHEMERAL_PORT_MIN,
         });
         id
@@ -235,7 +237,11 @@ impl Core {
     /// Whether `process` is the host's current process and the network has not ended.
     pub(super) fn is_current(&self, process: ProcessId) -> bool {
         let host = &self.hosts[usize::from(process.host.0)];
-        !self.ended && host.up && host.incarnation == process.incarnation
+        let current = match process.is_beside {
+            true => host.power_losses,
+            false => host.incarnation,
+        };
+        !self.ended && host.up && current == process.incarnation
     }
 
     pub(super) fn is_up(&self, host: HostId) -> bool {

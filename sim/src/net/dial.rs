@@ -92,6 +92,7 @@ impl Core {
             ProcessId {
                 host: to,
                 incarnation: 0,
+                is_beside: false,
             },
             port,
         );

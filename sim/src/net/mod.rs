@@ -79,7 +79,22 @@ impl Network {
         let process = self.shared.with(|core| {
             let host = core.add_host(host);
             let incarnation = core.hosts[usize::from(host.0)].incarnation;
-            ProcessId { host, incarnation }
+            ProcessId {
+                host,
+                incarnation,
+                is_beside: false,
+            }
+        });
+        HostNet::new(Arc::clone(&self.shared), process)
+    }
+
+    /// The network for a program that runs on `host` beside its node. Its sockets outlive the
+    /// node's process, and fail permanently once the host loses power.
+    pub fn machine_driver(&self, host: &str) -> HostNet {
+        let process = self.on_host(host, |core, host| ProcessId {
+            host,
+            incarnation: core.hosts[usize::from(host.0)].power_losses,
+            is_beside: true,
         });
         HostNet::new(Arc::clone(&self.shared), process)
     }

@@ -4,7 +4,7 @@
 //! - Dropped stream: the peer reads everything that was written and then the end of the stream, or
 //!   gets a reset if unread data was discarded.
 //! - Killed process: its kernel does the same for all its sockets, immediately. Later connections
-//!   are refused until a new process listens.
+//!   are refused until a new process listens. Programs beside the node keep their sockets.
 //! - Power loss: no packets. Peers notice it when they write: a reset once the host is back, or a
 //!   time-out.
 //!
@@ -12,7 +12,7 @@
 //! on its sockets fails.
 
 use super::conn::Payload;
-use super::conn::{ConnId, HostId, Side};
+use super::conn::{ConnId, HostId, ProcessId, Side};
 use super::core::Core;
 use super::pipe::drop_in_flight;
 use super::trace::Note;
@@ -48,20 +48,23 @@ impl Core {
 
     /// The process of `host` was killed; its kernel still runs.
     pub(super) fn host_killed(&mut self, host: HostId) {
-        for (id, side) in self.ends_of(host) {
+        let is_killed = |process: ProcessId| process.host == host && !process.is_beside;
+        for (id, side) in self.ends_of(is_killed) {
             self.close(id, side);
         }
-        self.end_process(host);
+        self.end_process(host, is_killed);
         let note = Note::Killed(self.name(host));
         self.note(note);
     }
 
     /// `host` has lost power: its sockets disappear without a packet.
     pub(super) fn host_power_loss(&mut self, host: HostId) {
-        for (id, side) in self.ends_of(host) {
+        let is_there = |process: ProcessId| process.host == host;
+        for (id, side) in self.ends_of(is_there) {
             self.remove_socket(id, side);
         }
-        self.end_process(host);
+        self.end_process(host, is_there);
+        self.hosts[usize::from(host.0)].power_losses += 1;
         self.hosts[usize::from(host.0)].up = false;
         let note = Note::PowerLost(self.name(host));
         self.note(note);
@@ -118,24 +121,24 @@ impl Core {
         }
     }
 
-    fn ends_of(&self, host: HostId) -> Vec<(ConnId, Side)> {
+    fn ends_of(&self, is_meant: impl Fn(ProcessId) -> bool) -> Vec<(ConnId, Side)> {
         let sides = [Side::Caller, Side::Callee];
         let ends = self
             .conns
             .iter()
             .flat_map(|(id, conn)| sides.map(|side| (id, side, &conn.ends[side.index()])));
-        ends.filter(|(_, _, end)| end.is_open && end.process.host == host)
+        ends.filter(|(_, _, end)| end.is_open && is_meant(end.process))
             .map(|(id, side, _)| (id, side))
             .collect()
     }
 
-    /// Removes the listening sockets of `host` and starts the next incarnation.
-    fn end_process(&mut self, host: HostId) {
+    /// Removes the listening sockets of these processes of `host`, and starts the next incarnation.
+    fn end_process(&mut self, host: HostId, is_meant: impl Fn(ProcessId) -> bool) {
         let ports: Vec<u16> = self
             .listeners
-            .keys()
-            .filter(|(of, _)| *of == host)
-            .map(|(_, port)| *port)
+            .iter()
+            .filter(|(_, socket)| is_meant(socket.process))
+            .map(|((_, port), _)| *port)
             .collect();
         for port in ports {
             if let Some(socket) = self.listeners.remove(&(host, port)) {

@@ -64,6 +64,24 @@ pub enum Checker {
     /// Tasks stop in time.
     StopInTime,
     Drain,
+    /// A worker knows each process of its machine.
+    KnownProcesses,
+    /// Faults that a proxy can hide cost no call.
+    Calls,
+    /// A POST reaches at most one task.
+    AtMostOnce,
+    /// After the faults, each service answers on each worker.
+    Reachable,
+    /// When a task is stopped on purpose, it has no request and gets none.
+    TakenOut,
+    /// Breakers keep requests from failing tasks.
+    Breaker,
+    /// A proxy keeps to the rate limit.
+    RateLimit,
+    /// A proxy keeps to the bulkhead.
+    Bulkhead,
+    /// A version gets its share of the requests.
+    Share,
     /// Secrets are nowhere in plaintext.
     NoPlaintextSecrets,
     /// Tasks get the secrets that they were assigned.
@@ -143,7 +161,7 @@ pub enum Checker {
 }
 
 /// The words by which failures of each checker are recognised.
-const PATTERNS: [(Checker, &str); 78] = [
+const PATTERNS: &[(Checker, &str)] = &[
     (Checker::RestoreComplete, "restore_incomplete: "),
     (Checker::RestoreLoss, "restore_loss_hidden: "),
     (Checker::Counters, "counters_reused: "),
@@ -197,6 +215,15 @@ const PATTERNS: [(Checker, &str); 78] = [
     (Checker::FalseDown, "W-F34 (Workers"),
     (Checker::StopInTime, "T-11 ("),
     (Checker::Drain, "T-14 ("),
+    (Checker::KnownProcesses, "process_unknown: "),
+    (Checker::Calls, "N-S1 (Calls"),
+    (Checker::AtMostOnce, "request_repeated: "),
+    (Checker::Reachable, "service_unreachable: "),
+    (Checker::TakenOut, "T-13 (Requests"),
+    (Checker::Breaker, "T-28 (Requests"),
+    (Checker::RateLimit, "N-S4 (Requests per second"),
+    (Checker::Bulkhead, "N-S4 (Requests at the same time"),
+    (Checker::Share, "T-30 (Share"),
     (Checker::NoPlaintextSecrets, "secrets_in_clear: "),
     (Checker::Secrets, "secrets_right: "),
     (Checker::Admission, "token_not_good: "),
@@ -270,6 +297,15 @@ impl Checker {
             Checker::FalseDown => "no false mark-down",
             Checker::StopInTime => "stopped in time",
             Checker::Drain => "drains complete",
+            Checker::KnownProcesses => "known processes",
+            Checker::Calls => "no failed calls",
+            Checker::AtMostOnce => "POST at most once",
+            Checker::Reachable => "reachable services",
+            Checker::TakenOut => "taken out before the stop",
+            Checker::Breaker => "breakers",
+            Checker::RateLimit => "rate limit",
+            Checker::Bulkhead => "bulkhead",
+            Checker::Share => "traffic share",
             Checker::NoPlaintextSecrets => "no plaintext secrets",
             Checker::Secrets => "assigned secrets",
             Checker::Admission => "no join with an invalid token",

@@ -12,7 +12,7 @@ use rt::{Env, IoThread};
 use secrets::Plaintext;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -39,6 +39,8 @@ pub(super) enum ExecutorBug {
     FindsNothing,
     /// Running processes are found with the number of another attempt.
     FindsOthers,
+    /// The first process that the worker starts again is reported as ended at once.
+    LosesFirstRestart,
     /// SIGTERM is sent instead of SIGKILL.
     AsksForKill,
     /// Some starts are executed twice.
@@ -68,6 +70,8 @@ pub(super) struct FaultyExecutor {
     stopped: watch::Sender<BTreeSet<String>>,
     /// Number of starts.
     starts: AtomicU64,
+    /// Whether a later attempt of any task has been awaited.
+    has_restarted: AtomicBool,
     /// I/O thread for writes to the worker's disk.
     io_thread: IoThread,
     /// The worker's directory.
@@ -84,6 +88,7 @@ impl FaultyExecutor {
             bug,
             stopped: watch::Sender::default(),
             starts: AtomicU64::new(0),
+            has_restarted: AtomicBool::new(false),
             io_thread: env.io_threads.open("planted"),
             dir: format!("/simdisk/{name}/worker").into(),
             first_secrets: Mutex::default(),
@@ -194,6 +199,10 @@ impl Executor for FaultyExecutor {
     }
 
     fn wait(&self, task: TaskId, attempt: u32, handle: ProcessHandle) -> BoxFuture<'static, Exit> {
+        let is_first = attempt > 1 && !self.has_restarted.swap(true, Ordering::Relaxed);
+        if is_first && self.bug == ExecutorBug::LosesFirstRestart {
+            return Box::pin(async { Exit::UNKNOWN });
+        }
         let stopped = self.wait_for_stop(&handle);
         let (ended, bug) = (self.inner.wait(task, attempt, handle), self.bug);
         const SUCCESS: Exit = Exit {

@@ -32,6 +32,7 @@ mod peer_proxy;
 mod procedure_bugs;
 pub mod search;
 mod site_bugs;
+mod traffic_bugs;
 mod worker_bugs;
 mod worker_proxy;
 
@@ -94,6 +95,8 @@ enum Injection {
     Executor(ExecutorBug),
     /// Messages between workers and managers are changed.
     WorkerProtocol(WorkerProtocolBug),
+    /// Proxies get wrong tables or requests.
+    Traffic(crate::traffic::bugs::TrafficBug),
     /// Managers of two sites get wrong commands.
     Site(crate::sites::bugs::SiteBug),
     /// Commands of a procedure get other arguments or objects, or their result is replaced.
@@ -173,6 +176,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
     BUGS.iter()
         .chain(&etcd_bugs::ETCD_BUGS)
         .chain(&WORKER_BUGS)
+        .chain(traffic_bugs::TRAFFIC_BUGS)
         .chain(&access_bugs::ACCESS_BUGS)
         .chain(&site_bugs::SITE_BUGS)
         .chain(&procedure_bugs::PROCEDURE_BUGS)

@@ -11,6 +11,8 @@
 //! ([`Behaviour`]); the rest is random, from one stream per machine.
 
 use super::process_log::ProcessLog;
+use crate::cluster::Cluster;
+use crate::traffic::Programs;
 use base::types::TaskId;
 use fleet::assignment::Assignment;
 use fleet::report::Exit;
@@ -53,6 +55,8 @@ struct MachineState {
     /// madsim node of its processes, which outlives the worker's process.
     madsim_node: Arc<NodeHandle>,
     process_log: ProcessLog,
+    /// Only in runs with callers.
+    programs: Option<Programs>,
     table: Mutex<ProcessTable>,
 }
 
@@ -69,6 +73,8 @@ struct ProcessTable {
     fails_until: Duration,
     /// End of the lease of the worker's current process, on the clock as that process sees it.
     lease_until: Instant,
+    /// Whether the next SIGTERM of the worker is part of a shutdown of the machine.
+    is_shutting_down: bool,
 }
 
 struct Process {
@@ -90,16 +96,12 @@ struct Process {
 
 impl Machine {
     /// A machine without processes. `rng` is its own stream of the seed.
-    pub fn new(
-        host: &str,
-        home: Arc<NodeHandle>,
-        process_log: ProcessLog,
-        rng: ChaCha8Rng,
-    ) -> Self {
+    pub fn new(host: &str, home: Arc<NodeHandle>, cluster: &Cluster, rng: ChaCha8Rng) -> Self {
         Machine(Arc::new(MachineState {
             host: host.to_owned(),
+            programs: Programs::of(cluster, host, &home),
             madsim_node: home,
-            process_log,
+            process_log: cluster.process_log.clone(),
             table: Mutex::new(ProcessTable {
                 rng,
                 processes: BTreeMap::new(),
@@ -108,6 +110,7 @@ impl Machine {
                 worker_starts: 0,
                 fails_until: Duration::ZERO,
                 lease_until: Instant::default(),
+                is_shutting_down: false,
             }),
         }))
     }
@@ -125,6 +128,7 @@ impl Machine {
         let mut table = self.table();
         table.worker_starts += 1;
         table.uncollected_exits.clear();
+        table.is_shutting_down = false;
         table.lease_until = Instant::default();
         SimExecutor {
             machine: self.clone(),
@@ -169,7 +173,45 @@ impl Machine {
         }
     }
 
+    pub fn programs(&self) -> Option<&Programs> {
+        self.0.programs.as_ref()
+    }
+
+    /// From now until its next start, the worker stops its tasks when it stops.
+    pub fn begin_shutdown(&self) {
+        self.table().is_shutting_down = true;
+    }
+
+    pub fn is_shutting_down(&self) -> bool {
+        self.table().is_shutting_down
+    }
+
+    /// Kills the processes of a task.
+    pub fn crash_task(&self, task: TaskId) {
+        let mut numbers = Vec::new();
+        for (number, process) in &self.table().processes {
+            numbers.extend((process.task == task).then_some(*number));
+        }
+        for number in numbers {
+            self.end_process(number, KILLED, "crashed");
+        }
+    }
+
+    /// The running processes.
+    pub fn processes(&self) -> Vec<RunningAttempt> {
+        let table = self.table();
+        let found = table.processes.iter().map(|(number, one)| RunningAttempt {
+            task: one.task,
+            attempt: one.attempt,
+            handle: ProcessHandle(number.to_string()),
+        });
+        found.collect()
+    }
+
     pub fn power_lost(&self) {
+        if let Some(programs) = self.programs() {
+            programs.power_lost();
+        }
         let all: Vec<u64> = self.table().processes.keys().copied().collect();
         for number in all {
             self.end_process(number, Exit::UNKNOWN, "the machine lost power");
@@ -268,6 +310,11 @@ impl Machine {
             log_index: place,
             ended: watch::Sender::new(None),
         };
+        if let Some(programs) = self.programs() {
+            let mut ended = process.ended.subscribe();
+            let ended = async move { ended.changed().await.unwrap_or(()) };
+            programs.serve(assignment, attempt, &process.behaviour, ended);
+        }
         let number = {
             let mut table = self.table();
             table.last_number += 1;
@@ -519,13 +566,7 @@ impl Executor for SimExecutor {
             if this.machine.is_failing() {
                 return Err("cannot list processes now".to_owned());
             }
-            let table = this.machine.table();
-            let found = table.processes.iter().map(|(number, one)| RunningAttempt {
-                task: one.task,
-                attempt: one.attempt,
-                handle: ProcessHandle(number.to_string()),
-            });
-            Ok(found.collect())
+            Ok(this.machine.processes())
         })
     }
 

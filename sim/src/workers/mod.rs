@@ -4,10 +4,12 @@
 //! Reading order: `process_log`, the log of all processes; `machine`, the process table and its
 //! executor; `lease_tap`, leases that a worker received; `secrets`, checks for secrets; `worker`,
 //! the production worker on its host; `service_client`, clients of services; `alert`, monitoring.
+//! `known_processes` compares a worker with its machine.
 //! This file starts workers and services, and checks them after the faults. The commands of tasks
 //! (`behaviour`) and the measures (`service_measures`) are shared with live runs, in `workloads`.
 
 pub mod alert;
+mod known_processes;
 mod lease_tap;
 pub mod machine;
 pub mod process_log;
@@ -105,6 +107,7 @@ pub async fn start(cluster: &Cluster, plan: &Plan) {
         }
     }
     wait_converged(cluster, "at the start").await;
+    crate::traffic::check_reachable(cluster, "at the start").await;
 }
 
 /// Waits until all services have converged; returns how long it took.

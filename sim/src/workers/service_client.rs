@@ -8,7 +8,7 @@
 //! and the client waits for [`CALL_TIMEOUT`]; where no process serves (exited, not ready, or
 //! stopping) the call is refused immediately.
 //!
-//! Not simulated: load, the contents of responses, and persistent connections.
+//! They use no proxy and no network. Callers that do are in [`crate::traffic`].
 
 use super::process_log::ProcessLog;
 use crate::cluster::Cluster;
@@ -46,7 +46,7 @@ impl CallLog {
             .clone()
     }
 
-    fn add(&self, call: Call) {
+    pub(crate) fn add(&self, call: Call) {
         let mut calls = self
             .0
             .lock()

@@ -1,6 +1,7 @@
 //! The production worker as a process of its own host, started as the program starts it, on a
 //! machine that outlives it.
 
+use super::known_processes;
 use super::lease_tap::LeaseTap;
 use super::machine::Machine;
 use crate::access::join_token;
@@ -11,17 +12,19 @@ use crate::planted::SharedExecutor;
 use crate::processor::{Price, Processor};
 use crate::timeline::State;
 use crate::trace::Level;
+use crate::traffic::bugs::TrafficBug;
 use base::feature_level::Release;
 use base::knobs::Knobs;
 use fleet::Command;
 use fleet::command::MachineInfo;
 use replica::Ended;
 use rt::Net;
-use scenarios::Crash;
+use scenarios::{Action, Crash};
 use service::spec::Amounts;
 use simdisk::CrashMode;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::sync::Notify;
 use worker::{RunningWorker, WorkerConfig};
 
@@ -29,6 +32,8 @@ use worker::{RunningWorker, WorkerConfig};
 const TOKEN: &str = "sim-token";
 /// Lifetime of tokens: the default for operators.
 const TOKEN_TTL_MS: u64 = 24 * 3_600_000;
+/// Longest grace period of tasks when their machine shuts down.
+const SHUTDOWN_GRACE_MAX: Duration = Duration::from_secs(3);
 /// Capacity of each worker: four processors and 8 GiB.
 pub(crate) const CAPACITY: Amounts = Amounts {
     cpu_milli: 4_000,
@@ -149,7 +154,12 @@ impl WorkerProcess {
         let (env, executor) = self.cluster.worker_env(&self.name, env, executor);
         let mut config = self.config.clone();
         config.token = get_shared(&self.next_token).or(config.token);
-        let started = worker::start(env, config, self.knobs.clone(), executor);
+        let mut knobs = self.knobs.clone();
+        if TrafficBug::of(&self.cluster.plan) == Some(TrafficBug::NoDrain) {
+            knobs.worker_drain = Duration::ZERO;
+        }
+        let proxy = self.machine.programs().map(|programs| programs.proxy(&env));
+        let started = worker::start_with_proxy(env, config, knobs, executor, proxy);
         let reason = match started.await {
             Ok(running) => self.run_until_exit(running).await,
             Err(error) => format!("cannot start: {error}"),
@@ -169,12 +179,28 @@ impl WorkerProcess {
         self.cluster
             .recorder
             .state_changed(&self.name, State::Follower);
+        let mut steps = self.cluster.plan.steps.iter();
+        let has_shutdown = steps.any(|it| matches!(it.step.action, Action::Shutdown { .. }));
+        // The check asks the worker all the time, which other runs do not pay for.
+        let check = async {
+            if has_shutdown {
+                known_processes::check(&running, &self.machine, &self.cluster.recorder).await;
+            }
+            std::future::pending::<()>().await;
+        };
         tokio::select! {
             biased; // A worker that has exited needs no signal.
             () = running.ended() => return "by itself".to_owned(),
             () = self.sigterm.notified() => {}
+            () = check => {}
         }
-        running.stop().await;
+        if self.machine.is_shutting_down() {
+            running.stop_with_tasks(SHUTDOWN_GRACE_MAX).await;
+            let probe = "a worker stopped with its tasks";
+            self.cluster.recorder.sometimes(probe);
+        } else {
+            running.stop().await;
+        }
         "as requested".to_owned()
     }
 }

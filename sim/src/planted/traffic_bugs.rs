@@ -1,0 +1,117 @@
+//! Planted bugs of proxies, and of the life of the tasks behind them.
+
+use super::executor::ExecutorBug;
+use super::{Bug, Checker, Injection, PlantedBug};
+use crate::traffic::bugs::TrafficBug;
+
+impl PlantedBug {
+    /// The bug, if it is an active one of traffic.
+    pub(crate) fn of_traffic(self) -> Option<TrafficBug> {
+        match self.bug.injection {
+            Injection::Traffic(bug) if self.is_active => Some(bug),
+            _ => None,
+        }
+    }
+}
+
+pub(super) static TRAFFIC_BUGS: &[Bug] = &[
+    Bug {
+        name: "breaker-never-opens",
+        description: "a breaker does not count failures",
+        injected_how: "proxy: its table needs endless failures",
+        injection: Injection::Traffic(TrafficBug::BreakerNeverOpens),
+        scenarios: &["cascade"],
+        checkers: &[Checker::Breaker],
+        crash_mode: None,
+    },
+    Bug {
+        name: "breaker-stays-open",
+        description: "a breaker takes milliseconds for seconds, and is never half-open",
+        injected_how: "proxy: its table has a thousand times the open time",
+        injection: Injection::Traffic(TrafficBug::BreakerStaysOpen),
+        scenarios: &["cascade"],
+        checkers: &[Checker::Reachable],
+        crash_mode: None,
+    },
+    Bug {
+        name: "rate-doubled",
+        description: "the rate limit refills twice as fast",
+        injected_how: "proxy: its table has twice the rate",
+        injection: Injection::Traffic(TrafficBug::DoubleRate),
+        scenarios: &["overload"],
+        checkers: &[Checker::RateLimit],
+        crash_mode: None,
+    },
+    Bug {
+        name: "bulkhead-admits-queue",
+        description: "a bulkhead lets waiting requests in",
+        injected_how: "proxy: its table adds the queue to the limit",
+        injection: Injection::Traffic(TrafficBug::QueueInside),
+        scenarios: &["overload"],
+        checkers: &[Checker::Bulkhead],
+        crash_mode: None,
+    },
+    Bug {
+        name: "share-inverted",
+        description: "the new version gets the share of the old one",
+        injected_how: "proxy: its table has the other share",
+        injection: Injection::Traffic(TrafficBug::InvertedShare),
+        scenarios: &["calls-canary"],
+        checkers: &[Checker::Share],
+        crash_mode: None,
+    },
+    Bug {
+        name: "pool-keeps-tasks",
+        description: "a task that was taken out still gets requests",
+        injected_how: "proxy: tasks are never removed from its table",
+        injection: Injection::Traffic(TrafficBug::KeptTasks),
+        scenarios: &["calls-rollout"],
+        checkers: &[Checker::TakenOut],
+        crash_mode: None,
+    },
+    Bug {
+        name: "pool-one-task",
+        description: "only the first task is ever tried",
+        injected_how: "proxy: its table lacks all other tasks",
+        injection: Injection::Traffic(TrafficBug::OneTask),
+        scenarios: &["calls-worker-lost"],
+        checkers: &[Checker::Calls],
+        crash_mode: None,
+    },
+    Bug {
+        name: "retry-post",
+        description: "a request that is not idempotent is sent again",
+        injected_how: "callers: POST reaches the proxy as PUT",
+        injection: Injection::Traffic(TrafficBug::RetriedPost),
+        scenarios: &["calls-task-crash"],
+        checkers: &[Checker::AtMostOnce],
+        crash_mode: None,
+    },
+    Bug {
+        name: "retry-never",
+        description: "a request is not sent again when its task dies",
+        injected_how: "callers: GET reaches the proxy as POST",
+        injection: Injection::Traffic(TrafficBug::NoRetry),
+        scenarios: &["calls-task-crash"],
+        checkers: &[Checker::Calls],
+        crash_mode: None,
+    },
+    Bug {
+        name: "stop-before-take-out",
+        description: "a task gets its stop signal before all proxies have taken it out",
+        injected_how: "workers: the time between the two is zero",
+        injection: Injection::Traffic(TrafficBug::NoDrain),
+        scenarios: &["calls-rollout"],
+        checkers: &[Checker::TakenOut],
+        crash_mode: None,
+    },
+    Bug {
+        name: "lose-first-attempt",
+        description: "a worker takes the process that it starts right after its own start for ended",
+        injected_how: "executor: the first restarted attempt of each worker process is reported as ended at once",
+        injection: Injection::Executor(ExecutorBug::LosesFirstRestart),
+        scenarios: &["machine-shutdown"],
+        checkers: &[Checker::KnownProcesses],
+        crash_mode: None,
+    },
+];

@@ -1,0 +1,189 @@
+//! The callers of a scenario. They know only the names of the workers, and the port or the route of
+//! their service. Their host is never cut off.
+
+use super::bugs::TrafficBug;
+use super::http::{Connection, Head, Order};
+use super::lock;
+use crate::cluster::Cluster;
+use crate::trace::Level;
+use madsim::task::JoinHandle;
+use rt::{Clock, Net};
+use scenarios::{Caller, Entrance};
+use service::Spec;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use workloads::calls::Call;
+
+const HOST: &str = "users";
+/// Longest time without faults until a call succeeds: a breaker may have just opened, for 30 s.
+const REACHABLE_MAX: Duration = Duration::from_secs(45);
+const REACHABLE_PAUSE: Duration = Duration::from_millis(250);
+
+/// Starts all callers. They end after `done`, with their last call.
+pub fn start_callers(cluster: &Cluster, done: &Arc<AtomicBool>) -> Vec<JoinHandle<()>> {
+    let start = |client: Client| madsim::task::spawn(Arc::new(client).run(Arc::clone(done)));
+    clients(cluster).into_iter().map(start).collect()
+}
+
+/// Waits until each caller gets an answer through each of its workers.
+pub async fn check_reachable(cluster: &Cluster, when: &str) {
+    let end = cluster.recorder.now() + REACHABLE_MAX;
+    for client in clients(cluster) {
+        for worker in &client.workers {
+            while let Err(why) = client.try_once(worker, None).await {
+                if cluster.recorder.now() >= end {
+                    let service = &client.caller.service;
+                    return cluster.recorder.fail(format!(
+                        "service_unreachable: {when}, {service} did not answer on {worker} within {REACHABLE_MAX:?}: {why}"
+                    ));
+                }
+                madsim::time::sleep(REACHABLE_PAUSE).await;
+            }
+        }
+    }
+}
+
+fn clients(cluster: &Cluster) -> Vec<Client> {
+    let client = |caller: &Caller| {
+        let client = Client::new(cluster, caller);
+        if client.is_none() {
+            let name = &caller.name;
+            let wrong = format!("the caller '{name}' needs a service with a port or a route");
+            cluster.recorder.fail(wrong);
+        }
+        client
+    };
+    let callers = cluster.plan.scenario.workload.callers.iter();
+    callers.filter_map(client).collect()
+}
+
+struct Client {
+    cluster: Cluster,
+    caller: Caller,
+    net: Net,
+    clock: Clock,
+    workers: Vec<String>,
+    port: u16,
+    method: &'static str,
+    host: String,
+    prefix: String,
+    /// Open connections without a request, by worker and number.
+    idle: Mutex<BTreeMap<(String, usize), Connection>>,
+}
+
+impl Client {
+    fn new(cluster: &Cluster, caller: &Caller) -> Option<Self> {
+        let table = cluster.plan.scenario.service_table(&caller.service)?;
+        let spec: Spec = table.clone().try_into().ok()?;
+        let (port, host, prefix) = match caller.through {
+            Entrance::Port => (spec.ports.first()?.host, spec.name, String::new()),
+            Entrance::Route => {
+                let route = spec.routes.first()?;
+                let host = route.host.replace('*', "any");
+                (route.port(), host, route.path.clone())
+            }
+        };
+        let method = if caller.post { "POST" } else { "GET" };
+        Some(Client {
+            cluster: cluster.clone(),
+            caller: caller.clone(),
+            net: Net::new(cluster.world.network.driver(HOST)),
+            clock: Clock::new(cluster.world.clocks.start(HOST)),
+            workers: match caller.workers.is_empty() {
+                true => cluster.worker_names(),
+                false => caller.workers.clone(),
+            },
+            port,
+            method: TrafficBug::of(&cluster.plan).map_or(method, |bug| bug.method(method)),
+            host,
+            prefix,
+            idle: Mutex::default(),
+        })
+    }
+
+    async fn run(self: Arc<Self>, done: Arc<AtomicBool>) {
+        let (mut calls, mut next) = (Vec::new(), self.clock.now());
+        while !done.load(Ordering::Relaxed) {
+            let turn = calls.len();
+            calls.push(madsim::task::spawn(Arc::clone(&self).call(turn)));
+            next = next.plus(Duration::from_secs(1) / self.per_second());
+            self.clock.sleep_until(next).await;
+        }
+        for call in calls {
+            call.await.ok();
+        }
+    }
+
+    fn per_second(&self) -> u32 {
+        let state = self.cluster.traffic.state();
+        let rate = state.rates.get(&self.caller.name).copied();
+        rate.unwrap_or(self.caller.per_second)
+    }
+
+    /// Makes one call with all its tries, and records it.
+    async fn call(self: Arc<Self>, turn: usize) {
+        let (recorder, name) = (&self.cluster.recorder, &self.caller.name);
+        let mut call = Call {
+            service: name.clone(),
+            began: recorder.now(),
+            answered: None,
+            first_try: false,
+        };
+        let kept = turn.checked_rem(self.caller.keep_alive as usize);
+        for tried in 0..self.caller.tries as usize {
+            let worker = &self.workers[(turn + tried) % self.workers.len()];
+            // Another kept connection may lead to the same task, whose end is not known here yet.
+            let kept = kept.filter(|_| tried == 0);
+            let Err(why) = self.try_once(worker, kept).await else {
+                (call.answered, call.first_try) = (Some(recorder.now()), tried == 0);
+                break;
+            };
+            let text = format!(
+                "a call of {name} from {:.3?} fails on {worker}: {why}",
+                call.began
+            );
+            recorder.log(HOST, Level::Detail, text);
+        }
+        self.cluster.calls.add(call);
+    }
+
+    /// Sends one request, on the `kept` connection with this number or on a new one.
+    async fn try_once(&self, worker: &str, kept: Option<usize>) -> Result<(), String> {
+        let timeout = Duration::from_millis(self.caller.timeout_ms);
+        let ended = self.clock.timeout(timeout, self.send(worker, kept)).await;
+        let status = ended.map_err(|elapsed| elapsed.to_string())?;
+        let status = status.map_err(|error| error.to_string())?;
+        match status {
+            200 => return Ok(()),
+            429 => self.cluster.recorder.sometimes("a limit refused a call"),
+            _ => {}
+        }
+        Err(format!("status {status}"))
+    }
+
+    async fn send(&self, worker: &str, kept: Option<usize>) -> std::io::Result<u16> {
+        let key = kept.map(|number| (worker.to_owned(), number));
+        let mut idle = key.as_ref().and_then(|key| lock(&self.idle).remove(key));
+        let mut connection = match idle.take_if(Connection::is_open) {
+            Some(connection) => connection,
+            None => Connection::open(&self.net, &format!("{worker}:{}", self.port)).await?,
+        };
+        let head = Head {
+            method: self.method,
+            host: &self.host,
+            prefix: &self.prefix,
+        };
+        let order = Order {
+            id: self.cluster.traffic.next_id(),
+            is_post: self.caller.post,
+            needs_upstreams: self.caller.needs_upstreams,
+        };
+        let status = connection.call(head, order).await?;
+        if let Some(key) = key {
+            lock(&self.idle).insert(key, connection);
+        }
+        Ok(status)
+    }
+}

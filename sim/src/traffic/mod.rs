@@ -1,0 +1,161 @@
+//! Traffic of services: callers send HTTP requests through the production proxies to simulated
+//! tasks. Only scenarios with `workload.callers` have any of it.
+//!
+//! ```text
+//!   caller --> proxy of a worker --> task --> proxy of its worker --> task of an upstream
+//! ```
+//!
+//! Reading order: `http`, the messages; `caller`; `programs`, what runs on a machine beside its
+//! worker, with `task` and `proxy_process`; [`bugs`]. This file has what they share, the steps of
+//! scenarios, and the checks.
+
+pub mod bugs;
+mod caller;
+mod http;
+mod programs;
+mod proxy_process;
+mod task;
+
+pub use caller::{check_reachable, start_callers};
+pub use programs::Programs;
+pub use workloads::requests::MEASURES;
+
+use crate::cluster::Cluster;
+use crate::report::Report;
+use crate::trace::Level;
+use base::types::TaskId;
+use rand::seq::SliceRandom;
+use rand_chacha::ChaCha8Rng;
+use scenarios::RequestFault;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use workloads::ledger::TaskProcess;
+use workloads::nemesis::{FaultLog, Period};
+use workloads::requests::{self, Request};
+
+/// What the callers and tasks of a run share. A clone is the same.
+#[derive(Clone, Default)]
+pub struct Traffic(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    last_id: u64,
+    /// In the order of their arrival.
+    requests: Vec<Request>,
+    /// Calls per second that steps have set, by caller.
+    rates: BTreeMap<String, u32>,
+    /// The steps `requests_fail` that are under way.
+    faults: BTreeMap<u64, Fault>,
+}
+
+/// Tasks that fail their requests.
+struct Fault {
+    service: String,
+    /// None: all, also those that start later.
+    tasks: Option<BTreeSet<TaskId>>,
+    how: RequestFault,
+    delay: Duration,
+}
+
+impl Traffic {
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.0)
+    }
+
+    fn next_id(&self) -> u64 {
+        let mut state = self.state();
+        state.last_id += 1;
+        state.last_id
+    }
+
+    /// How a task fails now, and after which delay.
+    fn fault_of(&self, service: &str, task: TaskId) -> Option<(RequestFault, Duration)> {
+        let state = self.state();
+        let fault = state.faults.values().find(|fault| {
+            fault.service == service && fault.tasks.as_ref().is_none_or(|all| all.contains(&task))
+        });
+        fault.map(|fault| (fault.how, fault.delay))
+    }
+}
+
+/// The step `load`.
+pub async fn set_load(cluster: &Cluster, caller: &str, per_second: u32, span: Duration) {
+    let traffic = &cluster.traffic;
+    traffic.state().rates.insert(caller.to_owned(), per_second);
+    madsim::time::sleep(span).await;
+    traffic.state().rates.remove(caller);
+}
+
+/// The step `requests_fail`, for `count` tasks or for all.
+pub async fn fail_requests(
+    cluster: &Cluster,
+    (service, count): (&str, Option<usize>),
+    (how, delay): (RequestFault, Duration),
+    span: Duration,
+    rng: ChaCha8Rng,
+) {
+    let tasks = count.map(|count| {
+        let chosen = running(cluster, service, rng).into_iter().take(count);
+        chosen.map(|run| run.task).collect()
+    });
+    let fault = Fault {
+        service: service.to_owned(),
+        tasks,
+        how,
+        delay,
+    };
+    let id = cluster.traffic.next_id();
+    cluster.traffic.state().faults.insert(id, fault);
+    madsim::time::sleep(span).await;
+    cluster.traffic.state().faults.remove(&id);
+    let text = format!("The tasks of {service} respond as usual again.");
+    cluster.recorder.log("storm", Level::Story, text);
+}
+
+/// The step `task_crash`.
+pub fn crash_task(cluster: &Cluster, service: &str, rng: ChaCha8Rng) {
+    if let Some(run) = running(cluster, service, rng).first()
+        && let Some(machine) = cluster.machine(&run.host)
+    {
+        let text = format!("task {} of {service} CRASHES", run.task);
+        cluster.recorder.log(&run.host, Level::Story, text);
+        machine.crash_task(run.task);
+    }
+}
+
+/// The running processes of a service, in a random order.
+fn running(cluster: &Cluster, service: &str, mut rng: ChaCha8Rng) -> Vec<TaskProcess> {
+    let mut runs = cluster.process_log.runs();
+    runs.retain(|run| run.service == service && run.ended.is_none());
+    runs.shuffle(&mut rng);
+    runs
+}
+
+/// Checks the requests that reached tasks, and takes the measures that the scenario expects.
+pub fn check_requests(cluster: &Cluster, happened: &FaultLog, whole: Period, report: &mut Report) {
+    let (state, runs) = (cluster.traffic.state(), cluster.process_log.runs());
+    if let Some(wrong) = requests::repeated_post(&state.requests) {
+        cluster.recorder.fail(wrong);
+    }
+    let mut ids = BTreeSet::new();
+    if state.requests.iter().any(|one| !ids.insert(one.id)) {
+        cluster.recorder.sometimes("a proxy sent a request again");
+    }
+    let expected = cluster.plan.scenario.expect.iter();
+    for one in expected.filter(|one| MEASURES.contains(&one.measure.as_str())) {
+        let span = match &one.after {
+            Some(label) => happened.labels.get(label).copied(),
+            None => Some(whole),
+        };
+        let service = one.service.as_deref();
+        let value = span.and_then(|span| {
+            requests::compute(&state.requests, &runs, &one.measure, service, span)
+        });
+        report.measures.extend(value.map(|it| (one.key(), it)));
+    }
+}
+
+fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
+    of.lock().unwrap_or_else(PoisonError::into_inner)
+}

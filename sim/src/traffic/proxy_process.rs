@@ -1,0 +1,99 @@
+//! The production proxy as a process of its own, as on a real machine.
+//!
+//! This takes the place of the crate `bridge`, and passes tables on by the same rules. Not
+//! simulated: the control socket, and the handover of listeners to a new proxy.
+
+use super::bugs::TrafficBug;
+use api_types::traffic::WorkerTraffic;
+use madsim::runtime::NodeHandle;
+use proxy::{Limits, Proxy, Table, WorkerState};
+use rt::Env;
+use rt::net::BoxFuture;
+use std::sync::Arc;
+use tokio::sync::watch;
+use worker::ProxyHandle;
+
+/// The limit for file descriptors.
+const OPEN_FILES: u64 = 65_536;
+
+/// A clone is the same process.
+#[derive(Clone)]
+pub(super) struct ProxyProcess {
+    proxy: Proxy,
+    tables: watch::Sender<Arc<Table>>,
+    has_ended: watch::Sender<bool>,
+    bug: Option<TrafficBug>,
+}
+
+impl ProxyProcess {
+    pub(super) fn start(env: &Env, host: &str, node: &NodeHandle, bug: Option<TrafficBug>) -> Self {
+        let tasks = env.tasks();
+        let proxy = Proxy::new(env, &tasks, host.to_owned(), Limits::default());
+        proxy.set_open_files(OPEN_FILES);
+        let (tables, followed) = watch::channel(Arc::default());
+        let (has_ended, mut killed) = watch::channel(false);
+        let running = proxy.clone().run(followed);
+        drop(node.spawn(async move {
+            tasks.spawn(running);
+            killed.changed().await.ok();
+            tasks.stop().await;
+        }));
+        ProxyProcess {
+            proxy,
+            tables,
+            has_ended,
+            bug,
+        }
+    }
+
+    pub(super) fn kill(&self) {
+        self.has_ended.send_replace(true);
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        *self.has_ended.borrow()
+    }
+
+    fn configure(&self, mut table: Arc<Table>) {
+        match table.worker {
+            // A proxy from an earlier run of the worker knows more than this table.
+            WorkerState::Starting => return,
+            WorkerState::Running => {}
+            WorkerState::Removed => table = Arc::default(),
+        }
+        if let Some(bug) = self.bug {
+            bug.falsify(Arc::make_mut(&mut table), &self.proxy.table());
+        }
+        self.tables.send_replace(table);
+    }
+}
+
+impl ProxyHandle for ProxyProcess {
+    fn run(&self, mut tables: watch::Receiver<Arc<Table>>) -> BoxFuture<'static, ()> {
+        let this = self.clone();
+        Box::pin(async move {
+            loop {
+                this.configure(Arc::clone(&tables.borrow_and_update()));
+                if tables.changed().await.is_err() {
+                    return;
+                }
+            }
+        })
+    }
+
+    fn problems(&self) -> Vec<String> {
+        self.proxy.problems()
+    }
+
+    fn traffic(&self) -> BoxFuture<'_, Result<WorkerTraffic, String>> {
+        ProxyHandle::traffic(&self.proxy)
+    }
+
+    fn detach(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    fn stop(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async { self.kill() })
+    }
+}
