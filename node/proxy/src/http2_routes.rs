@@ -10,7 +10,6 @@
 //! It counts from the end of the request.
 
 use crate::connection::{self, ConnectionGuard};
-use crate::http_headers;
 use crate::http_routes::{
     BAD_PATH, BUFFER_BYTES_MAX, Call, Client, Destination, Error, FAILED, NO_TASK, READ_MAX,
     Refusal, SILENT,
@@ -18,6 +17,7 @@ use crate::http_routes::{
 use crate::outlier::Sample;
 use crate::response_time::ResponseTime;
 use crate::retry::TRIES_MAX;
+use crate::{http_headers, probe};
 use base::types::TaskId;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -163,6 +163,8 @@ impl Relay {
             biased; // The end of the response is the end of the call.
             ended = respond_with(sent.response, &sent.upstream, &time, &mut call, respond) => ended,
             never = requests => never,
+            // It does not end this call, but the next ones go to another task.
+            () = probe::machine_lost(&self.client.proxy, &sent.upstream.place, None) => Err(FAILED),
         }
     }
 

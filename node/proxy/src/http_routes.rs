@@ -15,7 +15,7 @@ use crate::outlier::Sample;
 use crate::pool::Target;
 use crate::response_time::{AskOnDrop, ResponseTime};
 use crate::retry::{Failure, Tries};
-use crate::{http_headers, http2_routes, tls};
+use crate::{http_headers, http2_routes, probe, tls};
 use base::types::{ServiceId, TaskId};
 use bytes::Bytes;
 use http::header::CONNECTION;
@@ -356,9 +356,15 @@ impl Client {
             }
             upstream.is_waiting.store(true, Ordering::Relaxed);
             call.measured.sent_to(upstream.place.choice.task);
+            let again = copy.as_ref().map(|_| Target::any(call.destination.1));
             let result = tokio::select! {
                 biased; // The response before the timeout.
                 result = upstream.sender.try_send_request(request) => Some(result),
+                // Not in `failed`: the pool avoids the task now. The probe has been the pause.
+                () = probe::machine_lost(&self.proxy, &upstream.place, again) => {
+                    self.retry(call, &mut tries, Failure::Connection).ok_or(FAILED)?;
+                    continue;
+                }
                 () = connection::silent(&upstream.place, response_max) => None,
             };
             upstream.is_waiting.store(false, Ordering::Relaxed);

@@ -23,6 +23,9 @@ pub struct Table {
     pub upstreams: BTreeMap<u16, (ServiceId, Named)>,
     /// The service of each container of this machine, by its address.
     pub containers: BTreeMap<IpAddr, ServiceId>,
+    /// The classes of this machine's tasks, for callers without ports: `services` lacks those.
+    #[serde(default)]
+    pub classes: BTreeMap<ServiceId, Class>,
     /// Certificates of routes, by secret.
     #[serde(skip)]
     pub certificates: BTreeMap<String, Certificate>,

@@ -33,6 +33,8 @@ pub(super) struct Local {
     upstreams: BTreeMap<u16, (ServiceId, Named)>,
     /// See [`Table::containers`].
     containers: BTreeMap<IpAddr, ServiceId>,
+    /// See [`Table::classes`].
+    classes: BTreeMap<ServiceId, service::class::Class>,
     /// Ports on which containers listen in the network of the worker. The proxy cannot have them.
     occupied: BTreeSet<(ServiceId, u16)>,
 }
@@ -54,6 +56,7 @@ impl Local {
                     .push((own.service, own.task, local_backend(own)));
             }
             local.add_ports(own);
+            local.classes.insert(own.service, own.spec.class);
         }
         local
     }
@@ -169,6 +172,7 @@ impl Catalog {
             services: self.services.iter().map(service).collect(),
             upstreams: local.upstreams.clone(),
             containers: local.containers.clone(),
+            classes: local.classes.clone(),
             peers: self.workers.clone(),
             ..Table::default()
         }
