@@ -1,4 +1,4 @@
-"""Helper of ci/bench-fleet, bench-scale and bench-streams: a cluster of real processes, and the table of results."""
+"""Helper of ci/bench-* and ci/compare-proxy: a cluster of real processes, and the table of results."""
 
 import argparse
 import http.client
