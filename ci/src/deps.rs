@@ -43,7 +43,7 @@ pub const BANNED: [(&str, &str); 11] = [
 
 /// Packages that are allowed in several versions, with the reason: a dependency still needs the
 /// older one.
-pub const DUPLICATES: [(&str, &str); 23] = [
+pub const DUPLICATES: [(&str, &str); 24] = [
     (
         "base64",
         "0.23 in hyper-util for reqwest of the registry client",
@@ -63,6 +63,10 @@ pub const DUPLICATES: [(&str, &str); 23] = [
     ),
     ("darling_core", "follows darling"),
     ("darling_macro", "follows darling"),
+    (
+        "nix",
+        "0.30 with sockets in bridge, 0.31 without in object_store",
+    ),
     (
         "getrandom",
         "0.2 through rand 0.8 of raft and madsim (the simulator overrides its system call), 0.4 through tests",

@@ -300,6 +300,50 @@ fn a_published_port_answers_everywhere_whatever_happens_to_its_tasks() {
 }
 
 #[test]
+fn without_managers_workers_tell_each_other_what_is_down_and_what_is_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut servers = three(dir.path());
+    servers.iter_mut().for_each(Server::start);
+    whole(&servers);
+    let http = servers[0].http;
+    let token: Value = ask(http, "POST", "/v1/tokens", "{}").unwrap();
+    let (token, port) = (token["token"].as_str().unwrap(), free_ports(1)[0].port());
+    let [_w1, w2] = [1, 2].map(|number| Worker::start(dir.path(), number, &servers, token, port));
+    // A sick task is restarted, and responds again. Only its worker knows that it is not healthy.
+    let check = format!("test ! -e {}/sick-$SEAWORTHY_TASK", dir.path().display());
+    let spec = json!({
+        "name": "web",
+        "replicas": 2,
+        "command": [std::env::current_exe().unwrap(), "--exact", "task_server", "--nocapture"],
+        "placement": { "constraints": ["node.name == w1"] },
+        "ports": [{ "host": port, "target": 80 }],
+        "health": { "check": { "exec": { "command": ["sh", "-c", check] } }, "interval_ms": 200,
+            "timeout_ms": 60_000, "retries": 1, "start_period_ms": 600_000 },
+        "restart": { "delay_ms": 100 },
+    });
+    let _: Value = ask(http, "POST", "/v1/services", &spec.to_string()).unwrap();
+    let responder = || Some(get(w2.published).ok()?["task"].as_str()?.to_owned());
+    let sick = until(WAIT_TIMEOUT, "a response", responder);
+    let other = until(WAIT_TIMEOUT, "a response of the other task", || {
+        responder().filter(|task| *task != sick)
+    });
+
+    servers.iter_mut().for_each(Server::kill);
+    let file = dir.path().join(format!("sick-{sick}"));
+    std::fs::write(&file, "").unwrap();
+    until(WAIT_TIMEOUT, "one task behind the other worker", || {
+        let traffic: Value = ask(w2.http, "GET", "/v1/traffic", "").ok()?;
+        let tasks = traffic["services"][0]["tasks"].as_array()?.iter();
+        (tasks.filter(|task| task["reachable"] != "draining").count() == 1).then_some(())
+    });
+    assert_eq!(responder(), Some(other));
+    std::fs::remove_file(file).unwrap();
+    until(WAIT_TIMEOUT, "a response of the task that is back", || {
+        responder().filter(|task| *task == sick)
+    });
+}
+
+#[test]
 fn the_proxy_outlives_its_worker_and_is_replaced_without_a_failed_call() {
     let dir = tempfile::tempdir().unwrap();
     let mut servers = three(dir.path());

@@ -11,6 +11,7 @@
     reason = "a socket of the operating system; never simulated"
 )]
 
+use crate::sessions::Destination;
 use crate::sockets::{Role, gateway_names};
 use api_types::traffic::WorkerTraffic;
 use base::types::ServiceId;
@@ -85,11 +86,15 @@ pub(crate) enum Response {
 pub(crate) struct Setup {
     /// The addresses of the table that the worker could bind.
     pub(crate) ports: BTreeSet<String>,
+    /// Where the published UDP ports lead that the worker could bind, by `host:port`.
+    pub(crate) udp_ports: BTreeMap<String, Destination>,
     /// Where the host ports of containers lead, by `host:port`.
     pub(crate) host_ports: BTreeMap<String, Named>,
     pub(crate) gateway: Option<Ipv4Addr>,
     /// The containers, by address.
     pub(crate) callers: BTreeMap<Ipv4Addr, Caller>,
+    /// Whether tasks without an image use the name server.
+    pub(crate) has_commands: bool,
 }
 
 impl Setup {
@@ -97,7 +102,12 @@ impl Setup {
     pub(crate) fn sockets(&self) -> BTreeSet<String> {
         let both = |address| [Role::HostTcp, Role::HostUdp].map(|role| role.name(address));
         let ports = self.ports.iter().map(|address| Role::Port.name(address));
+        let udp_ports = self
+            .udp_ports
+            .keys()
+            .map(|address| Role::PortUdp.name(address));
         ports
+            .chain(udp_ports)
             .chain(self.host_ports.keys().flat_map(both))
             .chain(self.gateway.into_iter().flat_map(gateway_names))
             .collect()

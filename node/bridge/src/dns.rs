@@ -1,5 +1,6 @@
 //! DNS messages and `resolv.conf`. Pure.
 
+use proxy::table::DOMAIN;
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, OPCODE, Packet, PacketFlag, QTYPE, Question, RCODE, ResourceRecord, TYPE};
 use std::net::{IpAddr, Ipv4Addr};
@@ -10,6 +11,8 @@ const TTL_S: u32 = 5;
 const SERVERS_MAX: usize = 3;
 /// Longer queries are not parsed.
 pub(crate) const QUERY_BYTES_MAX: usize = 1_500;
+/// Between a stack and [`DOMAIN`], in the search domain of a task without an image.
+const STACKS: &str = ".stack";
 
 /// A query with one question.
 pub(crate) struct Query {
@@ -46,12 +49,7 @@ impl Query {
 
     /// The response for a name that has this address and no other records; a failure without one.
     pub(crate) fn respond(&self, address: Option<Ipv4Addr>) -> Option<Vec<u8>> {
-        let (question, mut response) = (&self.question, Packet::new_reply(self.id));
-        response.set_flags(PacketFlag::RECURSION_AVAILABLE);
-        if self.wants_recursion {
-            response.set_flags(PacketFlag::RECURSION_DESIRED);
-        }
-        response.questions.push(question.clone());
+        let (question, mut response) = (&self.question, self.reply());
         match (address, question.qtype) {
             (None, _) => *response.rcode_mut() = RCODE::ServerFailure,
             (Some(address), QTYPE::TYPE(TYPE::A) | QTYPE::ANY) => {
@@ -63,6 +61,23 @@ impl Query {
             (Some(_), _) => {}
         }
         response.build_bytes_vec_compressed().ok()
+    }
+
+    /// The response for a name that does not exist.
+    pub(crate) fn deny(&self) -> Option<Vec<u8>> {
+        let mut response = self.reply();
+        *response.rcode_mut() = RCODE::NameError;
+        response.build_bytes_vec_compressed().ok()
+    }
+
+    fn reply(&self) -> Packet<'static> {
+        let mut response = Packet::new_reply(self.id);
+        response.set_flags(PacketFlag::RECURSION_AVAILABLE);
+        if self.wants_recursion {
+            response.set_flags(PacketFlag::RECURSION_DESIRED);
+        }
+        response.questions.push(self.question.clone());
+        response
     }
 }
 
@@ -95,13 +110,38 @@ pub(crate) fn servers(machine: &str) -> Vec<IpAddr> {
 
 /// The `resolv.conf` of containers. With `ndots:0`, `db` is tried before the search domains.
 pub(crate) fn resolv_conf(machine: &str, gateway: Ipv4Addr) -> String {
-    let search = machine
-        .lines()
-        .rfind(|line| line.starts_with("search") || line.starts_with("domain"));
     format!(
         "nameserver {gateway}\noptions ndots:0\n{}\n",
-        search.unwrap_or_default()
+        search_line(machine)
     )
+}
+
+/// The `resolv.conf` of a task without an image. With `ndots:2`, `2.db` gets the search domain too.
+pub(crate) fn command_resolv_conf(machine: &str, gateway: Ipv4Addr, stack: Option<&str>) -> String {
+    let own = match stack {
+        Some(stack) => format!("{stack}{STACKS}{DOMAIN}"),
+        None => DOMAIN[1..].to_owned(),
+    };
+    let mut domains = vec![own.as_str()];
+    domains.extend(search_line(machine).split_whitespace().skip(1));
+    format!(
+        "nameserver {gateway}\noptions ndots:2\nsearch {}\n",
+        domains.join(" ")
+    )
+}
+
+/// Splits a name in lower case that has one of these search domains.
+pub(crate) fn name_and_stack(full: &str) -> Option<(&str, Option<&str>)> {
+    let name = full.strip_suffix(DOMAIN)?;
+    let both = name
+        .strip_suffix(STACKS)
+        .and_then(|rest| rest.rsplit_once('.'));
+    Some(both.map_or((name, None), |(name, stack)| (name, Some(stack))))
+}
+
+fn search_line(machine: &str) -> &str {
+    let is_search = |line: &&str| line.starts_with("search") || line.starts_with("domain");
+    machine.lines().rfind(is_search).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -129,6 +169,20 @@ mod tests {
             );
             assert!(Query::parse(&response).is_none());
         }
+    }
+
+    #[test]
+    fn the_search_domain_of_a_command_tells_its_stack() {
+        for stack in [None, Some("shop"), Some("stack")] {
+            let text = command_resolv_conf("search a.test b.test", Ipv4Addr::LOCALHOST, stack);
+            let domains = Vec::from_iter(search_line(&text).split(' ').skip(1));
+            assert_eq!(domains[1..], ["a.test", "b.test"]);
+            for name in ["db", "2.db", "stack", "2.stack"] {
+                let full = format!("{name}.{}", domains[0]);
+                assert_eq!(name_and_stack(&full), Some((name, stack)));
+            }
+        }
+        assert_eq!(name_and_stack("db.a.test"), None);
     }
 
     proptest! {

@@ -1,18 +1,21 @@
-//! The servers that containers reach on their gateway: the name server, and the listener that
-//! passes connections for the addresses of names to the proxy.
+//! The servers that containers reach on their gateway: the name server, and the sockets that
+//! pass connections and datagrams for the addresses of names to the proxy and the relay.
 
+use crate::conntrack::Conntrack;
 use crate::control::Caller;
 use crate::dns::{self, QUERY_BYTES_MAX, Query};
 use crate::host::Host;
 use crate::names::Names;
-use crate::sockets::{self, InUse, Sockets};
+use crate::relay::Relay;
+use crate::sessions::Destination;
+use crate::sockets::{self, InUse, PROXY_PORT, Sockets};
 use crate::subnet::Subnet;
-use proxy::{Named, Proxy};
+use proxy::{Named, Proxy, Service, Table};
 use rt::{Clock, TaskGroup};
 use socket2::{SockRef, TcpKeepalive};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -47,6 +50,8 @@ pub(crate) struct Context {
     pub(crate) dir: PathBuf,
     pub(crate) proxy: Proxy,
     pub(crate) callers: Arc<Mutex<BTreeMap<Ipv4Addr, Caller>>>,
+    /// For datagrams to names.
+    pub(crate) relay: Arc<Relay>,
 }
 
 pub(crate) struct Gateway {
@@ -77,9 +82,10 @@ impl Gateway {
         subnet: Subnet,
         sockets: &Sockets,
     ) -> io::Result<DropGuard> {
-        let [dns_udp, dns_tcp, names] = sockets::gateway_names(subnet.gateway());
+        let [dns_udp, dns_tcp, names, names_udp] = sockets::gateway_names(subnet.gateway());
         let dns_tcp = sockets::use_tcp(sockets, &dns_tcp)?;
         let names = sockets::use_tcp(sockets, &names)?;
+        let names_udp = sockets::use_udp(sockets, &names_udp)?;
         let saved = context.host.read(context.dir.join(NAMES_FILE)).await;
         let this = Arc::new(Gateway {
             context,
@@ -99,6 +105,7 @@ impl Gateway {
                 this.serve_udp(),
                 this.serve_tcp(&dns_tcp),
                 this.serve_names(&names),
+                this.relay_names(names_udp),
                 this.follow_resolv_conf(),
             );
         });
@@ -137,6 +144,42 @@ impl Gateway {
                 .clone(),
             stack: None,
             port: to.port(),
+        })
+    }
+
+    async fn relay_names(&self, socket: InUse<UdpSocket>) {
+        let mut conntrack = match Conntrack::open() {
+            Ok(conntrack) => conntrack,
+            Err(error) => return tracing::warn!(%error, "names get no UDP: cannot use conntrack"),
+        };
+        let (own, mut failures) = (SocketAddrV4::new(self.subnet.gateway(), PROXY_PORT), 0_u64);
+        // For each datagram: one socket of a client may send to several names.
+        let destination = |from: SocketAddr| {
+            let client = match from {
+                SocketAddr::V4(client) if self.is_inside(from) => client,
+                _ => return None,
+            };
+            let found = conntrack.destination(own, client).inspect_err(|error| {
+                failures += 1;
+                if failures.is_power_of_two() {
+                    tracing::warn!(%client, %error, "cannot tell to which name a datagram was sent");
+                }
+            });
+            self.service_at(found.ok()?)
+        };
+        let relay = Arc::clone(&self.context.relay);
+        relay.serve(socket, self.stop.clone(), destination).await;
+    }
+
+    fn service_at(&self, to: SocketAddrV4) -> Option<Destination> {
+        let (names, table) = (lock(&self.names), self.context.proxy.table());
+        let name = names.get(self.subnet.name_number(*to.ip())?)?;
+        let (service, slot) = table.resolve(name, None)?;
+        let port = to.port();
+        Some(Destination {
+            service,
+            slot,
+            port,
         })
     }
 
@@ -229,6 +272,9 @@ impl Gateway {
     async fn answer(&self, query: &[u8], from: IpAddr) -> Option<Vec<u8>> {
         let (query, table) = (Query::parse(query)?, self.context.proxy.table());
         let IpAddr::V4(from) = from else { return None };
+        if from == self.subnet.gateway() {
+            return self.answer_machine(&query, &table).await;
+        }
         // The stack of an unknown container is unknown, too: it must not get a foreign service.
         let caller = lock(&self.context.callers).get(&from).cloned()?;
         let (id, slot) = table.resolve(&query.name(), caller.stack.as_deref())?;
@@ -237,6 +283,26 @@ impl Gateway {
         if caller.service == id && slot.map_or(service.replicas == 1, |slot| slot == caller.slot) {
             return query.respond(Some(from));
         }
+        self.respond(&query, service, slot).await
+    }
+
+    /// Tasks without an image share the address of the machine. Their search domain tells their
+    /// stack.
+    async fn answer_machine(&self, query: &Query, table: &Table) -> Option<Vec<u8>> {
+        let full = query.name().to_ascii_lowercase();
+        let (name, stack) = dns::name_and_stack(&full)?;
+        match table.resolve(name, stack) {
+            Some((id, slot)) => self.respond(query, &table.services[&id], slot).await,
+            None => query.deny(),
+        }
+    }
+
+    async fn respond(
+        &self,
+        query: &Query,
+        service: &Service,
+        slot: Option<u64>,
+    ) -> Option<Vec<u8>> {
         let name = match slot {
             Some(slot) => format!("{slot}.{}", service.name),
             None => service.name.clone(),

@@ -12,18 +12,21 @@
 //!
 //! Addresses have a meaning on one machine only, so workers need no agreement and no tunnels
 //! (`docs/decisions/container-networks.md`). A worker changes nothing on its machine before its
-//! first container.
+//! first container, or task with `cluster_dns`.
 //!
 //! Reading order: `subnet`, addresses and names of interfaces, and `rules`, the nftables table
 //! (both pure); `host`, the commands; `sockets`; `network`, the state of one worker, with
 //! `host_ports`. The proxy's process (`docs/decisions/proxy-process.md`): `control`, its protocol;
 //! in the worker `supervisor`, with `proxy_client`; in the process itself `proxy_process`, with
-//! `gateway`, `names` and `dns`, the servers for containers.
+//! `gateway`, `names` and `dns`, the servers for containers, and `relay` for UDP, with `sessions`,
+//! `datagrams` and `conntrack`.
 //!
 //! The simulator does not link this crate: it uses sockets and processes directly. Not supported:
-//! IPv6, and UDP between services.
+//! IPv6.
 
+mod conntrack;
 mod control;
+mod datagrams;
 mod dns;
 mod gateway;
 mod host;
@@ -32,7 +35,9 @@ mod names;
 mod network;
 mod proxy_client;
 mod proxy_process;
+mod relay;
 mod rules;
+mod sessions;
 mod sockets;
 mod subnet;
 mod supervisor;
@@ -67,6 +72,9 @@ pub async fn networking(
         let bridge = network::Bridge::new(env, host, worker, config, proxy);
         return Ok(Networking::Own(Arc::new(bridge)));
     };
+    if !worker.machine.containers {
+        return Ok(Networking::Host(why)); // Only tasks with `cluster_dns` miss the bridge.
+    }
     without_bridge(config.mode, rustix::process::geteuid().is_root(), &why)
 }
 

@@ -47,6 +47,8 @@ pub(crate) struct Bridge {
 #[derive(Default)]
 struct State {
     containers: BTreeMap<TaskId, Container>,
+    /// The attempts of tasks without an image that use the name server.
+    commands: BTreeSet<(TaskId, u32)>,
     /// The last known addresses of each worker's host.
     peers: BTreeMap<String, Vec<Ipv4Net>>,
     /// That of the machine.
@@ -108,7 +110,8 @@ impl Bridge {
         };
         let state = lock(&self.state);
         let callers = state.containers.values().filter_map(caller);
-        self.proxy.set_callers(callers.collect());
+        self.proxy
+            .set_callers(callers.collect(), !state.commands.is_empty());
     }
 
     /// The `resolv.conf` of the machine.
@@ -298,11 +301,10 @@ impl Bridge {
         }
     }
 
+    /// Whether running tasks need the bridge.
     fn has_attached(&self) -> bool {
-        lock(&self.state)
-            .containers
-            .values()
-            .any(|one| one.attached.is_some())
+        let state = lock(&self.state);
+        !state.commands.is_empty() || state.containers.values().any(|one| one.attached.is_some())
     }
 }
 
@@ -322,7 +324,13 @@ impl Network for Bridge {
             };
             Some((assignment.task, container))
         };
+        let (commands, tasks): (Vec<_>, Vec<_>) =
+            tasks.into_iter().partition(|(own, _)| own.spec.cluster_dns);
+        let running = commands
+            .iter()
+            .filter_map(|(own, attempt)| Some((own.task, (*attempt)?)));
         *lock(&self.state) = State {
+            commands: running.collect(),
             containers: tasks.iter().cloned().filter_map(container).collect(),
             ..State::default()
         };
@@ -441,6 +449,33 @@ impl Network for Bridge {
             self.host.unname_namespaces(Some(task)).await;
             self.host.remove_link(&veth(address)).await;
         })
+    }
+
+    fn add_command(
+        &self,
+        task: TaskId,
+        attempt: u32,
+        stack: Option<String>,
+    ) -> BoxFuture<'_, Result<String, String>> {
+        Box::pin(async move {
+            let (subnet, _) = self.sync().await?;
+            lock(&self.state).commands.insert((task, attempt));
+            self.name_callers();
+            self.proxy.flush().await;
+            let machine = self.resolv_conf();
+            Ok(dns::command_resolv_conf(
+                &machine,
+                subnet.gateway(),
+                stack.as_deref(),
+            ))
+        })
+    }
+
+    fn remove_command(&self, task: TaskId, attempt: u32) {
+        let was_known = lock(&self.state).commands.remove(&(task, attempt));
+        if was_known {
+            self.name_callers();
+        }
     }
 
     fn release(&self, task: TaskId) {

@@ -12,7 +12,7 @@ use crate::sockets::Sockets;
 use api_types::traffic::WorkerTraffic;
 use proxy::Table;
 use rt::Clock;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -25,6 +25,8 @@ use tokio::net::UnixStream;
 /// A proxy that does not respond for this time is killed. That ends its connections, so a busy
 /// machine must not be enough.
 const RESPONSE_MAX: Duration = Duration::from_secs(30);
+/// Pause between two checks whether an adopted proxy has ended.
+const REAP_PAUSE: Duration = Duration::from_secs(1);
 
 /// After an error of any method, the process has ended or was killed.
 pub(crate) struct ProxyClient {
@@ -188,5 +190,33 @@ impl ProxyClient {
             kill_process(pid, Signal::KILL).ok(); // It may have just ended.
         }
         error
+    }
+}
+
+/// Awaits a proxy that this process has started before it restarted in place, and which would stay
+/// a zombie. Returns at once for any other process.
+pub(crate) async fn reap(clock: Clock, pid: i32) {
+    let Some(pid) = Pid::from_raw(pid) else {
+        return;
+    };
+    while let Ok(None) = waitpid(Some(pid), WaitOptions::NOHANG) {
+        clock.sleep(REAP_PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_inherited_child_leaves_no_zombie() {
+        let clock = rt::real::env("test").unwrap().clock;
+        let mut child = std::process::Command::new("sleep")
+            .arg("0.1")
+            .spawn()
+            .unwrap();
+        reap(clock.clone(), child.id().cast_signed()).await;
+        assert!(child.wait().is_err(), "it was not awaited");
+        reap(clock, 1).await;
     }
 }

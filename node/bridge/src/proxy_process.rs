@@ -10,6 +10,8 @@ use crate::control::{
 };
 use crate::gateway::{self, Context, ERROR_PAUSE, Gateway, lock};
 use crate::host::Host;
+use crate::relay::Relay;
+use crate::sessions::Destination;
 use crate::sockets::{self, InUse, Role, Sockets};
 use crate::subnet::Subnet;
 use proxy::{Certificate, Limits, Named, Proxy, Table};
@@ -131,6 +133,11 @@ struct Process {
     /// The running servers, which stop when they are dropped.
     gateway: Option<(Ipv4Addr, DropGuard)>,
     host_ports: BTreeMap<String, (Named, DropGuard)>,
+    udp_ports: BTreeMap<String, (Destination, DropGuard)>,
+    /// For `udp_ports`. Clients outside must not end the sessions of tasks, so those have another.
+    relay: Arc<Relay>,
+    /// See [`Setup::has_commands`].
+    has_commands: bool,
     /// For later workers. None before the first table.
     listener: Option<UnixListener>,
     /// Cancelled when it drains.
@@ -159,7 +166,18 @@ impl Process {
         };
         let proxy = Proxy::new(env, &tasks, options.publish_host, limits);
         let proxy = proxy.listening_on(net);
-        proxy.set_open_files(real::raise_open_files());
+        let open_files = real::raise_open_files();
+        proxy.set_open_files(open_files);
+        let relay = || {
+            Relay::new(
+                &env.clock,
+                &tasks,
+                &proxy,
+                options.allows_loopback,
+                open_files,
+            )
+        };
+        let (relay, names_relay) = (relay(), relay());
         let (tables, followed) = watch::channel(Arc::default());
         tasks.spawn(proxy.clone().run(followed));
         Process {
@@ -170,6 +188,7 @@ impl Process {
                 dir: options.dir,
                 proxy,
                 callers: Arc::default(),
+                relay: names_relay,
             },
             io_thread: env.io_threads.open("proxy"),
             arguments: arguments.to_vec(),
@@ -180,6 +199,9 @@ impl Process {
             tables: Some(tables),
             gateway: None,
             host_ports: BTreeMap::new(),
+            udp_ports: BTreeMap::new(),
+            relay,
+            has_commands: false,
             listener: None,
             draining: CancellationToken::new(),
             orphaned: CancellationToken::new(),
@@ -239,6 +261,7 @@ impl Process {
         let mut tasks = table.services.values().flat_map(|one| one.tasks.values());
         tasks.any(|task| task.is_local)
             || !table.upstreams.is_empty()
+            || self.has_commands
             || !lock(&self.context.callers).is_empty()
     }
 
@@ -313,6 +336,7 @@ impl Process {
         }
         let (wanted, table) = (setup.sockets(), Arc::new(table));
         *lock(&self.context.callers) = setup.callers;
+        self.has_commands = setup.has_commands;
         if let Some(tables) = &self.tables {
             tables.send_replace(Arc::clone(&table));
         }
@@ -322,6 +346,7 @@ impl Process {
         self.sockets_changed.send_replace(());
         let sockets = lock(&self.sockets).clone();
         self.serve_host_ports(setup.host_ports, &sockets)?;
+        self.serve_udp_ports(setup.udp_ports, &sockets)?;
         self.gateway.take_if(|(own, _)| Some(*own) != setup.gateway);
         if let (None, Some(address)) = (&self.gateway, setup.gateway) {
             let servers = Gateway::start(self.context.clone(), Subnet::of(address), &sockets);
@@ -365,11 +390,33 @@ impl Process {
         Ok(())
     }
 
+    fn serve_udp_ports(
+        &mut self,
+        wanted: BTreeMap<String, Destination>,
+        sockets: &Sockets,
+    ) -> io::Result<()> {
+        self.udp_ports
+            .retain(|address, (to, _)| wanted.get(address) == Some(to));
+        for (address, to) in wanted {
+            if self.udp_ports.contains_key(&address) {
+                continue;
+            }
+            let socket = sockets::use_udp(sockets, &Role::PortUdp.name(&address))?;
+            let stop = CancellationToken::new();
+            self.udp_ports
+                .insert(address, (to, stop.clone().drop_guard()));
+            let serving = Arc::clone(&self.relay).serve(socket, stop, move |_| Some(to));
+            self.context.tasks.spawn_unfinished(serving);
+        }
+        Ok(())
+    }
+
     /// Returns when it accepts nothing more.
     async fn drain(&mut self) {
         self.draining.cancel();
         (self.tables, self.gateway, self.listener) = (None, None, None);
         self.host_ports.clear();
+        self.udp_ports.clear();
         self.close_sockets(|_| true).await;
     }
 

@@ -71,8 +71,8 @@ table bridge {table} {{
                 peers.join(", ")
             ),
         };
-        let task_ports = dnat("tcp", &self.task_ports);
         let both = "meta l4proto { tcp, udp } th";
+        let task_ports = dnat(both, &self.task_ports);
         let host_ports = match self.publish {
             Some(Ipv4Addr::UNSPECIFIED) => dnat(both, &self.host_ports),
             Some(address) => dnat(&format!("ip daddr {address} {both}"), &self.host_ports),
@@ -94,11 +94,14 @@ table ip {table} {{
     iifname "{bridge}" ip saddr != {own} drop
     iifname != {{ "{bridge}", "lo" }} ip daddr {own} drop
   }}
+  chain names {{
+    ip daddr {gateway} {both} dport 53 dnat to {gateway}:{DNS_PORT}
+    ip daddr {names} meta l4proto {{ tcp, udp }} dnat to {gateway}:{PROXY_PORT}
+    ip daddr {names} meta l4proto icmp dnat to {gateway}
+  }}
   chain prerouting {{
     type nat hook prerouting priority -100;
-    ip daddr {gateway} {both} dport 53 dnat to {gateway}:{DNS_PORT}
-    ip daddr {names} meta l4proto tcp dnat to {gateway}:{PROXY_PORT}
-    ip daddr {names} meta l4proto icmp dnat to {gateway}
+    jump names
     iifname "{bridge}" return
     ip daddr 127.0.0.0/8 return
     fib daddr type local jump host_ports
@@ -106,6 +109,7 @@ table ip {table} {{
   }}
   chain output {{
     type nat hook output priority -100;
+    jump names
     ip daddr 127.0.0.0/8 return
     fib daddr type local jump host_ports
     fib daddr type local jump task_ports

@@ -4,6 +4,7 @@
 //! the subnet: only one worker of a machine can have them, and the kernel releases them when it and
 //! its proxy have ended.
 
+use crate::datagrams;
 use crate::subnet::Subnet;
 use socket2::{Domain, SockRef, Socket, Type};
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use tokio::net::{TcpListener, UdpSocket};
 /// Port of the name server. Another program may have port 53 on all addresses. Linux uses lower
 /// ports for outgoing connections.
 pub(crate) const DNS_PORT: u16 = 61_053;
-/// Port that gets all connections to the addresses of names.
+/// Port that gets all connections and datagrams to the addresses of names.
 pub(crate) const PROXY_PORT: u16 = 61_080;
 /// Connections that wait to be accepted, also while no proxy runs.
 const BACKLOG: i32 = 4_096;
@@ -30,12 +31,14 @@ pub(crate) type Sockets = BTreeMap<String, Arc<OwnedFd>>;
 pub(crate) enum Role {
     /// A published port, a port of routes, or an upstream.
     Port,
+    PortUdp,
     HostTcp,
     HostUdp,
     DnsUdp,
     DnsTcp,
     /// Gets the connections to the addresses of names.
     Names,
+    NamesUdp,
 }
 
 impl Role {
@@ -43,11 +46,13 @@ impl Role {
     pub(crate) fn name(self, address: impl std::fmt::Display) -> String {
         let role = match self {
             Role::Port => "port",
+            Role::PortUdp => "port-udp",
             Role::HostTcp => "host-tcp",
             Role::HostUdp => "host-udp",
             Role::DnsUdp => "dns-udp",
             Role::DnsTcp => "dns-tcp",
             Role::Names => "names",
+            Role::NamesUdp => "names-udp",
         };
         format!("{role}/{address}")
     }
@@ -91,16 +96,16 @@ fn in_use<T>(
 
 /// Binds `host:port`.
 pub(crate) async fn bind(role: Role, address: &str) -> io::Result<OwnedFd> {
-    if role == Role::HostUdp {
-        return Ok(UdpSocket::bind(address).await?.into_std()?.into());
+    if matches!(role, Role::HostUdp | Role::PortUdp) {
+        return Ok(datagrams::bind(address).await?.into_std()?.into());
     }
     let listener = TcpListener::bind(address).await?;
     SockRef::from(&listener).listen(BACKLOG)?;
     Ok(listener.into_std()?.into())
 }
 
-pub(crate) fn gateway_names(gateway: Ipv4Addr) -> [String; 3] {
-    [Role::DnsUdp, Role::DnsTcp, Role::Names].map(|role| role.name(gateway))
+pub(crate) fn gateway_names(gateway: Ipv4Addr) -> [String; 4] {
+    [Role::DnsUdp, Role::DnsTcp, Role::Names, Role::NamesUdp].map(|role| role.name(gateway))
 }
 
 /// The gateway that some of these sockets are for.
@@ -122,11 +127,12 @@ pub(crate) fn bind_gateway(subnet: Subnet) -> io::Result<Sockets> {
         }
         Ok(Arc::new(socket.into()))
     };
-    let [dns_udp, dns_tcp, names] = gateway_names(subnet.gateway());
+    let [dns_udp, dns_tcp, names, names_udp] = gateway_names(subnet.gateway());
     Ok(Sockets::from([
         (dns_udp, bind(Type::DGRAM, DNS_PORT)?),
         (dns_tcp, bind(Type::STREAM, DNS_PORT)?),
         (names, bind(Type::STREAM, PROXY_PORT)?),
+        (names_udp, bind(Type::DGRAM, PROXY_PORT)?),
     ]))
 }
 

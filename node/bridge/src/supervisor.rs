@@ -7,8 +7,9 @@
 
 use crate::control::{Caller, SOCKET_FILE, Setup};
 use crate::gateway::lock;
-use crate::proxy_client::ProxyClient;
+use crate::proxy_client::{self, ProxyClient};
 use crate::proxy_process::ProxyOptions;
+use crate::relay;
 use crate::sockets::{self, Role, Sockets};
 use crate::subnet::Subnet;
 use api_types::traffic::WorkerTraffic;
@@ -62,7 +63,7 @@ struct State {
     setup: Setup,
     /// Also those that the proxy has not closed yet, although the setup lacks them.
     sockets: Sockets,
-    /// Why ports cannot be bound, by address.
+    /// Why ports cannot be bound, by the name of the socket.
     unbound: BTreeMap<String, String>,
     /// Why no current proxy runs.
     failure: Option<String>,
@@ -123,8 +124,8 @@ impl Supervisor {
         lock(&self.0.state).tables.clone()
     }
 
-    pub(crate) fn set_callers(&self, callers: BTreeMap<Ipv4Addr, Caller>) {
-        self.change(|setup| setup.callers = callers);
+    pub(crate) fn set_callers(&self, callers: BTreeMap<Ipv4Addr, Caller>, has_commands: bool) {
+        self.change(|setup| (setup.callers, setup.has_commands) = (callers, has_commands));
     }
 
     /// Lets the proxy serve the gateway of `subnet`. Fails if another worker has it.
@@ -309,6 +310,8 @@ impl Loop {
             Ok(None) => {}
             Ok(Some((proxy, sockets))) => {
                 tracing::info!(pid = proxy.pid, "found the running proxy");
+                let reaping = proxy_client::reap(self.shared.clock.clone(), proxy.pid);
+                self.shared.tasks.spawn(reaping);
                 let mut state = lock(&self.shared.state);
                 // Containers need their name server before the worker has checked the bridge.
                 state.setup.gateway = sockets::gateway_of(&sockets);
@@ -321,14 +324,15 @@ impl Loop {
     /// Makes the proxy match the table and the setup.
     async fn reconcile(&mut self) -> io::Result<()> {
         let table = Arc::clone(&self.tables.borrow_and_update());
-        let addresses = match table.worker {
+        let published = match table.worker {
             // A proxy from an earlier run knows more than this table.
             WorkerState::Starting => return Ok(()),
-            WorkerState::Running => table.addresses(&self.shared.options.publish_host),
-            WorkerState::Removed => Vec::new(),
+            WorkerState::Running => &*table,
+            WorkerState::Removed => &Table::default(),
         };
-        let (setup, sockets) = self.bind(addresses).await;
-        let has_work = !setup.ports.is_empty() || !setup.callers.is_empty();
+        let (setup, sockets) = self.bind(published).await;
+        let has_ports = !setup.ports.is_empty() || !setup.udp_ports.is_empty();
+        let has_work = has_ports || !setup.callers.is_empty() || setup.has_commands;
         // An idle proxy stays for its counts, and for connections to ports that were closed.
         let may_stay = self.proxy.is_some() && !table.services.is_empty();
         if table.worker == WorkerState::Running && (has_work || may_stay) {
@@ -347,36 +351,58 @@ impl Loop {
     }
 
     /// Binds what is missing. Returns the setup for the proxy, and its sockets.
-    async fn bind(&self, addresses: Vec<String>) -> (Setup, Sockets) {
-        let (mut ports, mut unbound) = (BTreeSet::new(), BTreeMap::new());
-        for address in addresses {
-            let name = Role::Port.name(&address);
-            let is_bound = lock(&self.shared.state).sockets.contains_key(&name);
-            if !is_bound {
-                match self.shared.bind_for_service(Role::Port, &address).await {
-                    Ok(socket) => lock(&self.shared.state).sockets.insert(name, socket.into()),
-                    Err(error) => {
-                        let (_, port) = address.rsplit_once(':').unwrap_or_default();
-                        let problem = format!(
-                            "the published port {port} does not answer here: cannot listen on {address}: {error}"
-                        );
-                        unbound.insert(address, problem);
-                        continue;
-                    }
-                };
+    async fn bind(&self, table: &Table) -> (Setup, Sockets) {
+        let (mut ports, mut udp_ports) = (BTreeSet::new(), BTreeMap::new());
+        let (host, mut unbound) = (&self.shared.options.publish_host, BTreeMap::new());
+        for address in table.addresses(host) {
+            if self.bind_port(Role::Port, &address, &mut unbound).await {
+                ports.insert(address);
             }
-            ports.insert(address);
+        }
+        for (port, to) in relay::published(table) {
+            let address = format!("{host}:{port}");
+            if self.bind_port(Role::PortUdp, &address, &mut unbound).await {
+                udp_ports.insert(address, to);
+            }
         }
         let mut state = lock(&self.shared.state);
-        for (address, problem) in &unbound {
-            if state.unbound.get(address) != Some(problem) {
+        for (name, problem) in &unbound {
+            if state.unbound.get(name) != Some(problem) {
                 tracing::warn!("{problem}");
             }
         }
-        (state.setup.ports, state.unbound) = (ports, unbound);
+        (state.setup.ports, state.setup.udp_ports, state.unbound) = (ports, udp_ports, unbound);
         let (wanted, mut sockets) = (state.setup.sockets(), state.sockets.clone());
         sockets.retain(|name, _| wanted.contains(name));
         (state.setup.clone(), sockets)
+    }
+
+    /// Returns whether there is a socket for the address. If not, `unbound` gets the reason.
+    async fn bind_port(
+        &self,
+        role: Role,
+        address: &str,
+        unbound: &mut BTreeMap<String, String>,
+    ) -> bool {
+        let name = role.name(address);
+        if lock(&self.shared.state).sockets.contains_key(&name) {
+            return true;
+        }
+        match self.shared.bind_for_service(role, address).await {
+            Ok(socket) => {
+                lock(&self.shared.state).sockets.insert(name, socket.into());
+                true
+            }
+            Err(error) => {
+                let (_, port) = address.rsplit_once(':').unwrap_or_default();
+                let udp = if role == Role::PortUdp { "/udp" } else { "" };
+                let problem = format!(
+                    "the published port {port}{udp} does not answer here: cannot listen on {address}: {error}"
+                );
+                unbound.insert(name, problem);
+                false
+            }
+        }
     }
 
     /// Takes the proxy if it runs this program with these options. Otherwise starts one. The old

@@ -439,6 +439,7 @@ fn keep_settings_without_keys(new: &mut Spec, old: &Spec) {
     new.routes.clone_from(&old.routes);
     if new.image.is_none() {
         new.upstreams.clone_from(&old.upstreams);
+        new.cluster_dns = old.cluster_dns;
     }
     if new.is_reachable() {
         new.traffic.clone_from(&old.traffic);

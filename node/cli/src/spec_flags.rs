@@ -6,8 +6,8 @@ use super::traffic_flags::TrafficFlags;
 use clap::Args;
 use service::Spec;
 use service::spec::{
-    Health, HealthCheck, Mode, OnFailure, Order, Port, PortMode, Rebalance, RestartCondition,
-    StopSignal,
+    Health, HealthCheck, Mode, OnFailure, Order, Port, PortMode, Protocol, Rebalance,
+    RestartCondition, StopSignal,
 };
 use service::units::{bytes, cpu};
 use std::time::Duration;
@@ -49,7 +49,7 @@ pub struct SpecFlags {
     pub label_rm: Vec<String>,
     /// Publish a port on every worker; tasks without an image listen on $PORT. With /host, only the
     /// workers of the tasks answer, and the task listens on the port itself
-    #[arg(long, short, value_name = "PORT[:TARGET|/host]", value_parser = port, help_heading = PLACEMENT_HEADING)]
+    #[arg(long, short, value_name = "PORT[:TARGET][/udp|/host]", value_parser = port, help_heading = PLACEMENT_HEADING)]
     pub publish: Vec<Port>,
     /// Forward HTTP requests from every worker to the port TARGET; HTTPS with a SECRET that has
     /// the certificate and its key
@@ -58,6 +58,9 @@ pub struct SpecFlags {
     /// Give tasks without an image the address of a service: db:5432 sets SEAWORTHY_ADDRESS_DB_5432
     #[arg(long, value_name = "SERVICE:PORT", help_heading = PLACEMENT_HEADING)]
     pub upstream: Vec<String>,
+    /// Let tasks without an image resolve the names of services; their workers must run as root
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = PLACEMENT_HEADING)]
+    pub cluster_dns: Option<bool>,
     /// Mount a volume for one task at a time or, with :shared, for all tasks of its worker. Without
     /// an image, the task finds it at the path in SEAWORTHY_VOLUME_NAME instead. Other options:
     /// ro, and per-replica for a volume NAME-SLOT for each replica
@@ -206,6 +209,7 @@ fn apply_task(flags: &SpecFlags, spec: &mut Spec) {
 fn apply_placement(flags: &SpecFlags, spec: &mut Spec) {
     replace(&mut spec.routes, &flags.route);
     replace(&mut spec.upstreams, &flags.upstream);
+    spec.cluster_dns = flags.cluster_dns.unwrap_or(spec.cluster_dns);
     if !flags.publish.is_empty() {
         spec.ports.clone_from(&flags.publish);
     }
@@ -361,7 +365,7 @@ fn pair(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Parses `PORT`, `PORT:TARGET` or `PORT/host`.
+/// Parses `PORT/host`, or `PORT` or `PORT:TARGET` with an optional `/tcp` or `/udp`.
 fn port(text: &str) -> Result<Port, String> {
     let number = |text: &str| match text.parse::<u16>() {
         Ok(0) | Err(_) => Err(format!("\"{text}\" is not a port: 1 to 65535")),
@@ -370,16 +374,20 @@ fn port(text: &str) -> Result<Port, String> {
     if let Some(port) = text.strip_suffix("/host") {
         return Ok(Port {
             host: number(port)?,
-            target: 0,
             mode: PortMode::Host,
+            ..Port::default()
         });
     }
+    let (text, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    let unknown = || format!("\"/{protocol}\" is unknown: use /tcp, /udp or /host");
+    let protocol = Protocol::parse(protocol).ok_or_else(unknown)?;
     let (host, target) = text.split_once(':').unwrap_or((text, text));
     let (host, target) = (number(host)?, number(target)?);
     Ok(Port {
         host,
         target: if target == host { 0 } else { target },
         mode: PortMode::Ingress,
+        protocol,
     })
 }
 
@@ -444,7 +452,20 @@ mod tests {
 
     #[test]
     fn ports_mounts_and_http_checks_are_parsed() {
-        let given = |host, target, mode| Ok(Port { host, target, mode });
+        let given = |host, target, mode| {
+            Ok(Port {
+                host,
+                target,
+                mode,
+                ..Port::default()
+            })
+        };
+        let udp = port("53:5353/udp").unwrap();
+        assert_eq!(
+            (udp.host, udp.target, udp.protocol),
+            (53, 5353, Protocol::Udp)
+        );
+        assert!(port("53/sctp").is_err() && port("53/udp/host").is_err());
         assert_eq!(port("80"), given(80, 0, PortMode::Ingress));
         assert_eq!(port("8080:80"), given(8080, 80, PortMode::Ingress));
         assert_eq!(port("80/host"), given(80, 0, PortMode::Host));

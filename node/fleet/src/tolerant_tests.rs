@@ -101,6 +101,7 @@ fn unknown_fields_in_a_specification_are_ignored_when_tolerant() {
         host: 1,
         target: 2,
         mode: PortMode::Host,
+        ..Port::default()
     }];
     spec.volumes = vec![Mount {
         volume: "data".to_owned(),

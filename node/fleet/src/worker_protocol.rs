@@ -217,6 +217,9 @@ pub struct ServiceEndpoints {
     pub name: String,
     /// The published ports, each with its target.
     pub ports: Vec<(u16, u16)>,
+    /// The same for UDP.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub udp_ports: Vec<(u16, u16)>,
     #[serde(default)]
     pub traffic: Traffic,
     /// The version whose template new tasks have.
@@ -245,6 +248,9 @@ pub struct Endpoint {
     #[serde(default)]
     pub version: u64,
     pub worker: WorkerId,
+    /// Where other workers ask that one about its tasks while managers are away, `host:port`.
+    #[serde(default)]
+    pub worker_address: String,
     /// Host name or IP address of its worker. If that is a loopback address, all workers share a
     /// machine, and a container has its own address here.
     pub host: String,

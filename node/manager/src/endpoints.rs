@@ -102,6 +102,7 @@ fn part(service: &ServiceEndpoints, worker: WorkerId) -> ServiceEndpoints {
         name: service.name.clone(),
         stack: service.stack.clone(),
         ports: service.ports.clone(),
+        udp_ports: service.udp_ports.clone(),
         routes: service.routes.clone(),
         certificates: service.certificates.clone(),
         ..*service
@@ -126,6 +127,7 @@ fn of_service(fleet: &Fleet, service: &Service) -> ServiceEndpoints {
         name: spec.name.clone(),
         stack: spec.stack.clone(),
         ports: spec.published_ports().collect(),
+        udp_ports: spec.published_udp_ports().collect(),
         traffic: spec.traffic,
         version: service.current.template_version,
         tasks: healthy.filter_map(|task| endpoint(fleet, task)).collect(),
@@ -159,6 +161,7 @@ fn endpoint(fleet: &Fleet, task: &Task) -> Option<Endpoint> {
         slot: task.slot,
         version: task.version,
         worker,
+        worker_address: address.clone(),
         host,
         ports,
     })

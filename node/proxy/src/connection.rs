@@ -180,7 +180,7 @@ async fn try_all(
 
 /// The addresses that a task may have. Other workers report those of their tasks themselves, and
 /// must not get to what only this machine reaches.
-fn allowed_ips(is_local: bool, allows_loopback: bool) -> IpFilter {
+pub fn allowed_ips(is_local: bool, allows_loopback: bool) -> IpFilter {
     match (is_local, allows_loopback) {
         (true, _) => |_| true,
         (false, true) => |ip| !is_forbidden_ip(ip),

@@ -45,6 +45,7 @@ pub mod share;
 pub mod table;
 mod tls;
 
+pub use connection::allowed_ips;
 pub use listener::{Limits, Proxy, ServiceCounts};
 pub use table::{Backend, Named, Service, Table, WorkerState};
 pub use tls::Certificate;

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 /// Follows the full name of a service, with the same meaning for all callers.
-const DOMAIN: &str = ".seaworthy.internal";
+pub const DOMAIN: &str = ".seaworthy.internal";
 
 /// All services. If two of them publish the same port, it belongs to the older one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +75,9 @@ pub struct Service {
     pub version: u64,
     /// Published ports, each with its target.
     pub ports: Vec<(u16, u16)>,
+    /// The same for UDP, which the crate `bridge` forwards.
+    #[serde(default)]
+    pub udp_ports: Vec<(u16, u16)>,
     pub routes: Vec<Route>,
     /// Number of slots of a replicated service.
     pub replicas: u32,

@@ -17,6 +17,7 @@ fn with_port(name: &str) -> Spec {
         host: 8080,
         target: 8080,
         mode: PortMode::Host,
+        ..Port::default()
     }];
     spec
 }

@@ -208,6 +208,7 @@ fn build(shape: &Shape) -> ClusterView {
                 host: 80,
                 target: 0,
                 mode: PortMode::Host,
+                ..Port::default()
             }];
         }
         if flags & 24 > 0 {

@@ -262,13 +262,12 @@ impl Spec {
         if self.expose.contains(&0) {
             faults.push("`expose` has the port 0: it must be 1 to 65535".to_owned());
         }
-        let mut hosts = BTreeSet::new();
-        for port in &self.ports {
+        for (at, port) in self.ports.iter().enumerate().take(LIST_LEN_MAX) {
             if port.host == 0 {
                 faults.push("`ports` has the host port 0: it must be 1 to 65535".to_owned());
-            } else if !hosts.insert(port.host) {
+            } else if self.ports[..at].iter().any(|one| one.repeats(*port)) {
                 faults.push(format!(
-                    "`ports` has the host port {} twice: use each port only once",
+                    "`ports` has the host port {} twice: use each port only once for each protocol, and with one `mode`",
                     port.host
                 ));
             }
@@ -402,7 +401,7 @@ mod tests {
         Port {
             host,
             target,
-            mode: PortMode::Ingress,
+            ..Port::default()
         }
     }
 

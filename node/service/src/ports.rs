@@ -3,6 +3,7 @@
 use crate::Spec;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// Environment variable with the first port of a task without an image.
 pub const PORT_VARIABLE: &str = "PORT";
@@ -25,6 +26,34 @@ pub struct Port {
     pub target: u16,
     #[serde(default, skip_serializing_if = "PortMode::is_ingress")]
     pub mode: PortMode,
+    /// A port with `mode` host always has both.
+    #[serde(default, skip_serializing_if = "Protocol::is_tcp")]
+    pub protocol: Protocol,
+}
+
+/// What a published port forwards.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum Protocol {
+    #[default]
+    Tcp,
+    Udp,
+}
+
+impl Protocol {
+    fn is_tcp(&self) -> bool {
+        *self == Protocol::Tcp
+    }
+
+    pub fn parse(text: &str) -> Option<Self> {
+        match text {
+            "tcp" => Some(Protocol::Tcp),
+            "udp" => Some(Protocol::Udp),
+            _ => None,
+        }
+    }
 }
 
 /// Which workers answer on a port.
@@ -55,25 +84,47 @@ impl Port {
             target => target,
         }
     }
+
+    /// Whether it takes this port of a worker.
+    pub(crate) fn takes(self, host: u16, protocol: Protocol) -> bool {
+        self.host == host && (self.protocol == protocol || !self.mode.is_ingress())
+    }
+
+    /// Whether one service cannot have both.
+    pub(crate) fn repeats(self, other: Port) -> bool {
+        self.host == other.host && (self.protocol == other.protocol || self.mode != other.mode)
+    }
 }
 
 impl Spec {
-    /// The ports on which every worker answers, each with its target.
+    /// The TCP ports on which every worker answers, each with its target.
     pub fn published_ports(&self) -> impl Iterator<Item = (u16, u16)> + '_ {
-        let ports = self.ports.iter().filter(|port| port.mode.is_ingress());
+        let ports = self.ingress_ports().filter(|port| port.protocol.is_tcp());
         ports.map(|port| (port.host, port.target()))
+    }
+
+    /// As [`Spec::published_ports`], for UDP.
+    pub fn published_udp_ports(&self) -> impl Iterator<Item = (u16, u16)> + '_ {
+        let ports = self.ingress_ports().filter(|port| !port.protocol.is_tcp());
+        ports.map(|port| (port.host, port.target()))
+    }
+
+    fn ingress_ports(&self) -> impl Iterator<Item = &Port> {
+        self.ports.iter().filter(|port| port.mode.is_ingress())
     }
 
     /// Ports of its worker that a task uses exclusively.
     pub fn host_ports(&self) -> Vec<u16> {
         let kept = self.ports.iter().filter(|port| !port.mode.is_ingress());
-        kept.map(|port| port.host).collect()
+        let mut seen = BTreeSet::new();
+        let numbers = kept.map(|port| port.host);
+        numbers.filter(|port| seen.insert(*port)).collect()
     }
 
     /// The distinct targets of published ports and routes, and the exposed ports. A worker reports
-    /// the real ports of a task in this order.
+    /// the real ports of a task in this order. Each one is for TCP and UDP.
     pub fn port_targets(&self) -> Vec<u16> {
-        let published = self.published_ports().map(|(_, target)| target);
+        let published = self.ingress_ports().map(|port| port.target());
         let routed = self.routes.iter().map(|route| route.target);
         let kept = self.host_ports();
         let others = routed.chain(self.expose.iter().copied());
@@ -107,9 +158,11 @@ impl Spec {
     /// other one on some workers or all.
     pub fn port_conflict(&self, other: &Spec) -> Option<u16> {
         let taken = |all: &Spec, some: &Spec| {
-            let published = all.published_ports().map(|(host, _)| host);
-            let mut everywhere = published.chain(all.routes.iter().map(|route| route.port()));
-            everywhere.find(|port| some.ports.iter().any(|one| one.host == *port))
+            let published = all.ingress_ports().map(|port| (port.host, port.protocol));
+            let routed = all.routes.iter().map(|route| (route.port(), Protocol::Tcp));
+            let is_taken =
+                |&(host, protocol): &_| some.ports.iter().any(|one| one.takes(host, protocol));
+            published.chain(routed).find(is_taken).map(|(host, _)| host)
         };
         taken(self, other).or_else(|| taken(other, self))
     }
@@ -124,7 +177,12 @@ mod tests {
         spec.image = image.then(|| "web:1".to_owned());
         let ports = ports.iter();
         spec.ports = ports
-            .map(|&(host, target, mode)| Port { host, target, mode })
+            .map(|&(host, target, mode)| Port {
+                host,
+                target,
+                mode,
+                ..Port::default()
+            })
             .collect();
         spec
     }
@@ -139,6 +197,42 @@ mod tests {
         assert_eq!(spec(false, &ports).host_ports(), [53]);
         assert_eq!(spec(true, &ports).host_ports(), [53]);
         assert_eq!(spec(false, &ports).port_targets(), [80]);
+    }
+
+    #[test]
+    fn tcp_and_udp_are_different_ports_with_one_target() {
+        let of = |ports: &[(PortMode, Protocol)]| {
+            let port = |&(mode, protocol): &_| Port {
+                host: 53,
+                target: 0,
+                mode,
+                protocol,
+            };
+            Spec {
+                ports: ports.iter().map(port).collect(),
+                ..spec(false, &[])
+            }
+        };
+        let (tcp, udp) = (
+            (PortMode::Ingress, Protocol::Tcp),
+            (PortMode::Ingress, Protocol::Udp),
+        );
+        let (host_tcp, host_udp) = (
+            (PortMode::Host, Protocol::Tcp),
+            (PortMode::Host, Protocol::Udp),
+        );
+        assert_eq!(of(&[udp]).published_ports().count(), 0);
+        assert!(of(&[tcp, udp]).published_udp_ports().eq([(53, 53)]));
+        assert_eq!(of(&[tcp, udp]).port_targets(), [53]);
+        assert_eq!(of(&[host_tcp, host_udp]).host_ports(), [53]);
+        assert!(!of(&[tcp]).needs_rollout(&of(&[tcp, udp])));
+        for (other, conflict) in [(tcp, None), (udp, Some(53)), (host_tcp, Some(53))] {
+            assert_eq!(of(&[udp]).port_conflict(&of(&[other])), conflict);
+            assert_eq!(of(&[udp, other]).check().is_ok(), conflict.is_none());
+        }
+        let mut routed = of(&[udp]);
+        routed.routes = vec!["a:53=80".parse().unwrap()];
+        assert!(routed.check().is_ok() && routed.port_conflict(&of(&[tcp])).is_some());
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use crate::Spec;
 use crate::check::{self, SECRET_NAME_PATTERN};
+use crate::ports::Protocol;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -160,7 +161,11 @@ impl Spec {
         for (at, route) in self.routes.iter().enumerate().take(check::LIST_LEN_MAX) {
             route.check(faults);
             faults.extend(self.routes[..at].iter().find_map(|one| one.conflict(route)));
-            if self.ports.iter().any(|port| port.host == route.port()) {
+            if self
+                .ports
+                .iter()
+                .any(|port| port.takes(route.port(), Protocol::Tcp))
+            {
                 faults.push(format!(
                     "port {} is in `ports` and in `routes`: remove it from `ports`",
                     route.port()

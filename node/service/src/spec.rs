@@ -13,7 +13,7 @@ use std::fmt;
 
 pub use crate::container::Container;
 pub use crate::mount::Mount;
-pub use crate::ports::{Port, PortMode};
+pub use crate::ports::{Port, PortMode, Protocol};
 pub use crate::routes::Route;
 pub use crate::signal::StopSignal;
 pub use crate::traffic::{Breaker, Traffic};
@@ -107,6 +107,10 @@ pub struct Spec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub upstreams: Vec<String>,
+    /// Tasks without an image resolve the names of services, as containers do. Their workers must
+    /// run as root, with iproute2 and nftables.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cluster_dns: bool,
     /// Limits for the connections to the service.
     #[serde(default, skip_serializing_if = "is_unlimited")]
     pub traffic: Traffic,
@@ -474,6 +478,7 @@ impl Spec {
             expose: Vec::new(),
             routes: Vec::new(),
             upstreams: Vec::new(),
+            cluster_dns: false,
             traffic: Traffic::default(),
             labels: BTreeMap::new(),
         }

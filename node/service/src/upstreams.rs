@@ -1,5 +1,5 @@
-//! The services that a task without an image calls. It has no name server of its own, so it gets an
-//! address for each of them in a variable.
+//! The services that a task without an image calls. It gets an address for each of them in a
+//! variable, which needs no name server and no privileges.
 
 use crate::{Spec, check};
 use std::collections::BTreeSet;
@@ -44,6 +44,11 @@ impl Spec {
         if self.image.is_some() && !self.upstreams.is_empty() {
             faults.push(
                 "`upstreams` is for tasks without an image: remove it, a container reaches services by their names".to_owned(),
+            );
+        }
+        if self.image.is_some() && self.cluster_dns {
+            faults.push(
+                "`cluster_dns` is for tasks without an image: remove it, a container always resolves the names of services".to_owned(),
             );
         }
         let mut variables = BTreeSet::new();

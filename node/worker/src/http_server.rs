@@ -7,6 +7,7 @@
 
 use super::executor::Executor;
 use super::logs::{LogPage, LogQuery, LogStream, Since};
+use super::peers::{Responder, SERVING_PATH};
 use super::proxy_handle::ProxyHandle;
 use super::restart_request::RestartRequest;
 use super::running::WorkerHandle;
@@ -51,7 +52,8 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Default number of log lines.
 const TAIL_LINES: usize = 100;
 /// The paths of this server, for hints in errors.
-const ROUTES: &str = "/health, /metrics, /v1/tasks, /v1/tasks/{id}/logs, /v1/usage and /v1/traffic";
+const ROUTES: &str =
+    "/health, /metrics, /v1/tasks, /v1/tasks/{id}/logs, /v1/usage, /v1/traffic and /v1/serving";
 
 type HttpResponse = Response<Full<Bytes>>;
 
@@ -64,6 +66,7 @@ pub(super) struct Server {
     /// Rejects requests from web pages of other sites.
     pub(super) guard: CrossSiteGuard,
     pub(super) security: Security,
+    pub(super) peers: Responder,
     /// Counts the connections to published ports.
     pub(super) proxy: Arc<dyn ProxyHandle>,
     pub(super) started_at: Instant,
@@ -170,6 +173,13 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         let allowed = HeaderValue::from_static("GET");
         answer.headers_mut().insert(ALLOW, allowed);
         return answer;
+    }
+    // The only path for other workers.
+    if path == SERVING_PATH {
+        let served = server
+            .peers
+            .answer(&server.security, peer, server.clock.now());
+        return served.map_or_else(|error| refused(&error), |own| json_answer(&json!(own)));
     }
     let words: Vec<&str> = path.split('/').skip(1).collect();
     if words.first() == Some(&"v1")

@@ -73,11 +73,13 @@
 //!
 //! Types: [`task_types`] and [`worker_types`]. One task: [`task`] with `attempt`, `restart` and
 //! `health`. The worker: [`core`] with `lease` and `report`; [`disk`], its file. Running tasks:
-//! [`executor`], the interface; [`process`] with [`logs`]; [`container`]; `volumes`;
-//! [`secret_files`]. The program: [`config`]; `running`, start and stop; `agent`, the main loop;
+//! [`executor`], the interface; [`process`] with [`logs`] and `cluster_dns`; [`container`];
+//! `volumes`; [`secret_files`].
+//! The program: [`config`]; `running`, start and stop; `agent`, the main loop;
 //! `manager_client` with `outbox`, `managers` and `security`, the connections to managers; `ports`
 //! and `traffic`, the tasks behind published ports, for the proxy (crate `proxy`), with
-//! `certificates` and `proxy_handle`; [`network`], the interface to the network of containers;
+//! `certificates` and `proxy_handle`; `peers` with `peer_news`, what workers tell each other
+//! without managers; [`network`], the interface to the network of containers;
 //! `http_server` with [`status`] and `restart_request`, the HTTP server.
 //!
 //! # Caveats
@@ -105,6 +107,7 @@
 mod agent;
 mod attempt;
 mod certificates;
+mod cluster_dns;
 pub mod config;
 pub mod container;
 pub mod core;
@@ -121,6 +124,8 @@ mod manager_client;
 mod managers;
 pub mod network;
 mod outbox;
+mod peer_news;
+mod peers;
 mod ports;
 pub mod process;
 mod proxy_handle;

@@ -133,6 +133,7 @@ pub(super) struct ManagerClient {
     retry: Retry,
     /// The tasks behind published ports.
     catalog: watch::Sender<Catalog>,
+    last_heartbeat: watch::Sender<Instant>,
     rng: Mutex<ChaCha8Rng>,
     /// Timeout of connecting and of a request.
     call_timeout: Duration,
@@ -179,6 +180,8 @@ pub(super) struct ManagerClientConfig {
     pub(super) security: Security,
     /// The tasks behind published ports, as known from earlier runs.
     pub(super) catalog: watch::Sender<Catalog>,
+    /// When managers last responded to a heartbeat.
+    pub(super) last_heartbeat: watch::Sender<Instant>,
 }
 
 impl ManagerClient {
@@ -201,6 +204,7 @@ impl ManagerClient {
             security: plan.security,
             retry: Retry::unlimited(knobs.worker_retry_min, knobs.worker_retry_max),
             catalog: plan.catalog,
+            last_heartbeat: plan.last_heartbeat,
             rng: Mutex::new(env.rngs.stream("worker.managers")),
             call_timeout: knobs.worker_call_timeout,
             heartbeat_interval: Mutex::new(None),
@@ -427,6 +431,7 @@ impl ManagerClient {
                 heartbeat_interval_ms,
             } => {
                 registered.announce_version(assignments_version);
+                self.last_heartbeat.send_replace(self.clock.now());
                 *lock(&self.heartbeat_interval) = heartbeat_interval_ms.map(Duration::from_millis);
                 let answered = Input::HeartbeatAnswered {
                     heartbeat: number,

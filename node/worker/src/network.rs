@@ -78,6 +78,12 @@ impl Networking {
         }
     }
 
+    pub(crate) fn remove_command(&self, task: TaskId, attempt: u32) {
+        if let Some(network) = self.own() {
+            network.remove_command(task, attempt);
+        }
+    }
+
     pub(crate) async fn close(&self) {
         if let Some(network) = self.own() {
             network.close().await;
@@ -95,7 +101,7 @@ pub struct Attachment {
 /// Errors are sentences for the operator.
 pub trait Network: Send + Sync {
     /// Takes over the tasks of an earlier run, each with the attempt that still runs. Called once,
-    /// before all other methods.
+    /// before all other methods. They are containers, or have `cluster_dns`.
     fn resume(&self, tasks: Vec<(Arc<Assignment>, Option<u32>)>) -> BoxFuture<'_, ()>;
 
     /// Chooses the address that a task has until `release`.
@@ -117,10 +123,22 @@ pub trait Network: Send + Sync {
     /// The attempt has ended, or could not start. Idempotent.
     fn detach(&self, task: TaskId, attempt: u32) -> BoxFuture<'_, ()>;
 
+    /// Lets an attempt of a task without an image use the name server. Returns the text of its
+    /// `/etc/resolv.conf`.
+    fn add_command(
+        &self,
+        task: TaskId,
+        attempt: u32,
+        stack: Option<String>,
+    ) -> BoxFuture<'_, Result<String, String>>;
+
+    /// Such an attempt has ended, or could not start. Idempotent.
+    fn remove_command(&self, task: TaskId, attempt: u32);
+
     /// Frees the address and the ports of a task.
     fn release(&self, task: TaskId);
 
-    /// The worker stops. Removes the network from the machine, unless containers still run.
+    /// The worker stops. Removes the network from the machine, unless tasks still use it.
     fn close(&self) -> BoxFuture<'_, ()>;
 
     /// Why the network does not work now.

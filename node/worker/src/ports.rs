@@ -64,7 +64,7 @@ impl TaskPorts {
             let ports = assignment.ports.iter();
             self.taken()
                 .extend(ports.map(|port| (*port, assignment.task)));
-            if assignment.container.is_some() {
+            if assignment.container.is_some() || assignment.spec.cluster_dns {
                 let attempt = task.handle().map(|_| task.attempts());
                 containers.push((Arc::new(assignment.clone()), attempt));
             }
@@ -139,9 +139,8 @@ impl TaskPorts {
             let owner = *self.taken().entry(port).or_insert(task);
             let obstacle = if owner != task {
                 format!("task {owner} has it")
-            } else if assignment
-                .spec
-                .published_ports()
+            } else if (assignment.spec.published_ports())
+                .chain(assignment.spec.published_udp_ports())
                 .any(|both| both == (port, port))
             {
                 continue; // The proxy gives this port up.

@@ -16,6 +16,7 @@
 use super::exec::{Execs, Launch};
 use super::executor::Executor;
 use super::logs::{self, LogPage, LogQuery};
+use super::network::Networking;
 use super::secret_files::{self, SecretDir, SecretFile};
 use super::task_types::{ExecutorError, ProcessHandle, Signal};
 use super::volumes;
@@ -71,6 +72,8 @@ pub struct ProcessExecutor {
     /// Number of health checks started.
     checks: Arc<AtomicU64>,
     pub(super) execs: Execs,
+    /// For tasks with `cluster_dns`.
+    pub(super) networking: Networking,
 }
 
 impl ProcessExecutor {
@@ -90,6 +93,7 @@ impl ProcessExecutor {
             logs_kept: knobs.task_logs_kept,
             checks: Arc::default(),
             execs: Execs::new(env.tasks()),
+            networking: Networking::default(),
         }
     }
 
@@ -264,7 +268,7 @@ impl ProcessExecutor {
         }
         env.extend(spec.env.clone());
         Ok(Command {
-            argv: spec.command.clone(),
+            argv: self.argv(assignment, &spec.command),
             env,
             working_dir: Some(spec.working_dir.as_ref().map_or(dir.clone(), PathBuf::from)),
             stdout: Some(dir.join("stdout.log")),
@@ -339,7 +343,7 @@ impl ProcessExecutor {
         let mut run = self
             .command(assignment, 0)
             .map_err(|no| io::Error::other(no.message))?;
-        run.argv = command.to_vec();
+        run.argv = self.argv(assignment, command);
         (run.stdout, run.stderr) = (None, None);
         // A separate marker, not that of an attempt: checks share their limits neither with each
         // other nor with their task.
@@ -480,13 +484,10 @@ impl Executor for ProcessExecutor {
             // might create a new database.
             this.make_volumes(&assignment).await?;
             this.put_secrets(assignment.task, secrets, None).await?;
-            let started = this.processes.start(command).await;
-            if started.is_err() && !assignment.spec.secrets.is_empty() {
-                this.clear_secrets(assignment.task).await;
-            }
-            match started {
-                Ok(process) => Ok(ProcessHandle(process.to_string())),
-                Err(error) => Err(ExecutorError {
+            let starting = async {
+                this.prepare_dns(&assignment, attempt).await?;
+                let started = this.processes.start(command).await;
+                started.map_err(|error| ExecutorError {
                     is_permanent: matches!(
                         error.kind(),
                         io::ErrorKind::NotFound
@@ -494,9 +495,21 @@ impl Executor for ProcessExecutor {
                             | io::ErrorKind::InvalidInput
                     ),
                     message: format!("cannot start {program}: {error}"),
-                }),
+                })
+            };
+            let started = starting.await;
+            if started.is_err() {
+                this.networking.remove_command(assignment.task, attempt);
+                if !assignment.spec.secrets.is_empty() {
+                    this.clear_secrets(assignment.task).await;
+                }
             }
+            started.map(|process| ProcessHandle(process.to_string()))
         })
+    }
+
+    fn networking(&self) -> Networking {
+        self.networking.clone()
     }
 
     fn lease(&self, until: Instant) {
@@ -518,6 +531,7 @@ impl Executor for ProcessExecutor {
                 this.kill_marked(&this.mark(task, attempt)).await;
             }
             this.clear_secrets(task).await;
+            this.networking.remove_command(task, attempt);
             Exit {
                 code: ended.code,
                 signal: ended.signal,
@@ -647,7 +661,7 @@ impl Executor for ProcessExecutor {
             let command = this.command(&assignment, attempt);
             let mut command = command.map_err(|error| Error::new(Code::Conflict, error.message))?;
             let mark = format!("{}exec.{task}.{id}", this.mark_prefix());
-            (command.argv, command.mark) = (argv, mark.clone());
+            (command.argv, command.mark) = (this.argv(&assignment, &argv), mark.clone());
             command.kill_with = this.check_kill_with(&assignment);
             this.launch_exec(
                 (task, id),

@@ -13,6 +13,7 @@ use super::manager_client::{ManagerClient, ManagerClientConfig};
 use super::managers::Managers;
 use super::network::Networking;
 use super::outbox::Outbox;
+use super::peers::{Asker, HEARTBEATS_MISSED, Responder};
 use super::ports::TaskPorts;
 use super::proxy_handle::ProxyHandle;
 use super::restart_request::RestartRequest;
@@ -25,13 +26,14 @@ use base::config::is_loopback_address;
 use base::feature_level::Release;
 use base::knobs::Knobs;
 use base::types::Incarnation;
-use proxy::{Limits, Proxy};
+use proxy::{Limits, Proxy, allowed_ips};
 use rand_core::RngCore;
 use rt::net::Listener;
 use rt::{Clock, Env, TaskGroup};
 use secrets::keyfile;
 use secrets::seal::{KEY_BYTES, KeyPair};
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -229,6 +231,26 @@ fn begin(
         allows_loopback: is_loopback_address(&machine.address),
         ..Limits::default()
     };
+    let (last_heartbeat, heard) = watch::channel(env.clock.now());
+    let (down, taken_out) = watch::channel(BTreeSet::new());
+    let asker = Asker {
+        clock: env.clock.clone(),
+        net: env.net.clone(),
+        tasks: tasks.clone(),
+        security: opening.security.clone(),
+        is_allowed: allowed_ips(false, limits.allows_loopback),
+        catalog: known.clone(),
+        local: healthy.clone(),
+        last_heartbeat: heard,
+        silence_max: HEARTBEATS_MISSED * knobs.worker_heartbeat,
+        down,
+    };
+    tasks.spawn(asker.run());
+    let peers = Responder {
+        catalog: known.clone(),
+        local: healthy.clone(),
+        pacer: Mutex::default(),
+    };
     let proxy = opening
         .proxy
         .unwrap_or_else(|| Arc::new(Proxy::new(env, &tasks, host.clone(), limits)));
@@ -238,7 +260,13 @@ fn begin(
         known.clone(),
     ));
     let certificates = Certificates::new(Arc::clone(&opening.pair));
-    tasks.spawn(traffic::make_tables(known, healthy, certificates, tables));
+    tasks.spawn(traffic::make_tables(
+        known,
+        healthy,
+        taken_out,
+        certificates,
+        tables,
+    ));
     tasks.spawn(proxy.run(followed));
     let around = Context {
         clock: env.clock.clone(),
@@ -274,6 +302,7 @@ fn begin(
         managers: opening.managers,
         security: opening.security.clone(),
         catalog,
+        last_heartbeat,
     };
     let (ends, claim) = (gone.clone().drop_guard(), opening.claim);
     let round = agent::run(opening.saved, Timing::of(knobs), around, inputs);
@@ -289,6 +318,7 @@ fn begin(
         clock: env.clock.clone(),
         guard,
         security: opening.security,
+        peers,
         proxy: Arc::clone(&proxy),
         started_at: env.clock.now(),
         restart: Arc::clone(&restart),

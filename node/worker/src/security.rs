@@ -173,6 +173,22 @@ impl Security {
         }
     }
 
+    /// Checks that `worker` is at the other end. A worker with a certificate accepts no other
+    /// proof.
+    pub(super) async fn verify_worker(
+        &self,
+        stream: Stream,
+        worker: WorkerId,
+    ) -> Result<Stream, String> {
+        if !self.0.tls.has_certificate() {
+            return Ok(stream);
+        }
+        let connected = self.0.tls.connect(stream, Expected::Worker(worker)).await;
+        let (stream, peer) = connected.map_err(|error| error.to_string())?;
+        let checked = peer.check_expiry(self.0.clock.wall_ms());
+        checked.map(|()| stream).map_err(|error| error.to_string())
+    }
+
     /// Remembers what a manager says about access to the cluster.
     pub(super) fn hear(&self, answer: &AssignmentsAnswer) {
         let mut state = self.lock();
@@ -304,6 +320,26 @@ impl Security {
                 Err(Error::new(Code::Forbidden, message).hint("ask a manager"))
             }
         }
+    }
+
+    /// Checks whether a caller may learn which tasks are healthy: a reader, or a worker of
+    /// `cluster`.
+    pub(super) fn check_worker(
+        &self,
+        peer: Option<&Peer>,
+        cluster: ClusterId,
+    ) -> Result<(), Error> {
+        let is_worker = peer.is_some_and(|peer| {
+            matches!(peer.identity.subject, Subject::Worker(_))
+                && peer.identity.cluster == cluster
+                && peer.check_expiry(self.0.clock.wall_ms()).is_ok()
+        });
+        if is_worker || self.check_reader(peer).is_ok() {
+            return Ok(());
+        }
+        let message =
+            "only nodes of its cluster, with a valid certificate, may read this from a worker";
+        Err(Error::new(Code::Forbidden, message).hint("ask a manager"))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

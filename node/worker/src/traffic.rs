@@ -1,10 +1,12 @@
 //! Tells the proxy which tasks are behind the published ports: the worker's own tasks from its main
 //! loop, all others from managers.
 //!
-//! Without managers the last known tasks stay, also after a restart of the worker.
+//! Without managers the last known tasks stay, also after a restart of the worker. Then
+//! [`super::peers`] tells which of them are down.
 
 use super::certificates::Certificates;
 use super::disk::Disk;
+use super::peer_news;
 use super::task::Task;
 use base::types::{ClusterId, ServiceId, TaskId, WorkerId};
 use fleet::assignment::Assignment;
@@ -58,6 +60,12 @@ impl Local {
         local
     }
 
+    /// The healthy tasks. None while the worker starts, and after its removal.
+    pub(super) fn serving(&self) -> Option<BTreeSet<TaskId>> {
+        let tasks = self.serving.iter().map(|(_, task, _)| *task);
+        (self.worker == WorkerState::Running).then(|| tasks.collect())
+    }
+
     fn add_ports(&mut self, own: &Assignment) {
         for (upstream, port) in own.upstreams() {
             let named = Named {
@@ -99,6 +107,17 @@ impl Catalog {
     /// Index of the last answer.
     pub(super) fn index(&self) -> u64 {
         self.index
+    }
+
+    /// The cluster, and this worker in it.
+    pub(super) fn identity(&self) -> (ClusterId, WorkerId) {
+        (self.cluster, self.worker)
+    }
+
+    /// The tasks of other workers.
+    pub(super) fn remote_tasks(&self) -> impl Iterator<Item = &Endpoint> {
+        let tasks = self.services.values().flat_map(|one| &one.tasks);
+        tasks.filter(|one| one.worker != self.worker)
     }
 
     /// The worker is registered. What another cluster has told is dropped.
@@ -148,14 +167,17 @@ impl Catalog {
             let own = local.serving.iter().filter(|(service, ..)| service == id);
             let own = own.map(|(_, task, backend)| (*task, backend.clone()));
             let tasks = others.map(remote_backend).chain(own);
-            let mut ports = known.ports.clone();
-            ports.retain(|(port, _)| !local.occupied.contains(&(*id, *port)));
+            let [ports, udp_ports] = [&known.ports, &known.udp_ports].map(|ports| {
+                let is_free = |(port, _): &(u16, u16)| !local.occupied.contains(&(*id, *port));
+                ports.iter().copied().filter(is_free).collect()
+            });
             let service = Service {
                 name: known.name.clone(),
                 stack: known.stack.clone(),
                 limits: known.traffic,
                 version: known.version,
                 ports,
+                udp_ports,
                 routes: known.routes.clone(),
                 replicas: known.replicas,
                 tasks: tasks.collect(),
@@ -202,10 +224,11 @@ fn local_backend(own: &Assignment) -> Backend {
     }
 }
 
-/// Makes tables from both sources, until one of them ends.
+/// Makes tables from all sources, until one of them ends.
 pub(super) async fn make_tables(
     mut catalog: watch::Receiver<Catalog>,
     mut local: watch::Receiver<Local>,
+    mut down: watch::Receiver<BTreeSet<TaskId>>,
     mut certificates: Certificates,
     tables: watch::Sender<Arc<Table>>,
 ) {
@@ -213,6 +236,7 @@ pub(super) async fn make_tables(
         let table = {
             let catalog = catalog.borrow_and_update();
             let mut table = catalog.table(&local.borrow_and_update());
+            peer_news::take_out(&mut table, &down.borrow_and_update());
             certificates.fill(&mut table, catalog.worker, catalog.services.values());
             table
         };
@@ -224,9 +248,10 @@ pub(super) async fn make_tables(
             has_changed
         });
         let changed = tokio::select! {
-            biased; // Both are read again, whichever changed.
+            biased; // All are read again, whichever changed.
             changed = local.changed() => changed,
             changed = catalog.changed() => changed,
+            changed = down.changed() => changed,
         };
         if changed.is_err() {
             return;
@@ -255,6 +280,7 @@ mod tests {
             slot: task,
             version: 1,
             worker: WorkerId(worker),
+            worker_address: format!("h{worker}:8200"),
             host: format!("h{worker}"),
             ports: vec![(80, 20_000)],
         };

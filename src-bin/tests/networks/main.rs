@@ -14,6 +14,7 @@ mod machine;
 use machine::{Machine, web_image};
 use serde_json::{Value, json};
 use std::net::UdpSocket;
+use std::time::Duration;
 
 const CURL: &str = "curl -sS --fail-with-body -m 30";
 /// Lists what workers have added to the network of a machine.
@@ -35,6 +36,39 @@ fn name_server() {
         }
         socket.send_to(&response, from).unwrap();
     }
+}
+
+/// A service on UDP: this test binary. It responds to each datagram with its slot.
+#[test]
+fn udp_server() {
+    let (Ok(port), Ok(slot)) = (std::env::var("PORT"), std::env::var("SEAWORTHY_SLOT")) else {
+        return; // An ordinary run of the tests.
+    };
+    let socket = UdpSocket::bind(format!("0.0.0.0:{port}")).unwrap();
+    while let Ok((_, from)) = socket.recv_from(&mut [0]) {
+        socket.send_to(slot.as_bytes(), from).unwrap();
+    }
+}
+
+/// A client that sends from one socket to each address in `UDP_TO`, and prints the responses. These
+/// must come from that address.
+#[test]
+fn udp_client() {
+    let Ok(addresses) = std::env::var("UDP_TO") else {
+        return; // An ordinary run of the tests.
+    };
+    let (socket, mut response) = (UdpSocket::bind("0.0.0.0:0").unwrap(), [0; 64]);
+    socket
+        .set_read_timeout(Some(Duration::from_secs(2)))
+        .unwrap();
+    let mut all = String::new();
+    for address in addresses.split(',') {
+        socket.connect(address).unwrap();
+        socket.send(b"?").unwrap();
+        let length = socket.recv(&mut response).unwrap();
+        all += &String::from_utf8_lossy(&response[..length]);
+    }
+    println!("responses: {all}");
 }
 
 /// The script that creates a service.
@@ -95,7 +129,10 @@ fn containers_reach_each_other_by_name_across_machines() {
     calls_have_their_callers(one);
     only_the_intended_ways_are_open(one, two);
     routes_use_the_newest_certificate(one, two);
+    udp_reaches_published_ports_and_names(one, two);
+    commands_resolve_names(one);
     restarts_without_managers_change_nothing(one, two);
+    workers_ask_each_other_with_their_certificates(one, two);
 
     for (machine, worker) in [(one, "w1"), (two, "w2")] {
         machine.stop(worker, "QUIT");
@@ -194,7 +231,7 @@ fn only_the_intended_ways_are_open(one: &Machine, two: &Machine) {
     one.run("$S service rm ssh");
     // Task ports are for workers only.
     two.run("ip address add 192.0.2.9/24 dev lan");
-    let port = one.run("nft list ruleset | awk '/tcp dport 2/ { print $3 }'");
+    let port = one.run("nft list ruleset | awk '/dport 2.*:80$/ { print $(NF - 3) }'");
     assert_eq!(two.run(&format!("{CURL} 192.0.2.1:{port}")), "shop-app-1");
     two.refuses(
         &format!("{CURL} --interface 192.0.2.9 192.0.2.1:{port}"),
@@ -230,6 +267,77 @@ fn routes_use_the_newest_certificate(one: &Machine, two: &Machine) {
         "$S service create thief --route web.test/login=80,own -- true",
         "different certificates",
     );
+}
+
+fn udp_reaches_published_ports_and_names(one: &Machine, two: &Machine) {
+    let tests = std::env::current_exe().unwrap();
+    one.run(&create(
+        json!({ "name": "shop-slots", "stack": "shop", "replicas": 2, "placement": on("w2"),
+        "command": [tests, "--exact", "udp_server"], "restart": { "condition": "never" },
+        "ports": [{ "host": 80, "target": 7, "protocol": "udp" }] }),
+    ));
+    let client = format!("{} --exact udp_client --nocapture", tests.display());
+    // Port 80 of TCP belongs to another service.
+    two.wait(&format!("UDP_TO=192.0.2.1:80 {client}"), "responses: ");
+    // From the network of a container, to two names and to an address of its worker.
+    let address = |name: &str| {
+        let script = format!("nslookup -type=a {name} | awk \"/^Address: / {{ print \\$2 }}\"");
+        one.wait(&inside("192.0.2.1:81", &script), "10.9.");
+        one.run(&inside("192.0.2.1:81", &script))
+    };
+    let (first, second) = (address("1.slots"), address("2.slots"));
+    let to = format!("{first}:7,{second}:7,{first}:7,192.0.2.1:80");
+    let enter = "nsenter -n -t $(cat w1/tasks/*/bundle/pid)";
+    one.wait(&format!("UDP_TO={to} {enter} {client}"), "responses: 121");
+    // To a container on the other machine, on a port that only its image names.
+    let server = format!(
+        "PORT=53 SEAWORTHY_SLOT=db nsenter -n -t $pid {} --exact udp_server",
+        tests.display()
+    );
+    two.run(&format!(
+        "pid=$(cat $(dirname $(grep -l shop-my-db w2/tasks/*/bundle/hosts))/pid)
+        {server} >> udp.log 2>&1 & echo $! > udp.pid"
+    ));
+    let to = address("my-db");
+    one.wait(&format!("UDP_TO={to}:53 {enter} {client}"), "responses: db");
+    two.stop("udp", "KILL");
+}
+
+/// What the task of `commands_resolve_names` has got last. It runs with the C library of the machine.
+const RESOLVED: &str = "cat w1/tasks/*/resolved";
+
+fn commands_resolve_names(one: &Machine) {
+    let get = format!(
+        "for name in my-db 2.web.seaworthy.internal outside.test web; do {CURL} $name || echo none; done"
+    );
+    one.run(&create(json!({ "name": "shop-cron", "stack": "shop", "placement": on("w1"), "cluster_dns": true,
+        "command": ["sh", "-c", format!("while sleep 0.3; do echo $({get}) > new; mv new resolved; done")],
+        "health": { "check": { "exec": { "command": ["getent", "hosts", "1.slots"] } }, "interval_ms": 500, "timeout_ms": 30_000 } })));
+    one.wait(RESOLVED, "shop-my-db-1 web-2 web-");
+    one.wait(RESOLVED, " none");
+    one.wait("$S service exec shop-cron -- getent hosts app", "10.9.");
+    assert_eq!(one.run("cat /etc/resolv.conf"), "nameserver 127.0.0.53");
+}
+
+fn workers_ask_each_other_with_their_certificates(one: &Machine, two: &Machine) {
+    let task = two.run(
+        "file=$(grep -lz ^SEAWORTHY_SERVICE=shop-slots /proc/[0-9]*/environ | head -n 1)
+        tr '\\0' '\\n' < $file | sed -n s/^SEAWORTHY_TASK=//p; kill -KILL $(echo $file | cut -d/ -f3)",
+    );
+    one.wait(
+        &format!("grep -E 'down by the word.*[[ ]{task}[],]' w1.log"),
+        "",
+    );
+    let as_worker = format!("{CURL} -k --cert w1/credentials.pem https://192.0.2.2:8200/v1");
+    one.wait(&format!("{as_worker}/serving"), "ask_again_ms");
+    one.refuses(&format!("{CURL} 192.0.2.2:8200/v1/serving"), "only nodes");
+    for path in [
+        "tasks",
+        &format!("tasks/{task}/logs"),
+        &format!("tasks/{task}/exec -d a"),
+    ] {
+        one.refuses(&format!("{as_worker}/{path}"), "only managers");
+    }
 }
 
 fn https() -> String {
@@ -268,6 +376,8 @@ fn restarts_without_managers_change_nothing(one: &Machine, two: &Machine) {
     one.wait(&https(), "web-");
     two.wait(&inside("192.0.2.2", "wget -qO- http://1.web"), "web-1");
     assert_eq!(one.run(containers), before);
+    one.run("rm w1/tasks/*/resolved");
+    one.wait(RESOLVED, "shop-my-db-1 web-2");
     two.wait(&inside("192.0.2.1:81", "echo $REMOTE_ADDR"), "192.0.2.2");
     // Containers crash on one machine, and the firewall is reloaded on the other one.
     two.run("for file in w2/tasks/*/bundle/pid; do kill -KILL $(cat $file); done");
@@ -312,8 +422,14 @@ fn workers_share_a_machine_whose_loopback_is_closed_to_containers() {
     machine.run("$S service rm db");
     machine.wait("ip -br link | grep -c swv", "1");
 
-    // A worker without nft.
+    // A worker without a container runtime has a bridge while its tasks need the name server.
     machine.run("$S cluster token > token");
+    machine.start("w4", "PATH=/none $S worker start --join 127.0.0.1:8001 --token-file token --name w4 --data-dir w4 --listen 127.0.0.4:8204");
+    machine.run("$S service create cron --cluster-dns --constraint node.name==w4 -- sh -c 'while sleep 0.3; do curl -sS app; done'");
+    machine.wait("cat w4/tasks/*/stdout.log", "app-1");
+    machine.stop("w4", "QUIT");
+
+    // A worker without nft.
     let worker = |flags: &str| {
         format!("unshare -m sh -c 'mount --bind /dev/null $(command -v nft)
             exec $S worker start --join 127.0.0.1:8001 --token-file token --name w3 --data-dir w3 --listen 127.0.0.3:8203 {flags}'")
@@ -339,6 +455,11 @@ fn workers_share_a_machine_whose_loopback_is_closed_to_containers() {
         "port 90 is not free",
     );
     machine.wait(&inside("127.0.0.1", "wget -qO- http://plain:90"), "plain-");
+    machine.run("$S service create lost --cluster-dns --constraint node.name==w3 -- true");
+    machine.wait(
+        "curl -sS 127.0.0.1:8001/v1/services/lost/tasks",
+        "`cluster_dns` needs a worker",
+    );
     machine.stop("w3", "QUIT");
     machine.stop("dev", "TERM");
     assert_eq!(machine.run(LEFTOVERS), "");

@@ -2,9 +2,11 @@
 
 use super::Report;
 use crate::Spec;
-use crate::spec::{Mode, Port, PortMode};
+use crate::spec::{Mode, Port, PortMode, Protocol};
 use crate::yaml::{Node, Value};
 use std::collections::BTreeMap;
+
+const PROTOCOLS: &str = "only TCP and UDP ports are supported";
 
 /// Parses one entry of `ports`.
 pub(super) fn port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
@@ -13,10 +15,10 @@ pub(super) fn port(path: &str, node: &Node, report: &mut Report) -> Option<Port>
     }
     let text = report.text(path, node);
     let (text, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
-    if protocol != "tcp" {
-        report.unsupported(node.line, path, "only TCP ports are supported");
+    let Some(protocol) = Protocol::parse(protocol) else {
+        report.unsupported(node.line, path, PROTOCOLS);
         return None;
-    }
+    };
     let parts: Vec<&str> = text.split(':').collect();
     let [host, target] = parts[..] else {
         let why = match parts.len() {
@@ -36,15 +38,16 @@ pub(super) fn port(path: &str, node: &Node, report: &mut Report) -> Option<Port>
     }
     let host = number(path, node.line, host, report)?;
     let target = number(path, node.line, target, report)?;
-    Some(published(host, target))
+    Some(published(host, target, protocol))
 }
 
 /// A port on which every worker answers.
-fn published(host: u16, target: u16) -> Port {
+fn published(host: u16, target: u16, protocol: Protocol) -> Port {
     Port {
         host,
         target: if target == host { 0 } else { target },
         mode: PortMode::Ingress,
+        protocol,
     }
 }
 
@@ -61,7 +64,7 @@ fn number(path: &str, line: usize, text: &str, report: &mut Report) -> Option<u1
 
 fn long_port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
     let (mut host, mut target, mut named) = (None, None, 0);
-    let mut mode = PortMode::Ingress;
+    let (mut mode, mut protocol) = (PortMode::Ingress, Protocol::Tcp);
     for (key, node) in report.map(path, node) {
         let path = format!("{path}.{}", key.name);
         let text = report.text(&path, node);
@@ -75,6 +78,7 @@ fn long_port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
                 host = number(&path, node.line, text, report);
             }
             ("protocol", "tcp") | ("mode", "ingress") => {}
+            ("protocol", "udp") => protocol = Protocol::Udp,
             ("mode", "host") => mode = PortMode::Host,
             ("name" | "app_protocol", _) => {
                 report.note(key.line, &path, "ignored: ports have no names");
@@ -82,7 +86,7 @@ fn long_port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
             ("mode", _) => {
                 report.error(key.line, &path, "must be ingress or host");
             }
-            ("protocol", _) => report.unsupported(key.line, &path, "only TCP ports are supported"),
+            ("protocol", _) => report.unsupported(key.line, &path, PROTOCOLS),
             ("host_ip", _) => {
                 report.unsupported(
                     key.line,
@@ -96,7 +100,7 @@ fn long_port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
     if named < 2 {
         report.error(node.line, path, "`published` and `target` are required");
     }
-    let port = published(host?, target?);
+    let port = published(host?, target?, protocol);
     if mode == PortMode::Host && port.target != 0 {
         let why = "mode host forwards nothing: use the same port twice, or mode ingress";
         report.unsupported(node.line, path, why);

@@ -54,12 +54,13 @@ pub(super) fn names(root: &Node) -> Vec<String> {
 /// Parses one entry of `expose`.
 pub(super) fn exposed(path: &str, node: &Node, report: &mut Report) -> Option<u16> {
     let text = report.text(path, node);
-    let port = text.strip_suffix("/tcp").unwrap_or(&text).parse().ok();
+    let port = text.strip_suffix("/tcp").or(text.strip_suffix("/udp"));
+    let port = port.unwrap_or(&text).parse().ok();
     if port.is_none() {
         report.unsupported(
             node.line,
             path,
-            &format!("\"{text}\": list single TCP ports"),
+            &format!("\"{text}\": list single TCP or UDP ports"),
         );
     }
     port

@@ -61,6 +61,18 @@ volumes:
 ";
 
 #[test]
+fn udp_ports_are_converted() {
+    let ports = "['53:53', '53:53/udp', {published: 67, target: 68, protocol: udp}]";
+    let file = good(&format!(
+        "services:\n  dns:\n    image: a\n    expose: [69/udp]\n    ports: {ports}\n"
+    ));
+    let dns = &file.specs[0];
+    assert!(dns.published_ports().eq([(53, 53)]));
+    assert!(dns.published_udp_ports().eq([(53, 53), (67, 68)]));
+    assert_eq!(dns.port_targets(), [53, 68, 69]);
+}
+
+#[test]
 fn supported_keys_are_converted() {
     let file = good(WHOLE);
     let [web, db] = &file.specs[..] else {
@@ -74,7 +86,12 @@ fn supported_keys_are_converted() {
         (443, 0, PortMode::Host),
         (8080, 81, PortMode::Ingress),
     ];
-    let ports = ports.map(|(host, target, mode)| Port { host, target, mode });
+    let ports = ports.map(|(host, target, mode)| Port {
+        host,
+        target,
+        mode,
+        ..Port::default()
+    });
     assert_eq!(web.ports, ports);
     let mounts = web.volumes.iter().map(|one| (&*one.volume, one.shared));
     let mounts: Vec<(&str, bool)> = mounts.collect();
@@ -158,7 +175,7 @@ const WRONG: &[(&str, usize, &str)] = &[
         4,
         "cannot be published on one address",
     ),
-    ("    ports: ['53:53/udp']\n", 4, "only TCP"),
+    ("    ports: ['53:53/sctp']\n", 4, "only TCP and UDP"),
     ("    ports: ['3000-3005:3000-3005']\n", 4, "port ranges"),
     ("    ports: ['80:http']\n", 4, "is not a port"),
     (

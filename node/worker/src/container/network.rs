@@ -21,7 +21,8 @@ const LOCALHOST: &str = "127.0.0.1 localhost\n::1 ip6-localhost ip6-loopback";
 
 impl ContainerExecutor {
     /// Sets how containers are connected. By default they share the network of the machine.
-    pub fn with_networking(self, networking: Networking) -> Self {
+    pub fn with_networking(mut self, networking: Networking) -> Self {
+        self.process.networking = networking.clone();
         ContainerExecutor { networking, ..self }
     }
 
@@ -58,7 +59,12 @@ impl ContainerExecutor {
 pub(super) fn exposed_ports(bundle: &Path) -> Result<Vec<u16>, ExecutorError> {
     let TaskImage { config, .. } = store::read_record(&bundle.join(RECORD_FILE))?;
     let keys = config.exposed_ports.unwrap_or_default().into_keys();
-    let ports = keys.filter_map(|key| key.trim_end_matches("/tcp").parse().ok());
+    let ports = keys.filter_map(|key| {
+        key.trim_end_matches("/tcp")
+            .trim_end_matches("/udp")
+            .parse()
+            .ok()
+    });
     let ports: BTreeSet<u16> = ports.filter(|port| *port > 0).collect();
     Ok(ports.into_iter().collect())
 }

@@ -174,6 +174,26 @@ async fn worker_refuses_managers_whose_certificates_have_expired() {
     }
 }
 
+#[tokio::test]
+async fn workers_prove_to_each_other_who_they_are() {
+    let (mut cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
+    let token = cluster.token();
+    let worker = cluster.worker(dir.path(), &token).await;
+    cluster.certify(&worker).await;
+    let meet = async |expected| {
+        let (one, other) = tokio::io::duplex(1 << 16);
+        let asking = worker.verify_worker(Box::new(one), expected);
+        tokio::join!(asking, worker.accept_client(Box::new(other)))
+    };
+    assert!(meet(WorkerId(8)).await.0.is_err(), "another worker answers");
+    let (asked, accepted) = meet(WORKER).await;
+    let peer = accepted.unwrap().1;
+    assert!(asked.is_ok() && worker.check_worker(peer.as_ref(), CLUSTER).is_ok());
+    assert!(worker.check_worker(peer.as_ref(), ClusterId(2)).is_err());
+    assert!(worker.check_worker(None, CLUSTER).is_err());
+    assert!(worker.check_reader(peer.as_ref()).is_err(), "logs and exec");
+}
+
 /// A certificate is valid for a week, and from an hour before its manager issues it.
 #[tokio::test]
 async fn worker_says_that_the_clocks_differ() {

@@ -162,9 +162,11 @@ pub(crate) async fn start(
     };
     config.data_dir = dir.clone();
     let linux = Linux::new(&env, &config, means).map_err(|error| wrong(&error))?;
+    let networking = linux.networking(&env, &config, &means.network).await;
+    let networking = networking.map_err(|error| wrong(&error))?;
     let executor: Arc<dyn Executor> = match runtime {
         None => {
-            let executor = ProcessExecutor::new(&env, dir, &knobs);
+            let executor = ProcessExecutor::new(&env, dir, &knobs).with_networking(networking);
             let executor = executor.with_secrets_dir(&means.secrets_dir);
             match means.ends_with_program {
                 true => Arc::new(executor.killed_with_program()),
@@ -173,7 +175,6 @@ pub(crate) async fn start(
         }
         Some(runtime) => {
             tracing::info!(program = %runtime.program.display(), "using container runtime");
-            let networking = linux.networking(&env, &config, &means.network).await;
             let containers = ContainerConfig {
                 runtime,
                 images: images(means.registry_credentials.as_deref())
@@ -181,7 +182,7 @@ pub(crate) async fn start(
                 platform: host.platform,
             };
             let executor = ContainerExecutor::new(&env, dir, &knobs, containers)
-                .with_networking(networking.map_err(|error| wrong(&error))?)
+                .with_networking(networking)
                 .with_image_bytes_max(means.image_bytes_max);
             let executor = executor.with_secrets_dir(&means.secrets_dir);
             match means.ends_with_program {

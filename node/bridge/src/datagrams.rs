@@ -1,0 +1,89 @@
+//! Receives datagrams with the address that they were sent to, and responds from that address. A
+//! socket on all addresses would choose another one, and clients drop such responses.
+
+use nix::libc::{in_pktinfo, in6_pktinfo};
+use nix::sys::socket::{
+    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt,
+    sockopt,
+};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
+
+/// No datagram is larger.
+pub(crate) const BYTES_MAX: usize = 1 << 16;
+
+/// The sender of a datagram.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Client {
+    pub(crate) address: SocketAddr,
+    /// Where it arrived. None on a socket that did not come from [`bind`].
+    own: Option<Own>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Own {
+    V4(in_pktinfo),
+    V6(in6_pktinfo),
+}
+
+/// Binds `host:port`.
+pub(crate) async fn bind(address: &str) -> io::Result<UdpSocket> {
+    let socket = UdpSocket::bind(address).await?;
+    match socket.local_addr()? {
+        SocketAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?,
+        SocketAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?,
+    }
+    Ok(socket)
+}
+
+/// Returns the length of the next datagram, and its sender.
+pub(crate) async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Client)> {
+    let receive = || {
+        let (mut parts, mut space) = ([IoSliceMut::new(buffer)], nix::cmsg_space!(in6_pktinfo));
+        let (socket, flags) = (socket.as_raw_fd(), MsgFlags::empty());
+        let message = recvmsg::<SockaddrStorage>(socket, &mut parts, Some(&mut space), flags)?;
+        // Without an interface, the routes of the machine decide where a response goes.
+        let own = message.cmsgs()?.find_map(|control| match control {
+            ControlMessageOwned::Ipv4PacketInfo(own) => Some(Own::V4(in_pktinfo {
+                ipi_ifindex: 0,
+                ..own
+            })),
+            ControlMessageOwned::Ipv6PacketInfo(own) => Some(Own::V6(in6_pktinfo {
+                ipi6_ifindex: 0,
+                ..own
+            })),
+            _ => None,
+        });
+        let address = message.address.and_then(|from| {
+            let four = from.as_sockaddr_in().map(|from| SocketAddr::from(*from));
+            four.or_else(|| from.as_sockaddr_in6().map(|from| SocketAddr::from(*from)))
+        });
+        let address = address.ok_or(io::ErrorKind::InvalidData)?;
+        Ok((message.bytes, Client { address, own }))
+    };
+    socket.async_io(Interest::READABLE, receive).await
+}
+
+/// Sends a datagram, unless the queue of the socket is full.
+pub(crate) fn respond(socket: &UdpSocket, client: &Client, datagram: &[u8]) -> io::Result<()> {
+    let control = client.own.as_ref().map(|own| match own {
+        Own::V4(own) => ControlMessage::Ipv4PacketInfo(own),
+        Own::V6(own) => ControlMessage::Ipv6PacketInfo(own),
+    });
+    let (parts, to) = (
+        [IoSlice::new(datagram)],
+        SockaddrStorage::from(client.address),
+    );
+    let flags = MsgFlags::MSG_DONTWAIT;
+    sendmsg(
+        socket.as_raw_fd(),
+        &parts,
+        control.as_slice(),
+        flags,
+        Some(&to),
+    )?;
+    Ok(())
+}

@@ -1,0 +1,184 @@
+//! While no manager answers, workers ask each other which of their tasks serve. [`super::peer_news`]
+//! decides whom to ask and what follows; this module sends and answers the questions.
+
+use super::peer_news::{News, Owners, Pacer, Question, ROUND};
+use super::security::Security;
+use super::traffic::{Catalog, Local};
+use base::error::{Code, Error};
+use base::types::{ClusterId, TaskId, WorkerId};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use http::header::HOST;
+use http_body_util::{BodyExt, Limited};
+use identity::Peer;
+use rt::connection::{Connection, Outgoing};
+use rt::net::IpFilter;
+use rt::{Clock, Instant, Net, TaskGroup};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::Duration;
+use tokio::sync::watch;
+
+pub(super) const SERVING_PATH: &str = "/v1/serving";
+/// Heartbeats without a response after which managers count as away. Only a leader responds to
+/// them, so a manager without a quorum does not keep workers from asking each other.
+pub(super) const HEARTBEATS_MISSED: u32 = 3;
+/// Timeout of a question.
+const QUESTION_MAX: Duration = Duration::from_secs(4);
+const ANSWER_BYTES_MAX: usize = 256 << 10;
+
+/// Response of [`SERVING_PATH`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Serving {
+    /// Who answers. Without certificates, this is how a new owner of the address is noticed.
+    cluster: ClusterId,
+    worker: WorkerId,
+    /// All its healthy tasks that may have ports.
+    tasks: BTreeSet<TaskId>,
+    ask_again_ms: u64,
+}
+
+/// Answers other workers.
+pub(super) struct Responder {
+    pub(super) catalog: watch::Receiver<Catalog>,
+    pub(super) local: watch::Receiver<Local>,
+    pub(super) pacer: Mutex<Pacer>,
+}
+
+impl Responder {
+    pub(super) fn answer(
+        &self,
+        security: &Security,
+        peer: Option<&Peer>,
+        now: Instant,
+    ) -> Result<Serving, Error> {
+        let (cluster, worker) = self.catalog.borrow().identity();
+        security.check_worker(peer, cluster)?;
+        let Some(tasks) = self.local.borrow().serving() else {
+            let why = "the worker does not know its tasks: it is starting, or was removed";
+            return Err(Error::new(Code::Overloaded, why).hint("retry in a moment"));
+        };
+        let pacer = self.pacer.lock();
+        let again = pacer.expect("no holder of the lock panics").ask_again(now);
+        Ok(Serving {
+            cluster,
+            worker,
+            tasks,
+            ask_again_ms: u64::try_from(again.as_millis()).unwrap_or(u64::MAX),
+        })
+    }
+}
+
+/// Asks other workers.
+pub(super) struct Asker {
+    pub(super) clock: Clock,
+    pub(super) net: Net,
+    pub(super) tasks: TaskGroup,
+    pub(super) security: Security,
+    /// The addresses that other workers may have.
+    pub(super) is_allowed: IpFilter,
+    pub(super) catalog: watch::Receiver<Catalog>,
+    pub(super) local: watch::Receiver<Local>,
+    /// When managers last responded to a heartbeat.
+    pub(super) last_heartbeat: watch::Receiver<Instant>,
+    /// Time without such a response after which it asks.
+    pub(super) silence_max: Duration,
+    /// See [`News::down`].
+    pub(super) down: watch::Sender<BTreeSet<TaskId>>,
+}
+
+impl Asker {
+    pub(super) async fn run(self) {
+        let (mut news, mut open) = (News::default(), FuturesUnordered::new());
+        let mut round = self.clock.sleep(ROUND);
+        loop {
+            tokio::select! {
+                biased; // An answer that has arrived counts before its question is repeated.
+                Some((question, answer)) = open.next() => hear(&mut news, question, answer),
+                () = &mut round => {
+                    for (question, address) in self.begin_round(&mut news) {
+                        open.push(self.ask(question, address));
+                    }
+                    round = self.clock.sleep(ROUND);
+                }
+            }
+            self.publish(news.down());
+        }
+    }
+
+    /// The questions of a round, each with the address of its worker.
+    fn begin_round(&self, news: &mut News) -> Vec<(Question, String)> {
+        let now = self.clock.now();
+        let has_managers = now.since(*self.last_heartbeat.borrow()) < self.silence_max;
+        if has_managers || self.local.borrow().serving().is_none() {
+            news.forget();
+            return Vec::new();
+        }
+        let catalog = self.catalog.borrow();
+        let (mut owners, mut addresses) = (Owners::new(), BTreeMap::new());
+        for one in catalog.remote_tasks() {
+            owners.entry(one.worker).or_default().insert(one.task);
+            addresses.insert(one.worker, &one.worker_address);
+        }
+        let questions = news.questions(catalog.identity().1, owners, now);
+        let with_address = |one: Question| (one, addresses[&one.worker].clone());
+        questions.into_iter().map(with_address).collect()
+    }
+
+    async fn ask(
+        &self,
+        question: Question,
+        address: String,
+    ) -> (Question, Result<Serving, String>) {
+        let asking = self.exchange(question.worker, &address);
+        let answer = self.clock.timeout(QUESTION_MAX, asking).await;
+        (
+            question,
+            answer.unwrap_or_else(|late| Err(late.to_string())),
+        )
+    }
+
+    async fn exchange(&self, worker: WorkerId, address: &str) -> Result<Serving, String> {
+        let stream = self.net.connect_if(address, self.is_allowed).await;
+        let stream = stream.map_err(|error| error.to_string())?;
+        let stream = self.security.verify_worker(stream, worker).await?;
+        let mut connection = Connection::over(stream, &self.tasks).await?;
+        let request = http::Request::get(SERVING_PATH).header(HOST, address);
+        let request = request.body(Outgoing::default());
+        let response = connection.start(request.map_err(|error| error.to_string())?);
+        let response = response.await.map_err(|failure| failure.reason)?;
+        if !response.status().is_success() {
+            return Err(format!("{SERVING_PATH} returned {}", response.status()));
+        }
+        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect();
+        let body = body.await.map_err(|error| error.to_string())?.to_bytes();
+        let answer: Serving = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+        let (cluster, _) = self.catalog.borrow().identity();
+        match (answer.cluster, answer.worker) == (cluster, worker) {
+            true => Ok(answer),
+            false => Err(format!("another worker has the address {address}")),
+        }
+    }
+
+    fn publish(&self, down: BTreeSet<TaskId>) {
+        if *self.down.borrow() != down {
+            let tasks = Vec::from_iter(down.iter().map(|task| task.0));
+            tracing::info!(
+                ?tasks,
+                "down by the word of their workers, while managers are away"
+            );
+            self.down.send_replace(down);
+        }
+    }
+}
+
+fn hear(news: &mut News, question: Question, answer: Result<Serving, String>) {
+    match answer {
+        Ok(answer) => {
+            let again = Duration::from_millis(answer.ask_again_ms);
+            news.hear(question, &answer.tasks, again);
+        }
+        Err(why) => tracing::debug!(worker = %question.worker, why, "a worker does not answer"),
+    }
+}
