@@ -268,7 +268,7 @@ mod tests {
     use rt::{Env, real};
     use tokio::sync::watch;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
     /// A relay on all addresses, in front of tasks that are sockets of the test.
     struct Setup {
@@ -348,7 +348,12 @@ mod tests {
                 task.send_to(&buffer[..length], from).await.unwrap();
                 client.recv(&mut buffer).await.unwrap()
             };
-            let length = self.env.clock.timeout(PATIENCE, both_ways).await.unwrap();
+            let length = self
+                .env
+                .clock
+                .timeout(WAIT_TIMEOUT, both_ways)
+                .await
+                .unwrap();
             assert_eq!(buffer[..length], sent);
         }
 
@@ -366,7 +371,7 @@ mod tests {
                 session.queue.closed().await;
                 lock(&self.relay.sessions).put(key, session);
             };
-            self.env.clock.timeout(PATIENCE, failed).await.unwrap();
+            self.env.clock.timeout(WAIT_TIMEOUT, failed).await.unwrap();
         }
     }
 

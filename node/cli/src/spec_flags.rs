@@ -59,7 +59,8 @@ pub struct SpecFlags {
     #[arg(long, value_name = "SERVICE:PORT", help_heading = PLACEMENT_HEADING)]
     pub upstream: Vec<String>,
     /// Let tasks without an image resolve the names of services; their workers must run as root
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = PLACEMENT_HEADING)]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", help_heading = PLACEMENT_HEADING)]
     pub cluster_dns: Option<bool>,
     /// Mount a volume for one task at a time or, with :shared, for all tasks of its worker. Without
     /// an image, the task finds it at the path in SEAWORTHY_VOLUME_NAME instead. Other options:

@@ -78,7 +78,7 @@
 //! The program: [`config`]; `running`, start and stop; `agent`, the main loop;
 //! `manager_client` with `outbox`, `managers` and `security`, the connections to managers; `ports`
 //! and `traffic`, the tasks behind published ports, for the proxy (crate `proxy`), with
-//! `certificates` and `proxy_handle`; `peers` with `peer_news`, what workers tell each other
+//! `certificates` and `proxy_handle`; `peers` with `peer_health`, what workers tell each other
 //! without managers; [`network`], the interface to the network of containers;
 //! `http_server` with [`status`] and `restart_request`, the HTTP server.
 //!
@@ -124,7 +124,7 @@ mod manager_client;
 mod managers;
 pub mod network;
 mod outbox;
-mod peer_news;
+mod peer_health;
 mod peers;
 mod ports;
 pub mod process;

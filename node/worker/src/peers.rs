@@ -1,7 +1,7 @@
-//! While no manager answers, workers ask each other which of their tasks serve. [`super::peer_news`]
-//! decides whom to ask and what follows; this module sends and answers the questions.
+//! While no manager answers, workers ask each other which of their tasks serve. This module sends
+//! and answers the questions; [`super::peer_health`] decides whom to ask and what follows.
 
-use super::peer_news::{News, Owners, Pacer, Question, ROUND};
+use super::peer_health::{Owners, Pacer, PeerHealth, Question, ROUND};
 use super::security::Security;
 use super::traffic::{Catalog, Local};
 use base::error::{Code, Error};
@@ -84,35 +84,35 @@ pub(super) struct Asker {
     pub(super) last_heartbeat: watch::Receiver<Instant>,
     /// Time without such a response after which it asks.
     pub(super) silence_max: Duration,
-    /// See [`News::down`].
+    /// See [`PeerHealth::down`].
     pub(super) down: watch::Sender<BTreeSet<TaskId>>,
 }
 
 impl Asker {
     pub(super) async fn run(self) {
-        let (mut news, mut open) = (News::default(), FuturesUnordered::new());
+        let (mut health, mut open) = (PeerHealth::default(), FuturesUnordered::new());
         let mut round = self.clock.sleep(ROUND);
         loop {
             tokio::select! {
                 biased; // An answer that has arrived counts before its question is repeated.
-                Some((question, answer)) = open.next() => hear(&mut news, question, answer),
+                Some((question, answer)) = open.next() => hear(&mut health, question, answer),
                 () = &mut round => {
-                    for (question, address) in self.begin_round(&mut news) {
+                    for (question, address) in self.begin_round(&mut health) {
                         open.push(self.ask(question, address));
                     }
                     round = self.clock.sleep(ROUND);
                 }
             }
-            self.publish(news.down());
+            self.publish(health.down());
         }
     }
 
     /// The questions of a round, each with the address of its worker.
-    fn begin_round(&self, news: &mut News) -> Vec<(Question, String)> {
+    fn begin_round(&self, health: &mut PeerHealth) -> Vec<(Question, String)> {
         let now = self.clock.now();
         let has_managers = now.since(*self.last_heartbeat.borrow()) < self.silence_max;
         if has_managers || self.local.borrow().serving().is_none() {
-            news.forget();
+            health.forget();
             return Vec::new();
         }
         let catalog = self.catalog.borrow();
@@ -121,7 +121,7 @@ impl Asker {
             owners.entry(one.worker).or_default().insert(one.task);
             addresses.insert(one.worker, &one.worker_address);
         }
-        let questions = news.questions(catalog.identity().1, owners, now);
+        let questions = health.questions(catalog.identity().1, owners, now);
         let with_address = |one: Question| (one, addresses[&one.worker].clone());
         questions.into_iter().map(with_address).collect()
     }
@@ -166,18 +166,18 @@ impl Asker {
             let tasks = Vec::from_iter(down.iter().map(|task| task.0));
             tracing::info!(
                 ?tasks,
-                "down by the word of their workers, while managers are away"
+                "tasks taken out because their workers report them down"
             );
             self.down.send_replace(down);
         }
     }
 }
 
-fn hear(news: &mut News, question: Question, answer: Result<Serving, String>) {
+fn hear(health: &mut PeerHealth, question: Question, answer: Result<Serving, String>) {
     match answer {
         Ok(answer) => {
             let again = Duration::from_millis(answer.ask_again_ms);
-            news.hear(question, &answer.tasks, again);
+            health.hear(question, &answer.tasks, again);
         }
         Err(why) => tracing::debug!(worker = %question.worker, why, "a worker does not answer"),
     }

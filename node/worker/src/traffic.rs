@@ -6,7 +6,7 @@
 
 use super::certificates::Certificates;
 use super::disk::Disk;
-use super::peer_news;
+use super::peer_health;
 use super::task::Task;
 use base::types::{ClusterId, ServiceId, TaskId, WorkerId};
 use fleet::assignment::Assignment;
@@ -236,7 +236,7 @@ pub(super) async fn make_tables(
         let table = {
             let catalog = catalog.borrow_and_update();
             let mut table = catalog.table(&local.borrow_and_update());
-            peer_news::take_out(&mut table, &down.borrow_and_update());
+            peer_health::take_out(&mut table, &down.borrow_and_update());
             certificates.fill(&mut table, catalog.worker, catalog.services.values());
             table
         };

@@ -303,7 +303,7 @@ fn udp_reaches_published_ports_and_names(one: &Machine, two: &Machine) {
     two.stop("udp", "KILL");
 }
 
-/// What the task of `commands_resolve_names` has got last. It runs with the C library of the machine.
+/// What the task of `commands_resolve_names` has got last.
 const RESOLVED: &str = "cat w1/tasks/*/resolved";
 
 fn commands_resolve_names(one: &Machine) {
@@ -325,7 +325,7 @@ fn workers_ask_each_other_with_their_certificates(one: &Machine, two: &Machine) 
         tr '\\0' '\\n' < $file | sed -n s/^SEAWORTHY_TASK=//p; kill -KILL $(echo $file | cut -d/ -f3)",
     );
     one.wait(
-        &format!("grep -E 'down by the word.*[[ ]{task}[],]' w1.log"),
+        &format!("grep -E 'report them down.*[[ ]{task}[],]' w1.log"),
         "",
     );
     let as_worker = format!("{CURL} -k --cert w1/credentials.pem https://192.0.2.2:8200/v1");

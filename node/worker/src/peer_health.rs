@@ -2,8 +2,8 @@
 //! Pure.
 //!
 //! An answer lists all tasks of its worker that serve, and counts only for the newest question to
-//! that worker. So order needs no clock, and survives restarts. News can only take out tasks that
-//! managers have named. Silence says nothing, and news that are not repeated expire.
+//! that worker. So order needs no clock, and survives restarts. An answer can only take out tasks
+//! that managers have named. Silence changes nothing, and an answer that is not repeated expires.
 
 use base::types::{TaskId, WorkerId};
 use proxy::Table;
@@ -11,8 +11,8 @@ use rt::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Time between two calls of [`News::questions`], and the shortest one between two questions to a
-/// worker.
+/// Time between two calls of [`PeerHealth::questions`], and the shortest one between two questions
+/// to a worker.
 pub(super) const ROUND: Duration = Duration::from_secs(1);
 /// Questions in one round, however many workers there are.
 const QUESTIONS_MAX: usize = 8;
@@ -22,7 +22,7 @@ const SILENCE_PAUSE: (Duration, Duration) = (Duration::from_secs(4), Duration::f
 const ANSWER_PAUSE: Duration = Duration::from_millis(20);
 /// Longest pause that a worker may ask for.
 const ASK_AGAIN_MAX: Duration = Duration::from_secs(60);
-/// How long news hold after the next question was due.
+/// How long an answer holds after the next question was due.
 const OVERDUE_MAX: Duration = Duration::from_secs(30);
 
 /// The tasks of each other worker, as managers have named them.
@@ -36,7 +36,7 @@ pub(super) struct Question {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct News {
+pub(super) struct PeerHealth {
     peers: BTreeMap<WorkerId, Peer>,
     /// Number of the last question.
     number: u64,
@@ -56,7 +56,7 @@ struct Peer {
     expires: Instant,
 }
 
-impl News {
+impl PeerHealth {
     /// Begins a round of the worker `own`, and returns whom it must ask.
     pub(super) fn questions(
         &mut self,
@@ -108,7 +108,7 @@ impl News {
         self.peers.clear();
     }
 
-    /// The tasks that do not serve, by the word of their workers.
+    /// The tasks that do not serve, as their workers have answered.
     pub(super) fn down(&self) -> BTreeSet<TaskId> {
         let all = self.peers.values().flat_map(|peer| &peer.down);
         all.copied().collect()
@@ -166,40 +166,41 @@ mod tests {
 
     #[test]
     fn a_task_dies_and_is_back() {
-        let mut news = News::default();
+        let mut health = PeerHealth::default();
         for (second, serving, down) in [
             (0, vec![2, 3], vec![]),
             (1, vec![2], vec![3]),
             (2, vec![2, 3, 99], vec![]),
         ] {
-            let asked = news.questions(OWN, owners(1), at(second));
-            news.hear(asked[0], &tasks(serving), ROUND);
-            assert_eq!(news.down(), tasks(down));
+            let asked = health.questions(OWN, owners(1), at(second));
+            health.hear(asked[0], &tasks(serving), ROUND);
+            assert_eq!(health.down(), tasks(down));
         }
     }
 
     #[test]
-    fn a_silent_worker_is_asked_less_often_and_its_news_expire() {
-        let mut news = News::default();
-        let first = news.questions(OWN, owners(1), at(0));
-        news.hear(first[0], &tasks([2]), ROUND);
+    fn a_silent_worker_is_asked_less_often_and_its_answer_expires() {
+        let mut health = PeerHealth::default();
+        let first = health.questions(OWN, owners(1), at(0));
+        health.hear(first[0], &tasks([2]), ROUND);
         let mut asked = Vec::new();
         for second in 1..100 {
             asked.extend(
-                news.questions(OWN, owners(1), at(second))
+                health
+                    .questions(OWN, owners(1), at(second))
                     .iter()
                     .map(|_| second),
             );
-            assert_eq!(news.down(), tasks((second < 31).then_some(3)), "{second}");
+            assert_eq!(health.down(), tasks((second < 31).then_some(3)), "{second}");
         }
         assert_eq!(asked, [1, 5, 13, 29, 61, 93]);
     }
 
     #[test]
     fn among_a_thousand_workers_all_are_asked_and_one_with_a_dead_task_in_each_round() {
-        let (mut news, mut asked) = (News::default(), BTreeSet::new());
+        let (mut health, mut asked) = (PeerHealth::default(), BTreeSet::new());
         for second in 0..143 {
-            let questions = news.questions(OWN, owners(1_000), at(second));
+            let questions = health.questions(OWN, owners(1_000), at(second));
             assert_eq!((questions.len(), questions[0].worker), (8, WorkerId(1)));
             for question in questions {
                 let worker = question.worker.0;
@@ -208,25 +209,25 @@ mod tests {
                         .into_iter()
                         .filter(|id| *id != 3),
                 );
-                news.hear(question, &serving, ROUND);
+                health.hear(question, &serving, ROUND);
                 asked.insert(worker);
             }
         }
-        assert_eq!((asked.len(), news.down()), (1_000, tasks([3])));
+        assert_eq!((asked.len(), health.down()), (1_000, tasks([3])));
     }
 
     #[test]
     fn a_worker_that_a_thousand_ask_gets_fifty_questions_a_second() {
         let mut pacer = Pacer::default();
-        let mut all = Vec::from_iter((0..1_000).map(|_| News::default()));
+        let mut all = Vec::from_iter((0..1_000).map(|_| PeerHealth::default()));
         for second in 0..60 {
             let mut count = 0;
-            for news in &mut all {
-                for question in news.questions(OWN, owners(1), at(second)) {
-                    news.hear(question, &tasks([2]), pacer.ask_again(at(second)));
+            for health in &mut all {
+                for question in health.questions(OWN, owners(1), at(second)) {
+                    health.hear(question, &tasks([2]), pacer.ask_again(at(second)));
                     count += 1;
                 }
-                assert_eq!(news.down(), tasks([3]));
+                assert_eq!(health.down(), tasks([3]));
             }
             assert!(second == 0 || count <= 50, "{count} in second {second}");
         }
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn news_never_empty_a_service() {
+    fn answers_never_empty_a_service() {
         let service = |ids: [u64; 2]| Service {
             tasks: ids.map(|id| (TaskId(id), Backend::default())).into(),
             ..Service::default()
@@ -279,17 +280,17 @@ mod tests {
     proptest! {
         /// Answers are lost, late, out of order and invented.
         #[test]
-        fn only_the_newest_word_of_its_owner_takes_a_task_out(
+        fn only_the_newest_answer_of_its_owner_takes_a_task_out(
             steps in prop::collection::vec(step(), 0..200),
         ) {
-            let (mut news, mut now, mut open) = (News::default(), 0, Vec::new());
+            let (mut health, mut now, mut open) = (PeerHealth::default(), 0, Vec::new());
             let mut newest: BTreeMap<WorkerId, Question> = BTreeMap::new();
-            let mut said: BTreeMap<WorkerId, (Instant, BTreeSet<TaskId>)> = BTreeMap::new();
+            let mut answers: BTreeMap<WorkerId, (Instant, BTreeSet<TaskId>)> = BTreeMap::new();
             for step in steps {
                 match step {
                     Step::Round(seconds) => {
                         now += seconds;
-                        let questions = news.questions(OWN, owners(12), at(now));
+                        let questions = health.questions(OWN, owners(12), at(now));
                         prop_assert!(questions.len() <= QUESTIONS_MAX);
                         newest.extend(questions.iter().map(|one| (one.worker, *one)));
                         open.extend(questions);
@@ -298,25 +299,25 @@ mod tests {
                     Step::Answer(which, serving, again) => {
                         let question: Question = open.swap_remove(which.index(open.len()));
                         let (worker, serving) = (question.worker, tasks(serving));
-                        news.hear(question, &serving, Duration::from_secs(again));
+                        health.hear(question, &serving, Duration::from_secs(again));
                         if newest.get(&worker) == Some(&question) {
-                            said.insert(worker, (question.asked, &owners(12)[&worker] - &serving));
+                            answers.insert(worker, (question.asked, &owners(12)[&worker] - &serving));
                         }
                     }
                     Step::ManagersAnswer => {
-                        news.forget();
-                        (newest, said) = Default::default();
+                        health.forget();
+                        (newest, answers) = Default::default();
                     }
                 }
                 let younger = |age: Duration| -> BTreeSet<TaskId> {
-                    let fresh = said.values().filter(|(asked, _)| at(now).since(*asked) < age);
+                    let fresh = answers.values().filter(|(asked, _)| at(now).since(*asked) < age);
                     fresh.flat_map(|(_, down)| down).copied().collect()
                 };
-                prop_assert!(news.down().is_superset(&younger(OVERDUE_MAX)));
-                prop_assert!(news.down().is_subset(&younger(Duration::MAX)));
+                prop_assert!(health.down().is_superset(&younger(OVERDUE_MAX)));
+                prop_assert!(health.down().is_subset(&younger(Duration::MAX)));
             }
-            news.questions(OWN, owners(12), at(now).plus(ASK_AGAIN_MAX + OVERDUE_MAX));
-            prop_assert!(news.down().is_empty());
+            health.questions(OWN, owners(12), at(now).plus(ASK_AGAIN_MAX + OVERDUE_MAX));
+            prop_assert!(health.down().is_empty());
         }
     }
 }
