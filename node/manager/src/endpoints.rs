@@ -102,6 +102,7 @@ fn part(service: &ServiceEndpoints, worker: WorkerId) -> ServiceEndpoints {
         name: service.name.clone(),
         stack: service.stack.clone(),
         ports: service.ports.clone(),
+        udp_ports: service.udp_ports.clone(),
         routes: service.routes.clone(),
         policy: service.policy.clone(),
         certificates: service.certificates.clone(),
@@ -127,6 +128,7 @@ fn of_service(fleet: &Fleet, service: &Service) -> ServiceEndpoints {
         name: spec.name.clone(),
         stack: spec.stack.clone(),
         ports: spec.published_ports().collect(),
+        udp_ports: spec.published_udp_ports().collect(),
         traffic: Traffic {
             current_percent: service.current_percent(),
             ..spec.traffic
@@ -165,6 +167,7 @@ fn endpoint(fleet: &Fleet, task: &Task) -> Option<Endpoint> {
         slot: task.slot,
         version: task.version,
         worker,
+        worker_address: address.clone(),
         host,
         ports,
     })

@@ -57,6 +57,7 @@ mod sliding;
 pub mod table;
 mod tls;
 
+pub use connection::allowed_ips;
 pub use listener::{Limits, Proxy, ServiceCounts};
 pub use table::{Backend, Named, Service, Table, WorkerState};
 pub use tls::Certificate;

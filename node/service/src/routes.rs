@@ -3,6 +3,7 @@
 use crate::Spec;
 use crate::check::{self, SECRET_NAME_PATTERN};
 use crate::class::Class;
+use crate::ports::Protocol;
 use schemars::JsonSchema;
 use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
@@ -174,7 +175,11 @@ impl Spec {
         for (at, route) in self.routes.iter().enumerate().take(check::LIST_LEN_MAX) {
             route.check(faults);
             faults.extend(self.routes[..at].iter().find_map(|one| one.conflict(route)));
-            if self.ports.iter().any(|port| port.host == route.port()) {
+            if self
+                .ports
+                .iter()
+                .any(|port| port.takes(route.port(), Protocol::Tcp))
+            {
                 faults.push(format!(
                     "port {} is in `ports` and in `routes`: remove it from `ports`",
                     route.port()
