@@ -35,9 +35,12 @@ pub(super) async fn resolve(
         .max()
         .map_or(0, u64::from);
     for (provisional, upload) in &stack.uploads {
-        let mounts = specs.iter_mut().flat_map(|spec| &mut spec.secrets);
-        let mounts = Vec::from_iter(mounts.filter(|mount| mount.secret == *provisional));
-        if mounts.is_empty() {
+        let uses = specs.iter_mut().flat_map(|spec| {
+            let files = spec.secrets.iter_mut().map(|mount| &mut mount.secret);
+            files.chain(&mut spec.container.registry_secret)
+        });
+        let uses = Vec::from_iter(uses.filter(|secret| *secret == provisional));
+        if uses.is_empty() {
             continue;
         }
         let prefix = format!("{}{MARK}{}.", stack.name, upload.label);
@@ -68,8 +71,8 @@ pub(super) async fn resolve(
             });
             name
         });
-        for mount in mounts {
-            mount.secret.clone_from(&name);
+        for secret in uses {
+            secret.clone_from(&name);
         }
     }
     Ok(missing)

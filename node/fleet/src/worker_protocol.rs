@@ -215,6 +215,9 @@ pub struct EndpointsAnswer {
 pub struct ServiceEndpoints {
     pub service: ServiceId,
     pub name: String,
+    /// More names, for the tasks of its stack.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub aliases: BTreeSet<String>,
     /// The published ports, each with its target.
     pub ports: Vec<(u16, u16)>,
     #[serde(default)]

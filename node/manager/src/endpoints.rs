@@ -100,6 +100,7 @@ fn part(service: &ServiceEndpoints, worker: WorkerId) -> ServiceEndpoints {
     ServiceEndpoints {
         tasks: tasks.cloned().collect(),
         name: service.name.clone(),
+        aliases: service.aliases.clone(),
         stack: service.stack.clone(),
         ports: service.ports.clone(),
         routes: service.routes.clone(),
@@ -124,6 +125,7 @@ fn of_service(fleet: &Fleet, service: &Service) -> ServiceEndpoints {
     ServiceEndpoints {
         service: service.id,
         name: spec.name.clone(),
+        aliases: spec.container.aliases.clone(),
         stack: spec.stack.clone(),
         ports: spec.published_ports().collect(),
         traffic: spec.traffic,

@@ -69,6 +69,9 @@ pub(crate) enum Frontend {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     pub name: String,
+    /// More names, for the tasks of its stack.
+    #[serde(default)]
+    pub aliases: BTreeSet<String>,
     pub stack: Option<String>,
     pub limits: Traffic,
     /// The version whose template new tasks have.
@@ -100,9 +103,19 @@ impl Table {
     /// leaves the stack: while its own `db` is missing, a task must not get a foreign one.
     pub fn resolve(&self, name: &str, stack: Option<&str>) -> Option<(ServiceId, Option<u64>)> {
         let name = name.to_ascii_lowercase().replace('_', "-");
+        let alias = || {
+            let is_called =
+                |one: &Service| one.stack.as_deref() == stack && one.aliases.contains(&name);
+            let found = self.services.iter().find(|(_, one)| is_called(one));
+            found.map(|(id, _)| (*id, None))
+        };
+        self.resolve_service(&name, stack).or_else(alias)
+    }
+
+    fn resolve_service(&self, name: &str, stack: Option<&str>) -> Option<(ServiceId, Option<u64>)> {
         let full = name.strip_suffix(DOMAIN);
         let stack = stack.filter(|_| full.is_none());
-        let (slot, name) = slot_and_service(full.unwrap_or(&name))?;
+        let (slot, name) = slot_and_service(full.unwrap_or(name))?;
         let is_visible = |one: &Service| stack.is_none() || one.stack.as_deref() == stack;
         let find = |name: &str| {
             self.services
@@ -219,6 +232,19 @@ mod tests {
         for unknown in ["3.my-db", "0.my-db", "my-db.com", "www.my-db", ""] {
             assert_eq!(resolve(unknown, Some("shop")), None, "{unknown}");
         }
+    }
+
+    #[test]
+    fn an_alias_is_known_in_its_stack_and_hides_no_service() {
+        let mut table = table(&[("shop-a", ""), ("shop-db", "")]);
+        let aliases = ["my-es", "es.example.com", "db"].map(str::to_owned);
+        table.services.get_mut(&ServiceId(0)).unwrap().aliases = aliases.into();
+        let resolve = |name, stack| table.resolve(name, stack).map(|(id, _)| id.0);
+        assert_eq!(resolve("My_ES", Some("shop")), Some(0));
+        assert_eq!(resolve("es.example.com", Some("shop")), Some(0));
+        assert_eq!(resolve("db", Some("shop")), Some(1));
+        assert_eq!(resolve("my-es", Some("blog")), None);
+        assert_eq!(resolve("my-es", None), None);
     }
 
     #[test]

@@ -50,6 +50,7 @@ pub(super) fn read(
         project: project.clone(),
         stack: None,
         expansion_bytes_left: variables::EXPANSION_BYTES_MAX,
+        data_dirs: BTreeMap::new(),
         errors: Vec::new(),
         notes: Vec::new(),
     };
@@ -72,9 +73,11 @@ pub(super) fn read(
             "services" => {
                 let services = report.map(path, node);
                 report.check_distinct(path, services);
-                for (key, node) in services {
-                    specs.push(service::read(key, node, &defined, &mut report));
-                }
+                let read =
+                    |(key, node): &(Key, Node)| service::read(key, node, &defined, &mut report);
+                let members: Vec<_>;
+                (specs, members) = services.iter().map(read).unzip();
+                networks::connect(&mut specs, &members, &mut report);
                 dependencies::order(&mut specs, services, &mut report);
             }
             // These were read above. `version` has no effect in Compose either.
@@ -171,6 +174,8 @@ struct Report<'p> {
     stack: Option<Stack>,
     /// What the values of variables may still add to the file.
     expansion_bytes_left: usize,
+    /// The local directories that have become volumes, by volume.
+    data_dirs: BTreeMap<String, String>,
     errors: Vec<String>,
     /// Settings that were interpreted differently or ignored.
     notes: Vec<String>,

@@ -17,6 +17,8 @@ const HOST_CAPABILITIES: &str = "AUDIT_CONTROL AUDIT_READ BLOCK_SUSPEND BPF CHEC
 /// In `cap_drop`: all default capabilities.
 const ALL: &str = "ALL";
 const ULIMITS: [&str; 5] = ["core", "memlock", "nofile", "nproc", "stack"];
+/// Longest host name, and longest name or value of a sysctl, bytes.
+const TEXT_BYTES_MAX: usize = 253;
 /// Longest path in a container, bytes.
 const PATH_BYTES_MAX: usize = 1024;
 
@@ -33,6 +35,11 @@ pub struct Container {
     /// The name that the container sees as its own. Default: `SERVICE-SLOT`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
+    /// More names under which the tasks of its stack reach the service, in lower case. The name of
+    /// another service of the stack wins.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[schemars(length(max = LIST_LEN_MAX))]
+    pub aliases: BTreeSet<String>,
     /// Whether the image's files are read-only.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,
@@ -59,6 +66,9 @@ pub struct Container {
     /// Limits of each process: `core`, `memlock`, `nofile`, `nproc` or `stack`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub ulimits: BTreeMap<String, Ulimit>,
+    /// Settings of the kernel for the container's own network, such as `net.core.somaxconn`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub sysctls: BTreeMap<String, String>,
     /// A secret with credentials for the image's registry, in the format of Docker's
     /// `config.json`. The task cannot read it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -194,6 +204,7 @@ impl Spec {
             faults.push("the settings of `container` and read-only volumes need an image: set `image`, or remove them".to_owned());
         }
         container.check_process(faults);
+        self.check_network(faults);
         if let Some(name) = &container.registry_secret {
             faults.extend(check::secret_name(name).err());
         }
@@ -203,6 +214,35 @@ impl Spec {
         not_too_many("container.secret_dirs", container.secret_dirs.len(), faults);
         if faults.len() == before && self.secrets.len() <= LIST_LEN_MAX {
             self.check_mounts(faults);
+        }
+    }
+
+    fn check_network(&self, faults: &mut Vec<String>) {
+        let (aliases, sysctls) = (&self.container.aliases, &self.container.sysctls);
+        not_too_many("container.aliases", aliases.len(), faults);
+        not_too_many("container.sysctls", sysctls.len(), faults);
+        // Otherwise any service could take the calls of all others to a host on the internet.
+        if self.stack.is_none() && !aliases.is_empty() {
+            faults.push(
+                "`container.aliases` are names within a stack: set `stack`, or remove them"
+                    .to_owned(),
+            );
+        }
+        for alias in aliases.iter().take(LIST_LEN_MAX) {
+            if !is_host_name(alias) {
+                faults.push(format!("`container.aliases` has {alias:?}: it must be a host name of `a-z`, `0-9`, `-` and `.`"));
+            }
+        }
+        for (name, value) in sysctls.iter().take(LIST_LEN_MAX) {
+            if !is_network_sysctl(name) {
+                faults.push(format!(
+                    "`container.sysctls` has {name:?}: only names that begin with `net.` can be set"
+                ));
+            } else if !(1..=TEXT_BYTES_MAX).contains(&value.len())
+                || value.contains(char::is_control)
+            {
+                faults.push(format!("`container.sysctls` has an invalid value for {name}: it must be one line of 1 to {TEXT_BYTES_MAX} bytes"));
+            }
         }
     }
 
@@ -237,6 +277,17 @@ impl Spec {
             }
         }
     }
+}
+
+pub(crate) fn is_host_name(name: &str) -> bool {
+    name.len() <= TEXT_BYTES_MAX && name.split('.').all(|label| check::name("", label).is_ok())
+}
+
+/// Whether `name` is a setting that each network namespace has for itself.
+pub(crate) fn is_network_sysctl(name: &str) -> bool {
+    let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+    let is_word = |part: &str| !part.is_empty() && part.bytes().all(is_letter);
+    name.starts_with("net.") && name.len() <= TEXT_BYTES_MAX && name.split('.').all(is_word)
 }
 
 /// The name of a capability as specifications have it: `NET_ADMIN` for `cap_net_admin`.
@@ -289,6 +340,11 @@ mod tests {
         for (text, expected) in [
             ("container.user = ':'", "USER:GROUP"),
             ("container.hostname = 'a b'", "without spaces"),
+            ("container.aliases = ['db']", "within a stack"),
+            ("container.aliases = ['a..b']", "a host name"),
+            ("container.sysctls = {'kernel.panic' = '1'}", "`net.`"),
+            ("container.sysctls = {'net./../kernel' = '1'}", "`net.`"),
+            ("container.sysctls = {'net.a' = ''}", "one line"),
             ("container.cap_add = ['ALL']", "not a capability"),
             (
                 "container.ulimits.nofile = {soft = -1, hard = 5}",

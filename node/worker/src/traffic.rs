@@ -152,6 +152,7 @@ impl Catalog {
             ports.retain(|(port, _)| !local.occupied.contains(&(*id, *port)));
             let service = Service {
                 name: known.name.clone(),
+                aliases: known.aliases.clone(),
                 stack: known.stack.clone(),
                 limits: known.traffic,
                 version: known.version,

@@ -1,7 +1,7 @@
 //! The keys of a service that configure its container.
 
-use super::{Report, field};
-use crate::container::{Container, Tmpfs, Ulimit, capability};
+use super::{Report, field, value};
+use crate::container::{Container, Tmpfs, Ulimit, capability, is_network_sysctl};
 use crate::units::bytes;
 use crate::yaml::{Key, Node};
 
@@ -21,14 +21,19 @@ pub(super) fn read(
     };
     match key.name.as_str() {
         "user" => to.user = Some(report.text(path, node)),
-        "hostname" => {
-            to.hostname = Some(report.text(path, node));
-            report.note(key.line, path, "only the container itself knows this name");
-        }
         "read_only" => to.read_only = report.switch(path, node),
         "cap_add" => to.cap_add = capabilities(report),
         "cap_drop" => to.cap_drop = capabilities(report),
-        "x-registry-secret" => to.registry_secret = Some(report.text(path, node)),
+        "sysctls" => {
+            for (name, value) in value::pairs(path, node, report) {
+                if is_network_sysctl(&name) {
+                    to.sysctls.insert(name, value);
+                } else {
+                    let why = format!("{name}: only names that begin with `net.` can be set");
+                    report.unsupported(key.line, path, &why);
+                }
+            }
+        }
         "tmpfs" => {
             for item in report.items(path, node) {
                 to.tmpfs.extend(report.parsed(path, item, Tmpfs::parse));

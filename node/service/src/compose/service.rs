@@ -1,5 +1,6 @@
 //! The keys of a service.
 
+use super::networks::Member;
 use super::secrets::{self, Kind};
 use super::{
     Defined, Report, container, dependencies, deploy, mounts, networks, value, variables, volumes,
@@ -71,7 +72,6 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("runtime", "the worker chooses the runtime"),
     ("stdin_open", "tasks have no standard input"),
     ("storage_opt", "only CPU and memory can be limited"),
-    ("sysctls", "the worker sets up the namespaces of tasks"),
     ("tty", "tasks have no terminal"),
     ("use_api_socket", "remove this key"),
     ("userns_mode", "the worker sets up the namespaces of tasks"),
@@ -84,7 +84,12 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
 const START_PERIOD_MS: u64 = 300_000;
 
 /// Converts one service.
-pub(super) fn read(name: &Key, node: &Node, defined: &Defined, report: &mut Report) -> Spec {
+pub(super) fn read(
+    name: &Key,
+    node: &Node,
+    defined: &Defined,
+    report: &mut Report,
+) -> (Spec, Member) {
     let mut reading = ServiceReader {
         path: format!("services.{}", name.name),
         spec: Spec {
@@ -93,6 +98,7 @@ pub(super) fn read(name: &Key, node: &Node, defined: &Defined, report: &mut Repo
             ..Spec::new(report.full_name(&name.name), &[])
         },
         entrypoint: None,
+        member: Member::new(name),
         defined,
         report,
     };
@@ -134,6 +140,7 @@ struct ServiceReader<'a, 'p> {
     spec: Spec,
     /// Comes before the command. None: that of the image.
     entrypoint: Option<Vec<String>>,
+    member: Member,
     defined: &'a Defined,
     report: &'a mut Report<'p>,
 }
@@ -158,15 +165,26 @@ impl ServiceReader<'_, '_> {
                 report.unsupported(key.line, &path, &why);
             }
             "depends_on" => dependencies::read(&path, node, &spec.name, report),
-            "networks" => networks::of_service(&path, node, &self.defined.networks, report),
+            "networks" => self
+                .member
+                .join(&path, node, &self.defined.networks, report),
             "expose" => {
                 for item in report.list(&path, node) {
                     spec.expose.extend(networks::exposed(&path, item, report));
                 }
             }
-            "container_name" => {
-                let why = "ignored: commands and other services must use the name of the service";
-                report.note(key.line, &path, why);
+            "container_name" => self.member.add_alias(&path, node, report),
+            "hostname" => {
+                spec.container.hostname = Some(report.text(&path, node));
+                match (&report.stack, node.text()) {
+                    (Some(_), Some(_)) => self.member.add_alias(&path, node, report),
+                    _ => report.note(key.line, &path, "only the container itself knows this name"),
+                }
+            }
+            "x-registry-secret" => {
+                let name = report.text(&path, node);
+                let of_file = self.defined.secrets.get(&name).cloned();
+                spec.container.registry_secret = of_file.or(Some(name));
             }
             "x-schedule" => spec.schedule = Some(report.text(&path, node)),
             "labels" => spec.labels.extend(value::pairs(&path, node, report)),
@@ -236,7 +254,7 @@ impl ServiceReader<'_, '_> {
     }
 
     /// Joins entrypoint and command. Without an entrypoint, the command goes to that of the image.
-    fn finish(self, line: usize) -> Spec {
+    fn finish(self, line: usize) -> (Spec, Member) {
         let mut spec = self.spec;
         let command = std::mem::take(&mut spec.command);
         match self.entrypoint {
@@ -247,7 +265,7 @@ impl ServiceReader<'_, '_> {
             }
             entrypoint => spec.command = entrypoint.into_iter().flatten().chain(command).collect(),
         }
-        spec
+        (spec, self.member)
     }
 }
 

@@ -143,6 +143,74 @@ configs: {c: {content: $SHELL}}";
 }
 
 #[test]
+fn other_names_of_a_service_become_aliases() {
+    let text = "services:
+  search: {image: a, container_name: My_ES, hostname: es.local, networks: {n: {aliases: [old, search]}}}
+  web: {image: a, container_name: web, networks: [n], sysctls: {net.core.somaxconn: 512}}
+networks: {n: }";
+    let specs = stack(text, &[]).unwrap().specs;
+    let [search, web] = [0, 1].map(|at| &specs[at].container);
+    assert_eq!(
+        Vec::from_iter(&search.aliases),
+        ["es.local", "my-es", "old"]
+    );
+    assert!(web.aliases.is_empty());
+    assert_eq!(web.sysctls["net.core.somaxconn"], "512");
+}
+
+#[test]
+fn networks_that_keep_services_apart_are_refused() {
+    let read = |[a, b, c]: [&str; 3]| {
+        let services = format!(
+            "a: {{image: a, networks: [{a}]}}, b: {{image: a, networks: [{b}]}}, c: {{image: a, networks: [{c}]}}"
+        );
+        stack(
+            &format!("services: {{{services}}}\nnetworks: {{x: , y: , z: }}"),
+            &[],
+        )
+    };
+    for connected in [
+        ["x", "x", "x"],
+        ["x, y", "y, z", "z, x"],
+        ["", "default, x", ""],
+    ] {
+        read(connected).unwrap();
+    }
+    for apart in [["x, y", "x", "y"], ["default, x", "", "x"]] {
+        let error = read(apart).unwrap_err();
+        assert!(error.contains("c and b share no network"), "{error}");
+    }
+}
+
+#[test]
+fn a_local_directory_for_data_becomes_a_volume() {
+    let text = "services:
+  a: {image: a, volumes: ['~/Game_Data:/a', './db/files:/b']}
+  b: {image: a, volumes: ['./db/files/:/b']}";
+    let specs = stack(text, &[("db/files/.gitkeep", "")]).unwrap().specs;
+    let mounts = specs.iter().flat_map(|spec| &spec.volumes);
+    assert_eq!(
+        Vec::from_iter(mounts.map(|one| (&*one.volume, one.shared))),
+        [
+            ("my-shop-dir-game-data", false),
+            ("my-shop-dir-db-files", true),
+            ("my-shop-dir-db-files", true)
+        ]
+    );
+}
+
+#[test]
+fn the_credentials_for_a_registry_may_be_a_secret_of_the_file() {
+    let text =
+        "services: {a: {image: a, x-registry-secret: hub}, b: {image: a, x-registry-secret: other}}
+secrets: {hub: {file: hub.json}}";
+    let file = stack(text, &[("hub.json", "{}")]).unwrap();
+    let [a, b] = [0, 1].map(|at| file.specs[at].container.registry_secret.clone().unwrap());
+    assert_eq!(file.stack.unwrap().uploads[&a].value, b"{}");
+    assert_eq!(b, "other");
+}
+
+#[test]
 fn impossible_stacks_are_refused() {
     for (services, expected) in [
         (
@@ -160,9 +228,25 @@ fn impossible_stacks_are_refused() {
         ),
         ("a: {image: a, env_file: x}", "My_Shop/x does not exist"),
         (
-            "a: {image: a, volumes: ['./data:/data']}",
-            "use a named volume",
+            "a: {image: a, volumes: ['./data:/data:ro']}",
+            "./data does not exist",
         ),
+        (
+            "a: {image: a, volumes: ['./a.conf:/a.conf']}",
+            "./a.conf does not exist",
+        ),
+        ("a: {image: a, volumes: ['./d:/a', '../d:/b']}", "overlaps"),
+        ("a: {image: a, volumes: ['./d:/a', './d/e:/b']}", "overlaps"),
+        (
+            "a: {image: a, container_name: b}, b: {image: a}",
+            "b is already a name of b",
+        ),
+        (
+            "a: {image: a, hostname: x}, b: {image: a, container_name: X}",
+            "x is already a name of a",
+        ),
+        ("a: {image: a, container_name: 'x y'}", "not a host name"),
+        ("a: {image: a, sysctls: [kernel.shmmax=1]}", "`net.`"),
         (
             "a: {build: {context: b, target: c}}",
             "docker build -t REGISTRY/my-shop-a:1 --target c My_Shop/b && docker push",

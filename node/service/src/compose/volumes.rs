@@ -2,11 +2,16 @@
 
 use super::{Report, dashed, field, local};
 use crate::Spec;
-use crate::container::{Bind, Tmpfs, normal_path};
+use crate::container::{Bind, Tmpfs, is_below, normal_path};
+use crate::project::Entry;
 use crate::spec::Mount;
 use crate::units::bytes;
 use crate::yaml::{Node, Value};
 use std::collections::BTreeMap;
+use std::path::Path;
+
+/// Files that keep an empty directory in Git.
+const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
 
 /// One entry of a service's `volumes`.
 #[derive(Default)]
@@ -102,6 +107,21 @@ pub(super) fn mount(
                 read_only,
             });
         }
+        "bind" if !read_only && is_for_data(&source, report) => {
+            match data_volume(&source, volumes, report) {
+                Ok(volume) => {
+                    let why =
+                        format!("{source} has no files: tasks get the volume {volume} instead");
+                    report.note(line, path, &why);
+                    spec.volumes.push(Mount {
+                        volume,
+                        target,
+                        ..Mount::default()
+                    });
+                }
+                Err(why) => report.error(line, path, &why),
+            }
+        }
         "bind" => match local::mount(&source, &target, spec, report) {
             Ok(empty) => {
                 report.note(
@@ -137,6 +157,41 @@ pub(super) fn mount(
             report.unsupported(line, path, &why);
         }
     }
+}
+
+/// Whether a local path is a place for data: a directory that is empty, or that Docker would
+/// create. A missing `nginx.conf` is more likely a mistake.
+fn is_for_data(source: &str, report: &Report) -> bool {
+    report.stack.is_some()
+        && match local::inspect(source, report) {
+            Ok(Entry::Missing) => Path::new(source).extension().is_none(),
+            Ok(Entry::Dir { entries, .. }) => {
+                entries.iter().all(|name| PLACEHOLDERS.contains(&&**name))
+            }
+            _ => false,
+        }
+}
+
+/// The volume that stands for a local directory: `STACK-dir-db-data` for `./db/data`.
+fn data_volume(
+    source: &str,
+    volumes: &BTreeMap<String, Mount>,
+    report: &mut Report,
+) -> Result<String, String> {
+    let words = source.split(|c: char| !c.is_ascii_alphanumeric());
+    let words = Vec::from_iter(words.filter(|word| !word.is_empty()));
+    let volume = report.full_name(&format!("dir-{}", words.join("-")));
+    let dir = normal_path(&format!("/{source}"));
+    let overlaps = |(name, other): (&String, &String)| {
+        (*name == volume) != (*other == dir) || is_below(&dir, other) || is_below(other, &dir)
+    };
+    if report.data_dirs.iter().any(overlaps) || volumes.values().any(|one| one.volume == volume) {
+        return Err(format!(
+            "{source} cannot become the volume {volume}, because its name or path overlaps with another one: use a named volume"
+        ));
+    }
+    report.data_dirs.insert(volume.clone(), dir);
+    Ok(volume)
 }
 
 /// `SOURCE:TARGET:OPTIONS`.

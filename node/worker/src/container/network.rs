@@ -4,7 +4,7 @@ use super::bundle::host_name;
 use super::files::disk_error;
 use super::key::Key;
 use super::store::{self, RECORD_FILE, TaskImage};
-use super::{ContainerExecutor, temporary_error};
+use super::{ContainerExecutor, permanent_error, temporary_error};
 use crate::network::{Attachment, Networking};
 use crate::task_types::ExecutorError;
 use fleet::assignment::Assignment;
@@ -83,7 +83,13 @@ pub(super) fn configure(
     config: &mut Value,
 ) -> Result<(), ExecutorError> {
     let (hosts, name) = (bundle.join("hosts"), host_name(assignment));
+    let sysctls = &assignment.spec.container.sysctls;
     let Some((attachment, container)) = attachment.zip(assignment.container.as_ref()) else {
+        if !sysctls.is_empty() {
+            return Err(permanent_error(
+                "`sysctls` would change the network of this worker's machine, which its containers share: remove them, or use a worker with a network for containers",
+            ));
+        }
         let known = fs::read(HOSTS).unwrap_or_else(|_| LOCALHOST.into());
         let known = String::from_utf8_lossy(&known);
         return write(&hosts, &format!("{}\n127.0.1.1 {name}\n", known.trim_end()));
@@ -95,6 +101,9 @@ pub(super) fn configure(
     // As with Docker, every user may listen on port 80 and send pings.
     linux["sysctl"]["net.ipv4.ip_unprivileged_port_start"] = json!("0");
     linux["sysctl"]["net.ipv4.ping_group_range"] = json!("0 2147483647");
+    for (name, value) in sysctls {
+        linux["sysctl"][name] = json!(value);
+    }
     write(
         &hosts,
         &format!("{LOCALHOST}\n{} {name}\n", container.address),
