@@ -44,6 +44,7 @@ struct Shell {
 
 impl Shell {
     /// Both outputs of a command that must exit with `code`. After ` -- ` comes a shell script.
+    /// Its standard input is the file `input`, if that exists.
     #[track_caller]
     fn run(&self, line: &str, code: i32) -> String {
         let mut command = Command::new(PROGRAM);
@@ -59,6 +60,9 @@ impl Shell {
                 .args(["--", "sh", "-c", script]),
             None => command.args(line.split(' ')),
         };
+        if let Ok(input) = fs::File::open(self.dir.join("input")) {
+            command.stdin(input);
+        }
         let done = command.output().unwrap();
         let text = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
         assert_eq!(done.status.code(), Some(code), "{line}: {text}");
@@ -149,6 +153,7 @@ fn runs_daily_commands(shell: &Shell, worker: SocketAddr) {
             .len(),
         1_200_000
     );
+    passes_input(shell);
     let task = || shell.run("exec shop-web.2 -- printf $SEAWORTHY_TASK", 0);
     let before = task();
     let direct = ask::<Value>(
@@ -189,6 +194,27 @@ fn runs_daily_commands(shell: &Shell, worker: SocketAddr) {
         top["usage"][0]["memory_bytes"].as_u64() > Some(100_000),
         "{top}"
     );
+}
+
+fn passes_input(shell: &Shell) {
+    // More than a pipe and a request hold.
+    let numbers: String = (0..50_000).map(|number| format!("{number}\n")).collect();
+    shell.write("input", &numbers);
+    assert!(shell.run("exec shop-web -i -- cat /dev/stdin", 0) == numbers);
+    assert_eq!(shell.run("exec shop-web -i -- head -n 1", 0), "0\n");
+    assert_eq!(shell.run("exec shop-web -- cat", 0), "");
+    let text = shell.run(
+        "exec shop-web --all -i -- tail -n 1; exit $((SEAWORTHY_SLOT - 1))",
+        1,
+    );
+    let mut lines = Vec::from_iter(text.lines());
+    lines.sort_unstable();
+    let expected = [
+        "shop-web.1 w1 | 49999",
+        "shop-web.2 failed: exit code 1",
+        "shop-web.2 w1 | 49999",
+    ];
+    assert_eq!(lines, expected);
 }
 
 fn changes_and_removes(shell: &Shell) {

@@ -5,15 +5,43 @@ use serde::{Deserialize, Serialize};
 
 /// Header with which a manager shows a worker that it knows the worker's incarnation.
 pub const INCARNATION_HEADER: &str = "seaworthy-incarnation";
+/// Maximum length of the data of one [`ExecInput`].
+pub const INPUT_BYTES_MAX: usize = 64 << 10;
 
 /// Starts a program in a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(example = ExecRequest { command: vec!["date".to_owned()] })]
+#[schemars(example = ExecRequest { command: vec!["date".to_owned()], stdin: false })]
 pub struct ExecRequest {
     /// Program and arguments.
     #[schemars(length(min = 1))]
     pub command: Vec<String>,
+    /// Whether the program waits for input. Otherwise its standard input is empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stdin: bool,
+}
+
+/// A part of a program's standard input.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = ExecInput::default())]
+pub struct ExecInput {
+    /// Position of the data in the input. Bytes that the program already has are skipped.
+    pub offset: u64,
+    /// At most 65,536 bytes.
+    pub data_base64: String,
+    /// Whether the input ends after the data.
+    #[serde(default)]
+    pub close: bool,
+}
+
+/// How much of its input a program has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ExecInputWritten {
+    /// Position of the first byte that it lacks. Send the data from there again.
+    pub offset: u64,
+    /// Whether it takes no more: the input or the program has ended.
+    pub closed: bool,
 }
 
 /// A program that was started in a task.

@@ -35,7 +35,7 @@ use crate::cluster::{
 };
 use crate::diagnostics::{ManagerLogAnswer, ProfileAnswer};
 use crate::events::EventsAnswer;
-use crate::exec::{ExecOutput, ExecRequest, ExecStarted};
+use crate::exec::{ExecInput, ExecInputWritten, ExecOutput, ExecRequest, ExecStarted};
 use crate::explain::{ExplainAnswer, PlanAnswer};
 use crate::header::WriteHeader;
 use crate::kv::{
@@ -274,10 +274,12 @@ operations! {
     /// Returns a part of a task's output, read from its worker.
     ShowTaskLogs: GET "/v1/tasks/{id}/logs" -> Json<LogsAnswer>,
         Read, Read(Service), [TASK, STREAM, TAIL, SINCE_OFFSET, SINCE_MS_AGO], [NotFound, Unreachable];
-    /// Starts a program in a running task, without input. It is killed when nobody has asked for
-    /// its output for 30 s.
+    /// Starts a program in a running task. It is killed if nobody asks for its output for 30 s.
     StartExec: POST "/v1/tasks/{id}/exec" (Json<ExecRequest>) -> Json<ExecStarted>,
         Write, Operate(Service) + Exec, [TASK], [NotFound, Conflict, Unreachable];
+    /// Passes input to such a program. Repeating the request is harmless.
+    WriteExecInput: POST "/v1/tasks/{id}/exec/{exec}" (Json<ExecInput>) -> Json<ExecInputWritten>,
+        Read, Operate(Service) + Exec, [TASK, EXEC], [NotFound, Conflict, Unreachable];
     /// Returns the next output of such a program, and finally its exit code.
     ShowExec: GET "/v1/tasks/{id}/exec/{exec}" -> Json<ExecOutput>,
         Read, Operate(Service) + Exec, [TASK, EXEC, STDOUT_OFFSET, STDERR_OFFSET],

@@ -330,6 +330,7 @@ async fn no_role_includes_rights_over_machines_and_people() {
         ("DELETE", "/v1/nodes/w2?force", "", "forced-removal"),
         ("DELETE", "/v1/tokens/1", "", "tokens"),
         ("POST", "/v1/tasks/7/exec", "{}", "exec:web"),
+        ("POST", "/v1/tasks/7/exec/1", "{}", "exec:web"),
         ("GET", "/v1/tasks/7/exec/1", "", "exec:web"),
         ("POST", "/v1/secrets/key/compare", "{}", "secret-values:key"),
         ("DELETE", "/v1/api-keys/shop", "", "tokens"),

@@ -6,8 +6,10 @@ use super::logs::{WorkerRequest, ask_json, once_only};
 use super::reply::{Reply, reply};
 use super::request::{ApiRequest, invalid};
 use super::services::{find_task, read};
-use api_types::exec::{ExecOutput, ExecRequest, ExecStarted, INCARNATION_HEADER};
-use api_types::operations::{ShowExec, StartExec};
+use api_types::exec::{
+    ExecInput, ExecInputWritten, ExecOutput, ExecRequest, ExecStarted, INCARNATION_HEADER,
+};
+use api_types::operations::{ShowExec, StartExec, WriteExecInput};
 use api_types::params::{EXEC, STDERR_OFFSET, STDOUT_OFFSET, TASK};
 use api_types::{Call, CallParts};
 use base::error::{Code, Error};
@@ -33,6 +35,17 @@ pub(super) async fn start(
     let request = Call::<StartExec>::new().with(&TASK, task).body(&body);
     let started = forward(&call, &fleet, request.into_parts()).await;
     reply(started.map_err(once_only)?)
+}
+
+pub(super) async fn input(
+    call: ApiRequest,
+    body: ExecInput,
+) -> Result<Reply<ExecInputWritten>, Error> {
+    let (fleet, _) = read(&call).await?;
+    let request = Call::<WriteExecInput>::new()
+        .with(&TASK, call.required(&TASK))
+        .with(&EXEC, call.required(&EXEC));
+    reply(forward(&call, &fleet, request.body(&body).into_parts()).await?)
 }
 
 pub(super) async fn output(call: ApiRequest) -> Result<Reply<ExecOutput>, Error> {

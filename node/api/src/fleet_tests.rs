@@ -46,6 +46,9 @@ pub(super) async fn load_sample_fleet(world: &TestServer) {
                     r#"{"restarting":true}"#.to_owned()
                 }
                 start if start.contains("/exec ") => r#"{"exec":1}"#.to_owned(),
+                input if input.starts_with("POST /v1/tasks/") => {
+                    r#"{"offset":0,"closed":false}"#.to_owned()
+                }
                 read if read.contains("/exec/") => {
                     r#"{"stdout_base64":"","stderr_base64":""}"#.to_owned()
                 }

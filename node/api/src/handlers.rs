@@ -130,6 +130,7 @@ handlers! {
     ShowTask => services::task,
     ShowTaskLogs => logs::logs,
     StartExec => super::exec::start,
+    WriteExecInput => super::exec::input,
     ShowExec => super::exec::output,
     ShowUsage => super::usage::usage,
 

@@ -123,6 +123,9 @@ impl Run<'_> {
         self.check_origin()?;
         self.check_volumes(specs).await?;
         self.check_external(specs).await?;
+        let (pin, uploads) = (self.options.pin, &self.stack.uploads);
+        pin.pin_stack(specs, uploads, self.remote, self.context)
+            .await?;
         let secrets = stack_secrets::resolve(&self.stack, specs, self.remote).await?;
         for spec in specs.iter() {
             self.check_change(spec).await?;

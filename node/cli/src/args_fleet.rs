@@ -1,6 +1,7 @@
 //! The command line of the orchestrator: services, nodes, volumes, tokens, events.
 
 use super::args::duration;
+use super::pin::PinFlags;
 use super::spec_flags::SpecFlags;
 use clap::{ArgGroup, Args, Subcommand};
 use std::path::PathBuf;
@@ -29,8 +30,8 @@ Examples:
   seaworthy service apply web.toml --wait
   seaworthy service apply compose.yaml
 
-Repeating it changes nothing. It overwrites changes that others have made since: to notice them, use
-`service update`.")]
+Repeating it changes nothing, unless the tag of an image has moved. It overwrites changes that others
+have made since: to notice them, use `service update`.")]
     Apply(Apply),
     /// List services
     #[command(visible_alias = "list")]
@@ -179,6 +180,8 @@ pub struct Plan {
     /// Ignore unsupported keys of a Compose file and report them
     #[arg(long)]
     pub ignore_unsupported: bool,
+    #[command(flatten)]
+    pub pin: PinFlags,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -236,6 +239,8 @@ pub struct Create {
     #[command(flatten)]
     pub files: Files,
     #[command(flatten)]
+    pub pin: PinFlags,
+    #[command(flatten)]
     pub wait: Wait,
     #[command(flatten)]
     pub spec: SpecFlags,
@@ -248,6 +253,8 @@ pub struct Apply {
     /// Ignore unsupported keys of a Compose file and report them
     #[arg(long)]
     pub ignore_unsupported: bool,
+    #[command(flatten)]
+    pub pin: PinFlags,
     #[command(flatten)]
     pub wait: Wait,
 }
@@ -264,6 +271,8 @@ pub struct Update {
     /// Fail unless the service has this version
     #[arg(long, value_name = "N")]
     pub expect_version: Option<u64>,
+    #[command(flatten)]
+    pub pin: PinFlags,
     #[command(flatten)]
     pub wait: Wait,
     #[command(flatten)]

@@ -1,6 +1,7 @@
 //! The command line of stacks, and of the commands that look into tasks.
 
 use super::args::duration;
+use super::pin::PinFlags;
 use clap::{Args, Subcommand, ValueEnum};
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ pub struct ApplyStack {
     /// Ignore unsupported keys and report them
     #[arg(long)]
     pub ignore_unsupported: bool,
+    #[command(flatten)]
+    pub pin: PinFlags,
     /// Wait until all services have converged
     #[arg(long, short)]
     pub wait: bool,
@@ -85,13 +88,22 @@ pub enum Grouping {
 Examples:
   seaworthy service exec shop-db -- psql -U postgres -c 'select 1'
   seaworthy service exec web.2 -- sh -c 'ls /data | wc -l'
+  seaworthy service exec shop-db -i -- psql -U postgres < dump.sql
+  seaworthy service exec web --all -- nginx -s reload
 
-The program has the user, variables and files of the task, but no input and no terminal. The exit
-code is that of the program. It is killed 30s after this command is interrupted.")]
+The program has the user, variables and files of the task, but no terminal. The exit code is that of
+the program; with --all, that of the first task in which it failed. It is killed 30s after this
+command is interrupted.")]
 pub struct Exec {
     /// Service (its first running task), slot of a service (web.1), or task id
     #[arg(value_name = "NAME|NAME.SLOT|TASK")]
     pub name: String,
+    /// Pass standard input to the program
+    #[arg(long, short = 'i')]
+    pub stdin: bool,
+    /// Run in all running tasks of the service; each line starts with service, slot and node
+    #[arg(long, short)]
+    pub all: bool,
     /// Program and arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<String>,

@@ -6,7 +6,7 @@ use super::exit::{Error, Exit};
 use ::backup::Storage;
 use base::config::{Config, TokenText};
 use rt::net::BoxFuture;
-use rt::{Env, TaskGroup};
+use rt::{Env, Images, TaskGroup};
 pub use service::project::Entry;
 use service::project::{Files, Project};
 use std::collections::BTreeMap;
@@ -89,6 +89,8 @@ pub struct Context {
     input: Mutex<InputStream>,
     reader: FileReader,
     inspector: FileInspector,
+    /// None: tags of images are submitted as they are.
+    registries: Option<Images>,
     storage: StorageOpener,
     host: Host,
 }
@@ -112,6 +114,7 @@ impl Context {
             input: Mutex::new(Box::new(io::empty())),
             reader: Box::new(|_| Err(io::ErrorKind::NotFound.into())),
             inspector: |_| Ok(Entry::Missing),
+            registries: None,
             storage: Box::new(|_, _, _| Err("this program has no storage for backups".to_owned())),
             host: Box::new(|_| Box::pin(async { Err(no_host()) })),
         }
@@ -148,6 +151,16 @@ impl Context {
             files: Some(self),
             ..Project::default()
         }
+    }
+
+    /// Sets the access to registries of images.
+    pub fn with_registries(mut self, registries: Option<Images>) -> Self {
+        self.registries = registries;
+        self
+    }
+
+    pub(super) fn registries(&self) -> Option<&Images> {
+        self.registries.as_ref()
     }
 
     /// Sets the access to storages of backups.
@@ -190,6 +203,12 @@ impl Context {
                 }
             }
         }
+    }
+
+    /// Standard input, for a command that must go on while it waits for it.
+    pub(super) fn take_input(&self) -> InputStream {
+        let mut input = self.input.lock().expect("no reader panics");
+        std::mem::replace(&mut *input, Box::new(io::empty()))
     }
 
     /// Reads a file named on the command line.

@@ -68,6 +68,7 @@ pub(super) async fn plan(
     if let Some(replicas) = options.replicas {
         specs.iter_mut().for_each(|spec| spec.replicas = replicas);
     }
+    options.pin.pin(&mut specs, remote, context).await?;
     let mut answers = Vec::new();
     let mut text = String::new();
     for spec in &specs {

@@ -14,18 +14,18 @@ fn ok(value: Value) -> (u16, String) {
     (200, value.to_string())
 }
 
-fn refused(error: &Error) -> (u16, String) {
+pub(super) fn refused(error: &Error) -> (u16, String) {
     let text = serde_json::to_string(error).unwrap();
     (error.code.http_status(), text)
 }
 
-fn written(version: u64) -> (u16, String) {
+pub(super) fn written(version: u64) -> (u16, String) {
     ok(
         json!({"id": 3, "name": "web", "version": version, "revision": 1, "index": 4, "replayed": false}),
     )
 }
 
-fn web(version: u64, running: u64, phase: &str) -> Value {
+pub(super) fn web(version: u64, running: u64, phase: &str) -> Value {
     let mut spec = Spec::new("web", &["sleep", "1"]);
     spec.replicas = 2;
     json!({"id": 3, "name": "web", "version": version, "template_version": 1, "mode": "replicated", "desired_tasks": 2,

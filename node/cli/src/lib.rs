@@ -49,6 +49,7 @@ pub mod lease;
 mod logs;
 mod man;
 pub mod node;
+pub mod pin;
 mod private_dir;
 mod produce;
 mod quota;
@@ -82,6 +83,8 @@ mod fleet_tests;
 mod http_tests;
 #[cfg(test)]
 mod mentioned_commands_tests;
+#[cfg(test)]
+mod pin_tests;
 #[cfg(test)]
 mod runbook_tests;
 #[cfg(test)]

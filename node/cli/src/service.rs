@@ -143,6 +143,7 @@ async fn create(
         spec_flags::apply(&options.spec, spec)?;
         check(spec, file_of(what, &options.files))?;
     }
+    options.pin.pin(&mut specs, remote, context).await?;
     let mut written = Vec::new();
     let mut text = String::new();
     for spec in specs {
@@ -166,10 +167,11 @@ async fn apply(
     output: Output,
     context: &Context,
 ) -> Result<Exit, Error> {
-    let specs = read_specs(&options.file, options.ignore_unsupported, context)?;
+    let mut specs = read_specs(&options.file, options.ignore_unsupported, context)?;
     for spec in &specs {
         check(spec, Some(&options.file))?;
     }
+    options.pin.pin(&mut specs, remote, context).await?;
     let mut written = Vec::new();
     let mut text = String::new();
     for spec in specs {
@@ -236,6 +238,10 @@ async fn update(
     };
     spec_flags::apply(&options.spec, &mut spec)?;
     check(&spec, file)?;
+    if file.is_some() || options.spec.image.is_some() {
+        let specs = std::slice::from_mut(&mut spec);
+        options.pin.pin(specs, remote, context).await?;
+    }
     let (json, text) = if spec == now.spec
         && options
             .expect_version
@@ -541,7 +547,7 @@ fn state_text(one: &ServiceInfo) -> &'static str {
 
 /// Image and command, for a table cell.
 fn image_and_command(spec: &Spec) -> String {
-    let image = spec.image.clone().into_iter();
+    let image = spec.image.as_deref().map(super::pin::short).into_iter();
     let words: Vec<String> = image
         .chain(spec.command.iter().chain(&spec.container.args).cloned())
         .collect();

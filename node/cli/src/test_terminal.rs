@@ -41,6 +41,7 @@ pub(crate) struct TestTerminal {
     pub files: BTreeMap<String, String>,
     /// Environment variables.
     pub variables: BTreeMap<String, String>,
+    pub registries: Option<rt::Images>,
     /// Files that commands have written, by name.
     pub written: Arc<Mutex<BTreeMap<String, String>>>,
 }
@@ -87,6 +88,7 @@ impl TestTerminal {
             requests: asked,
             files: BTreeMap::new(),
             variables: BTreeMap::new(),
+            registries: None,
             written: Arc::default(),
         }
     }
@@ -105,6 +107,7 @@ impl TestTerminal {
             .input(Box::new(io::Cursor::new(
                 files.get("-").cloned().unwrap_or_default(),
             )))
+            .with_registries(self.registries.clone())
             .with_host(self.host())
             .reader(Box::new(move |name| {
                 let text = files.get(name).ok_or(io::ErrorKind::NotFound)?;

@@ -166,8 +166,13 @@ function Update({ service, path, close }) {
   const [base] = useState(service);
   const [text, setText] = useState(JSON.stringify(base.spec, null, 2));
   const spec = parse(text);
-  const setImage = (event) =>
-    setText(JSON.stringify({ ...spec, image: event.target.value }, null, 2));
+  const setImage = (event) => {
+    // The digest of the old tag would override a new tag.
+    const [tag, digest] = event.target.value.split("@");
+    const [oldTag, oldDigest] = base.spec.image.split("@");
+    const image = tag !== oldTag && digest === oldDigest ? tag : event.target.value;
+    setText(JSON.stringify({ ...spec, image }, null, 2));
+  };
   const isNew = spec && JSON.stringify(spec) !== JSON.stringify(base.spec);
   const answer = usePlan(isNew ? spec : null);
   const headers = { "if-match": `"${base.id}-${base.version}"` };

@@ -86,7 +86,8 @@ export const cores = (milli) =>
   `${(milli / 1000).toLocaleString("en", { maximumFractionDigits: 1 })}`;
 
 /** Image and command of a service, in one line. */
-export const program = (spec) => [spec.image, ...(spec.command ?? [])].filter(Boolean).join(" ");
+export const program = (spec) =>
+  [spec.image?.replace(/@sha256:(.{12}).*/, "@$1"), ...(spec.command ?? [])].filter(Boolean).join(" ");
 
 const collator = new Intl.Collator("en", { numeric: true });
 export const byName = (a, b) => collator.compare(a.name, b.name);

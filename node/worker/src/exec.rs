@@ -1,15 +1,16 @@
 //! Programs that operators run in tasks (`seaworthy service exec`).
 //!
 //! The output goes to files in the task's directory, and the client asks for it part by part. A
-//! program ends with its task, and when its client stops asking.
+//! program ends with its task, and when its client stops asking. For its input see `exec_input`.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
     reason = "files in task directories; runs on an I/O thread"
 )]
 
+use super::exec_input::Input;
 use super::process::{ProcessExecutor, remove_dir};
-use api_types::exec::ExecOutput;
+use api_types::exec::{ExecInput, ExecInputWritten, ExecOutput, INPUT_BYTES_MAX};
 use base::error::{Code, Error};
 use base::types::TaskId;
 use base64::Engine;
@@ -37,6 +38,10 @@ const PAGE_BYTES_MAX: u64 = 512 << 10;
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// Time between two checks of these limits.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Longest time for which a request waits until the program has taken its input.
+const INPUT_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Pause between two attempts to write to a full pipe.
+const INPUT_PAUSE: Duration = Duration::from_millis(5);
 const STREAMS: [&str; 2] = ["stdout", "stderr"];
 
 type Key = (TaskId, u64);
@@ -52,6 +57,7 @@ struct Exec {
     /// Marker of its processes.
     mark: String,
     asked: Instant,
+    input: Option<Input>,
     output_bytes: u64,
     /// The exit code, or why the program was killed.
     end: Option<Result<i32, Error>>,
@@ -64,6 +70,18 @@ pub(super) struct Launch {
     pub(super) mark: String,
     /// A file that the command needs, in [`ProcessExecutor::exec_dir`].
     pub(super) file: Option<(PathBuf, String)>,
+    pub(super) has_input: bool,
+}
+
+impl Launch {
+    pub(super) fn new(command: Command, mark: String, has_input: bool) -> Self {
+        Launch {
+            command,
+            mark,
+            file: None,
+            has_input,
+        }
+    }
 }
 
 impl Execs {
@@ -78,7 +96,13 @@ impl Execs {
         self.all.lock().expect("no holder of the lock panics")
     }
 
-    fn add(&self, key: Key, mark: String, asked: Instant) -> Result<(), Error> {
+    fn add(
+        &self,
+        key: Key,
+        mark: String,
+        input: Option<Input>,
+        asked: Instant,
+    ) -> Result<(), Error> {
         let mut all = self.lock();
         let running = all.values().filter(|exec| exec.end.is_none()).count();
         if running >= RUNNING_MAX || all.len() >= KEPT_MAX {
@@ -93,11 +117,26 @@ impl Execs {
             Exec {
                 mark,
                 asked,
+                input,
                 output_bytes: 0,
                 end: None,
             },
         );
         Ok(())
+    }
+
+    fn write(&self, key: Key, part: &ExecInput, data: &[u8]) -> Result<ExecInputWritten, Error> {
+        let mut all = self.lock();
+        let exec = all.get_mut(&key).ok_or_else(|| not_found(key.0, key.1))?;
+        let Some(input) = &mut exec.input else {
+            let has_ended = ExecInputWritten {
+                offset: part.offset,
+                closed: true,
+            };
+            let error = || Error::new(Code::Conflict, "the program was started without `stdin`");
+            return exec.end.as_ref().map(|_| has_ended).ok_or_else(error);
+        };
+        input.write(part.offset, data, part.close)
     }
 }
 
@@ -112,8 +151,19 @@ impl ProcessExecutor {
     }
 
     /// Starts a program, and returns its id.
-    pub(super) async fn launch_exec(&self, key: Key, launch: Launch) -> Result<u64, Error> {
-        self.execs.add(key, launch.mark.clone(), self.clock.now())?;
+    pub(super) async fn launch_exec(&self, key: Key, mut launch: Launch) -> Result<u64, Error> {
+        let failed =
+            |error| Error::new(Code::Conflict, format!("cannot start the program: {error}"));
+        let input = launch
+            .has_input
+            .then(Input::new)
+            .transpose()
+            .map_err(failed)?;
+        if let Some(input) = &input {
+            input.connect(&mut launch.command);
+        }
+        self.execs
+            .add(key, launch.mark.clone(), input, self.clock.now())?;
         let (this, (sender, started)) = (self.clone(), oneshot::channel());
         // The request may be dropped at any time, but the cleanup must happen.
         self.execs.tasks.spawn(async move {
@@ -134,9 +184,7 @@ impl ProcessExecutor {
         let started = started
             .await
             .unwrap_or_else(|closed| Err(io::Error::other(closed)));
-        started.map_err(|error| {
-            Error::new(Code::Conflict, format!("cannot start the program: {error}"))
-        })
+        started.map_err(failed)
     }
 
     async fn spawn_exec(&self, dir: PathBuf, launch: Launch) -> io::Result<ProcessId> {
@@ -184,6 +232,7 @@ impl ProcessExecutor {
         let is_killed = end.is_err();
         self.execs.lock().entry(key).and_modify(|exec| {
             exec.output_bytes = if is_killed { 0 } else { exec.output_bytes };
+            exec.input = None;
             exec.end = Some(end);
         });
         if is_killed {
@@ -229,6 +278,29 @@ impl ProcessExecutor {
             return Err(Error::new(Code::Conflict, message).hint("write the output to a volume"));
         }
         Ok(())
+    }
+
+    /// Passes input to a program, and waits a moment for one that does not take all of it.
+    pub(super) async fn write_exec(
+        self,
+        key: Key,
+        part: ExecInput,
+    ) -> Result<ExecInputWritten, Error> {
+        let data = STANDARD.decode(&part.data_base64).ok();
+        let Some(data) = data.filter(|data| data.len() <= INPUT_BYTES_MAX) else {
+            let message =
+                format!("`data_base64` must be base64 of at most {INPUT_BYTES_MAX} bytes");
+            return Err(Error::new(Code::InvalidArgument, message));
+        };
+        let end = part.offset.saturating_add(data.len() as u64);
+        let deadline = self.clock.now().plus(INPUT_WAIT_MAX);
+        loop {
+            let written = self.execs.write(key, &part, &data)?;
+            if written.closed || written.offset >= end || self.clock.now() >= deadline {
+                return Ok(written);
+            }
+            self.clock.sleep(INPUT_PAUSE).await;
+        }
     }
 
     pub(super) async fn read_exec(&self, key: Key, offsets: [u64; 2]) -> Result<ExecOutput, Error> {

@@ -10,7 +10,7 @@ use super::network::Networking;
 use super::secret_files::SecretFile;
 use super::task_types::{ExecutorError, ProcessHandle, Signal};
 use super::worker_types::RunningAttempt;
-use api_types::exec::ExecOutput;
+use api_types::exec::{ExecInput, ExecInputWritten, ExecOutput, ExecRequest};
 use base::error::{Code, Error};
 use base::types::TaskId;
 use fleet::assignment::Assignment;
@@ -20,6 +20,8 @@ use rt::net::BoxFuture;
 use rt::processes::Usage;
 use secrets::Plaintext;
 use std::sync::Arc;
+
+pub type InputFuture = BoxFuture<'static, Result<ExecInputWritten, Error>>;
 
 pub trait Executor: Send + Sync {
     /// Fetches what a task needs, so that it can start without delay. Idempotent.
@@ -105,7 +107,7 @@ pub trait Executor: Send + Sync {
         &self,
         _assignment: Arc<Assignment>,
         _attempt: u32,
-        _words: Vec<String>,
+        _request: ExecRequest,
     ) -> BoxFuture<'static, Result<u64, Error>> {
         Box::pin(async {
             Err(Error::new(
@@ -113,6 +115,11 @@ pub trait Executor: Send + Sync {
                 "this executor runs no other programs",
             ))
         })
+    }
+
+    /// Passes input to such a program.
+    fn exec_input(&self, task: TaskId, exec: u64, _part: ExecInput) -> InputFuture {
+        Box::pin(async move { Err(super::exec::not_found(task, exec)) })
     }
 
     /// The output of such a program after these offsets of stdout and stderr.

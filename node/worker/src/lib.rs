@@ -110,6 +110,7 @@ pub mod container;
 pub mod core;
 pub mod disk;
 mod exec;
+mod exec_input;
 mod exec_routes;
 pub mod executor;
 mod health;

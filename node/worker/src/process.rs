@@ -14,13 +14,13 @@
 )]
 
 use super::exec::{Execs, Launch};
-use super::executor::Executor;
+use super::executor::{Executor, InputFuture};
 use super::logs::{self, LogPage, LogQuery};
 use super::secret_files::{self, SecretDir, SecretFile};
 use super::task_types::{ExecutorError, ProcessHandle, Signal};
 use super::volumes;
 use super::worker_types::RunningAttempt;
-use api_types::exec::ExecOutput;
+use api_types::exec::{ExecInput, ExecOutput, ExecRequest};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::TaskId;
@@ -640,25 +640,22 @@ impl Executor for ProcessExecutor {
         &self,
         assignment: Arc<Assignment>,
         attempt: u32,
-        argv: Vec<String>,
+        request: ExecRequest,
     ) -> BoxFuture<'static, Result<u64, Error>> {
         let (this, task, id) = (self.clone(), assignment.task, self.next_exec());
         Box::pin(async move {
             let command = this.command(&assignment, attempt);
             let mut command = command.map_err(|error| Error::new(Code::Conflict, error.message))?;
             let mark = format!("{}exec.{task}.{id}", this.mark_prefix());
-            (command.argv, command.mark) = (argv, mark.clone());
+            (command.argv, command.mark) = (request.command, mark.clone());
             command.kill_with = this.check_kill_with(&assignment);
-            this.launch_exec(
-                (task, id),
-                Launch {
-                    command,
-                    mark,
-                    file: None,
-                },
-            )
-            .await
+            let launch = Launch::new(command, mark, request.stdin);
+            this.launch_exec((task, id), launch).await
         })
+    }
+
+    fn exec_input(&self, task: TaskId, exec: u64, part: ExecInput) -> InputFuture {
+        Box::pin(self.clone().write_exec((task, exec), part))
     }
 
     fn exec_output(

@@ -3,6 +3,7 @@
 use super::key::Key;
 use super::{ContainerExecutor, on_io_thread};
 use crate::exec::Launch;
+use api_types::exec::ExecRequest;
 use base::error::{Code, Error};
 use fleet::assignment::Assignment;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ impl ContainerExecutor {
         self,
         assignment: Arc<Assignment>,
         attempt: u32,
-        argv: Vec<String>,
+        request: ExecRequest,
     ) -> Result<u64, Error> {
         let key = Key {
             task: assignment.task,
@@ -25,16 +26,15 @@ impl ContainerExecutor {
                 format!("{}exec.{key}.{}", this.mark_prefix(), exec.1),
             );
             let process = this.with_bundle(&assignment, &id, &mark, |bundle| {
-                bundle.process(&argv, &mark)
+                bundle.process(&request.command, &mark)
             })?;
             let file = this.process.exec_dir(exec).join("process.json");
             let path = file.display().to_string();
             let mut command = this.plain(this.runtime_command(&["exec", "--process", &path, &id]));
             command.kill_with = this.process.check_kill_with(&assignment);
             Ok(Launch {
-                command,
-                mark,
                 file: Some((file, process.to_string())),
+                ..Launch::new(command, mark, request.stdin)
             })
         });
         let launch = launch

@@ -58,6 +58,19 @@ impl Source {
     }
 }
 
+/// Whether `image` is a name in a registry that can move to other contents.
+pub fn is_tag(image: &str) -> bool {
+    matches!(Source::parse(image), Ok(Source::Registry(_))) && pinned(image).is_none()
+}
+
+/// `tag` with the digest of `document`, which its registry has for it. An index is pinned as a
+/// whole, so that each worker still chooses its platform. None if it is neither manifest nor index.
+pub fn pin(tag: &str, document: &[u8]) -> Option<String> {
+    let is_valid = serde_json::from_slice::<Index>(document).is_ok()
+        || serde_json::from_slice::<Manifest>(document).is_ok();
+    is_valid.then(|| format!("{tag}@{}", Digest::of(document)))
+}
+
 /// The digest in a registry reference, if it has one.
 pub(super) fn pinned(reference: &str) -> Option<Result<Digest, ExecutorError>> {
     let (_, digest) = reference.rsplit_once('@')?;

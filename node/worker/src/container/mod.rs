@@ -10,7 +10,7 @@
 //! ```text
 //! images/                `store`: the image cache
 //! containers/            state directory of the runtime
-//! tasks/ID/bundle/       rootfs, the task's copy of the image; config.json of the newest attempt
+//! tasks/ID/bundle/       rootfs, the task's view of the image; config.json of the newest attempt
 //! ```
 //!
 //! A single-writer container ends with its worker: the watchdog tells the runtime to kill the
@@ -20,8 +20,8 @@
 //! directory; `layers`, archives to directories; `store`, the cache, with `download`, `usage` and
 //! `files`; `locks`, limits on parallel pulls; `bundle`, the runtime's configuration (pure); `key`,
 //! names of containers; `start` and `health`, starts and health checks of containers; `exec`,
-//! programs of operators; `mounts`; `seccomp`, the filter for system calls; `network`, their
-//! namespaces and name files.
+//! programs of operators; `overlay`, root file systems without a copy; `mounts`; `seccomp`, the
+//! filter for system calls; `network`, their namespaces and name files.
 //!
 //! Caveats:
 //! - Files that a container writes outlive the attempt, but not the task.
@@ -52,6 +52,7 @@ mod layers;
 mod locks;
 mod mounts;
 mod network;
+mod overlay;
 mod seccomp;
 mod start;
 mod store;
@@ -61,7 +62,9 @@ mod tree;
 mod usage;
 mod zstd;
 
-use super::executor::Executor;
+pub use image::{is_tag, pin};
+
+use super::executor::{Executor, InputFuture};
 use super::logs::{LogPage, LogQuery};
 use super::network::{Attachment, Networking};
 use super::process::{PATH, ProcessExecutor, on_io_thread, permanent_error, temporary_error};
@@ -69,7 +72,7 @@ use super::secret_files::SecretFile;
 use super::task_types::{ExecutorError, ProcessHandle, Signal};
 use super::volumes;
 use super::worker_types::RunningAttempt;
-use api_types::exec::ExecOutput;
+use api_types::exec::{ExecInput, ExecOutput, ExecRequest};
 use base::error::Error;
 use base::knobs::Knobs;
 use base::types::TaskId;
@@ -123,6 +126,8 @@ pub struct ContainerExecutor {
     networking: Networking,
     /// The image cache.
     store: Store,
+    /// Whether overlay mounts work here. Tried with the first container.
+    has_overlays: Arc<tokio::sync::OnceCell<bool>>,
     /// Tasks whose images are being prepared.
     preparing: Preparing,
     /// Runs the commands that deliver signals.
@@ -162,6 +167,7 @@ impl ContainerExecutor {
             runtime,
             networking: Networking::default(),
             store,
+            has_overlays: Arc::default(),
             preparing: Preparing::default(),
             tasks: env.tasks(),
             early: Arc::default(),
@@ -251,12 +257,15 @@ impl ContainerExecutor {
 
     /// Runs a command of the runtime to its end; true if it succeeded.
     async fn run_runtime(&self, arguments: &[&str]) -> bool {
-        let command = self.plain(self.runtime_command(arguments));
-        let process = match self.processes.start(command).await {
+        self.run_plain(self.runtime_command(arguments)).await
+    }
+
+    /// Runs a command outside of containers to its end; true if it succeeded.
+    async fn run_plain(&self, argv: Vec<String>) -> bool {
+        let process = match self.processes.start(self.plain(argv.clone())).await {
             Ok(process) => process,
             Err(error) => {
-                let program = self.runtime.program.display();
-                tracing::warn!(%program, %error, "cannot run the container runtime");
+                tracing::warn!(program = argv[0], %error, "cannot run a program for containers");
                 return false;
             }
         };
@@ -266,7 +275,7 @@ impl ContainerExecutor {
         match ended.await {
             Ok(ended) => ended.code == Some(0),
             Err(_) => {
-                tracing::warn!(?arguments, "the container runtime timed out");
+                tracing::warn!(?argv, "a command for containers timed out");
                 self.process.kill(process);
                 let processes = self.processes.clone();
                 // Await the process, or it would stay a zombie as long as the worker runs.
@@ -290,13 +299,15 @@ impl ContainerExecutor {
         let there = bundle.clone();
         let is_there = on_io_thread(&self.io_thread, move || {
             super::process::make_dirs(&dirs)?;
+            overlay::remove_if_orphaned(&there);
             Ok(there.exists())
         });
         match is_there.await? {
             true => Ok(()),
             false => {
-                let options = store::BundleOptions::of(&self.dir, assignment)?;
+                let mut options = store::BundleOptions::of(&self.dir, assignment)?;
                 let gone = self.preparing.begin(assignment.task);
+                options.is_overlay = self.has_overlays().await;
                 let provided = self
                     .store
                     .create_bundle(image, bundle, options, &gone)
@@ -541,7 +552,10 @@ impl Executor for ContainerExecutor {
             let early = this.early().remove(&process);
             let ended = match early {
                 Some(ended) => ended,
-                None => this.processes.wait(process).await,
+                None => {
+                    this.before_unmount(task, this.processes.wait(process))
+                        .await
+                }
             };
             this.clear(key).await;
             Exit {
@@ -622,7 +636,7 @@ impl Executor for ContainerExecutor {
         let this = self.clone();
         Box::pin(async move {
             this.process.tidy().await;
-            this.store.tidy().await;
+            this.store.tidy(this.dir.join("tasks")).await;
         })
     }
 
@@ -630,12 +644,16 @@ impl Executor for ContainerExecutor {
         &self,
         assignment: Arc<Assignment>,
         attempt: u32,
-        argv: Vec<String>,
+        request: ExecRequest,
     ) -> BoxFuture<'static, Result<u64, Error>> {
         match assignment.spec.image {
-            None => self.process.start_exec(assignment, attempt, argv),
-            Some(_) => Box::pin(self.clone().launch_exec(assignment, attempt, argv)),
+            None => self.process.start_exec(assignment, attempt, request),
+            Some(_) => Box::pin(self.clone().launch_exec(assignment, attempt, request)),
         }
+    }
+
+    fn exec_input(&self, task: TaskId, exec: u64, part: ExecInput) -> InputFuture {
+        self.process.exec_input(task, exec, part)
     }
 
     fn exec_output(

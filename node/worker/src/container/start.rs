@@ -1,7 +1,7 @@
 //! Starts containers, and explains why one did not start.
 
 use super::key::{Key, handle};
-use super::{ContainerExecutor, temporary_error};
+use super::{ContainerExecutor, on_io_thread, overlay, temporary_error};
 use crate::network::Attachment;
 use crate::secret_files::SecretFile;
 use crate::task_types::{ExecutorError, ProcessHandle};
@@ -87,8 +87,16 @@ impl ContainerExecutor {
         let owner = self
             .write_config(Arc::clone(&assignment), key, attachment)
             .await?;
+        let (mut command, bundle) = (self.run(&assignment, key), self.bundle(key.task));
+        let command = on_io_thread(&self.io_thread, move || {
+            if overlay::is_overlay(&bundle) {
+                command.argv = overlay::mounted(&bundle, command.argv);
+            }
+            Ok(command)
+        });
+        let command = command.await?;
         self.process.put_secrets(key.task, secrets, owner).await?;
-        let started = self.processes.start(self.run(&assignment, key)).await;
+        let started = self.processes.start(command).await;
         let process = match started {
             Ok(process) => process,
             Err(error) => {

@@ -1,5 +1,5 @@
 //! The image cache on the worker's disk: pulled by reference, stored by digest, unpacked once,
-//! copied for each task.
+//! mounted or copied for each task.
 //!
 //! ```text
 //! images/refs/HEX       the last known manifest of a reference, HEX of the reference
@@ -9,9 +9,9 @@
 //!
 //! Everything is created under a name that begins with `tmp-`, and renamed when it is complete,
 //! verified and synced. So anything with a final name is valid, even after a power loss. Entries
-//! with detectable damage are created again. Entries that were not used for a week are deleted;
-//! this never affects a task, because each task has its own copy. A tag is resolved at its registry
-//! each time; if the registry does not respond soon, the last known manifest is used.
+//! with detectable damage are created again. Entries that were not used for a week are deleted,
+//! except for the images that tasks have as overlays. A tag without a digest is resolved at its
+//! registry each time; if the registry does not respond soon, the last known manifest is used.
 //!
 //! A task waits only for the pull of its own image: several pulls run in parallel, each on its own
 //! I/O thread, and unpacked images are copied meanwhile. Two tasks that need the same image or blob
@@ -19,8 +19,8 @@
 //!
 //! Only the worker's user can access these directories, because images contain setuid programs.
 //!
-//! Not supported: shared layers with overlay mounts. Each task has a full copy, which is free on a
-//! file system with reflinks. The files that a container writes are limited only by the disk.
+//! Not supported: images that share unpacked layers. The files that a container writes are limited
+//! only by the disk.
 #![expect(
     clippy::disallowed_methods,
     reason = "files below the worker's directory; runs on an I/O thread"
@@ -36,6 +36,7 @@ use super::image::{ImageConfig, Source};
 use super::layers::{self, Budget};
 use super::locks::{ImageLocks, lock};
 use super::mounts::check_no_link;
+use super::overlay;
 use super::tree::Tree;
 use super::usage::{read_cached, read_manifest, tidy, touch};
 use super::{on_io_thread, permanent_error, temporary_error};
@@ -99,6 +100,8 @@ pub(super) struct BundleOptions {
     user: Option<String>,
     /// Targets and directories of its writable volumes.
     volumes: Vec<(String, PathBuf)>,
+    /// Whether it gets an overlay on an image in the cache, instead of a copy.
+    pub(super) is_overlay: bool,
 }
 
 impl BundleOptions {
@@ -118,6 +121,7 @@ impl BundleOptions {
             volumes: volumes
                 .map(|(mount, (_, path))| (mount.target.clone(), path))
                 .collect(),
+            is_overlay: false,
         })
     }
 }
@@ -139,13 +143,13 @@ pub(super) struct TaskImage {
 }
 
 impl Store {
-    /// Creates `bundle` with a copy of the image's root file system and its settings. Cancelled
-    /// with `gone`, because other pulls wait.
+    /// Creates `bundle` with the image's root file system and its settings. Cancelled with `gone`,
+    /// because other pulls wait.
     pub(super) async fn create_bundle(
         &self,
         image: &str,
         bundle: PathBuf,
-        options: BundleOptions,
+        mut options: BundleOptions,
         gone: &CancellationToken,
     ) -> Result<(), ExecutorError> {
         let source = Source::parse(image)?;
@@ -164,6 +168,8 @@ impl Store {
                 unpacked = self.unpacked(image, &source) => unpacked?,
             },
         };
+        // The files of an operator may change, which a lower layer must not.
+        options.is_overlay &= !matches!(source, Source::RootFs(_));
         let (is_root, image) = (self.is_root, image.to_owned());
         let budget = Budget::new(self.bytes_max);
         let copies = &self.locks.copies;
@@ -178,12 +184,14 @@ impl Store {
         .await
     }
 
-    /// Deletes entries that were not used for a long time.
-    pub(super) async fn tidy(&self) {
+    /// Deletes entries that were not used for a long time, and that no bundle below `tasks` needs.
+    pub(super) async fn tidy(&self, tasks: PathBuf) {
         let (dir, now) = (self.dir.clone(), self.clock.wall_ms());
         let keeping = Arc::clone(&self.locks.usage_lock);
         let io_thread = self.io_threads.open("image-tidy");
-        let tidied = io_thread.run(move || tidy(&dir, now, &keeping)).await;
+        let tidied = io_thread
+            .run(move || tidy(&dir, &tasks, now, &keeping))
+            .await;
         if let Ok(Err(error)) = tidied {
             tracing::warn!(dir = %self.dir.display(), %error, "cannot delete unused images");
         }
@@ -475,8 +483,8 @@ impl Store {
     }
 }
 
-/// Creates a task's bundle: a copy of the root file system, and the image's settings. After an
-/// error nothing is left behind.
+/// Creates a task's bundle: its root file system, and the image's settings. After an error
+/// nothing is left behind.
 fn assemble_bundle(
     image: &str,
     from: &Path,
@@ -508,12 +516,16 @@ fn fill_bundle(
     mut budget: Budget,
 ) -> Result<(), ExecutorError> {
     make_private(tmp)?;
-    let root = tmp.join(ROOTFS);
+    let mut root = tmp.join(ROOTFS);
     let metadata = fs::metadata(from);
     let is_dir = metadata
         .map_err(|error| absent(image, from, &error))?
         .is_dir();
     let laid = match is_dir {
+        true if options.is_overlay => {
+            root = from.to_owned();
+            overlay::create(tmp, from)
+        }
         true => layers::copy(from, &root, is_root, &mut budget),
         false => {
             fs::create_dir(&root).and_then(|()| layers::unpack(from, &root, is_root, &mut budget))
@@ -553,7 +565,7 @@ fn assemble(
     let made = unpacked.and_then(|()| {
         write_record(tmp, kept)?;
         sync_tree(tmp)?;
-        if made.exists() && read_record::<CachedImage>(&made.join(RECORD_FILE)).is_err() {
+        if made.exists() && is_damaged(&made.join(RECORD_FILE)) {
             tracing::warn!(image, dir = %made.display(), "an unpacked image is damaged: unpacking it again");
             remove_dir(made);
         }
@@ -570,6 +582,15 @@ fn assemble(
         remove_dir(tmp);
     }
     made
+}
+
+/// Whether the record of an unpacked image is missing or invalid. Other errors, such as too many
+/// open files, must not remove an image that containers have mounted.
+fn is_damaged(record: &Path) -> bool {
+    match fs::read(record) {
+        Ok(bytes) => serde_json::from_slice::<CachedImage>(&bytes).is_err(),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
 }
 
 /// The user of the image's first process, looked up in the image's files before any container can

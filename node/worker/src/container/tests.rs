@@ -2,11 +2,11 @@
 //! `real_runtime` with a real one.
 #![expect(
     clippy::disallowed_methods,
-    clippy::disallowed_macros,
     reason = "tests run on a runtime of their own, against real files and processes"
 )]
 
 mod disk;
+mod overlays;
 mod real_runtime;
 mod registry;
 
@@ -193,7 +193,10 @@ fn executor(
         platform: real::host().platform,
     };
     let dir = root.path().to_owned();
-    ContainerExecutor::new(&env, dir, &Knobs::default(), containers)
+    let executor = ContainerExecutor::new(&env, dir, &Knobs::default(), containers);
+    // Tests look into the copies of tasks. Those in `overlays` undo this.
+    executor.has_overlays.set(false).unwrap();
+    executor
 }
 
 /// A single-writer volume `data` at `/data`.
@@ -605,9 +608,21 @@ async fn unused_images_are_deleted() {
     worker.executor.tidy().await;
     assert_eq!(counts(), (1, 3, 1));
     let (now, day_ms) = (worker.executor.clock.wall_ms(), 24 * 3_600 * 1_000);
-    usage::tidy(&images, now + day_ms + 1_000, &Mutex::default()).unwrap();
+    usage::tidy(
+        &images,
+        &worker.path("tasks"),
+        now + day_ms + 1_000,
+        &Mutex::default(),
+    )
+    .unwrap();
     assert_eq!(counts(), (1, 2, 1), "incomplete entries are deleted first");
-    usage::tidy(&images, now + 8 * day_ms, &Mutex::default()).unwrap();
+    usage::tidy(
+        &images,
+        &worker.path("tasks"),
+        now + 8 * day_ms,
+        &Mutex::default(),
+    )
+    .unwrap();
     assert_eq!(counts(), (0, 0, 0));
     assert_eq!(
         worker.read("9/bundle/rootfs/a"),

@@ -50,8 +50,10 @@ pub(super) fn touch(file: &Path) -> bool {
 }
 
 /// Deletes entries that were not used for a long time, and old incomplete ones. While the lock is
-/// held, no entry is marked as used.
-pub(super) fn tidy(dir: &Path, now_ms: u64, keeping: &Mutex<()>) -> io::Result<()> {
+/// held, no entry is marked as used. The bundles below `tasks` use their images all the time.
+pub(super) fn tidy(dir: &Path, tasks: &Path, now_ms: u64, keeping: &Mutex<()>) -> io::Result<()> {
+    // A bundle that is created after this has just marked its image as used.
+    let mounted = super::overlay::images_in_use(tasks)?;
     for part in ["refs", "blobs", "unpacked"] {
         let listed = match fs::read_dir(dir.join(part)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -59,6 +61,9 @@ pub(super) fn tidy(dir: &Path, now_ms: u64, keeping: &Mutex<()>) -> io::Result<(
         };
         for entry in listed {
             let path = entry?.path();
+            if part == "unpacked" && path.file_name().is_some_and(|name| mounted.contains(name)) {
+                continue;
+            }
             let is_half = path
                 .file_name()
                 .is_some_and(|name| name.to_string_lossy().starts_with(TMP));

@@ -85,6 +85,7 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     .input(Box::new(io::stdin()))
     .reader(Box::new(read))
     .inspector(inspect)
+    .with_registries(Some(worker::images(None).map_err(io::Error::other)?))
     .with_storage(Box::new(restore::open_storage))
     .with_host(Box::new(|command| Box::pin(host(command))));
     let has_private_copies = has_command(&args, &["backup"]);

@@ -206,12 +206,12 @@ fn container_runtime(named: Option<&Path>) -> std::io::Result<Option<ContainerRu
 
 /// The client for image registries. A simulation build has none.
 #[cfg(not(madsim))]
-fn images(credentials: Option<&Path>) -> Result<Images, String> {
+pub(crate) fn images(credentials: Option<&Path>) -> Result<Images, String> {
     registry::images(credentials)
 }
 
 #[cfg(madsim)]
-fn images(_: Option<&Path>) -> Result<Images, String> {
+pub(crate) fn images(_: Option<&Path>) -> Result<Images, String> {
     Ok(Images::none())
 }
 

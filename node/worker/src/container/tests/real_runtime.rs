@@ -2,18 +2,21 @@
 
 use super::*;
 
-/// Runs the same checks with a real runtime, where one is installed. Does nothing on a host that
-/// does not allow containers.
+/// Runs the same checks with a real runtime. It is skipped, with a line on the terminal, only where
+/// the runtime cannot run its own example: no fault of the worker can cause that.
 #[tokio::test]
 async fn a_real_runtime_behaves_like_the_fake_one() {
     let path = std::env::var("PATH").unwrap_or_default();
     let Some(runtime) = real::container_runtime(None, &path).unwrap() else {
-        return;
+        return skip("neither crun nor runc is installed");
     };
     let root = tempfile::tempdir().unwrap();
     let image = root.path().join("image");
     for program in ["sh", "cat", "sleep", "hostname", "getent"] {
         lift(program, &image, &path);
+    }
+    if let Err(why) = run_example(&runtime, &path) {
+        return skip(&why);
     }
     let worker = TestWorker::with(root, runtime.program);
     let script = "trap 'echo told; exit 3' TERM; echo $$ $HOME; cat /data/x; echo up; while :; do sleep 0.01; done";
@@ -23,14 +26,8 @@ async fn a_real_runtime_behaves_like_the_fake_one() {
     fs::create_dir_all(worker.path("volumes/data")).unwrap();
     fs::write(worker.path("volumes/data/x"), "of the volume\n").unwrap();
     let one = Arc::new(one);
-    let prepared = worker.executor.prepare(Arc::clone(&one)).await;
-    prepared.unwrap();
-    let handle = match worker.executor.start(Arc::clone(&one), 1, Vec::new()).await {
-        Ok(handle) => handle,
-        Err(refusal) => {
-            return eprintln!("no containers here: {}", refusal.message);
-        }
-    };
+    worker.lease(Duration::from_secs(600));
+    let handle = worker.start(Arc::clone(&one)).await;
     worker.wait_for_output(1, "up").await;
     let output = worker.read("1/stdout.log");
     assert_eq!(
@@ -52,15 +49,56 @@ async fn a_real_runtime_behaves_like_the_fake_one() {
     worker.dies_and_takes_all_with_it().await;
 }
 
+/// Not with `eprintln`, which is hidden for a test that passes.
+fn skip(why: &str) {
+    let line = format!("SKIPPED a_real_runtime_behaves_like_the_fake_one: {why}\n");
+    std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
+}
+
+/// Runs the container that the runtime's command `spec` describes: a shell without input.
+fn run_example(runtime: &ContainerRuntime, path: &str) -> Result<(), String> {
+    let bundle = tempfile::tempdir().unwrap();
+    lift("sh", &bundle.path().join("rootfs"), path);
+    let run = |arguments: &[&str]| {
+        let mut command = std::process::Command::new(&runtime.program);
+        command.arg("--root").arg(bundle.path().join("state"));
+        let done = command
+            .args(arguments)
+            .current_dir(&bundle)
+            .output()
+            .unwrap();
+        let why = String::from_utf8_lossy(&done.stderr).trim().to_owned();
+        done.status.success().then_some(()).ok_or(why)
+    };
+    match runtime.is_root() {
+        true => run(&["spec"])?,
+        false => run(&["spec", "--rootless"])?,
+    }
+    let file = bundle.path().join("config.json");
+    let mut config: serde_json::Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    config["process"]["terminal"] = json!(false);
+    // The worker does not give containers this mount, which some machines refuse.
+    config["mounts"]
+        .as_array_mut()
+        .unwrap()
+        .retain(|mount| mount["type"] != "cgroup");
+    write(&file, &config).unwrap();
+    run(&["run", &format!("example-{}", std::process::id())])
+}
+
 /// Health checks, kills, missing programs and orphans, with a real runtime.
 async fn real_checks_and_kills(worker: &TestWorker) {
     let two = assignment(2, worker.spec(&["sh", "-c", "echo up; sleep 1000"]));
-    let check = |script: &str| worker.executor.check(checked(&two, script, 1_000), 1);
+    let check = |script: &str, ms| worker.executor.check(checked(&two, script, ms), 1);
     let handle = worker.start(Arc::new(two.clone())).await;
     worker.wait_for_output(2, "up").await;
-    assert!(check("test $(hostname) = web-1 && getent hosts web-1").await);
-    assert!(!check("exit 1").await);
-    assert!(!timeout(WAIT_TIMEOUT, check("sleep 1000")).await.unwrap());
+    assert!(check("test $(hostname) = web-1 && getent hosts web-1", 60_000).await);
+    assert!(!check("exit 1", 60_000).await);
+    assert!(
+        !timeout(WAIT_TIMEOUT, check("sleep 1000", 1_000))
+            .await
+            .unwrap()
+    );
     worker.executor.signal(&handle, Signal::Kill);
     assert_eq!(worker.wait(2, &handle).await.code, Some(137));
     let missing = Arc::new(assignment(3, worker.spec(&["no-such-program"])));

@@ -1,0 +1,174 @@
+//! Root file systems as overlay mounts: tasks share the unpacked image, and store only changes.
+//!
+//! ```text
+//! bundle/lower    a symbolic link to the image in the cache, which keeps it there
+//! bundle/upper    what the task's containers have changed
+//! bundle/work     for the kernel
+//! bundle/rootfs   the mount point; empty for everybody but the runtime
+//! ```
+//!
+//! Each runtime gets a mount namespace of its own, and the mount exists only there. So the kernel
+//! removes it when the runtime and its container have ended, however they end. The worker never
+//! unmounts, and cannot delete files through a mount.
+//!
+//! This needs root, the programs `unshare` and `mount`, and a data directory on a file system that
+//! can be an upper layer. Otherwise each task gets a copy of its image.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "files below the worker's directory; runs on an I/O thread"
+)]
+
+use super::ContainerExecutor;
+use super::store::ROOTFS;
+use crate::process::remove_dir;
+use base::types::TaskId;
+use rustix::fs::{Mode, OFlags};
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{MetadataExt, chown, symlink};
+use std::path::Path;
+use std::{fs, io};
+
+const LOWER: &str = "lower";
+/// Mounts the overlay of the bundle `$0`, and becomes the program in its arguments. Relative paths
+/// need no escaping in the options. Without an index, the mount of the previous attempt may still
+/// be ending.
+const MOUNT: &str = r#"(cd "$0" && exec mount -n -t overlay overlay \
+  -o lowerdir=lower,upperdir=upper,workdir=work,index=off rootfs) 2>"$0/runtime.log" && exec "$@""#;
+
+impl ContainerExecutor {
+    /// Whether new tasks get overlay mounts.
+    pub(super) async fn has_overlays(&self) -> bool {
+        let check = || async {
+            let tried = self.try_overlay().await;
+            match &tried {
+                Ok(()) => tracing::info!("containers share their images through overlay mounts"),
+                Err(reason) => tracing::warn!(
+                    reason,
+                    "no overlay mounts: each container gets a copy of its image"
+                ),
+            }
+            tried.is_ok()
+        };
+        *self.has_overlays.get_or_init(check).await
+    }
+
+    /// Awaits `end`, the end of a task's runtime, without waiting for the unmount of its overlay.
+    ///
+    /// The last user of an overlay syncs the whole file system below it, which takes seconds on a
+    /// busy disk. If that were the runtime, calls would go to a dead container meanwhile. So the
+    /// worker keeps the container's root open, and closes it on a thread of its own.
+    pub(super) async fn before_unmount<T>(&self, task: TaskId, end: impl Future<Output = T>) -> T {
+        let bundle = self.bundle(task);
+        let root = self.io_thread.run(move || open_root(&bundle)).await;
+        let ended = end.await;
+        if let Ok(Some(root)) = root {
+            let io_thread = self.store.io_threads.open("unmount");
+            self.tasks.spawn(async move {
+                io_thread.run(move || drop(root)).await.unwrap_or(());
+            });
+        }
+        ended
+    }
+
+    async fn try_overlay(&self) -> Result<(), String> {
+        if !self.runtime.is_root() {
+            return Err("the worker does not run as root".to_owned());
+        }
+        let bundle = self.dir.join("overlay-check");
+        let dir = bundle.clone();
+        let created = self.io_thread.run(move || {
+            remove_dir(&dir);
+            fs::create_dir_all(dir.join("image"))?;
+            create(&dir, &dir.join("image"))
+        });
+        let created = created.await.map_err(|closed| closed.to_string())?;
+        // The kernel mounts read-only if it cannot use the work directory.
+        let file = bundle.join(ROOTFS).join("file").display().to_string();
+        let write = mounted(&bundle, vec!["touch".to_owned(), file]);
+        let works = created.is_ok() && self.run_plain(write).await;
+        let output = self.io_thread.run(move || {
+            let output = fs::read_to_string(bundle.join("runtime.log"));
+            remove_dir(&bundle);
+            output.unwrap_or_default()
+        });
+        let output = output.await.unwrap_or_default();
+        match (created, output.lines().next()) {
+            _ if works => Ok(()),
+            (Err(error), _) => Err(format!("cannot create their directories: {error}")),
+            (Ok(()), Some(line)) => Err(line.to_owned()),
+            (Ok(()), None) => Err("`unshare --mount` failed, or the mount is read-only".to_owned()),
+        }
+    }
+}
+
+/// The root directory of a bundle's container, if that runs and has an overlay.
+fn open_root(bundle: &Path) -> Option<OwnedFd> {
+    if !is_overlay(bundle) {
+        return None;
+    }
+    let pid: u32 = fs::read_to_string(bundle.join("pid"))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()?;
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    rustix::fs::open(format!("/proc/{pid}/root"), flags, Mode::empty()).ok()
+}
+
+/// Creates the directories of an overlay on the root file system `image`.
+pub(super) fn create(bundle: &Path, image: &Path) -> io::Result<()> {
+    for name in ["upper", "work", ROOTFS] {
+        fs::create_dir(bundle.join(name))?;
+    }
+    // The container's `/` has the owner and the mode of the upper layer.
+    let (upper, root) = (bundle.join("upper"), fs::metadata(image)?);
+    chown(&upper, Some(root.uid()), Some(root.gid()))?;
+    fs::set_permissions(&upper, root.permissions())?;
+    symlink(image, bundle.join(LOWER))
+}
+
+pub(super) fn is_overlay(bundle: &Path) -> bool {
+    bundle.join(LOWER).is_symlink()
+}
+
+/// The command line that runs `argv` where the overlay of `bundle` is mounted.
+pub(super) fn mounted(bundle: &Path, argv: Vec<String>) -> Vec<String> {
+    let bundle = bundle.display().to_string();
+    // As a slave, the namespace does not keep file systems that the machine unmounts.
+    let unshare = ["unshare", "--mount", "--propagation", "slave"];
+    let front = unshare.into_iter().chain(["/bin/sh", "-c", MOUNT, &bundle]);
+    front.map(str::to_owned).chain(argv).collect()
+}
+
+/// Removes a bundle whose image somebody has deleted, so that it is created again.
+pub(super) fn remove_if_orphaned(bundle: &Path) {
+    if is_overlay(bundle) && matches!(bundle.join(LOWER).try_exists(), Ok(false)) {
+        tracing::warn!(bundle = %bundle.display(), "the image of a task was deleted: unpacking it again");
+        remove_dir(bundle);
+    }
+}
+
+/// The names of the unpacked images that the bundles below `tasks` need.
+pub(super) fn images_in_use(tasks: &Path) -> io::Result<BTreeSet<OsString>> {
+    let is_missing = |error: &io::Error| {
+        matches!(
+            error.kind(),
+            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+        )
+    };
+    let mut names = BTreeSet::new();
+    let listed = match fs::read_dir(tasks) {
+        Err(error) if is_missing(&error) => return Ok(names),
+        listed => listed?,
+    };
+    for task in listed {
+        match fs::read_link(task?.path().join("bundle").join(LOWER)) {
+            Ok(root) => names.extend(root.parent().and_then(Path::file_name).map(OsString::from)),
+            Err(error) if is_missing(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(names)
+}

@@ -1,0 +1,80 @@
+//! Bundles with overlays. `ci/containers` runs them with a real runtime.
+
+use super::*;
+
+impl TestWorker {
+    /// A worker with the image `h/web:1`. Without `has_overlays`, it tries whether they work.
+    fn with_overlays(has_overlays: Option<bool>) -> Self {
+        let mut worker = TestWorker::new();
+        worker.executor.has_overlays = Arc::new(tokio::sync::OnceCell::new_with(has_overlays));
+        let config = json!({ "Cmd": ["sh", "./script"] });
+        let script = "cat mine; echo again >mine; exit 7";
+        worker.registry.put("h/web:1", &config, ("script", script));
+        worker
+    }
+
+    fn unpacked_images(&self) -> Vec<PathBuf> {
+        let listed = fs::read_dir(self.path("images/unpacked")).unwrap();
+        listed.map(|one| one.unwrap().path()).collect()
+    }
+}
+
+/// With an overlay where the machine allows one, otherwise with a copy.
+#[tokio::test]
+async fn changes_outlive_an_attempt_and_reach_neither_the_image_nor_another_task() {
+    let worker = TestWorker::with_overlays(None);
+    for (id, attempt, output) in [(1, 1, ""), (1, 2, "again\n"), (2, 1, "")] {
+        let mut spec = Spec::new("web", &[]);
+        spec.image = Some("h/web:1".to_owned());
+        let task = Arc::new(assignment(id, spec));
+        let handle = worker.executor.start(task, attempt, Vec::new()).await;
+        let exit = worker.executor.wait(TaskId(id), attempt, handle.unwrap());
+        assert_eq!(exit.await.code, Some(7));
+        assert_eq!(worker.read(&format!("{id}/stdout.log")), output);
+    }
+    assert!(!worker.unpacked_images()[0].join("rootfs/mine").exists());
+    let has_overlays = worker.executor.has_overlays().await;
+    assert_eq!(
+        worker.path("tasks/1/bundle/upper/mine").exists(),
+        has_overlays
+    );
+    assert_eq!(
+        worker.path("tasks/1/bundle/rootfs/script").exists(),
+        !has_overlays
+    );
+    assert!(!worker.path("overlay-check").exists());
+}
+
+#[tokio::test]
+async fn the_cache_keeps_an_image_while_a_task_has_an_overlay_on_it() {
+    let worker = TestWorker::with_overlays(Some(true));
+    worker.prepare("h/web:1").await.unwrap();
+    let in_a_year = worker.executor.clock.wall_ms() + 365 * 24 * 3_600_000;
+    let (images, tasks) = (worker.path("images"), worker.path("tasks"));
+    usage::tidy(&images, &tasks, in_a_year, &Mutex::default()).unwrap();
+    assert!(worker.path("tasks/9/bundle/lower/script").exists());
+    worker.executor.remove_data(TaskId(9)).await;
+    assert!(worker.unpacked_images()[0].join("rootfs/script").exists());
+    usage::tidy(&images, &tasks, in_a_year, &Mutex::default()).unwrap();
+    assert!(worker.unpacked_images().is_empty());
+}
+
+#[tokio::test]
+async fn an_image_that_somebody_has_deleted_is_unpacked_again() {
+    let worker = TestWorker::with_overlays(Some(true));
+    worker.prepare("h/web:1").await.unwrap();
+    fs::remove_dir_all(worker.path("images")).unwrap();
+    worker.prepare_as(9, "h/web:1").await.unwrap();
+    assert!(worker.path("tasks/9/bundle/lower/script").exists());
+}
+
+#[tokio::test]
+async fn a_directory_of_the_operator_is_always_copied() {
+    let worker = TestWorker::with_overlays(Some(true));
+    worker
+        .executor
+        .prepare(worker.script(1, "true"))
+        .await
+        .unwrap();
+    assert_eq!(worker.read("1/bundle/rootfs/hello"), "ahoy\n");
+}
