@@ -176,6 +176,7 @@ impl Catalog {
             });
             let service = Service {
                 name: known.name.clone(),
+                aliases: known.aliases.clone(),
                 stack: known.stack.clone(),
                 limits: known.traffic,
                 resets: known.resets,
