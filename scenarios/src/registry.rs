@@ -3,7 +3,7 @@
 use super::Scenario;
 
 /// The files, in the order of the handbook.
-const FILES: [(&str, &str); 89] = [
+const FILES: [(&str, &str); 93] = [
     ("leader-crash", include_str!("../files/leader-crash.toml")),
     (
         "follower-crash",
@@ -12,6 +12,10 @@ const FILES: [(&str, &str); 89] = [
     (
         "partition-heal",
         include_str!("../files/partition-heal.toml"),
+    ),
+    (
+        "partition-runbook",
+        include_str!("../files/partition-runbook.toml"),
     ),
     ("disk-stall", include_str!("../files/disk-stall.toml")),
     ("disk-full", include_str!("../files/disk-full.toml")),
@@ -160,6 +164,9 @@ const FILES: [(&str, &str); 89] = [
         "site-far-behind",
         include_str!("../files/site-far-behind.toml"),
     ),
+    ("site-seed", include_str!("../files/site-seed.toml")),
+    ("site-chain", include_str!("../files/site-chain.toml")),
+    ("site-runbook", include_str!("../files/site-runbook.toml")),
     ("site-witness", include_str!("../files/site-witness.toml")),
     (
         "site-automatic",

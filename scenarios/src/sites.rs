@@ -13,6 +13,9 @@ pub struct Sites {
     pub lease_share: f64,
     /// One-way delay between the sites, milliseconds.
     pub delay_ms: Span,
+    /// Whether a third cluster follows one of the two sites. It has faults of its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follower: bool,
     /// Whether the pair has a witness. Then the mode is always `lease`.
     #[serde(default)]
     pub witness: bool,
@@ -54,6 +57,14 @@ pub enum Incident {
     StandbyFarBehind,
     /// The same, and the primary is lost during the full copy.
     PrimaryLostDuringCopy,
+    /// The standby is off until the primary has compacted its history, and then gets a backup.
+    StandbySeeded,
+    /// An operator follows the runbook for an emergency failover (N-S5), with a dead primary.
+    RunbookPrimaryDead,
+    /// The same with a primary that responds.
+    RunbookPrimaryAlive,
+    /// The link fails, and an operator follows the runbook for a split brain (N-S2).
+    RunbookSplitBrain,
     /// Both sites lose power, and start in any order.
     BothRestart,
     /// The standby gets the next version and its feature level, then the primary does.

@@ -46,7 +46,8 @@ install_archive() {
     if [ -d /run/systemd/system ]; then
         systemd-sysusers seaworthy.conf
         systemctl daemon-reload
-        systemctl try-restart seaworthy-manager.service seaworthy-worker.service seaworthy-archive.service
+        systemctl try-restart seaworthy-manager.service seaworthy-worker.service seaworthy-archive.service \
+            seaworthy-witness.service
     fi
 }
 

@@ -1,5 +1,6 @@
 //! Two sites with real processes and TLS: `kill -9` of the primary under load, a forced failover,
-//! the export of what was lost, and a planned failover back. Then an automatic failover.
+//! the export of what was lost, and a planned failover back. Then an automatic failover, and a
+//! standby with a seed, services and a follower.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -14,6 +15,8 @@ use common::writers::Stop;
 use common::{PROGRAM, Server, ask, free_ports, logged, signal, three, until};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -319,8 +322,10 @@ fn small_site(operator: &Operator, name: &str, settings: &str) -> Server {
 fn standby_with_a_witness_takes_over_by_itself() {
     let home = tempfile::tempdir_in("/dev/shm").unwrap();
     let (dir, operator) = (home.path(), &Operator(home.path().to_owned()));
-    let address = free_ports(1)[0];
-    let line = format!("site witness --data-dir third --listen {address}");
+    let ports = free_ports(2);
+    let (address, metrics) = (ports[0], ports[1]);
+    let line =
+        format!("site witness --data-dir third --listen {address} --metrics-listen {metrics}");
     let mut command = logged(PROGRAM, dir);
     let child = command.args(line.split(' ')).current_dir(dir).spawn();
     let mut witness = Server {
@@ -386,5 +391,119 @@ fn standby_with_a_witness_takes_over_by_itself() {
         ["a", "b"]
     );
     wait_for_event("west", "hook for primary in epoch 2 on west succeeded");
+    assert!(metric(metrics, "seaworthy_witness_leases_granted_total") > 0.0);
+    assert!(metric(metrics, "seaworthy_witness_reports_total") > 0.0);
     witness.stop();
+}
+
+fn metric(address: SocketAddr, name: &str) -> f64 {
+    until(WAIT_TIMEOUT, name, || {
+        let (mut stream, mut page) = (TcpStream::connect(address).ok()?, String::new());
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).ok()?;
+        let request = "GET /metrics HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: close\r\n\r\n";
+        stream.write_all(request.as_bytes()).ok()?;
+        stream.read_to_string(&mut page).ok()?;
+        page.lines()
+            .find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+    })
+}
+
+/// A worker that accepts images. Its container runtime is never run.
+fn small_worker(operator: &Operator, site: &Server) -> Server {
+    let (home, http) = (site.home.join("worker"), free_ports(1)[0]);
+    fs::create_dir(&home).unwrap();
+    std::os::unix::fs::symlink("/bin/true", home.join("crun")).unwrap();
+    let token = operator.eventually(&format!("cluster token --context {}", site.name));
+    let (join, token, dir) = (site.http, text(&token["token"]), home.display());
+    let line = format!(
+        "worker start --join http://{join} --token {token} --name w --data-dir {dir}/w \
+         --listen {http} --cpu 2 --memory 1GiB --secrets-dir {dir} --container-network host"
+    );
+    let mut command = logged(PROGRAM, &home);
+    command
+        .args(line.split_whitespace())
+        .env("PATH", format!("{dir}:/usr/bin:/bin"));
+    Server {
+        name: "w".to_owned(),
+        http,
+        child: Some(command.spawn().unwrap()),
+        home,
+        program: PROGRAM.into(),
+    }
+}
+
+/// N-F18.
+#[test]
+fn seeded_standby_keeps_services_ready_and_feeds_a_follower() {
+    let home = tempfile::tempdir_in("/dev/shm").unwrap();
+    let (dir, operator) = (home.path(), &Operator(home.path().to_owned()));
+    let _east = small_site(operator, "east", "");
+    let mut west = small_site(operator, "west", "[site]\ncopy_bytes_per_s = 2000");
+    let _north = small_site(operator, "north", "");
+    let log = dir.join("starts").display().to_string();
+    let create = |spec: Value| {
+        fs::write(dir.join("spec.json"), spec.to_string()).unwrap();
+        operator.eventually("service apply spec.json --context east");
+    };
+    let warm = |version: u32| {
+        let script = format!("printf {version} >> {log}; while [ -e {log} ]; do sleep 1; done");
+        create(json!({ "name": "web", "standby": "warm", "command": ["sh", "-c", script] }));
+    };
+    warm(1);
+    for (name, root) in [("good", dir.join("east")), ("bad", dir.join("missing"))] {
+        let image = format!("rootfs:{}", root.display());
+        create(json!({ "name": name, "image": image, "command": ["true"], "replicas": 0 }));
+    }
+    // The link needs two seconds for the first key, and ten minutes for all.
+    operator.eventually(&format!("kv put a {} --context east", "1".repeat(3_000)));
+    operator.eventually(&format!("kv put b {} --context east", "1".repeat(3_000)));
+    for key in 0..9 {
+        operator.eventually(&format!(
+            "kv put k{key} {} --context east",
+            "1".repeat(100_000)
+        ));
+    }
+    operator.eventually("backup create --storage backups --context east");
+    operator.eventually("kv put later 1 --context east");
+
+    operator.eventually("site pair --primary east --standby west");
+    until(WAIT_TIMEOUT, "the size of the copy", || {
+        (metric(west.http, "seaworthy_site_lag_bytes") > 900_000.0).then_some(())
+    });
+    let seeded = operator.eventually("site seed --storage backups --context west");
+    assert_eq!(seeded["keys"], 11);
+    // A new process does not wait for the link because of a page that the old one has read.
+    west.kill();
+    west.start();
+    operator.eventually("site follow --source west --follower north");
+    operator.eventually("site status --context north");
+    assert_eq!(operator.keys("north"), operator.keys("east"));
+
+    let _worker = small_worker(operator, &west);
+    until(WAIT_TIMEOUT, "all services but one are ready", || {
+        let status = operator.run("site status --context west").ok()?;
+        let mut services = status["services"].as_array()?.iter();
+        let is_as_expected = |one: &Value| match one["problem"].as_str() {
+            Some(problem) => one["name"] == "bad" && problem.contains("missing"),
+            None => one["name"] != "bad",
+        };
+        (services.len() == 3 && services.all(is_as_expected)).then_some(())
+    });
+    wait_for_starts(dir, "1");
+    warm(2);
+    wait_for_starts(dir, "12");
+
+    let running = || {
+        let answer = operator.eventually("service ps web --context west");
+        let tasks = answer["tasks"].as_array().unwrap().iter();
+        let wanted = tasks.filter(|task| task["desired"] == "run");
+        Vec::from_iter(wanted.map(|task| task["id"].clone()))
+    };
+    let before = running();
+    operator.eventually("site failover --to west --wait 60s");
+    operator.eventually("kv put last 1 --context west");
+    until(WAIT_TIMEOUT, "a follower in the new epoch", || {
+        operator.keys("north").contains_key("last").then_some(())
+    });
+    assert_eq!((before.len(), running()), (1, before));
 }

@@ -35,7 +35,11 @@ fn worker_unit_keeps_tasks_across_a_restart() {
 
 #[test]
 fn failing_nodes_are_restarted_for_ever() {
-    for name in ["seaworthy-worker.service", "seaworthy-manager.service"] {
+    for name in [
+        "seaworthy-worker.service",
+        "seaworthy-manager.service",
+        "seaworthy-witness.service",
+    ] {
         let text = std::fs::read_to_string(unit(name)).unwrap();
         for line in ["Restart=always", "StartLimitIntervalSec=0"] {
             assert!(text.lines().any(|known| known == line), "{name}: {line}");
@@ -50,6 +54,7 @@ fn systemd_accepts_the_units() {
         "seaworthy-worker.service",
         "seaworthy-manager.service",
         "seaworthy-archive.service",
+        "seaworthy-witness.service",
         "seaworthy-backup.service",
         "seaworthy-backup.timer",
     ] {

@@ -558,6 +558,12 @@ operations! {
     /// Makes this fenced site a standby. It drops the changes that the new primary lacks.
     RejoinSite: POST "/v1/site/rejoin" (Json<RejoinRequest>) -> Json<WriteHeader>,
         Write, Admin, [], [Conflict];
+    /// Replaces the keys of this standby with those of a backup, page by page.
+    SeedSite: POST "/v1/site/seed" (Json<crate::site::SeedRequest>) -> Json<WriteHeader>,
+        Write, Admin + AllRights, [], [Conflict];
+    /// Returns which services of this standby are prepared or warm. Asks the workers.
+    ListSiteServices: GET "/v1/site/services" -> Json<crate::site::SiteServicesAnswer>,
+        Read, Read, [], [];
     /// For the other site: returns role and epoch.
     ReadSiteState: GET "/v1/site/feed" -> Json<SiteSource>,
         Node, Admin + Replicate, [], [NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];

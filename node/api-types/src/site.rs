@@ -37,6 +37,9 @@ pub struct SiteInfo {
     #[serde(flatten)]
     pub state: SiteState,
     pub peer: SitePeer,
+    /// Whether this is a third site, and `peer` the site that it follows.
+    #[serde(default)]
+    pub is_follower: bool,
     /// Length of the primary's lease. Null in mode `manual`.
     pub lease_ms: Option<u64>,
     /// Null if the pair has none.
@@ -50,6 +53,9 @@ pub struct SiteInfo {
     pub lag_ms: Option<u64>,
     /// Revisions that a standby lacks of those that the primary had at the last contact.
     pub lag_revisions: Option<u64>,
+    /// Size of these changes; during a full copy, of all keys. An estimate above 4 MiB.
+    #[serde(default)]
+    pub lag_bytes: Option<u64>,
     /// Whether a full copy is in progress.
     pub is_copying: bool,
     /// Why the site cannot read or follow its peer.
@@ -76,6 +82,10 @@ pub struct PairRequest {
     pub name: String,
     pub is_primary: bool,
     pub peer: SitePeer,
+    /// Makes this a third site that follows `peer`, a site of the pair with this number. It has no
+    /// lease and no witness, and `peer` needs no request.
+    #[serde(default)]
+    pub is_follower: bool,
     /// An API key of the peer with the right `replicate`.
     pub peer_key: Option<String>,
     /// For mode `lease`: 3,000 to 600,000, the same for both sites.
@@ -103,6 +113,7 @@ impl PairRequest {
                 endpoints: vec!["127.0.0.1:9080".to_owned()],
                 authority: None,
             },
+            is_follower: false,
             peer_key: None,
             lease_ms: None,
             witness: None,
@@ -121,6 +132,33 @@ pub struct RejoinRequest {
     pub epoch: u64,
 }
 
+/// One step of a full copy from a backup of the primary.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = SeedRequest::default())]
+pub struct SeedRequest {
+    /// The revision of the backup.
+    pub revision: u64,
+    /// The next keys, as a protobuf message. Without it, the copy starts.
+    pub page_base64: Option<String>,
+}
+
+/// How ready the services of a standby are for a failover.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SiteServicesAnswer {
+    /// Empty on a site that is no standby.
+    pub services: Vec<StandbyService>,
+}
+
+/// A service on a standby.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StandbyService {
+    pub name: String,
+    pub standby: service::spec::Standby,
+    /// Why it is not as `standby` says. Null if it is.
+    pub problem: Option<String>,
+}
+
 /// The site that responds to its peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SiteSource {
@@ -129,6 +167,9 @@ pub struct SiteSource {
     pub state: Option<SiteState>,
     pub lease_ms: Option<u64>,
     pub feature_level: u32,
+    /// The site has everything that was acknowledged before this time. Null if it cannot tell.
+    #[serde(default)]
+    pub synced_ms: Option<u64>,
 }
 
 /// Asks for the changes of keys after a revision.
@@ -145,6 +186,8 @@ pub struct SiteKeysRequest {
     pub bytes_max: u64,
     /// How long to wait for a change; at most a second.
     pub wait_ms: u64,
+    /// Whether the response says how much is left.
+    pub counts_backlog: bool,
 }
 
 impl SiteKeysRequest {

@@ -218,7 +218,7 @@ fn summary(
         "{} of {} tasks running",
         info.running_tasks, info.desired_tasks
     )];
-    if fleet.view.is_suspended {
+    if !fleet.view.runs(service) {
         lines.push("no task runs here: another site is the primary".to_owned());
     }
     if leaderless {

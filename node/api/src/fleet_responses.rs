@@ -74,7 +74,7 @@ pub(super) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
 fn count_desired(snapshot: &ClusterView, service: &Service) -> u64 {
     let spec = &service.current.spec;
     match spec.mode {
-        _ if snapshot.is_suspended => 0,
+        _ if !snapshot.runs(service) => 0,
         Mode::Replicated => u64::from(spec.replicas),
         Mode::Global => {
             let need = Requirements::new(service.id, spec);

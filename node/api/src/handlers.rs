@@ -8,7 +8,7 @@ use super::{
     leases, logs, managers, nodes, plan, quotas, read_only, records, secrets, services,
     slow_requests, tokens, topics, traffic, upgrade, volumes, watch, workers,
 };
-use super::{brokers, credentials, site, site_feed};
+use super::{brokers, credentials, site, site_feed, site_services};
 use api_types::Operation;
 use api_types::operation::Request;
 use api_types::operations::{self, Id};
@@ -219,6 +219,8 @@ handlers! {
     RemoveSite => site::remove,
     PromoteSite => site::promote,
     RejoinSite => site::rejoin,
+    SeedSite => site::seed,
+    ListSiteServices => site_services::list,
     CheckPrimary => site::primary,
     ReadSiteState => site_feed::state,
     ReadSiteKeys => site_feed::keys,

@@ -6,11 +6,13 @@ use super::reply::{Reply, reply};
 use super::request::{ApiRequest, invalid};
 use super::services::read;
 use api_types::header::WriteHeader;
-use api_types::site::{PairRequest, PrimaryAnswer, Promotion, RejoinRequest, SiteAnswer, SiteInfo};
+use api_types::site::{
+    PairRequest, PrimaryAnswer, Promotion, RejoinRequest, SeedRequest, SiteAnswer, SiteInfo,
+};
 use base::error::{Code, Error};
 use fleet::site::{PEER_KEY_SECRET, Pairing, SiteChange};
 use identity::Fingerprint;
-use state::site::{FeedQuery, Phase, SiteCommand};
+use state::site::{Feed, FeedQuery, Phase, SiteCommand, SiteStep};
 use std::ops::RangeInclusive;
 
 /// A lease must outlast an election in the standby.
@@ -33,6 +35,7 @@ pub(super) async fn show(call: ApiRequest) -> Result<Reply<SiteAnswer>, Error> {
             name: site.name,
             state: site.state,
             peer: site.peer,
+            is_follower: site.is_follower,
             lease_ms: site.lease_ms,
             witness: site.witness,
             refusal: handle.not_primary(),
@@ -40,6 +43,7 @@ pub(super) async fn show(call: ApiRequest) -> Result<Reply<SiteAnswer>, Error> {
             lag_ms: synced_ms.map(|ms| call.api.clock.wall_ms().saturating_sub(ms)),
             lag_revisions: synced_ms
                 .map(|_| site.primary_revision.saturating_sub(position.revision)),
+            lag_bytes: follows.then_some(site.lag_bytes),
             is_copying: follows && position.phase() != Phase::Idle,
             problem: site.problem,
             witness_problem: site.witness_problem,
@@ -91,6 +95,7 @@ pub(super) async fn pair(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> 
         name: body.name,
         is_primary: body.is_primary,
         peer: body.peer,
+        is_follower: body.is_follower,
         lease_ms: body.lease_ms,
         witness: body.witness,
         peer_key,
@@ -103,6 +108,9 @@ fn check_pair(body: &PairRequest) -> Result<(), String> {
     let peer = &body.peer;
     service::check::name("the site's name", &body.name)?;
     service::check::name("the peer's name", &peer.name)?;
+    if body.is_follower && (body.is_primary || body.lease_ms.is_some()) {
+        return Err("a follower is no primary, and has no lease".to_owned());
+    }
     let is_plain = |text: &String| {
         (1..=TEXT_LEN_MAX).contains(&text.len()) && text.bytes().all(|one| one.is_ascii_graphic())
     };
@@ -166,9 +174,20 @@ pub(super) async fn rejoin(
     commit(&call, SiteChange::Rejoin { epoch: body.epoch }).await
 }
 
-async fn commit(call: &ApiRequest, change: SiteChange) -> Result<Reply<WriteHeader>, Error> {
+pub(super) async fn seed(call: ApiRequest, body: SeedRequest) -> Result<Reply<WriteHeader>, Error> {
+    let Some(page) = api_types::text::from_text("page", None, body.page_base64)? else {
+        return commit(&call, SiteStep::StartSeed(body.revision)).await;
+    };
+    let page = Feed::from_bytes(page).ok().map(|feed| feed.batch);
+    match page.filter(|page| page.revision == body.revision && page.events.is_empty()) {
+        Some(page) => commit(&call, SiteStep::Seed(Box::new(page))).await,
+        None => Err(invalid("this is no page of keys at `revision`".to_owned())),
+    }
+}
+
+async fn commit(call: &ApiRequest, step: impl Into<SiteStep>) -> Result<Reply<WriteHeader>, Error> {
     let command = SiteCommand {
-        step: Some(change.into()),
+        step: Some(step.into()),
         ..SiteCommand::default()
     };
     let outcome = handle_for(call)

@@ -51,7 +51,19 @@ pub(super) async fn keys(
         copied_key: copied_key.unwrap_or_default(),
     };
     let bytes_max = body.bytes_max.min(BATCH_BYTES_MAX) as usize;
-    let (source, feed) = read_feed(handle, FeedQuery::Keys { from, bytes_max }).await?;
+    let (source, mut feed) = read_feed(handle, FeedQuery::Keys { from, bytes_max }).await?;
+    if body.counts_backlog {
+        let after = (!feed.batch.from.is_copying).then_some(feed.batch.revision);
+        feed.backlog_bytes = match after == Some(feed.revision) {
+            true => Some(0),
+            false => {
+                handle
+                    .site_feed(FeedQuery::Backlog { after })
+                    .await?
+                    .backlog_bytes
+            }
+        };
+    }
     feed_reply(source, &feed)
 }
 
@@ -169,8 +181,14 @@ async fn seal(
 }
 
 async fn current(handle: &Handle) -> Result<(Arc<Fleet>, SiteSource), Error> {
+    let now_ms = handle.clock().wall_ms();
     let (fleet, _) = handle.read_fleet(Consistency::Linearizable, None).await?;
+    let synced_ms = match handle.not_primary() {
+        None => Some(now_ms),
+        Some(_) => fleet.site.as_ref().and_then(|site| site.synced_ms),
+    };
     let source = SiteSource {
+        synced_ms,
         cluster_id: handle.status().cluster_id,
         state: fleet.site.as_ref().map(|site| site.state),
         lease_ms: fleet.site.as_ref().and_then(|site| site.lease_ms),

@@ -162,10 +162,25 @@ pub(super) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAns
     let trust = handle.trust();
     reply(AssignmentsAnswer {
         assignments: found,
+        pulls: pulls(&call, worker).await?,
         managers,
         auth: handle.auth_mode(),
         authority: trust.map(|trust| trust.version()),
     })
+}
+
+/// The images that a worker of a standby must have.
+async fn pulls(call: &ApiRequest, worker: WorkerId) -> Result<Vec<fleet::pulls::Pull>, Error> {
+    let (handle, fleet) = (&call.api.handle, call.api.handle.fleet());
+    let mut pulls = fleet.pulls(worker);
+    if !pulls.is_empty() {
+        check_incarnation(call, &fleet, worker)?;
+        if let Ok(vault) = handle.vault() {
+            let to = (handle.status().id, worker);
+            vault.add_credentials(&fleet, to, &mut pulls).await;
+        }
+    }
+    Ok(pulls)
 }
 
 /// Responds when healthy tasks behind published ports have changed, or after `wait_ms`.

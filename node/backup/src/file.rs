@@ -13,7 +13,7 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::Path;
 use store::snapshot;
 
-fn io(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error + use<> {
+pub(crate) fn io(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error + use<> {
     let path = path.display().to_string();
     move |source| Error::Io { what, path, source }
 }
@@ -82,7 +82,7 @@ fn check_snapshot(path: &Path, manifest: &Manifest) -> Result<(), Error> {
     Ok(())
 }
 
-fn damaged(path: &Path, why: impl Into<String>) -> Error {
+pub(crate) fn damaged(path: &Path, why: impl Into<String>) -> Error {
     let name = path.file_name().unwrap_or(path.as_os_str());
     Error::Damaged {
         name: name.to_string_lossy().into_owned(),

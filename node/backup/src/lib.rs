@@ -7,7 +7,8 @@
 //!
 //! Reading order: [`manifest`], the format; [`file`](mod@file), a backup on the local disk;
 //! [`storage`], where backups are kept; [`archive`], storing, listing, fetching and removing them;
-//! [`log`](mod@log), the entries after a backup; [`topics`], the records of partitions.
+//! [`log`](mod@log), the entries after a backup; [`topics`], the records of partitions;
+//! [`seed`], its keys for a standby site.
 //!
 //! This crate talks to no cluster: `cli::backup` gets the snapshot from a manager, and
 //! `replica::restore` creates a cluster from it.
@@ -16,6 +17,7 @@ pub mod archive;
 pub mod file;
 pub mod log;
 pub mod manifest;
+pub mod seed;
 pub mod storage;
 #[cfg(test)]
 mod tests;

@@ -14,6 +14,23 @@ endpoints in the other one's context. If a context has an API key, the other sit
 with only the right `replicate`. Run the command again after endpoints or authorities have changed.
 Each time, repeat the options for the witness and for automatic failover.";
 
+const FOLLOW_HELP: &str = "\
+Example:
+  seaworthy site follow --source west --follower north
+
+The follower copies the source, whichever role that has in its pair. It serves reads, and never
+takes over. Run the command again after endpoints have changed, or to follow the other site of the
+pair. Both keep the copy.";
+
+const SEED_HELP: &str = "\
+Example:
+  seaworthy backup create --context east --storage /mnt/backups
+  seaworthy site seed --context west --storage /mnt/backups
+
+Run it near the standby: the keys go from this machine to the standby, which then reads only the
+later changes from the primary. The primary must still have them. The command also needs the
+context of the primary.";
+
 const WITNESS_HELP: &str = "\
 Example:
   seaworthy site witness --data-dir /var/lib/seaworthy/witness --listen 0.0.0.0:8300
@@ -36,6 +53,17 @@ pub enum Site {
     /// Make one cluster the standby of another
     #[command(after_help = PAIR_HELP)]
     Pair(Pair),
+    /// Make a third cluster follow one site of a pair
+    #[command(after_help = FOLLOW_HELP)]
+    Follow(Follow),
+    /// Replace the keys of a standby with those of a backup, instead of a copy over the link
+    #[command(after_help = SEED_HELP)]
+    Seed {
+        /// Name of a backup of the primary [default: the newest one]
+        name: Option<String>,
+        #[command(flatten)]
+        place: super::args_backup::StorageArgs,
+    },
     /// Show role, epoch and lag; exit code 7 if there is a problem
     Status,
     /// Make the standby the primary
@@ -59,6 +87,9 @@ pub enum Site {
         /// Address for the managers of both sites
         #[arg(long, value_name = "HOST:PORT")]
         listen: String,
+        /// Address for `GET /metrics` [default: none]
+        #[arg(long, value_name = "HOST:PORT")]
+        metrics_listen: Option<String>,
     },
     /// End the pairing on this site
     #[command(visible_aliases = ["rm", "delete"])]
@@ -99,6 +130,19 @@ pub struct Pair {
     #[arg(long, value_name = "TIME", value_parser = nonzero_duration, requires = "auto_failover")]
     pub max_loss: Option<Duration>,
     /// Replace the keys, services and secrets that the standby has
+    #[arg(long)]
+    pub discard: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Follow {
+    /// Context of a site of the pair, usually the standby
+    #[arg(long, value_name = "CONTEXT")]
+    pub source: String,
+    /// Context of the third cluster
+    #[arg(long, value_name = "CONTEXT")]
+    pub follower: String,
+    /// Replace the keys, services and secrets that the third cluster has
     #[arg(long)]
     pub discard: bool,
 }

@@ -404,7 +404,7 @@ pub(super) fn open(place: &StorageArgs, writes: bool, context: &Context) -> Resu
 }
 
 /// A new directory for a copy of the backup, which only this user can read.
-fn temp_dir(place: &StorageArgs, context: &Context) -> Result<PrivateDir, Error> {
+pub(super) fn temp_dir(place: &StorageArgs, context: &Context) -> Result<PrivateDir, Error> {
     let around = context.variables.get("TMPDIR").map(String::as_str);
     let above = place.temp_dir.as_deref().or(around).unwrap_or("/tmp");
     PrivateDir::create(above).map_err(|error| {

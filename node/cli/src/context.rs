@@ -44,7 +44,11 @@ pub enum HostCommand {
     /// Run a worker until it is stopped.
     Worker(Box<super::worker::WorkerOptions>),
     /// Run the witness of two sites until it is stopped.
-    Witness { data_dir: String, listen: String },
+    Witness {
+        data_dir: String,
+        listen: String,
+        metrics_listen: Option<String>,
+    },
     /// Run a development cluster.
     Dev(args::Dev),
     /// Replace a file that only the user can read. Creates its directory.

@@ -7,7 +7,7 @@ use super::context::{CommandOutput, Context, HostCommand};
 use super::exit::{Error, Exit};
 use super::remote::Remote;
 use super::spec_flags::to_millis;
-use super::{contexts, site_export, table};
+use super::{contexts, site_export, site_follow, site_seed, site_services, table};
 use api_types::Call;
 use api_types::access::ApiKeyRequest;
 use api_types::operations::{
@@ -19,7 +19,7 @@ use api_types::site::{
     self as types, PairRequest, Promotion, RejoinRequest, SiteAnswer, SiteInfo, SitePeer, SiteRole,
     SiteWitness,
 };
-use fleet::site::PEER_USER;
+use fleet::site::{FOLLOWER_USER_PREFIX, PEER_USER};
 use rand_core::RngCore;
 use serde_json::json;
 use std::time::Duration;
@@ -41,12 +41,22 @@ pub(super) async fn run(
     let remote = || Remote::new(global, context);
     let answer = match verb {
         Site::Status => return status(&remote()?, output, context).await,
-        Site::Witness { data_dir, listen } => {
+        Site::Witness {
+            data_dir,
+            listen,
+            metrics_listen,
+        } => {
             return context
-                .host(HostCommand::Witness { data_dir, listen })
+                .host(HostCommand::Witness {
+                    data_dir,
+                    listen,
+                    metrics_listen,
+                })
                 .await;
         }
         Site::Pair(options) => pair(&options, global, context).await?,
+        Site::Follow(options) => site_follow::run(&options, global, context).await?,
+        Site::Seed { name, place } => site_seed::run(name, &place, global, context).await?,
         Site::Failover(options) => {
             failover(
                 &options,
@@ -62,7 +72,7 @@ pub(super) async fn run(
 }
 
 /// The options that select the context `name`.
-fn named(global: &Global, name: &str) -> Global {
+pub(super) fn named(global: &Global, name: &str) -> Global {
     Global {
         context: Some(name.to_owned()),
         ..global.clone()
@@ -70,15 +80,19 @@ fn named(global: &Global, name: &str) -> Global {
 }
 
 /// One of the clusters of `site pair`.
-struct Member {
+pub(super) struct Member {
     remote: Remote,
     /// How the other site reaches it.
-    address: SitePeer,
-    status: SiteAnswer,
+    pub(super) address: SitePeer,
+    pub(super) status: SiteAnswer,
 }
 
 impl Member {
-    async fn read(name: &str, global: &Global, context: &Context) -> Result<Self, Error> {
+    pub(super) async fn read(
+        name: &str,
+        global: &Global,
+        context: &Context,
+    ) -> Result<Self, Error> {
         let global = named(global, name);
         let remote = Remote::new(&global, context)?;
         let (status, _) = remote.call(Call::<ShowSite>::new()).await?;
@@ -101,11 +115,15 @@ impl Member {
     }
 
     /// Pairs this site, with a new API key of `peer` instead of the earlier ones.
-    async fn pair(&self, peer: &Member, mut request: PairRequest) -> Result<(), Error> {
+    pub(super) async fn pair(&self, peer: &Member, mut request: PairRequest) -> Result<(), Error> {
         let mut id = None;
+        let user = match request.is_follower {
+            true => format!("{FOLLOWER_USER_PREFIX}{}", request.name),
+            false => PEER_USER.to_owned(),
+        };
         if peer.remote.has_api_key {
             let wanted = ApiKeyRequest {
-                user: PEER_USER.to_owned(),
+                user: user.clone(),
                 grants: vec!["replicate".to_owned()],
                 ttl_ms: None,
             };
@@ -130,14 +148,18 @@ impl Member {
             }
             return Err(error.into());
         }
-        revoke_peer_keys(&peer.remote, id).await
+        revoke_peer_keys(&peer.remote, &user, id).await
     }
 }
 
-async fn revoke_peer_keys(remote: &Remote, except: Option<String>) -> Result<(), Error> {
+async fn revoke_peer_keys(
+    remote: &Remote,
+    user: &str,
+    except: Option<String>,
+) -> Result<(), Error> {
     let (list, _) = remote.list(Call::<ListApiKeys>::new()).await?;
     for key in list.keys {
-        if key.user == PEER_USER && key.revoked_ms.is_none() && Some(&key.id) != except.as_ref() {
+        if key.user == user && key.revoked_ms.is_none() && Some(&key.id) != except.as_ref() {
             remote
                 .call(Call::<RevokeApiKey>::new().with(&API_KEY, key.id))
                 .await?;
@@ -190,6 +212,7 @@ async fn pair(options: &Pair, global: &Global, context: &Context) -> Result<Comm
             name: site.address.name.clone(),
             is_primary,
             peer: peer.address.clone(),
+            is_follower: false,
             peer_key: None,
             lease_ms,
             witness: witness.clone(),
@@ -249,7 +272,7 @@ fn existing_pair<'a>(primary: &'a Member, standby: &Member) -> Result<Option<&'a
     };
     let (name, role) = (&primary.address.name, site.state.role);
     let other = standby.status.site.as_ref();
-    if other.is_none_or(|other| other.state.pair != site.state.pair) {
+    if other.is_none_or(|other| other.state.pair != site.state.pair || other.is_follower) {
         let hint = format!("first run `seaworthy site remove --yes --context {name}`");
         return Err(Error::local(
             format!("site {name} belongs to another pair"),
@@ -280,7 +303,7 @@ fn seconds(ms: u64) -> String {
 }
 
 async fn status(remote: &Remote, output: Output, context: &Context) -> Result<Exit, Error> {
-    let (answer, json) = remote.call(Call::<ShowSite>::new()).await?;
+    let (answer, mut json) = remote.call(Call::<ShowSite>::new()).await?;
     let Some(site) = answer.site else {
         let text = "this cluster is not paired with another site\n".to_owned();
         return context
@@ -297,26 +320,33 @@ async fn status(remote: &Remote, output: Output, context: &Context) -> Result<Ex
         ("site", site.name.clone()),
         ("role", state.role.to_string()),
         ("epoch", state.epoch.to_string()),
-        ("mode", mode(site.lease_ms, site.witness.as_ref())),
+        match site.is_follower {
+            true => ("mode", "third site: it cannot take over".to_owned()),
+            false => ("mode", mode(site.lease_ms, site.witness.as_ref())),
+        },
         (
             "peer",
             format!("{} at {} ({tls})", peer.name, peer.endpoints.join(",")),
         ),
         ("revision", answer.fresh.revision.to_string()),
     ];
+    let bytes = table::size(site.lag_bytes.unwrap_or(0));
     if let (Some(ms), Some(revisions)) = (site.lag_ms, site.lag_revisions) {
         rows.push((
             "lag",
             format!(
-                "at most {}; {revisions} revisions at the last contact",
+                "at most {}; {revisions} revisions ({bytes}) at the last contact",
                 seconds(ms)
             ),
         ));
     }
     rows.extend(
         site.is_copying
-            .then(|| ("full copy", "in progress".to_owned())),
+            .then(|| ("full copy", format!("in progress, about {bytes}"))),
     );
+    if state.role.follows() {
+        rows.extend(site_services::rows(remote, &mut json).await);
+    }
     if let Some(failover) = &state.failover {
         let how = if failover.is_automatic {
             " (automatic)"
@@ -346,13 +376,17 @@ fn role_problem(site: &SiteInfo) -> Option<String> {
     let problem = match site.state.role {
         SiteRole::Primary if !site.state.has_standby => "no standby follows this site",
         SiteRole::Primary | SiteRole::Yielding => site.refusal.as_deref()?,
+        SiteRole::Fenced if site.is_follower => {
+            "this site has changes that a failover has lost: run `seaworthy site rejoin --export FILE`"
+        }
+        SiteRole::Follower if site.synced_ms.is_none() => "there is no complete copy yet",
         SiteRole::Fenced => {
             "the other site has taken over: run `seaworthy site rejoin --export FILE`"
         }
         _ if site.synced_ms.is_none() => {
             "there is no complete copy yet, so this site cannot take over"
         }
-        SiteRole::Standby | SiteRole::Promoting => return None,
+        SiteRole::Standby | SiteRole::Promoting | SiteRole::Follower => return None,
     };
     Some(problem.to_owned())
 }
@@ -509,8 +543,13 @@ async fn rejoin(
     remote
         .call(Call::<RejoinSite>::new().body(&request))
         .await?;
+    let role = if site.is_follower {
+        "follower"
+    } else {
+        "standby"
+    };
     answer.text += &format!(
-        "site {name} is a standby and copies site {}\n",
+        "site {name} is a {role} and copies site {}\n",
         site.peer.name
     );
     Ok(answer)
@@ -519,6 +558,10 @@ async fn rejoin(
 async fn remove(remote: &Remote) -> Result<CommandOutput, Error> {
     let site = wait_for(remote, Duration::ZERO, |_| true).await?;
     let (_, json) = remote.call(Call::<RemoveSite>::new()).await?;
+    if site.is_follower {
+        let text = site_follow::removed(&site);
+        return Ok(CommandOutput { json, text });
+    }
     let (name, role, peer) = (site.name, site.state.role, site.peer.name);
     let text = format!(
         "site {name} was {role}, and now accepts writes alone; do not fail over to {peer}\n"

@@ -7,7 +7,7 @@ use clap::Args;
 use service::Spec;
 use service::spec::{
     Health, HealthCheck, Mode, OnFailure, Order, Port, PortMode, Rebalance, RestartCondition,
-    StopSignal,
+    Standby, StopSignal,
 };
 use service::units::{bytes, cpu};
 use std::time::Duration;
@@ -131,6 +131,9 @@ pub struct SpecFlags {
     /// Signal that stops a task, such as SIGINT [default: that of the image, or SIGTERM]
     #[arg(long, value_name = "SIGNAL", value_parser = StopSignal::parse, help_heading = HEALTH_HEADING)]
     pub stop_signal: Option<StopSignal>,
+    /// What a standby site does: cold (nothing), prepared (pulls the image; default), warm (runs it)
+    #[arg(long, value_name = "MODE", value_parser = Standby::parse, help_heading = PLACEMENT_HEADING)]
+    pub standby: Option<Standby>,
     /// Order when a task is replaced: start-first (default) or stop-first
     #[arg(long, value_name = "ORDER", value_parser = ["start-first", "stop-first"], help_heading = ROLLOUT_HEADING)]
     #[arg(hide_possible_values = true)]
@@ -306,6 +309,7 @@ fn apply_restart_and_stop(flags: &SpecFlags, spec: &mut Spec) {
     spec.restart.delay_max_ms = spec.restart.delay_max_ms.max(delay_ms);
     set(&mut spec.stop_grace_ms, flags.stop_grace.map(to_millis));
     spec.stop_signal = flags.stop_signal.or(spec.stop_signal);
+    set(&mut spec.standby, flags.standby);
 }
 
 fn apply_rollout(flags: &SpecFlags, spec: &mut Spec) {

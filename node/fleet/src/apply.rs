@@ -9,6 +9,7 @@
 mod access;
 mod backup;
 mod events;
+mod follower;
 mod placement;
 mod plan;
 mod register;

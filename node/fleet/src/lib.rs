@@ -31,6 +31,7 @@ pub mod event;
 pub mod keys;
 pub mod placement;
 pub mod publisher;
+pub mod pulls;
 pub mod quota;
 pub mod recent;
 pub mod records;

@@ -208,6 +208,7 @@ impl Fleet {
             Key::Site => {
                 let site: Site = read(&key, value)?;
                 self.view.is_suspended = !site.state.role.is_active();
+                self.view.is_standby = site.state.role.follows();
                 self.site = Some(Arc::new(site));
             }
             Key::Backup => self.backup = read(&key, value)?,

@@ -9,6 +9,9 @@
 //!   cancelled      promoting -> standby           yielding -> primary
 //!   forced         promoting -> primary           any -> fenced; `site rejoin` -> standby
 //! ```
+//!
+//! A third cluster can be a follower of either site (`apply/follower.rs`). The pair does not know
+//! it.
 
 use crate::secret::Version;
 use base::types::ClusterId;
@@ -24,6 +27,13 @@ pub const PEER_KEY_SECRET: &str = "_site-key";
 /// User of the API key with which the peer reads this site.
 pub const PEER_USER: &str = "peer-site";
 
+/// Start of the user of a follower's API key. The name of the follower is the rest.
+pub const FOLLOWER_USER_PREFIX: &str = "peer-site.";
+
+/// Revisions that a forced failover skips, because the former primary may have used them: 115 days
+/// at 100,000 writes per second.
+pub const REVISION_GAP: u64 = 1_000_000_000_000;
+
 /// The role of a site in its pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -32,12 +42,14 @@ pub enum SiteRole {
     Primary,
     /// A primary that has stopped writes, so that the standby can take over without loss.
     Yielding,
-    /// A former primary. It may have changes that the new primary lacks.
+    /// A former primary, or a follower of one. It may have changes that the new primary lacks.
     Fenced,
     /// Follows the primary.
     Standby,
     /// A standby during a failover. It no longer renews the lease of the primary.
     Promoting,
+    /// A third site. It follows one site of a pair, renews no lease, and cannot take over.
+    Follower,
 }
 
 /// What the peer of a site reacts to.
@@ -139,6 +151,12 @@ pub struct Site {
     pub name: String,
     pub state: SiteState,
     pub peer: SitePeer,
+    /// Whether this is a third site, also while it is fenced. `peer` is then its source.
+    #[serde(default)]
+    pub is_follower: bool,
+    /// Size of the keys and changes that this standby lacked at the last contact.
+    #[serde(default)]
+    pub lag_bytes: u64,
     /// Length of the primary's lease, milliseconds. None in mode `manual`.
     pub lease_ms: Option<u64>,
     pub witness: Option<SiteWitness>,
@@ -168,6 +186,8 @@ pub struct Pairing {
     pub name: String,
     pub is_primary: bool,
     pub peer: SitePeer,
+    #[serde(default)]
+    pub is_follower: bool,
     pub lease_ms: Option<u64>,
     pub witness: Option<SiteWitness>,
     /// Version 1 of [`PEER_KEY_SECRET`].
@@ -186,6 +206,8 @@ pub enum SiteChange {
     /// The peer had this state.
     Observe(SiteState),
     StartPromotion(Promotion),
+    /// An operator starts a full copy from a backup with this revision.
+    StartSeed(u64),
     /// Starts a forced failover, if its loss is within the limit of the pair.
     StartAutomaticPromotion,
     /// Ends a failover without a takeover, for this reason.
@@ -201,6 +223,8 @@ pub enum SiteChange {
     Progress {
         synced_ms: Option<u64>,
         primary_revision: u64,
+        #[serde(default)]
+        lag_bytes: u64,
     },
     Problem(Option<String>),
     WitnessProblem(Option<String>),
@@ -229,7 +253,10 @@ pub struct KeySummary {
 
 impl SiteRole {
     pub fn follows(self) -> bool {
-        matches!(self, SiteRole::Standby | SiteRole::Promoting)
+        matches!(
+            self,
+            SiteRole::Standby | SiteRole::Promoting | SiteRole::Follower
+        )
     }
 
     /// Whether the site runs tasks, and a standby may follow it.
@@ -246,6 +273,7 @@ impl fmt::Display for SiteRole {
             SiteRole::Fenced => "fenced",
             SiteRole::Standby => "standby",
             SiteRole::Promoting => "promoting",
+            SiteRole::Follower => "follower",
         })
     }
 }
@@ -258,8 +286,14 @@ impl Site {
             SiteRole::Yielding => ("has stopped writes for a failover", "will be"),
             SiteRole::Fenced => ("is fenced", "is"),
             SiteRole::Standby | SiteRole::Promoting => ("is a standby", "is"),
+            SiteRole::Follower => ("is a follower", "is"),
         };
         let (name, peer, at) = (&self.name, &self.peer.name, self.peer.endpoints.join(","));
+        if self.is_follower {
+            return Some(format!(
+                "site {name} {role}: the primary is site {peer} at {at}, or the peer of that site"
+            ));
+        }
         Some(format!(
             "site {name} {role}: the primary {verb} site {peer} at {at}"
         ))

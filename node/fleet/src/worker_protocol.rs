@@ -258,6 +258,9 @@ pub struct AssignmentsAnswer {
     /// All assignments, if they are newer than those of the worker. None if the wait timed out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assignments: Option<Assignments>,
+    /// The images that a worker of a standby site must have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pulls: Vec<crate::pulls::Pull>,
     /// HTTP addresses of all managers.
     pub managers: Vec<String>,
     /// The auth mode of the cluster.

@@ -370,6 +370,29 @@ impl Vault {
         }
     }
 
+    /// Seals the credentials of registries for a worker. After a failure they have no value, and
+    /// the next poll tries again.
+    pub async fn add_credentials(
+        &self,
+        fleet: &Fleet,
+        (node, worker): (NodeId, WorkerId),
+        pulls: &mut [fleet::pulls::Pull],
+    ) {
+        if pulls.iter().all(|pull| pull.credentials.is_none()) {
+            return;
+        }
+        let Ok(pair) = self.pair().await else { return };
+        let key = self.data_key(&pair, fleet, node);
+        let details = fleet.worker_details.get(&worker);
+        let public = details.and_then(|details| details.public_key);
+        for (name, given) in pulls.iter_mut().flat_map(|pull| &mut pull.credentials) {
+            match self.reseal(fleet, key.as_ref(), (worker, public), (name, given.version)) {
+                Ok(sealed) => given.sealed = Some(sealed),
+                Err(why) => given.reason = Some(why),
+            }
+        }
+    }
+
     /// Decrypts one secret and encrypts it for a worker. The error is the reason for the task.
     fn reseal(
         &self,

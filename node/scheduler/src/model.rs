@@ -8,7 +8,7 @@ use base::map::PersistentMap;
 use base::types::{Epoch, Incarnation, ServiceId, TaskId, WorkerId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service::spec::{Amounts, Mount, Spec};
+use service::spec::{Amounts, Mount, Spec, Standby};
 use service::{Desired, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,8 +25,10 @@ pub struct ClusterView {
     pub volumes: PersistentMap<String, Volume>,
     pub secrets: PersistentMap<String, u64>,
     pub next_task: TaskId,
-    /// Whether no task may run, because another site is the primary.
+    /// Whether another site is the primary. See [`ClusterView::runs`].
     pub is_suspended: bool,
+    /// Whether this site follows the primary.
+    pub is_standby: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -64,6 +66,12 @@ pub struct RemovedWorker {
 }
 
 impl ClusterView {
+    /// Whether this site runs the tasks of `service`. A standby runs only warm services, and a
+    /// fenced site none.
+    pub fn runs(&self, service: &Service) -> bool {
+        !self.is_suspended || self.is_standby && service.current.spec.standby == Standby::Warm
+    }
+
     /// The name of a worker, also of a removed one; a description with the id if the name is
     /// unknown.
     pub fn worker_name(&self, id: WorkerId) -> String {

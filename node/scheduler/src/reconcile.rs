@@ -90,7 +90,8 @@ impl<'a> Round<'a> {
     fn check_task(&mut self, task: &'a Task, slot: &[&'a Task]) {
         let id = task.id;
         let service = self.view.services.get(&task.service);
-        let is_unwanted = self.view.is_suspended || service.is_none_or(|service| service.removing);
+        let is_unwanted =
+            service.is_none_or(|service| service.removing || !self.view.runs(service));
         if is_unwanted && task.desired != Desired::Remove {
             self.set_desired(task, Desired::Remove);
         }
@@ -149,7 +150,7 @@ impl<'a> Round<'a> {
             }
             return;
         }
-        if self.view.is_suspended {
+        if !self.view.runs(service) {
             return;
         }
         let before = self.changes.len();

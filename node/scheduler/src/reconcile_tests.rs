@@ -40,6 +40,24 @@ fn good_rollout_has_no_failure_and_no_missing_copy() {
 }
 
 #[test]
+fn warm_tasks_run_on_a_standby_and_survive_a_failover_but_not_a_fence() {
+    let mut world = web(2, 2);
+    world.create(spec("cold", 2));
+    world.revise(WEB, |spec| spec.standby = service::spec::Standby::Warm);
+    world.converge(20_000);
+    let mut view = world.view.clone();
+    let mut removed = |is_suspended, is_standby| {
+        (view.is_suspended, view.is_standby) = (is_suspended, is_standby);
+        let plan = super::reconcile(&view, &world.context());
+        let tasks = plan.changes.iter().filter_map(Change::task);
+        Vec::from_iter(tasks.map(|id| view.tasks.get(&id).unwrap().service == WEB))
+    };
+    assert_eq!(removed(true, true), [false, false]);
+    assert!(removed(false, false).is_empty());
+    assert_eq!(removed(true, false), [true, true, false, false]);
+}
+
+#[test]
 fn each_replica_returns_to_its_own_volume() {
     let mut world = SimulatedCluster::new(7, 3);
     let mut db = with_volume(spec("db", 3), "data");

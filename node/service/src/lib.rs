@@ -26,6 +26,7 @@ pub mod schedule;
 pub mod serde_arc;
 mod signal;
 pub mod spec;
+mod standby;
 pub mod task;
 pub mod traffic;
 pub mod units;

@@ -16,6 +16,7 @@ pub use crate::mount::Mount;
 pub use crate::ports::{Port, PortMode};
 pub use crate::routes::Route;
 pub use crate::signal::StopSignal;
+pub use crate::standby::Standby;
 pub use crate::traffic::{Breaker, Traffic};
 
 /// The specification of a service.
@@ -83,6 +84,9 @@ pub struct Spec {
     /// Which workers may run the tasks.
     #[serde(default)]
     pub placement: Placement,
+    /// What a standby site does with the service. Changes start no rollout.
+    #[serde(default, skip_serializing_if = "Standby::is_default")]
+    pub standby: Standby,
     /// Volumes. Each one is on one worker.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
@@ -468,6 +472,7 @@ impl Spec {
             stop_grace_ms: stop_grace_ms(),
             stop_signal: None,
             placement: Placement::default(),
+            standby: Standby::default(),
             volumes: Vec::new(),
             secrets: Vec::new(),
             ports: Vec::new(),
@@ -512,6 +517,7 @@ impl Spec {
                 rebalance: Rebalance::default(),
                 ..spec.placement.clone()
             },
+            standby: Standby::default(),
             ..spec.clone()
         };
         run(self) != run(other)

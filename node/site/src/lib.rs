@@ -2,13 +2,14 @@
 //! and keeps the primary's lease.
 //!
 //! Reading order: [`fleet::site`], the roles; [`run`], here; `peer`, requests to the other site;
-//! `primary`; `standby` with `catalog`, `leases` and `failover`; [`witness`]; [`hook`].
-//! [`state::site`] applies what arrives. `docs/sites.md` is the contract.
+//! `primary`; `standby` with `catalog`, `leases` and `failover`; `chain`, a third site; [`witness`];
+//! [`hook`]. [`state::site`] applies what arrives. `docs/sites.md` is the contract.
 //!
 //! The task keeps nothing that it cannot read again. It starts anew whenever the role of the site
 //! or the leader changes. In a cluster that is not paired, it only waits for changes of the fleet.
 
 mod catalog;
+mod chain;
 mod failover;
 pub mod hook;
 mod leases;
@@ -64,7 +65,12 @@ pub async fn run(
             continue;
         };
         // Kept when a failover starts, which would otherwise have to read every service again.
-        let owner = Some((site.state.pair, site.state.epoch, inputs.term));
+        let owner = Some((
+            site.state.pair,
+            site.peer.cluster_id,
+            site.state.epoch,
+            inputs.term,
+        ));
         if catalog_of != owner {
             (catalog, catalog_of) = (Catalog::default(), owner);
         }
@@ -99,6 +105,8 @@ pub async fn run(
 struct Inputs {
     /// Version of the site's role.
     version: u64,
+    /// A follower changes its epoch within one role.
+    epoch: u64,
     peer: SitePeer,
     witness: Option<SiteWitness>,
     peer_key: Option<Secret>,
@@ -112,6 +120,7 @@ impl Inputs {
         let (site, status) = (fleet.site.clone()?, status.borrow());
         let inputs = Inputs {
             version: site.state.version,
+            epoch: site.state.epoch,
             peer: site.peer.clone(),
             witness: site.witness.clone(),
             peer_key: fleet.secrets.get(PEER_KEY_SECRET).cloned(),
@@ -261,6 +270,8 @@ fn report(handle: &Handle, metrics: &Metrics) {
     };
     metrics.site_lag_seconds.set(seconds);
     metrics.site_lag_revisions.set(revisions as f64);
+    let bytes = standby.map_or(0, |site| site.lag_bytes);
+    metrics.site_lag_bytes.set(bytes as f64);
     let epoch = site.as_ref().map_or(0, |site| site.state.epoch);
     metrics.site_epoch.set(epoch as f64);
     let has_problem = site.iter().any(|site| site.witness_problem.is_some());

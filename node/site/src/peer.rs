@@ -73,12 +73,14 @@ impl<'a> Peer<'a> {
                 own.peer.name
             )));
         }
-        let is_peer =
-            |state: &SiteState| state.pair == own.state.pair && source.lease_ms == own.lease_ms;
+        let is_peer = |state: &SiteState| {
+            state.pair == own.state.pair && (own.is_follower || source.lease_ms == own.lease_ms)
+        };
         source.state.filter(is_peer).ok_or_else(|| {
             self.turn += 1;
+            let verb = if own.is_follower { "follow" } else { "pair" };
             conflict(format!(
-                "site {} is not paired with this one: run `site pair` again",
+                "site {} is not paired with this one: run `site {verb}` again",
                 own.peer.name
             ))
         })
@@ -88,7 +90,9 @@ impl<'a> Peer<'a> {
     pub(crate) fn check_primary(&mut self, source: &SiteSource) -> Result<SiteState, Error> {
         let (state, own) = (self.check_pair(source)?, &self.context.site);
         let (name, SiteState { role, epoch, .. }) = (&own.peer.name, state);
-        if !role.is_active() || epoch != own.state.epoch {
+        if own.is_follower {
+            crate::chain::check_source(own, state, source)?;
+        } else if !role.is_active() || epoch != own.state.epoch {
             return Err(conflict(format!("site {name} is {role} in epoch {epoch}")));
         }
         let level = source.feature_level;
@@ -105,7 +109,7 @@ impl<'a> Peer<'a> {
             )));
         }
         // Until then it would neither yield nor need a lease, so this site must not take over.
-        if !state.has_standby {
+        if !state.has_standby && !own.is_follower {
             return Err(conflict(format!(
                 "site {name} has not reached this site yet: see its `site status`"
             )));

@@ -2,7 +2,7 @@
 
 use crate::catalog::Catalog;
 use crate::peer::Peer;
-use crate::{Context, Problems, RETRY_PAUSE, failover, leases};
+use crate::{Context, Problems, RETRY_PAUSE, chain, failover, leases};
 use api_types::Call;
 use api_types::operations::{ReadSiteKeys, ReadSiteState};
 use api_types::site::SiteKeysRequest;
@@ -10,7 +10,7 @@ use base::error::{Code, Error};
 use fleet::site::{SiteChange, SiteRole, SiteState};
 use rt::Instant;
 use state::command::Nothing;
-use state::site::{Cursor, Feed, FeedQuery, Phase, SiteStep};
+use state::site::{Cursor, Feed, FeedQuery, Phase, SiteStep, is_seeding};
 use std::time::Duration;
 
 /// Interval at which services, secrets and leases are compared, and the progress is committed.
@@ -53,6 +53,8 @@ struct Follower<'a> {
     is_behind: bool,
     /// Whether a step may still be applied that this follower has not seen.
     is_uncertain: bool,
+    /// What the last response with keys says of their age. Only the source of a follower lags.
+    source_synced_ms: u64,
 }
 
 impl<'a> Follower<'a> {
@@ -65,6 +67,7 @@ impl<'a> Follower<'a> {
             next_read: context.env.clock.now(),
             is_behind: false,
             is_uncertain: true,
+            source_synced_ms: u64::MAX,
         }
     }
 
@@ -81,6 +84,10 @@ impl<'a> Follower<'a> {
                 Err(error) => {
                     self.is_uncertain |= error.outcome_unknown;
                     self.is_behind = false;
+                    if self.context.site.is_follower && error.code == Code::Conflict {
+                        let observed = chain::observe(self.context, &mut self.peer).await;
+                        self.is_uncertain |= observed.is_err_and(|error| error.outcome_unknown);
+                    }
                     RETRY_PAUSE
                 }
             };
@@ -100,7 +107,8 @@ impl<'a> Follower<'a> {
             false => work_locally(context).await?,
         };
         let phase = own.phase();
-        if phase == Phase::Discarding {
+        if phase == Phase::Discarding || is_seeding(own.seed_until_ms, clock.wall_ms()) {
+            self.is_behind = false;
             return Ok(false);
         }
         if clock.now() < self.next_read {
@@ -110,7 +118,10 @@ impl<'a> Follower<'a> {
         let Some((
             primary,
             Feed {
-                revision, batch, ..
+                revision,
+                batch,
+                backlog_bytes,
+                ..
             },
         )) = self.read_keys(&own.cursor, phase).await?
         else {
@@ -126,10 +137,15 @@ impl<'a> Follower<'a> {
         }
         let has_keys = phase == Phase::Idle && !self.is_behind;
         let has_yielded = primary.role == SiteRole::Yielding
+            && !context.site.is_follower
             && primary.peer_version == context.site.state.version;
         if clock.now() < self.next_checkpoint && !(has_keys && has_yielded) {
             return Ok(false);
         }
+        // The checkpoint became due during the read. The next one counts the backlog.
+        let Some(lag_bytes) = backlog_bytes.or((!self.is_behind).then_some(0)) else {
+            return Ok(false);
+        };
         // Services and leases are read after the keys, so they are at least as new.
         if has_keys {
             if !self.catalog.follow(context, &mut self.peer).await? {
@@ -138,8 +154,9 @@ impl<'a> Follower<'a> {
             leases::follow(context, &mut self.peer).await?;
         }
         let progress = SiteChange::Progress {
-            synced_ms: has_keys.then_some(sent_ms),
+            synced_ms: has_keys.then_some(sent_ms.min(self.source_synced_ms)),
             primary_revision: revision,
+            lag_bytes,
         };
         context.commit(progress).await?;
         self.next_checkpoint = clock.now().plus(CHECKPOINT_INTERVAL);
@@ -162,6 +179,7 @@ impl<'a> Follower<'a> {
             revision: cursor.revision,
             held_events: cursor.held_events,
             copied_key_base64: None,
+            counts_backlog: until_checkpoint.is_zero(),
             bytes_max: context.batch_bytes_max.min(rate.unwrap_or(u64::MAX) / 2),
             wait_ms: if may_wait && !until_checkpoint.is_zero() {
                 WAIT_MS
@@ -191,6 +209,9 @@ impl<'a> Follower<'a> {
                 let bytes = answer.data_base64.len() as u64;
                 let span_ms = rate.map_or(0, |rate| bytes * 1_000 / rate);
                 self.next_read = sent.plus(Duration::from_millis(span_ms));
+                if context.site.is_follower {
+                    self.source_synced_ms = answer.source.synced_ms.unwrap_or(0);
+                }
                 self.peer.feed(answer).map(Some)
             }
         }

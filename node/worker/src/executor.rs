@@ -35,6 +35,16 @@ pub trait Executor: Send + Sync {
         self.prepare(assignment)
     }
 
+    /// Gets an image into the cache, or marks it as used. `credentials` are the name and the value
+    /// of the secret for its registry.
+    fn pull(
+        &self,
+        _image: String,
+        _credentials: Option<(String, Plaintext)>,
+    ) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(async { Err("this worker has no container runtime".to_owned()) })
+    }
+
     /// How its containers are connected.
     fn networking(&self) -> Networking {
         Networking::default()

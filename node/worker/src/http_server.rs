@@ -51,7 +51,8 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Default number of log lines.
 const TAIL_LINES: usize = 100;
 /// The paths of this server, for hints in errors.
-const ROUTES: &str = "/health, /metrics, /v1/tasks, /v1/tasks/{id}/logs, /v1/usage and /v1/traffic";
+const ROUTES: &str =
+    "/health, /metrics, /v1/tasks, /v1/tasks/{id}/logs, /v1/images, /v1/usage and /v1/traffic";
 
 type HttpResponse = Response<Full<Bytes>>;
 
@@ -63,6 +64,7 @@ pub(super) struct Server {
     pub(super) clock: Clock,
     /// Rejects requests from web pages of other sites.
     pub(super) guard: CrossSiteGuard,
+    pub(super) pulled: tokio::sync::watch::Receiver<fleet::pulls::PullResults>,
     pub(super) security: Security,
     /// Counts the connections to published ports.
     pub(super) proxy: Arc<dyn ProxyHandle>,
@@ -182,6 +184,7 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         ["health"] => health(server).await,
         ["metrics"] => metrics(server).await,
         ["v1", "tasks"] => tasks(server).await,
+        ["v1", "images"] => Ok(json_answer(&json!(*server.pulled.borrow()))),
         ["v1", "usage"] => usage::measure(server)
             .await
             .map(|usage| json_answer(&json!(usage))),

@@ -124,6 +124,7 @@ mod outbox;
 mod ports;
 pub mod process;
 mod proxy_handle;
+mod pulls;
 mod report;
 mod restart;
 mod restart_request;

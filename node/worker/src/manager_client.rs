@@ -134,6 +134,7 @@ pub(super) struct ManagerClient {
     /// The tasks behind published ports.
     catalog: watch::Sender<Catalog>,
     rng: Mutex<ChaCha8Rng>,
+    pulls: watch::Sender<super::pulls::Wanted>,
     /// Timeout of connecting and of a request.
     call_timeout: Duration,
     /// Heartbeat interval that the leader asks for, if it needs a shorter one than usual.
@@ -176,6 +177,7 @@ pub(super) struct ManagerClientConfig {
     pub(super) token: Option<String>,
     /// From the configuration and from earlier runs.
     pub(super) managers: Managers,
+    pub(super) pulls: watch::Sender<super::pulls::Wanted>,
     pub(super) security: Security,
     /// The tasks behind published ports, as known from earlier runs.
     pub(super) catalog: watch::Sender<Catalog>,
@@ -198,6 +200,7 @@ impl ManagerClient {
             machine: plan.machine,
             token: plan.token,
             managers: Mutex::new(plan.managers),
+            pulls: plan.pulls,
             security: plan.security,
             retry: Retry::unlimited(knobs.worker_retry_min, knobs.worker_retry_max),
             catalog: plan.catalog,
@@ -507,6 +510,7 @@ impl ManagerClient {
             if let Some(reason) = self.security.renewal_reason() {
                 return Failure::Over(reason.to_owned());
             }
+            self.pulls.send_replace((registered.worker, answer.pulls));
             let changed = answer.assignments.filter(|given| {
                 given.epoch == registered.epoch && given.assignments_version > assignments_version
             });

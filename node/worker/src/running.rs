@@ -240,6 +240,15 @@ fn begin(
     let certificates = Certificates::new(Arc::clone(&opening.pair));
     tasks.spawn(traffic::make_tables(known, healthy, certificates, tables));
     tasks.spawn(proxy.run(followed));
+    let (pulls, wanted) = watch::channel(super::pulls::Wanted::default());
+    let (results_of_pulls, pulled) = watch::channel(Default::default());
+    tasks.spawn(super::pulls::run(
+        env.clock.clone(),
+        Arc::clone(&executor),
+        Arc::clone(&opening.pair),
+        wanted,
+        results_of_pulls,
+    ));
     let around = Context {
         clock: env.clock.clone(),
         tasks: tasks.clone(),
@@ -272,6 +281,7 @@ fn begin(
         machine,
         token: config.token,
         managers: opening.managers,
+        pulls,
         security: opening.security.clone(),
         catalog,
     };
@@ -288,6 +298,7 @@ fn begin(
         executor: Arc::clone(&executor),
         clock: env.clock.clone(),
         guard,
+        pulled,
         security: opening.security,
         proxy: Arc::clone(&proxy),
         started_at: env.clock.now(),

@@ -94,6 +94,21 @@ fn open_one(
             "managers have not sent secret {name}"
         )));
     };
+    Ok(SecretFile {
+        secret: name.to_owned(),
+        version: given.version,
+        target: mount.target.clone(),
+        mode: mount.mode,
+        value: open_value(pair, worker, name, given)?,
+    })
+}
+
+pub(super) fn open_value(
+    pair: &KeyPair,
+    worker: WorkerId,
+    name: &str,
+    given: &fleet::assignment::SealedSecret,
+) -> Result<Plaintext, ExecutorError> {
     let version = given.version;
     let Some(sealed) = &given.sealed else {
         let why = given
@@ -107,18 +122,11 @@ fn open_one(
         name,
         version,
     };
-    let value = pair.open(sealed, about).ok_or_else(|| {
+    pair.open(sealed, about).ok_or_else(|| {
             temporary_error(format!(
                 "version {version} of secret {name} is sealed for an old key of this worker: waiting for managers to send it again"
             ))
-        })?;
-    Ok(SecretFile {
-        secret: name.to_owned(),
-        version,
-        target: mount.target.clone(),
-        mode: mount.mode,
-        value,
-    })
+        })
 }
 
 /// The directory with the secrets of a worker's tasks. All functions block: call them on an I/O

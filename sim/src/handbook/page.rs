@@ -43,6 +43,14 @@ const SITE_CHECKS: [&str; 6] = [
     "After each incident, both sites had the same keys, leases, services and secrets.",
 ];
 
+/// The further checks of every run with a third site.
+const FOLLOWER_CHECKS: [&str; 4] = [
+    "The follower accepted no write, and refused to take over.",
+    "It had every write that was older than the age that it stated, unless a failover lost it.",
+    "Every lost write that it had was in its own export.",
+    "After each incident, it had the same keys, leases, services and secrets as the primary.",
+];
+
 /// The other checks of every run with a procedure: its clients only write.
 const PROCEDURE_CHECKS: [&str; 4] = [
     "No acknowledged write was lost, except after the entry that a restore or a forced recovery printed.",
@@ -67,6 +75,9 @@ pub fn write(model: &PageData) -> String {
     page.section("Commands and their output", &commands(run));
     let of_streams = STREAM_CHECKS.iter().filter(|_| scenario.workload.streams);
     let checks = match (&scenario.sites, &scenario.procedure) {
+        (Some(sites), _) if sites.follower => {
+            [&CHECKS[..RAFT_CHECKS], &SITE_CHECKS, &FOLLOWER_CHECKS].concat()
+        }
         (Some(_), _) => [&CHECKS[..RAFT_CHECKS], &SITE_CHECKS].concat(),
         (_, Some(_)) => [&CHECKS[..RAFT_CHECKS], &PROCEDURE_CHECKS].concat(),
         _ => CHECKS.to_vec(),

@@ -13,7 +13,7 @@ impl PlantedBug {
     }
 }
 
-pub(super) static SITE_BUGS: [Bug; 16] = [
+pub(super) static SITE_BUGS: [Bug; 18] = [
     Bug {
         name: "site-endless-lease",
         description: "the primary's lease does not end",
@@ -84,6 +84,24 @@ pub(super) static SITE_BUGS: [Bug; 16] = [
         injection: Injection::Site(SiteBug::ExportWithoutDeletions),
         scenarios: &["site-cut-off"],
         checkers: &[Checker::SiteExport],
+        crash_mode: None,
+    },
+    Bug {
+        name: "site-follower-not-fenced",
+        description: "a follower drops lost writes without an export",
+        injected_how: "sites: a fenced follower rejoins at once",
+        injection: Injection::Site(SiteBug::FollowerNotFenced),
+        scenarios: &["site-chain"],
+        checkers: &[Checker::SiteExport],
+        crash_mode: None,
+    },
+    Bug {
+        name: "site-follower-ignores-source-lag",
+        description: "a follower takes the time of its last read for the age of its copy",
+        injected_how: "sites: progress up to now is committed on the follower",
+        injection: Injection::Site(SiteBug::FollowerIgnoresSourceLag),
+        scenarios: &["site-chain"],
+        checkers: &[Checker::SiteLoss],
         crash_mode: None,
     },
     Bug {

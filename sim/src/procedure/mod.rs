@@ -12,11 +12,11 @@ mod checks;
 mod files;
 mod load;
 mod new_cluster;
-mod operator;
+pub(crate) mod operator;
 mod recover;
 mod restart;
 mod restore;
-mod storage;
+pub(crate) mod storage;
 
 use crate::cluster::Cluster;
 use crate::plan::Plan;

@@ -11,10 +11,10 @@ use serde_json::Value;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 
-pub(super) const STORAGE: &str = "--storage s3://backups/prod";
+pub(crate) const STORAGE: &str = "--storage s3://backups/prod";
 /// Holds the recovery key.
 pub(super) const KEY_FILE: &str = "key.txt";
-const TEMP_DIR: &str = "/simdisk/operator/tmp";
+pub(crate) const TEMP_DIR: &str = "/simdisk/operator/tmp";
 /// The exit code of a command that gets SIGTERM.
 pub(super) const TERMINATED: u8 = 128 + 15;
 
@@ -58,7 +58,7 @@ impl Printer for &Terminal {
 
 /// Prepares the operator's machine.
 #[expect(clippy::disallowed_methods, reason = "the disk is simulated")]
-pub(super) fn prepare() -> Result<(), String> {
+pub(crate) fn prepare() -> Result<(), String> {
     simdisk::disk(HOST).set_capacity(1 << 30);
     std::fs::create_dir_all(TEMP_DIR).map_err(|error| format!("creating {TEMP_DIR}: {error}"))
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// A clone is the same storage.
 #[derive(Clone)]
-pub(super) struct MemoryStorage(Arc<Mutex<Objects>>);
+pub(crate) struct MemoryStorage(Arc<Mutex<Objects>>);
 
 struct Objects {
     by_name: BTreeMap<String, Bytes>,
@@ -22,13 +22,13 @@ struct Objects {
 }
 
 impl MemoryStorage {
-    pub(super) fn new(rng: ChaCha8Rng) -> Self {
+    pub(crate) fn new(rng: ChaCha8Rng) -> Self {
         let by_name = BTreeMap::new();
         MemoryStorage(Arc::new(Mutex::new(Objects { by_name, rng })))
     }
 
     /// The storage as commands use it.
-    pub(super) fn open(&self) -> Storage {
+    pub(crate) fn open(&self) -> Storage {
         Storage::new(self.clone())
     }
 

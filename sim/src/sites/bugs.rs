@@ -24,12 +24,17 @@ pub(crate) enum SiteBug {
     FailoverWithoutWitness,
     FailoverAboveLimit,
     SkippedHook,
+    FollowerNotFenced,
+    FollowerIgnoresSourceLag,
 }
 
 pub(super) async fn inject(pair: Pair) {
     let Some(bug) = pair.bug else { return };
     for at in (0..2).cycle() {
         pair.pause(20..80).await;
+        if let Some(chain) = &pair.chain {
+            chain.inject(&pair, bug).await;
+        }
         let (Some(leader), Some(site)) = (pair.leader(at), pair.site(at)) else {
             continue;
         };
@@ -77,6 +82,7 @@ async fn wrong_step(
         (SiteBug::EarlyProgress, SiteRole::Promoting) => SiteChange::Progress {
             synced_ms: Some(pair.wall_ms()),
             primary_revision: 0,
+            lag_bytes: 0,
         },
         (SiteBug::NoFencing, SiteRole::Primary) if site.state.peer_version != u64::MAX => {
             SiteChange::Observe(SiteState {

@@ -13,8 +13,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Everything that two sites share.
+#[derive(PartialEq)]
 pub(super) struct Data {
-    keys: Vec<KeyValue>,
+    pub(super) keys: Vec<KeyValue>,
     /// Ids and times to live.
     leases: Vec<(u64, u64)>,
     services: BTreeMap<String, Spec>,
@@ -22,7 +23,7 @@ pub(super) struct Data {
     secrets: BTreeMap<String, (u64, Vec<u8>)>,
 }
 
-async fn read_keys(
+pub(super) async fn read_keys(
     handle: &Handle,
     start: &'static str,
     end: &'static str,
@@ -37,7 +38,7 @@ async fn read_keys(
     Some(handle.read(get, Consistency::Local, None).await.ok()?.0.kvs)
 }
 
-async fn read(handle: Option<Handle>) -> Option<Data> {
+pub(super) async fn read(handle: Option<Handle>) -> Option<Data> {
     let handle = handle?;
     let (fleet, _) = handle
         .read_fleet(Consistency::Linearizable, None)
@@ -129,6 +130,7 @@ pub(super) fn check_writes(
             | Incident::WitnessDiskLost
             | Incident::StandbyLost
             | Incident::LinkLost
+            | Incident::RunbookSplitBrain
     );
     if keeps_roles && pair.pair_state().primary != former {
         return Err(format!(

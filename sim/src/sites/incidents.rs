@@ -1,7 +1,7 @@
 //! What happens to two sites, and what their operator does.
 
 use super::bugs::SiteBug;
-use super::{LEASE, Pair, witness};
+use super::{LEASE, Pair, runbook, seed, witness};
 use crate::operator::HOST;
 use crate::trace::Level;
 use fleet::site::{Failover, Site, SiteRole};
@@ -54,6 +54,12 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
             pair.crash_leader(pair.draw(0..2) as usize).await;
             return Ok(None);
         }
+        Incident::StandbySeeded => return seed::run(pair, standby).await.map(|()| None),
+        Incident::RunbookPrimaryDead => runbook::primary_dead(pair, standby).await?,
+        Incident::RunbookPrimaryAlive => return runbook::primary_alive(pair, standby).await,
+        Incident::RunbookSplitBrain => {
+            return runbook::split_brain(pair, standby).await.map(|()| None);
+        }
         Incident::PrimaryLostDuringCopy => {
             fall_behind(pair, standby).await;
             pair.power_off(primary).await;
@@ -99,6 +105,10 @@ pub(super) fn describe(incident: Incident) -> &'static str {
         Incident::PrimaryCutOff | Incident::LinkLost => "The link between the sites fails.",
         Incident::StandbyFarBehind => "The standby is off until it needs a full copy.",
         Incident::PrimaryLostDuringCopy => "The standby needs a full copy, and loses the primary.",
+        Incident::StandbySeeded => "The standby needs a full copy, and gets a backup.",
+        Incident::RunbookPrimaryDead => "The primary loses power. An operator follows N-S5.",
+        Incident::RunbookPrimaryAlive => "The primary works. An operator follows N-S5.",
+        Incident::RunbookSplitBrain => "The link fails. An operator follows N-S2.",
         Incident::BothRestart => "Both sites lose power.",
         Incident::AllLinksLost => "All links between the sites and the witness fail.",
         Incident::Upgrade => "The standby is upgraded, then the primary.",
@@ -318,7 +328,7 @@ async fn disturb(pair: &Pair, incident: Incident) {
 }
 
 /// Returns at a random moment of the standby's full copy.
-async fn fall_behind(pair: &Pair, standby: usize) {
+pub(super) async fn fall_behind(pair: &Pair, standby: usize) {
     pair.power_off(standby).await;
     pair.pause(2_000..4_000).await;
     if let Some(primary) = pair.leader(1 - standby) {
@@ -350,7 +360,7 @@ async fn fall_behind(pair: &Pair, standby: usize) {
 
 impl Pair {
     /// Drops everything that the managers of `site` send to the other site.
-    fn cut(&self, site: usize) {
+    pub(super) fn cut(&self, site: usize) {
         self.pair_state().cut_at.get_or_insert(self.recorder.now());
         self.recorder.log(
             super::NAMES[site],
@@ -377,7 +387,7 @@ impl Pair {
         madsim::time::sleep(Duration::from_secs_f64(seconds))
     }
 
-    async fn crash_leader(&self, site: usize) {
+    pub(super) async fn crash_leader(&self, site: usize) {
         if let Some(name) = self.sites[site].leader() {
             self.sites[site]
                 .end_process(&name, Crash::PowerLoss, CrashMode::LoseAll)

@@ -2,21 +2,25 @@
 //! production command line.
 //!
 //! Reading order: [`simulate`], here; `operator`; `incidents`; `load`, the clients; `checks`;
-//! `witness`; `hooks`; `bugs`, planted ones. Each site has its own recorder, so the Raft checkers
-//! see one cluster.
+//! `witness`; `hooks`; `chain`, a third site; `seed`; `runbook`; `bugs`, planted ones. Each site has
+//! its own recorder, so the Raft checkers see one cluster.
 
 pub(crate) mod bugs;
+mod chain;
 mod checks;
 pub(crate) mod hooks;
 mod incidents;
 mod load;
 mod operator;
+mod runbook;
+mod seed;
 mod witness;
 
 use crate::cluster::Cluster;
 use crate::monitoring::{Monitor, SCRAPE_INTERVAL};
 use crate::nemesis::CommandRun;
 use crate::plan::Plan;
+use crate::procedure::storage::MemoryStorage;
 use crate::report::Report;
 use crate::run::{finish_report, set_limits, wait_for_leader};
 use crate::timeline::{FaultKind, Timeline};
@@ -32,8 +36,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Measures of these runs: the worst value of all failovers of a kind.
-pub(crate) const MEASURES: [&str; 8] = [
+pub(crate) const MEASURES: [&str; 9] = [
     "standby_ready_ms",
+    "follower_lag_ms",
     "outage_write_pause_ms",
     "automatic_failover_ms",
     "automatic_loss_ms",
@@ -53,6 +58,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 struct Pair {
     sites: [Cluster; 2],
+    chain: Option<chain::Chain>,
+    backups: MemoryStorage,
     world: SimWorld,
     recorder: Recorder,
     settings: Sites,
@@ -101,6 +108,10 @@ pub(crate) async fn simulate(
     let start = |at: usize| Cluster::start(&plan, NAMES[at], world.clone(), recorders[at].clone());
     let pair = Pair {
         sites: [0, 1].map(start),
+        chain: sites
+            .follower
+            .then(|| chain::Chain::start(&plan, &world, &recorder)),
+        backups: MemoryStorage::new(world.rngs().stream("sites.backups")),
         settings: sites.clone(),
         has_lease: rng.random::<f64>() < sites.lease_share || sites.witness,
         witness: sites.witness.then(|| witness::start(&world, &recorder)),
@@ -130,6 +141,9 @@ pub(crate) async fn simulate(
     pair.pause(1..2).await;
     for site in 0..2 {
         pair.power_off(site).await;
+    }
+    if let Some(chain) = &pair.chain {
+        chain.power_off().await;
     }
     pair.power_off_witness().await;
     pair.sites[0].stop_all().await;
@@ -161,6 +175,9 @@ impl Pair {
         madsim::task::spawn(self.clone().log_roles());
         madsim::task::spawn(checks::watch_transactions(self.clone()));
         self.settle().await?;
+        if let Some(chain) = &self.chain {
+            chain.join(self, delay).await?;
+        }
         if let Some(monitor) = &monitor {
             monitor.start(
                 [0, 1]
@@ -177,7 +194,8 @@ impl Pair {
                 Level::Story,
                 format!("— {}", incidents::describe(incident)),
             );
-            let printed = incidents::run(self, incident).await?;
+            let (printed, ()) = tokio::join!(incidents::run(self, incident), chain::disturb(self));
+            let printed = printed?;
             self.pause(500..1_500).await;
             let former = self.pair_state().primary;
             let state = self.settle().await?;
@@ -224,6 +242,9 @@ impl Pair {
         let began = self.recorder.now();
         let state = checks::wait_until_equal(self, primary).await?;
         self.measure("sites_equal_ms", self.recorder.now() - began);
+        if let Some(chain) = &self.chain {
+            chain.settle(self, &state).await?;
+        }
         self.wait_for_hooks().await?;
         self.pair_state().is_writing = true;
         Ok(state)
@@ -371,9 +392,17 @@ impl Pair {
         let mut second = Report::default();
         finish_report(&mut second, &self.sites[1].recorder);
         self.recorder.log(NAMES[1], Level::All, second.hash);
+        let third = self
+            .chain
+            .as_ref()
+            .map(|chain| chain.report(&self.recorder));
         finish_report(&mut report, &self.recorder);
         report.failures.extend(second.failures);
         report.lines.extend(second.lines);
+        if let Some(third) = third {
+            report.failures.extend(third.failures);
+            report.lines.extend(third.lines);
+        }
         // Not how the simulator switches the machines off.
         report
             .lines

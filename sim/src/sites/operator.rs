@@ -22,7 +22,9 @@ impl Pair {
                 self.endpoints(site)
             )
         };
-        let contexts = [0, 1].map(context).concat().into_bytes();
+        let third = self.chain.as_ref().map(|chain| chain.context());
+        let contexts = ([0, 1].map(context).concat() + &third.unwrap_or_default()).into_bytes();
+        let storage = self.backups.open();
         let (env, tasks) = (self.world.env(HOST, NoJournal), TaskGroup::default());
         let (out, err, pair) = (
             OutputBuffer::default(),
@@ -45,8 +47,13 @@ impl Pair {
                 false => Err(std::io::ErrorKind::NotFound.into()),
             }
         }))
+        .with_storage(Box::new(move |_, _, _| Ok(storage.clone())))
         .with_host(Box::new(move |command| {
-            if let HostCommand::SavePrivate { text, .. } = command {
+            if let HostCommand::SavePrivate { path, text } = command {
+                if let Some(chain) = pair.chain.as_ref().filter(|_| path == super::chain::EXPORT) {
+                    chain.state().export = text.0;
+                    return Box::pin(async { Ok(Exit::Ok) });
+                }
                 pair.pair_state().export = match pair.bug {
                     Some(SiteBug::ExportWithoutDeletions) => text.0.replace("\"delete\"", "null"),
                     _ => text.0,
@@ -77,6 +84,14 @@ impl Pair {
         match exit {
             0 => Ok(output),
             _ => Err(format!("`{line}` failed: {}", output.trim())),
+        }
+    }
+
+    /// Runs a command that must fail, with `reason` in its error.
+    pub(super) async fn expect_refusal(&self, line: &str, reason: &str) -> Result<(), String> {
+        match self.command(line).await {
+            Err(error) if error.contains(reason) => Ok(()),
+            other => Err(format!("`{line}` must fail with \"{reason}\": {other:?}")),
         }
     }
 

@@ -25,7 +25,7 @@ pub(super) fn start(world: &SimWorld, recorder: &Recorder) -> NodeId {
         let (world, recorder) = (world.clone(), recorder.clone());
         async move {
             let env = world.env(HOST, NoJournal);
-            let Err(why) = site::witness::run(&env, Path::new(DIR), ADDRESS).await;
+            let Err(why) = site::witness::run(&env, Path::new(DIR), ADDRESS, None).await;
             recorder.fail(format!("the witness has ended: {why}"));
             std::future::pending::<()>().await;
         }

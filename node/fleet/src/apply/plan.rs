@@ -243,7 +243,7 @@ impl Fleet {
         self.emit_task("task.assigned", id, &format!("assigned to {place}"), at);
     }
 
-    fn set_desired(&mut self, id: TaskId, desired: Desired, at: EntryContext) {
+    pub(super) fn set_desired(&mut self, id: TaskId, desired: Desired, at: EntryContext) {
         let Some(task) = self.view.tasks.get(&id) else {
             return;
         };

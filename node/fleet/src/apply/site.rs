@@ -1,18 +1,18 @@
 //! Changes of a site: its role, and the services and secrets that a standby follows.
 
 use super::events::EventSubject;
-use super::{EntryContext, Refused, refuse};
+use super::{EntryContext, Refused, follower, refuse};
 use crate::records::Key;
 use crate::secret::{Secret, Version};
 use crate::site::{
-    Failover, KeySummary, Loss, PEER_KEY_SECRET, PEER_USER, Pairing, Promotion, Site, SiteChange,
-    SiteRole, SiteState,
+    FOLLOWER_USER_PREFIX, Failover, KeySummary, Loss, PEER_KEY_SECRET, PEER_USER, Pairing,
+    Promotion, Site, SiteChange, SiteRole, SiteState,
 };
 use crate::{Fleet, PutCondition};
 use base::error::Refusal;
-use base::types::ServiceId;
+use base::types::{ServiceId, TaskId};
 use scheduler::model::Rollout;
-use service::Spec;
+use service::{Desired, Spec};
 use std::sync::Arc;
 
 impl Fleet {
@@ -44,6 +44,7 @@ impl Fleet {
             };
         };
         let role = site.state.role;
+        follower::check(&site, change, at)?;
         match change {
             SiteChange::Pair(pairing) if pairing.pair != site.state.pair => {
                 return self.pair(pairing, keys, at);
@@ -57,13 +58,18 @@ impl Fleet {
                 (site.name, site.peer) = (pairing.name.clone(), pairing.peer.clone());
                 (site.witness, site.witness_problem) = (pairing.witness.clone(), None);
             }
-            SiteChange::Remove if role.follows() && site.synced_ms.is_some() => {
+            SiteChange::Remove
+                if role.follows() && !site.is_follower && site.synced_ms.is_some() =>
+            {
                 return refuse(Refusal::Conflict, has_copy(&site, keys));
             }
             SiteChange::Remove => {
                 self.remove_site(at);
                 self.is_sole_site = role.is_active();
                 return Ok(());
+            }
+            SiteChange::Observe(source) if site.is_follower => {
+                self.observe_source(&mut site, source, keys.revision, at);
             }
             SiteChange::Observe(peer) => observe(&mut site, peer, at),
             SiteChange::Problem(problem) => site.problem.clone_from(problem),
@@ -89,6 +95,7 @@ impl Fleet {
                 return refuse(Refusal::Conflict, message);
             }
             SiteChange::StartPromotion(promotion) => self.start_promotion(&mut site, *promotion)?,
+            SiteChange::StartSeed(revision) => self.start_seed(&site, *revision, keys, at)?,
             SiteChange::StartAutomaticPromotion => self.start_automatic_promotion(&mut site, at)?,
             SiteChange::CancelPromotion(reason) => {
                 if site.promotion.take().is_none() {
@@ -104,7 +111,9 @@ impl Fleet {
             SiteChange::Progress {
                 synced_ms,
                 primary_revision,
+                lag_bytes,
             } => {
+                site.lag_bytes = *lag_bytes;
                 site.synced_ms = synced_ms.or(site.synced_ms);
                 site.primary_revision = *primary_revision;
             }
@@ -144,7 +153,8 @@ impl Fleet {
             return refuse(Refusal::Conflict, has_copy(site, keys));
         }
         let is_free = |site: &Site| {
-            matches!(site.state.role, SiteRole::Standby | SiteRole::Fenced) && !pairing.is_primary
+            let role = site.state.role;
+            !(role.is_active() || role == SiteRole::Promoting || pairing.is_primary)
         };
         if let Some(site) = self.site.as_deref().filter(|site| !is_free(site)) {
             let (name, peer) = (&site.name, &site.peer.name);
@@ -169,6 +179,7 @@ impl Fleet {
                 pair: pairing.pair,
                 role: match pairing.is_primary {
                     true => SiteRole::Primary,
+                    false if pairing.is_follower => SiteRole::Follower,
                     false => SiteRole::Standby,
                 },
                 epoch: 1,
@@ -179,6 +190,8 @@ impl Fleet {
                 failover: None,
             },
             peer: pairing.peer.clone(),
+            is_follower: pairing.is_follower,
+            lag_bytes: 0,
             lease_ms: pairing.lease_ms,
             witness: pairing.witness.clone(),
             promotion: None,
@@ -204,10 +217,9 @@ impl Fleet {
         );
         self.emit("site.removed", EventSubject::default(), message, at);
         self.drop_secret(PEER_KEY_SECRET);
-        let keys = self
-            .api_keys
-            .values()
-            .filter(|key| key.user.as_str() == PEER_USER);
+        let is_site = |user: &str| user == PEER_USER || user.starts_with(FOLLOWER_USER_PREFIX);
+        let keys = self.api_keys.values();
+        let keys = keys.filter(|key| is_site(key.user.as_str()));
         for id in keys.map(|key| key.id.clone()).collect::<Vec<_>>() {
             // Refused only for the last key with all rights.
             self.revoke_api_key(&id, at).ok();
@@ -237,6 +249,29 @@ impl Fleet {
         }
         (site.state.role, site.promotion) = (SiteRole::Promoting, Some(promotion));
         site.is_promotion_automatic = false;
+        Ok(())
+    }
+
+    fn start_seed(
+        &mut self,
+        site: &Site,
+        revision: u64,
+        keys: KeySummary,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        if site.promotion.is_some() {
+            return refuse(Refusal::Conflict, "a failover is in progress");
+        }
+        // The site would lack changes that it has reported as copied.
+        let (name, own) = (&site.name, keys.revision);
+        if revision < own && site.synced_ms.is_some() {
+            let message = format!(
+                "site {name} has revision {own}, and the backup only {revision}: create a new backup"
+            );
+            return refuse(Refusal::Conflict, message);
+        }
+        let message = format!("site {name} gets the keys of a backup at revision {revision}");
+        self.emit("site.seed_started", EventSubject::default(), message, at);
         Ok(())
     }
 
@@ -273,7 +308,7 @@ impl Fleet {
             message,
             at,
         );
-        if role == SiteRole::Standby {
+        if matches!(role, SiteRole::Standby | SiteRole::Follower) {
             let services: Vec<ServiceId> = self.view.services.keys().copied().collect();
             services.into_iter().for_each(|id| self.end_rollout(id, at));
         }
@@ -289,6 +324,7 @@ impl Fleet {
         self.view.is_suspended = site
             .as_ref()
             .is_some_and(|site| !site.state.role.is_active());
+        self.view.is_standby = site.iter().any(|site| site.state.role.follows());
         self.site = site.map(Arc::new);
         self.mark_dirty(Key::Site);
     }
@@ -301,13 +337,20 @@ impl Fleet {
         Ok(())
     }
 
-    /// A standby has no tasks to replace. After a failover, all tasks have the current version.
+    /// A standby has no rollouts: it could pause one, or roll back, and so differ from the primary.
+    /// It replaces all tasks at once, so that they have the current version after a failover.
     fn end_rollout(&mut self, id: ServiceId, at: EntryContext) {
         let service = self.view.services.get_mut(&id);
         if let Some(service) = service.filter(|service| service.previous.is_some()) {
             (service.previous, service.rollout) = (None, Rollout::default());
             service.current.rolled_out = true;
             service.reset_schedule(at.time_ms);
+            let version = service.current.template_version;
+            let tasks = self.view.tasks.of_service(id);
+            let outdated = tasks.filter(|task| task.version != version);
+            for task in outdated.map(|task| task.id).collect::<Vec<TaskId>>() {
+                self.set_desired(task, Desired::Remove, at);
+            }
             self.mark_dirty(Key::Service(id));
             self.gc_specs(id);
         }
@@ -358,6 +401,11 @@ impl Fleet {
 /// Why a standby with a complete copy leaves its pair only by a failover.
 fn has_copy(site: &Site, keys: KeySummary) -> String {
     let (name, cluster, revision) = (&site.name, site.peer.cluster_id, keys.revision);
+    if site.is_follower {
+        return format!(
+            "site {name} is a follower with a copy of cluster {cluster} at revision {revision}, perhaps the last one: run `site follow` with the other site of its pair first, or `site remove`"
+        );
+    }
     format!(
         "site {name} is a standby with a copy of cluster {cluster} at revision {revision}, perhaps the last one: if that primary is gone, run `site failover --to {name} --accept-loss`, then `site remove`"
     )
@@ -388,7 +436,7 @@ fn observe(site: &mut Site, peer: &SiteState, at: EntryContext) {
     (own.role, site.synced_ms) = match peer.role {
         SiteRole::Promoting => (SiteRole::Yielding, Some(at.time_ms)),
         SiteRole::Standby => (SiteRole::Primary, None),
-        SiteRole::Primary | SiteRole::Yielding | SiteRole::Fenced => return,
+        SiteRole::Primary | SiteRole::Yielding | SiteRole::Fenced | SiteRole::Follower => return,
     };
     own.has_standby = true;
 }
@@ -420,7 +468,7 @@ fn end_promotion(
         is_automatic: site.is_promotion_automatic,
         loss: (!is_complete).then_some(loss),
     });
-    (site.synced_ms, site.primary_revision) = (None, 0);
+    (site.synced_ms, site.primary_revision, site.lag_bytes) = (None, 0, 0);
     Ok(())
 }
 
@@ -434,6 +482,10 @@ fn rejoin(site: &mut Site, epoch: u64) -> Result<(), Refused> {
         );
         return refuse(Refusal::Conflict, message);
     };
-    (state.role, state.epoch) = (SiteRole::Standby, failover.epoch);
+    let role = match site.is_follower {
+        true => SiteRole::Follower,
+        false => SiteRole::Standby,
+    };
+    (state.role, state.epoch) = (role, failover.epoch);
     Ok(())
 }

@@ -116,6 +116,8 @@ unlabelled! {
     site_lag_seconds: Gauge "seaworthy_site_lag_seconds";
     /// Revisions that a standby lacks of those that the primary had at the last contact.
     site_lag_revisions: Gauge "seaworthy_site_lag_revisions";
+    /// Size of the keys and changes that a standby lacked at the last contact.
+    site_lag_bytes: Gauge "seaworthy_site_lag_bytes";
     /// 1 if this site has a witness and `site status` shows a problem with it, else 0.
     site_witness_problem: Gauge "seaworthy_site_witness_has_problem";
     /// Entries in this node's log.

@@ -2,9 +2,10 @@
 //! standby. `docs/decisions/site-witness.md` says why that is safe.
 //!
 //! Reading order: `register`, the rules, pure; `wire`, one request over one connection; `server`,
-//! the process; `disk`, its files. Managers use it in `primary` and `failover`.
+//! the process; `disk`, its files; `metrics`. Managers use it in `primary` and `failover`.
 
 mod disk;
+mod metrics;
 mod register;
 mod server;
 mod wire;

@@ -1,27 +1,37 @@
 //! The process of a witness. One loop owns the register, and saves it before it answers.
 
 use super::disk::{Disk, Stored, TOKEN_FILE};
+use super::metrics::{self, Metrics, count};
 use super::register::{Register, Request};
 use super::wire::{Connection, Nonce, Reply};
 use rand_core::RngCore;
-use rt::net::LimitedListener;
-use rt::{Env, Stream, TaskGroup};
+use rt::net::{LimitedListener, Listener};
+use rt::pool::Pool;
+use rt::{Clock, Env, Stream, TaskGroup};
 use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
 
-/// More connections wait in the queue of the operating system.
-const CONNECTIONS_MAX: usize = 512;
+/// The next connection closes the oldest, so that silent callers cannot keep managers out. Both
+/// listeners together stay below the usual limit of 1,024 open files.
+const CONNECTIONS_MAX: usize = 480;
 /// Time limit for a request and its answer.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(3);
 
 type Requests = mpsc::Sender<(Request, oneshot::Sender<Reply>)>;
 
 /// Runs a witness until its disk fails. It may be stopped at any moment.
-pub async fn run(env: &Env, dir: &Path, address: &str) -> Result<Infallible, String> {
+pub async fn run(
+    env: &Env,
+    dir: &Path,
+    address: &str,
+    metrics_address: Option<&str>,
+) -> Result<Infallible, String> {
     let failed = |error: io::Error| format!("the data directory {}: {error}", dir.display());
     let thread = env.io_threads.open("witness");
     let mut random = [0; 32];
@@ -29,27 +39,56 @@ pub async fn run(env: &Env, dir: &Path, address: &str) -> Result<Infallible, Str
     let (path, new_token) = (dir.to_owned(), base16ct::lower::encode_string(&random));
     let opened = thread.run(move || Disk::open(&path, new_token)).await;
     let (disk, stored) = opened.map_err(|error| error.to_string())?.map_err(failed)?;
-    let listener = env.net.listen(address).await;
-    let listener = listener.map_err(|error| format!("cannot listen on {address}: {error}"))?;
+    let listener = listen(env, address).await?;
+    let (tasks, metrics) = (env.tasks(), Arc::new(Metrics::default()));
+    let around = (env.clock.clone(), tasks.clone());
+    if let Some(address) = metrics_address {
+        let (listener, metrics) = (listen(env, address).await?, Arc::clone(&metrics));
+        let serve = move |stream| metrics::serve(stream, Arc::clone(&metrics));
+        tasks.spawn(accept(
+            around.clone(),
+            listener,
+            CONNECTION_TIME_MAX,
+            serve,
+            || {},
+        ));
+    }
     tracing::info!(
         address = listener.local_address(),
         token_file = %dir.join(TOKEN_FILE).display(),
         "witness started"
     );
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let listener = LimitedListener::new(listener, places, env.clock.clone());
     let (sender, mut requests) = mpsc::channel(CONNECTIONS_MAX);
-    let (tasks, disk, token) = (env.tasks(), Arc::new(disk), stored.token);
+    let (disk, token) = (Arc::new(disk), stored.token);
+    let (key, mut rng) = (Arc::<str>::from(&*token), env.rngs.stream("witness.nonces"));
+    let serve = move |stream| {
+        let mut nonce = Nonce::default();
+        rng.fill_bytes(&mut nonce);
+        serve(stream, Arc::clone(&key), nonce, sender.clone())
+    };
+    let counted = Arc::clone(&metrics);
     tasks.spawn(accept(
-        env.clone(),
-        tasks.clone(),
+        around,
         listener,
-        token.as_str().into(),
-        sender,
+        CONNECTION_TIME_MAX,
+        serve,
+        move || count(&counted.failures),
     ));
     let mut register = Register::new(stored.positions, env.clock.now());
-    while let Some((request, reply)) = requests.recv().await {
+    loop {
+        let pairings = register.positions.len() as u64;
+        metrics.pairings.store(pairings, Ordering::Relaxed);
+        let Some((request, reply)) = requests.recv().await else {
+            return Err("the listener has ended".to_owned());
+        };
         let stepped = register.step(request, env.clock.now());
+        count(match (request, &stepped) {
+            (Request::Report { .. }, Ok(_)) => &metrics.reports,
+            (Request::Renew { epoch, .. }, Ok((answer, _))) if answer.position.grants(epoch) => {
+                &metrics.grants
+            }
+            _ => &metrics.refusals,
+        });
         if matches!(stepped, Ok((_, true))) {
             let (disk, token) = (Arc::clone(&disk), token.clone());
             let positions = register.positions.clone();
@@ -63,30 +102,40 @@ pub async fn run(env: &Env, dir: &Path, address: &str) -> Result<Infallible, Str
         // The caller may be gone.
         drop(reply.send(stepped.map(|(answer, _)| answer)));
     }
-    Err("the listener has ended".to_owned())
 }
 
-async fn accept(
-    env: Env,
-    tasks: TaskGroup,
-    mut listener: LimitedListener,
-    token: Arc<str>,
-    requests: Requests,
+async fn listen(env: &Env, address: &str) -> Result<Box<dyn Listener>, String> {
+    let listener = env.net.listen(address).await;
+    listener.map_err(|error| format!("cannot listen on {address}: {error}"))
+}
+
+/// Serves each connection with `serve`, and calls `failed` if that does not succeed.
+async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
+    (clock, tasks): (Clock, TaskGroup),
+    listener: Box<dyn Listener>,
+    time_max: Duration,
+    mut serve: impl FnMut(Stream) -> F,
+    failed: impl Fn() + Clone + Send + 'static,
 ) {
-    let mut rng = env.rngs.stream("witness.nonces");
+    // One more, for the connection that evicts another.
+    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX + 1));
+    let mut listener = LimitedListener::new(listener, places, clock.clone());
+    let open = Pool::new(CONNECTIONS_MAX);
     loop {
         let Ok(accepted) = listener.accept().await else {
             continue;
         };
-        let mut nonce = Nonce::default();
-        rng.fill_bytes(&mut nonce);
-        let served = serve(accepted.stream, Arc::clone(&token), nonce, requests.clone());
-        let clock = env.clock.clone();
+        let evicted = CancellationToken::new();
+        let share = open.take(1, &evicted);
+        let (served, clock, failed) = (serve(accepted.stream), clock.clone(), failed.clone());
         tasks.spawn(async move {
-            if let Ok(Err(error)) = clock.timeout(CONNECTION_TIME_MAX, served).await {
-                tracing::debug!(%error, peer = accepted.peer, "a connection failed");
+            let served = clock.timeout(time_max, served);
+            let ended = evicted.run_until_cancelled(served).await;
+            if !matches!(ended, Some(Ok(Ok(())))) {
+                tracing::debug!(?ended, peer = accepted.peer, "a connection failed");
+                failed();
             }
-            drop(accepted.place);
+            drop((share, accepted.place));
         });
     }
 }
@@ -103,4 +152,41 @@ async fn serve(
     sent.map_err(|_| io::Error::other("the witness stops"))?;
     let reply = reply.await.map_err(io::Error::other)?;
     connection.answer(&reply).await
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "`tokio::test` builds a runtime")]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test]
+    async fn silent_connections_do_not_keep_a_caller_waiting() {
+        rt::real::raise_open_files();
+        let env = rt::real::env("test").unwrap();
+        let (listener, tasks) = (listen(&env, "127.0.0.1:0").await.unwrap(), env.tasks());
+        let address = listener.local_address();
+        let greet = |mut stream: Stream| async move {
+            stream.write_u8(1).await?;
+            stream.read_u8().await.map(drop)
+        };
+        let around = (env.clock.clone(), tasks.clone());
+        // Without eviction, the last connection would wait for this time limit.
+        tasks.spawn(accept(
+            around,
+            listener,
+            Duration::from_secs(3_600),
+            greet,
+            || {},
+        ));
+        let mut streams = Vec::new();
+        for _ in 0..CONNECTIONS_MAX + 2 {
+            let mut stream = env.net.connect(&address).await.unwrap();
+            let greeted = env.clock.timeout(Duration::from_secs(60), stream.read_u8());
+            assert!(matches!(greeted.await, Ok(Ok(1))));
+            streams.push(stream);
+        }
+        assert!(streams[0].read_u8().await.is_err());
+        tasks.stop().await;
+    }
 }

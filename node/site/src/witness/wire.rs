@@ -114,7 +114,7 @@ impl Connection {
         self.stream.read_exact(&mut frame).await?;
         let (tag, json) = frame.split_at(32);
         self.mac(direction, json).verify_slice(tag).map_err(|_| {
-            io::Error::other("the tokens differ: run `site pairing` with the witness's token")
+            io::Error::other("the tokens differ: run `site pair` with the witness's token")
         })?;
         Ok(serde_json::from_slice(json)?)
     }

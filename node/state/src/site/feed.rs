@@ -13,6 +13,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 /// Maximum number of events and keys in a batch, and of leases in a page.
 const RECORDS_MAX: usize = 5_000;
+/// A backlog is counted up to this size. The rest is estimated.
+const COUNTED_BYTES_MAX: u64 = 4 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FeedQuery {
@@ -22,6 +24,8 @@ pub enum FeedQuery {
     Keys { from: Cursor, bytes_max: usize },
     /// The leases from this id on.
     Leases { from: u64 },
+    /// The size of the changes after this revision, or without one, of all keys.
+    Backlog { after: Option<u64> },
 }
 
 pub fn feed(view: &dyn View, query: &FeedQuery) -> Result<Feed, ReadError> {
@@ -31,14 +35,38 @@ pub fn feed(view: &dyn View, query: &FeedQuery) -> Result<Feed, ReadError> {
         phase: meta.phase().into(),
         cursor: meta.cursor(),
         compacted: meta.compacted,
+        history_id: meta.history_id(),
+        seed_until_ms: meta.site.as_ref().map_or(0, |site| site.seed_until_ms),
         ..Feed::default()
     };
     match query {
         FeedQuery::Position => {}
         FeedQuery::Keys { from, bytes_max } => feed.batch = batch(view, &meta, from, *bytes_max)?,
         FeedQuery::Leases { from } => read_leases(view, *from, &mut feed)?,
+        FeedQuery::Backlog { after } => feed.backlog_bytes = Some(backlog(view, &meta, *after)?),
     }
     Ok(feed)
+}
+
+fn backlog(view: &dyn View, meta: &Meta, after: Option<u64>) -> Result<u64, Error> {
+    let after = after.map(|after| after.max(meta.compacted).min(meta.revision));
+    let ((start, end), total) = match after {
+        Some(after) => (
+            keys::history_range(after + 1, 0, u64::MAX),
+            meta.revision - after,
+        ),
+        None => (keys::current_range(&[], None), meta.keys),
+    };
+    let mut bytes = 0;
+    for (count, record) in (1..).zip(view.scan(&start, &end)) {
+        let (key, raw) = record?;
+        bytes += raw.len() as u64;
+        if bytes >= COUNTED_BYTES_MAX {
+            let counted = after.map_or(count, |after| keys::history_position(&key).0 - after);
+            return Ok(bytes.saturating_mul(total) / counted);
+        }
+    }
+    Ok(bytes)
 }
 
 /// What still fits into a batch.
@@ -160,7 +188,7 @@ fn read_leases(view: &dyn View, from: u64, feed: &mut Feed) -> Result<(), Error>
     Ok(())
 }
 
-fn lease_ttl(id: u64, lease: Option<Lease>) -> LeaseTtl {
+pub(super) fn lease_ttl(id: u64, lease: Option<Lease>) -> LeaseTtl {
     let alive = lease.filter(|lease| !lease.ending);
     LeaseTtl {
         id,

@@ -32,6 +32,11 @@ impl Meta {
             .is_some_and(|site| !site.refusal.is_empty())
     }
 
+    /// See [`super::Feed::history_id`].
+    pub(super) fn history_id(&self) -> u64 {
+        self.site.as_ref().map_or(0, |site| site.sessions_from)
+    }
+
     pub(super) fn cursor(&self) -> Cursor {
         let site = self.site.clone().unwrap_or_default();
         let is_copying = site.phase() == Phase::Copying;
@@ -243,6 +248,9 @@ impl Batch<'_> {
     fn set_phase(&mut self, phase: Phase) {
         let site = self.site_meta();
         site.set_phase(phase);
+        if phase != Phase::Copying {
+            (site.seed_revision, site.seed_until_ms) = (0, 0);
+        }
         (site.work_from, site.copied_key, site.copy_revision) = (Bytes::new(), Bytes::new(), 0);
     }
 

@@ -16,7 +16,7 @@ pub struct SiteCommand {
     /// With a term: the version of the site's role for which it was decided.
     #[prost(uint64, tag = "2")]
     pub version: u64,
-    #[prost(oneof = "SiteStep", tags = "10, 11, 12, 13, 14")]
+    #[prost(oneof = "SiteStep", tags = "10, 11, 12, 13, 14, 45, 46")]
     pub step: Option<SiteStep>,
 }
 
@@ -32,6 +32,12 @@ pub enum SiteStep {
     /// Starts a full copy.
     #[prost(message, tag = "13")]
     StartCopy(Nothing),
+    /// Starts a full copy from a backup with this revision.
+    #[prost(uint64, tag = "45")]
+    StartSeed(u64),
+    /// The next keys of that backup.
+    #[prost(message, boxed, tag = "46")]
+    Seed(Box<KeyBatch>),
     /// Changes nothing itself. Each entry continues the local work of a [`Phase`].
     #[prost(message, tag = "14")]
     Continue(Nothing),
@@ -105,6 +111,12 @@ pub struct SiteMeta {
     /// Sessions that were last used before this entry have outcomes of dropped writes.
     #[prost(uint64, tag = "12")]
     pub sessions_from: u64,
+    /// Revision of the backup from which the keys are staged.
+    #[prost(uint64, tag = "45")]
+    pub seed_revision: u64,
+    /// Until this time, only that backup may continue the copy. Zero: there is no seed.
+    #[prost(uint64, tag = "46")]
+    pub seed_until_ms: u64,
 }
 
 /// What a standby has of the primary's keys.
@@ -200,6 +212,15 @@ pub struct Feed {
     /// History begins after this revision.
     #[prost(uint64, tag = "8")]
     pub compacted: u64,
+    /// Size of the changes after `batch`, or of the whole full copy, if it was asked for.
+    #[prost(uint64, optional, tag = "45")]
+    pub backlog_bytes: Option<u64>,
+    /// Changes when the site drops its keys. Revisions can repeat then.
+    #[prost(uint64, tag = "46")]
+    pub history_id: u64,
+    /// [`SiteMeta::seed_until_ms`].
+    #[prost(uint64, tag = "47")]
+    pub seed_until_ms: u64,
 }
 
 impl Feed {

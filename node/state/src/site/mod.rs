@@ -1,17 +1,20 @@
 //! The state of a cluster that is one of two sites ([`fleet::site`]).
 //!
 //! Reading order: `messages`; `feed`, what a standby reads from the primary; `follow`, how it
-//! applies that. Here: the command, and which commands a site refuses.
+//! applies that; `seed`, a full copy from a backup. Here: the command, and which commands a site
+//! refuses.
 
 mod feed;
 mod follow;
 mod messages;
+mod seed;
 
 pub use feed::{FeedQuery, feed};
 pub use messages::{
     CopiedKey, Cursor, Feed, KeyBatch, LeaseChanges, LeaseTtl, Phase, SiteCommand, SiteMeta,
     SiteStep,
 };
+pub use seed::{Seed, SeedReader, is_seeding};
 
 use crate::apply::{Abort, Batch, CommandContext, refuse};
 use crate::command::{Command, Done, Nothing, Op};
@@ -19,11 +22,8 @@ use base::error::Refusal;
 use base::types::Term;
 use base::view::Error;
 use fleet::apply::EntryContext;
-use fleet::site::{KeySummary, Site, SiteChange, SiteRole};
+use fleet::site::{KeySummary, REVISION_GAP, Site, SiteChange, SiteRole};
 
-/// Revisions that a forced failover skips, because the former primary may have used them: 115 days
-/// at 100,000 writes per second.
-const REVISION_GAP: u64 = 1_000_000_000_000;
 /// Range of [`SiteMeta::id_offset`]. Ids stay exact in JSON.
 const ID_SPREAD: u64 = 500 * REVISION_GAP;
 
@@ -79,6 +79,10 @@ impl Batch<'_> {
                 "the leader or the role of the site has changed",
             ));
         }
+        if let Some(SiteStep::Keys(_) | SiteStep::StartCopy(_)) = command.step {
+            self.check_no_seed(context)?;
+        }
+        let site = self.meta.site.as_ref();
         match &command.step {
             Some(SiteStep::Change(json)) => {
                 let change = serde_json::from_slice(json)
@@ -89,12 +93,17 @@ impl Batch<'_> {
             Some(_) if !site.is_some_and(|site| site.follows) => {
                 return Err(refuse(Refusal::Conflict, "this site is not a standby"));
             }
-            Some(SiteStep::Keys(batch)) => self.follow_keys(context, batch)?,
+            Some(SiteStep::Keys(batch)) => {
+                self.follow_keys(context, batch)?;
+                self.site_meta().seed_until_ms = 0;
+            }
             Some(SiteStep::Leases(changes)) => self.follow_leases(changes)?,
             Some(SiteStep::StartCopy(_)) => {
                 self.check_installed()?;
                 self.discard_staged(true)?;
             }
+            Some(SiteStep::StartSeed(revision)) => self.start_seed(context, *revision)?,
+            Some(SiteStep::Seed(page)) => self.follow_seed(context, page)?,
             Some(SiteStep::Continue(_)) => {}
         }
         Ok(Done::Nothing(Nothing {}))
@@ -129,7 +138,7 @@ impl Batch<'_> {
         };
         let has_loss = site.state.failover.is_some_and(|one| one.loss.is_some());
         match (change, site.state.role) {
-            (Pair(_) | SiteChange::Rejoin { .. }, SiteRole::Standby) => {
+            (Pair(_) | SiteChange::Rejoin { .. }, SiteRole::Standby | SiteRole::Follower) => {
                 self.site_meta().sessions_from = context.index;
                 self.discard_staged(true)?;
             }
@@ -153,6 +162,8 @@ impl Batch<'_> {
         let is_copying = self.meta.phase() != Phase::Idle;
         match change {
             SiteChange::Pair(_) | SiteChange::Remove => self.check_installed(),
+            // It may fence a follower, which then exports its keys.
+            SiteChange::Observe(_) => self.check_installed(),
             SiteChange::StartPromotion(promotion) if is_copying && !promotion.accept_loss => {
                 let message = "a full copy is in progress: wait for it, or add --accept-loss";
                 Err(refuse(Refusal::Conflict, message))

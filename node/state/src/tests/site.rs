@@ -1,5 +1,8 @@
 //! Two states as primary and standby.
 
+mod follower;
+mod seed;
+
 use super::*;
 use crate::site::{FeedQuery, Phase, SiteCommand, SiteStep, feed};
 use base::view::View;
@@ -22,6 +25,7 @@ impl TestState {
                 endpoints: vec!["there:80".to_owned()],
                 authority: None,
             },
+            is_follower: false,
             lease_ms,
             witness: lease_ms.map(|_| SiteWitness {
                 address: "third:7100".to_owned(),
@@ -90,6 +94,7 @@ fn synced_pair(lease_ms: Option<u64>) -> (TestState, TestState) {
     standby.site(SiteChange::Progress {
         synced_ms: Some(5),
         primary_revision: 1,
+        lag_bytes: 0,
     });
     (primary, standby)
 }
@@ -183,6 +188,55 @@ fn batch_is_applied_once_and_only_for_its_leader() {
 }
 
 #[test]
+fn backlog_is_counted_and_beyond_a_limit_estimated() {
+    let (mut primary, _) = synced_pair(None);
+    let value: &str = "v".repeat(100_000).leak();
+    for number in 0..100 {
+        primary.op(Op::Put(put(format!("k{}", number % 60).leak(), value)));
+    }
+    let values = [Some(101), Some(98), Some(1), None].map(|after| {
+        let feed = feed(&primary.0, &FeedQuery::Backlog { after }).unwrap();
+        (feed.backlog_bytes.unwrap() as f64 / 1e5).round() as u64
+    });
+    assert_eq!(values, [0, 3, 100, 60]);
+}
+
+#[test]
+fn standby_has_no_rollout_and_pulls_only_for_prepared_services() {
+    use service::spec::Standby;
+    let (_, mut standby) = synced_pair(None);
+    for image in ["old", "new"] {
+        for mode in Standby::ALL {
+            let mut spec = service::Spec::new(mode.name(), &[]);
+            (spec.image, spec.standby) = (Some(format!("{image}-{}", mode.name())), mode);
+            standby.site(SiteChange::PutService(spec.into()));
+        }
+    }
+    let images = |site: &TestState, containers| {
+        let mut fleet = Fleet::load(&site.0).unwrap();
+        assert!(
+            fleet
+                .view
+                .services
+                .values()
+                .all(|one| one.previous.is_none())
+        );
+        let worker = scheduler::model::Worker {
+            containers,
+            ..Default::default()
+        };
+        let id = worker.id;
+        fleet.view.workers.insert(id, worker);
+        Vec::from_iter(fleet.pulls(id).into_iter().map(|pull| pull.image))
+    };
+    assert_eq!(images(&standby, true), ["new-prepared"]);
+    assert!(images(&standby, false).is_empty());
+    standby.start_promotion(true);
+    standby.site(SiteChange::EndPromotion { is_complete: false });
+    assert!(images(&standby, true).is_empty());
+}
+
+#[test]
 fn late_observation_does_not_resume_a_primary_that_has_yielded() {
     let (mut primary, mut standby) = synced_pair(None);
     let old = standby.site_state();
@@ -255,6 +309,7 @@ fn standby_with_a_copy_leaves_its_pair_only_by_a_failover() {
                 cluster_id: ClusterId(cluster),
                 ..peer.clone()
             },
+            is_follower: false,
             lease_ms: None,
             witness: None,
             peer_key: None,
@@ -283,6 +338,7 @@ fn lost_write_stays_in_the_history_and_is_not_replayed_by_its_session() {
     primary.site(SiteChange::Progress {
         synced_ms: Some(9),
         primary_revision: 0,
+        lag_bytes: 0,
     });
     primary.start_promotion(false);
     primary.site(SiteChange::EndPromotion { is_complete: true });

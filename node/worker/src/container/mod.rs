@@ -52,6 +52,7 @@ mod layers;
 mod locks;
 mod mounts;
 mod network;
+mod pull;
 mod seccomp;
 mod start;
 mod store;
@@ -526,6 +527,15 @@ impl Executor for ContainerExecutor {
             this.store.secret = Some(name);
             this.prepare(assignment).await
         })
+    }
+
+    fn pull(
+        &self,
+        image: String,
+        credentials: Option<(String, secrets::Plaintext)>,
+    ) -> BoxFuture<'static, Result<(), String>> {
+        let pulled = pull::pull(self.store.clone(), image, credentials);
+        Box::pin(async move { pulled.await.map_err(|error| error.message) })
     }
 
     fn lease(&self, until: Instant) {

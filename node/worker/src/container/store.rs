@@ -190,7 +190,7 @@ impl Store {
     }
 
     /// Returns the root file system and the record of an image; pulls and unpacks it if necessary.
-    async fn unpacked(
+    pub(super) async fn unpacked(
         &self,
         image: &str,
         source: &Source,

@@ -446,6 +446,20 @@ async fn an_image_is_pulled_once_verified_and_cached() {
 }
 
 #[tokio::test]
+async fn an_image_that_was_pulled_for_a_standby_needs_no_registry_later() {
+    let worker = TestWorker::new();
+    let file = ("bin/serve", "one");
+    worker
+        .registry
+        .put("h/web:1", &json!({ "Cmd": ["serve"] }), file);
+    let pull = |image: &str| worker.executor.pull(image.to_owned(), None);
+    pull("h/web:1").await.unwrap();
+    worker.registry.0.lock().unwrap().is_away = true;
+    assert!(pull("h/other:1").await.is_err());
+    worker.prepare("h/web:1").await.unwrap();
+}
+
+#[tokio::test]
 async fn a_slow_pull_does_not_delay_other_images() {
     let worker = TestWorker::new();
     worker.registry.put("h/web:1", &json!({}), ("a", "cached"));

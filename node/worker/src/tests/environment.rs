@@ -497,6 +497,7 @@ async fn assignments(clock: &Clock, script: &Mutex<Script>, query: &str) -> Resp
             let found = AssignmentsAnswer {
                 assignments,
                 managers,
+                pulls: Vec::new(),
                 auth: AuthMode::Off,
                 authority: None,
             };

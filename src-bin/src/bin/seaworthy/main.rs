@@ -195,7 +195,11 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
     match command {
         HostCommand::Server(config) => server::run(*config).await,
         HostCommand::Worker(run) => worker::run(*run).await,
-        HostCommand::Witness { data_dir, listen } => witness::run(&data_dir, &listen).await,
+        HostCommand::Witness {
+            data_dir,
+            listen,
+            metrics_listen,
+        } => witness::run(&data_dir, &listen, metrics_listen.as_deref()).await,
         HostCommand::Dev(options) => dev::run(&options).await,
         HostCommand::Wal { dir, output } => wal::run(&dir, output).await,
         HostCommand::SavePrivate { path, text } => {

@@ -1,0 +1,78 @@
+//! The rules for a follower: a third site that copies one site of a pair, its source.
+//!
+//! The pair does not know it, so it renews no lease and must never take over. It has a prefix of
+//! its source's history. If a forced failover loses a part of that prefix, the follower is fenced,
+//! as a former primary is. It may have the last copy of these changes.
+
+use super::events::EventSubject;
+use super::{EntryContext, Refused, refuse};
+use crate::Fleet;
+use crate::site::{Pairing, REVISION_GAP, Site, SiteChange, SiteRole, SiteState};
+use base::error::Refusal;
+
+/// A follower with a complete copy leaves its pair only if the copy is this old, milliseconds.
+const REMOVAL_LAG_MS: u64 = 60_000;
+
+/// Refuses a change that would make a follower a member of its pair, or the other way round.
+pub(super) fn check(site: &Site, change: &SiteChange, at: EntryContext) -> Result<(), Refused> {
+    let (name, peer) = (&site.name, &site.peer.name);
+    let is_following = |synced_ms: u64| {
+        site.problem.is_none() || at.time_ms.saturating_sub(synced_ms) < REMOVAL_LAG_MS
+    };
+    let message = match change {
+        SiteChange::Pair(new) if new.pair == site.state.pair && !keeps_place(site, new) => {
+            match site.is_follower {
+                true => format!("site {name} is a follower, so it cannot be a site of this pair"),
+                false => format!("site {name} is paired with {peer}: run `site remove` first"),
+            }
+        }
+        _ if !site.is_follower => return Ok(()),
+        SiteChange::StartPromotion(_) | SiteChange::StartAutomaticPromotion => format!(
+            "site {name} is a follower, and cannot take over: fail over to the standby of the pair"
+        ),
+        SiteChange::Remove if site.synced_ms.is_some_and(is_following) => format!(
+            "site {name} has followed site {peer} within the last minute, and would be a second primary: remove it only if both sites of the pair are lost"
+        ),
+        _ => return Ok(()),
+    };
+    refuse(Refusal::Conflict, message)
+}
+
+/// Only a follower may get another peer: the two sites of a pair must watch each other.
+fn keeps_place(site: &Site, new: &Pairing) -> bool {
+    new.is_follower == site.is_follower
+        && (site.is_follower || new.peer.cluster_id == site.peer.cluster_id)
+}
+
+impl Fleet {
+    /// Reacts to a failover that the source knows. `revision` is the follower's.
+    pub(super) fn observe_source(
+        &mut self,
+        site: &mut Site,
+        source: &SiteState,
+        revision: u64,
+        at: EntryContext,
+    ) {
+        let own = &mut site.state;
+        let is_following = source.pair == own.pair && own.role == SiteRole::Follower;
+        let failover = source.failover.filter(|one| one.epoch > own.epoch);
+        let Some(failover) = failover.filter(|_| is_following) else {
+            return;
+        };
+        own.failover = Some(failover);
+        let had_copy = site.synced_ms.is_some();
+        let lost = failover.revision + 1..failover.revision + REVISION_GAP;
+        if had_copy && failover.loss.is_some() && lost.contains(&revision) {
+            (own.role, site.synced_ms, site.problem) = (SiteRole::Fenced, None, None);
+            return;
+        }
+        let mut message = format!("site {} follows in epoch {}", site.name, failover.epoch);
+        if had_copy && failover.epoch > own.epoch + 1 {
+            // The former primary has rejoined since, so its export has what was lost.
+            message += ": it has missed a failover, and drops the changes that this has lost";
+            site.synced_ms = None;
+        }
+        own.epoch = failover.epoch;
+        self.emit("site.epoch", EventSubject::default(), message, at);
+    }
+}

@@ -1,0 +1,294 @@
+//! A third cluster that follows one of the two sites: its faults, its operator, and its checks.
+
+use super::bugs::SiteBug;
+use super::checks::{self, Data};
+use super::{NAMES, Pair, WAIT_MAX};
+use crate::cluster::Cluster;
+use crate::plan::Plan;
+use crate::report::Report;
+use crate::run::{finish_report, set_limits, wait_for_leader};
+use crate::trace::{Level, Recorder};
+use crate::world::SimWorld;
+use fleet::site::{Site, SiteChange, SiteRole};
+use handle::Handle;
+use scenarios::Crash;
+use simdisk::CrashMode;
+use state::command::{KeyValue, Put};
+use state::site::SiteCommand;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+const NAME: &str = "north";
+pub(super) const EXPORT: &str = "north.jsonl";
+
+/// A clone is the same cluster.
+#[derive(Clone)]
+pub(super) struct Chain {
+    cluster: Cluster,
+    state: Arc<Mutex<ChainState>>,
+}
+
+#[derive(Default)]
+pub(super) struct ChainState {
+    /// The site that it follows. None before the first `site follow`.
+    source: Option<usize>,
+    /// The keys of writes that the follower has shown since the last incident.
+    shown: BTreeSet<String>,
+    /// Those that it lacked, although they were older than the age that it stated.
+    lacked: BTreeSet<String>,
+    /// The last file of its `site rejoin`.
+    pub(super) export: String,
+}
+
+impl Chain {
+    pub(super) fn start(plan: &Plan, world: &SimWorld, recorder: &Recorder) -> Self {
+        Chain {
+            cluster: Cluster::start(plan, NAME, world.clone(), recorder.for_other_cluster()),
+            state: Arc::default(),
+        }
+    }
+
+    /// Its part of the operator's file of contexts.
+    pub(super) fn context(&self) -> String {
+        let names = self.cluster.manager_names();
+        let endpoints = Vec::from_iter(names.iter().map(|name| format!("{name}:8080")));
+        format!("[clusters.{NAME}]\nendpoints = {endpoints:?}\n")
+    }
+
+    /// Makes it follow the standby, and starts its checks.
+    pub(super) async fn join(&self, pair: &Pair, delay: Duration) -> Result<(), String> {
+        if !wait_for_leader(&self.cluster, &self.cluster.recorder).await {
+            return Err("the third site has no leader at the start".to_owned());
+        }
+        set_limits(&self.cluster).await;
+        for (from, to) in self.links(pair) {
+            let hour = Duration::from_secs(3_600);
+            pair.world.network.slow(&from, &to, delay, hour);
+        }
+        let standby = 1 - pair.pair_state().primary;
+        self.follow(pair, standby).await?;
+        madsim::task::spawn(self.clone().watch(pair.clone()));
+        let failure = "sites_differ: the follower gets no copy";
+        pair.wait_for(failure, || self.site()?.synced_ms).await?;
+        pair.pause(2_000..3_000).await;
+        let synced_ms = pair.wait_for(failure, || self.site()?.synced_ms).await?;
+        let lag_ms = pair.wall_ms().saturating_sub(synced_ms);
+        pair.measure("follower_lag_ms", Duration::from_millis(lag_ms));
+        self.show_status(pair).await;
+        for (line, reason) in [
+            ("site failover --accept-loss --to", "cannot take over"),
+            ("site remove --yes --context", "second primary"),
+        ] {
+            let refused = pair.expect_refusal(&format!("{line} {NAME}"), reason).await;
+            refused.map_err(|why| format!("two_primaries: {why}"))?;
+        }
+        Ok(())
+    }
+
+    async fn follow(&self, pair: &Pair, source: usize) -> Result<(), String> {
+        let line = format!("site follow --source {} --follower {NAME}", NAMES[source]);
+        pair.command(&line).await?;
+        self.state().source = Some(source);
+        Ok(())
+    }
+
+    async fn show_status(&self, pair: &Pair) {
+        let line = format!("site status --context {NAME}");
+        pair.command(&line).await.ok();
+    }
+
+    /// Records what the follower shows, and tries to write to it.
+    async fn watch(self, pair: Pair) {
+        loop {
+            pair.pause(100..300).await;
+            let Some(leader) = self.leader() else {
+                continue;
+            };
+            // Before the keys, which must be at least this new.
+            let synced_ms = leader.site().and_then(|site| site.synced_ms);
+            let Some(keys) = checks::read_keys(&leader, "w/", "w0").await else {
+                continue;
+            };
+            self.note(&pair, &names(&keys), synced_ms);
+            if pair.draw(0..10) == 0 && write(&leader).await {
+                return pair
+                    .recorder
+                    .fail("two_primaries: the follower accepts a write");
+            }
+        }
+    }
+
+    fn note(&self, pair: &Pair, keys: &BTreeSet<String>, synced_ms: Option<u64>) {
+        let (shared, mut own) = (pair.pair_state(), self.state());
+        for write in &shared.acknowledged {
+            // In mode `manual`, its source may be an old primary that does not know of the new one.
+            let is_known = pair.has_lease || write.site == shared.primary;
+            if keys.contains(&write.key) {
+                own.shown.insert(write.key.clone());
+            } else if is_known && Some(write.acknowledged_ms) < synced_ms {
+                own.lacked.insert(write.key.clone());
+            }
+        }
+    }
+
+    /// After the pair has become equal with `data`: ends the faults of the follower, lets it rejoin,
+    /// and checks it.
+    pub(super) async fn settle(&self, pair: &Pair, data: &Data) -> Result<(), String> {
+        let Some(source) = self.state().source else {
+            return Ok(());
+        };
+        for name in self.cluster.manager_names() {
+            self.cluster.start_process(&name);
+        }
+        pair.wait_for("no leader", || self.site()).await?;
+        if pair.draw(0..4) == 0 && self.follow(pair, 1 - source).await.is_ok() {
+            pair.recorder.sometimes("a follower changed its source");
+        }
+        let (end, primary) = (pair.recorder.now() + WAIT_MAX, pair.pair_state().primary);
+        let began_ms = pair.wall_ms();
+        loop {
+            pair.pause(400..500).await;
+            let site = self.site();
+            if site.iter().any(|site| site.state.role == SiteRole::Fenced) {
+                pair.recorder.sometimes("a follower was fenced");
+                self.show_status(pair).await;
+                let line = format!("site rejoin --context {NAME} --export {EXPORT}");
+                pair.command(&line).await.ok();
+            } else if site.iter().any(|site| site.synced_ms > Some(began_ms)) {
+                let own = checks::read(self.leader()).await;
+                if own.is_some() && own == checks::read(pair.leader(primary)).await {
+                    return self.check(&names(&data.keys));
+                }
+            }
+            if pair.recorder.now() > end {
+                return Err(format!("sites_differ: the follower differs: {site:?}"));
+            }
+        }
+    }
+
+    /// `kept` are the keys that the pair has after the incident.
+    fn check(&self, kept: &BTreeSet<String>) -> Result<(), String> {
+        let mut state = self.state();
+        let (shown, lacked) = (
+            std::mem::take(&mut state.shown),
+            std::mem::take(&mut state.lacked),
+        );
+        let export = std::mem::take(&mut state.export);
+        if let Some(key) = lacked.intersection(kept).next() {
+            return Err(format!(
+                "site_loss_hidden: the follower lacked {key}, which was older than its stated age"
+            ));
+        }
+        let mut lost = shown.difference(kept);
+        match lost.find(|key| !export.contains(&format!("\"{key}\""))) {
+            Some(key) => Err(format!(
+                "site_export_incomplete: the follower had the lost {key}, and did not export it"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn inject(&self, pair: &Pair, bug: SiteBug) {
+        let (Some(leader), Some(site)) = (self.leader(), self.site()) else {
+            return;
+        };
+        let change = match (bug, site.state.role) {
+            (SiteBug::FollowerNotFenced, SiteRole::Fenced) => SiteChange::Rejoin {
+                epoch: site.state.epoch,
+            },
+            (SiteBug::FollowerIgnoresSourceLag, SiteRole::Follower) => SiteChange::Progress {
+                synced_ms: site.synced_ms.map(|_| pair.wall_ms()),
+                primary_revision: site.primary_revision,
+                lag_bytes: 0,
+            },
+            _ => return,
+        };
+        let command = SiteCommand {
+            step: Some(change.into()),
+            ..SiteCommand::default()
+        };
+        leader.site_command(command, None).await.ok();
+    }
+
+    pub(super) async fn power_off(&self) {
+        for name in self.cluster.manager_names() {
+            self.crash(&name).await;
+        }
+    }
+
+    async fn crash(&self, name: &str) {
+        let cluster = &self.cluster;
+        cluster
+            .end_process(name, Crash::PowerLoss, CrashMode::LoseAll)
+            .await;
+    }
+
+    /// What its own checkers have found. Its hash becomes a part of the run's.
+    pub(super) fn report(&self, recorder: &Recorder) -> Report {
+        let mut report = Report::default();
+        finish_report(&mut report, &self.cluster.recorder);
+        recorder.log(NAME, Level::All, report.hash.clone());
+        report
+    }
+
+    /// The links between its managers and those of the pair, in both directions.
+    fn links(&self, pair: &Pair) -> Vec<(String, String)> {
+        let mut links = Vec::new();
+        for own in self.cluster.manager_names() {
+            for other in pair.sites.iter().flat_map(Cluster::manager_names) {
+                links.extend([(own.clone(), other.clone()), (other, own.clone())]);
+            }
+        }
+        links
+    }
+
+    fn leader(&self) -> Option<Handle> {
+        self.cluster.handle(&self.cluster.leader()?)
+    }
+
+    fn site(&self) -> Option<Arc<Site>> {
+        self.leader()?.site()
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, ChainState> {
+        self.state.lock().expect("no panic under this lock")
+    }
+}
+
+/// In half of all incidents, the follower has a fault too.
+pub(super) async fn disturb(pair: &Pair) {
+    let Some(chain) = &pair.chain else { return };
+    pair.pause(0..3_000).await;
+    match (pair.draw(0..6), chain.cluster.leader()) {
+        (0, _) => chain.power_off().await,
+        (1, Some(leader)) => chain.crash(&leader).await,
+        (2, _) => {
+            let text = "is CUT OFF from the other sites";
+            pair.recorder.log(NAME, Level::Story, text);
+            for (from, to) in chain.links(pair) {
+                pair.world.network.block(&from, &to);
+            }
+        }
+        _ => {}
+    }
+}
+
+fn names(keys: &[KeyValue]) -> BTreeSet<String> {
+    let name = |kv: &KeyValue| String::from_utf8_lossy(&kv.key).into_owned();
+    keys.iter().map(name).collect()
+}
+
+/// Whether a write succeeds.
+async fn write(leader: &Handle) -> bool {
+    let put = Put {
+        key: NAME.into(),
+        ..Put::default()
+    };
+    let command = state::command::Command {
+        op: Some(state::command::Op::Put(put)),
+        ..Default::default()
+    };
+    let outcome = leader.propose(command, Some(Duration::from_secs(1))).await;
+    outcome.is_ok_and(|outcome| !matches!(outcome.done, Some(state::command::Done::Refused(_))))
+}

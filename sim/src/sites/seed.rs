@@ -1,0 +1,35 @@
+//! A standby that is too far behind gets its keys from a backup of the primary.
+
+use super::incidents::fall_behind;
+use super::{NAMES, Pair};
+use crate::procedure::operator::{STORAGE, TEMP_DIR, prepare};
+
+pub(super) async fn run(pair: &Pair, standby: usize) -> Result<(), String> {
+    prepare()?;
+    let place = format!("{STORAGE} --temp-dir {TEMP_DIR} --context");
+    let create = format!(
+        "backup create --without-secrets {place} {}",
+        NAMES[1 - standby]
+    );
+    let seed = format!("site seed {place} {}", NAMES[standby]);
+    pair.command(&create).await?;
+    fall_behind(pair, standby).await;
+    let refused = pair
+        .expect_refusal(&seed, "cannot continue this backup")
+        .await;
+    refused.map_err(|why| format!("sites_differ: {why}"))?;
+    pair.command(&create).await?;
+    let crash = async {
+        pair.pause(0..500).await;
+        if pair.draw(0..2) == 0 {
+            pair.crash_leader(standby).await;
+        }
+    };
+    // The copy over the link may end first, and is newer.
+    if tokio::join!(pair.command(&seed), crash).0.is_ok() {
+        pair.recorder
+            .sometimes("a standby got its keys from a backup");
+        pair.show_status(standby).await;
+    }
+    Ok(())
+}
