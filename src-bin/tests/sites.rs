@@ -438,7 +438,7 @@ fn seeded_standby_keeps_services_ready_and_feeds_a_follower() {
     let home = tempfile::tempdir_in("/dev/shm").unwrap();
     let (dir, operator) = (home.path(), &Operator(home.path().to_owned()));
     let _east = small_site(operator, "east", "");
-    let mut west = small_site(operator, "west", "[site]\ncopy_bytes_per_s = 2000");
+    let mut west = small_site(operator, "west", "[site]\ncopy_bytes_per_s = 16384");
     let _north = small_site(operator, "north", "");
     let log = dir.join("starts").display().to_string();
     let create = |spec: Value| {
@@ -454,24 +454,20 @@ fn seeded_standby_keeps_services_ready_and_feeds_a_follower() {
         let image = format!("rootfs:{}", root.display());
         create(json!({ "name": name, "image": image, "command": ["true"], "replicas": 0 }));
     }
-    // The link needs two seconds for the first key, and ten minutes for all.
-    operator.eventually(&format!("kv put a {} --context east", "1".repeat(3_000)));
-    operator.eventually(&format!("kv put b {} --context east", "1".repeat(3_000)));
-    for key in 0..9 {
-        operator.eventually(&format!(
-            "kv put k{key} {} --context east",
-            "1".repeat(100_000)
-        ));
+    // The link needs more than two minutes for these.
+    let value = "1".repeat(100_000);
+    for key in 0..16 {
+        operator.eventually(&format!("kv put k{key} {value} --context east"));
     }
     operator.eventually("backup create --storage backups --context east");
     operator.eventually("kv put later 1 --context east");
 
     operator.eventually("site pair --primary east --standby west");
     until(WAIT_TIMEOUT, "the size of the copy", || {
-        (metric(west.http, "seaworthy_site_lag_bytes") > 900_000.0).then_some(())
+        (metric(west.http, "seaworthy_site_lag_bytes") > 1_600_000.0).then_some(())
     });
     let seeded = operator.eventually("site seed --storage backups --context west");
-    assert_eq!(seeded["keys"], 11);
+    assert_eq!(seeded["keys"], 16);
     // A new process does not wait for the link because of a page that the old one has read.
     west.kill();
     west.start();

@@ -131,7 +131,7 @@ pub struct SpecFlags {
     /// Signal that stops a task, such as SIGINT [default: that of the image, or SIGTERM]
     #[arg(long, value_name = "SIGNAL", value_parser = StopSignal::parse, help_heading = HEALTH_HEADING)]
     pub stop_signal: Option<StopSignal>,
-    /// What a standby site does: cold (nothing), prepared (pulls the image; default), warm (runs it)
+    /// On a standby site: cold (nothing), prepared (pulls the image; default) or warm (runs it)
     #[arg(long, value_name = "MODE", value_parser = Standby::parse, help_heading = PLACEMENT_HEADING)]
     pub standby: Option<Standby>,
     /// Order when a task is replaced: start-first (default) or stop-first

@@ -33,6 +33,8 @@ pub(super) struct Chain {
 pub(super) struct ChainState {
     /// The site that it follows. None before the first `site follow`.
     source: Option<usize>,
+    /// The site that was the primary before this incident.
+    primary: usize,
     /// The keys of writes that the follower has shown since the last incident.
     shown: BTreeSet<String>,
     /// Those that it lacked, although they were older than the age that it stated.
@@ -67,6 +69,7 @@ impl Chain {
             pair.world.network.slow(&from, &to, delay, hour);
         }
         let standby = 1 - pair.pair_state().primary;
+        self.state().primary = 1 - standby;
         self.follow(pair, standby).await?;
         madsim::task::spawn(self.clone().watch(pair.clone()));
         let failure = "sites_differ: the follower gets no copy";
@@ -123,7 +126,7 @@ impl Chain {
         let (shared, mut own) = (pair.pair_state(), self.state());
         for write in &shared.acknowledged {
             // In mode `manual`, its source may be an old primary that does not know of the new one.
-            let is_known = pair.has_lease || write.site == shared.primary;
+            let is_known = pair.has_lease || write.site == own.primary;
             if keys.contains(&write.key) {
                 own.shown.insert(write.key.clone());
             } else if is_known && Some(write.acknowledged_ms) < synced_ms {
@@ -132,8 +135,8 @@ impl Chain {
         }
     }
 
-    /// After the pair has become equal with `data`: ends the faults of the follower, lets it rejoin,
-    /// and checks it.
+    /// After the pair has become equal with `data`: ends the faults of the follower, lets it
+    /// rejoin, and checks it.
     pub(super) async fn settle(&self, pair: &Pair, data: &Data) -> Result<(), String> {
         let Some(source) = self.state().source else {
             return Ok(());
@@ -158,6 +161,7 @@ impl Chain {
             } else if site.iter().any(|site| site.synced_ms > Some(began_ms)) {
                 let own = checks::read(self.leader()).await;
                 if own.is_some() && own == checks::read(pair.leader(primary)).await {
+                    self.state().primary = primary;
                     return self.check(&names(&data.keys));
                 }
             }

@@ -2,8 +2,8 @@
 //! production command line.
 //!
 //! Reading order: [`simulate`], here; `operator`; `incidents`; `load`, the clients; `checks`;
-//! `witness`; `hooks`; `chain`, a third site; `seed`; `runbook`; `bugs`, planted ones. Each site has
-//! its own recorder, so the Raft checkers see one cluster.
+//! `witness`; `hooks`; `chain`, a third site; `seed`; `runbook`; `bugs`, planted ones. Each site
+//! has its own recorder, so the Raft checkers see one cluster.
 
 pub(crate) mod bugs;
 mod chain;
