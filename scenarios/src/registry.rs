@@ -13,6 +13,10 @@ const FILES: &[(&str, &str)] = &[
         "partition-heal",
         include_str!("../files/partition-heal.toml"),
     ),
+    (
+        "partition-runbook",
+        include_str!("../files/partition-runbook.toml"),
+    ),
     ("disk-stall", include_str!("../files/disk-stall.toml")),
     ("disk-full", include_str!("../files/disk-full.toml")),
     ("empty-disk", include_str!("../files/empty-disk.toml")),
@@ -188,6 +192,9 @@ const FILES: &[(&str, &str)] = &[
         "site-far-behind",
         include_str!("../files/site-far-behind.toml"),
     ),
+    ("site-seed", include_str!("../files/site-seed.toml")),
+    ("site-chain", include_str!("../files/site-chain.toml")),
+    ("site-runbook", include_str!("../files/site-runbook.toml")),
     ("site-witness", include_str!("../files/site-witness.toml")),
     (
         "site-automatic",

@@ -10,6 +10,7 @@ mod access;
 mod backup;
 mod breakers;
 mod events;
+mod follower;
 mod placement;
 mod plan;
 mod register;

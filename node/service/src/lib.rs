@@ -35,6 +35,7 @@ pub mod serde_arc;
 mod signal;
 pub mod slo;
 pub mod spec;
+mod standby;
 pub mod task;
 pub mod traffic;
 pub mod units;

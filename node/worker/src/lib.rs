@@ -131,6 +131,7 @@ mod peers;
 mod ports;
 pub mod process;
 mod proxy_handle;
+mod pulls;
 mod report;
 mod restart;
 mod restart_request;

@@ -268,6 +268,15 @@ fn begin(
         tables,
     ));
     tasks.spawn(proxy.run(followed));
+    let (pulls, wanted) = watch::channel(super::pulls::Wanted::default());
+    let (results_of_pulls, pulled) = watch::channel(Default::default());
+    tasks.spawn(super::pulls::run(
+        env.clock.clone(),
+        Arc::clone(&executor),
+        Arc::clone(&opening.pair),
+        wanted,
+        results_of_pulls,
+    ));
     let around = Context {
         clock: env.clock.clone(),
         tasks: tasks.clone(),
@@ -300,6 +309,7 @@ fn begin(
         machine,
         token: config.token,
         managers: opening.managers,
+        pulls,
         security: opening.security.clone(),
         catalog,
         last_heartbeat,
@@ -317,6 +327,7 @@ fn begin(
         executor: Arc::clone(&executor),
         clock: env.clock.clone(),
         guard,
+        pulled,
         security: opening.security,
         peers,
         proxy: Arc::clone(&proxy),

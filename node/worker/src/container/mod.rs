@@ -53,6 +53,7 @@ mod locks;
 mod mounts;
 mod network;
 mod overlay;
+mod pull;
 mod seccomp;
 mod start;
 mod store;
@@ -537,6 +538,15 @@ impl Executor for ContainerExecutor {
             this.store.secret = Some(name);
             this.prepare(assignment).await
         })
+    }
+
+    fn pull(
+        &self,
+        image: String,
+        credentials: Option<(String, secrets::Plaintext)>,
+    ) -> BoxFuture<'static, Result<(), String>> {
+        let pulled = pull::pull(self.store.clone(), image, credentials);
+        Box::pin(async move { pulled.await.map_err(|error| error.message) })
     }
 
     fn lease(&self, until: Instant) {
