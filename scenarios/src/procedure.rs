@@ -23,6 +23,8 @@ pub enum Procedure {
     },
     /// `cluster recover` from the disks of a minority or of a majority.
     Recover,
+    /// A spare replaces a voter that is lost, but not one that is only cut off from the leader.
+    Repair,
     /// `cluster restart`, and the restarts of older runbooks.
     Restart,
     /// One manager after the other gets the next version. Then the feature level is raised.

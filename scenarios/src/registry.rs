@@ -3,7 +3,7 @@
 use super::Scenario;
 
 /// The files, in the order of the handbook.
-const FILES: [(&str, &str); 89] = [
+const FILES: [(&str, &str); 90] = [
     ("leader-crash", include_str!("../files/leader-crash.toml")),
     (
         "follower-crash",
@@ -144,6 +144,10 @@ const FILES: [(&str, &str); 89] = [
     (
         "forced-recovery",
         include_str!("../files/forced-recovery.toml"),
+    ),
+    (
+        "automatic-repair",
+        include_str!("../files/automatic-repair.toml"),
     ),
     (
         "rolling-restart",

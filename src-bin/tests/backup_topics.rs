@@ -1,4 +1,5 @@
-//! Topics with real processes: a restore after a total loss, and a recovery from one disk.
+//! Topics with real processes: a restore after a total loss, a recovery from one disk, the
+//! comparison of replicas, and an automatic repair.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -13,6 +14,7 @@ use common::{Server, ask, free_ports, three, until, whole};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -331,4 +333,88 @@ fn partitions_are_recovered_from_the_replicas_that_are_left() {
     servers[0].start();
     servers[2].start();
     wait_for_replicas(&servers);
+}
+
+/// Changes the leader epoch of the first batch in each segment below `dir`. The checksum of a batch
+/// does not cover it.
+fn change_first_batches(dir: &Path) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let path = entry.path();
+        let is_segment = dir.ends_with("partition") && path.extension() == Some("log".as_ref());
+        if !is_segment {
+            change_first_batches(&path);
+        } else if let Ok(file) = fs::File::options().write(true).open(&path)
+            && file.metadata().unwrap().len() > 0
+        {
+            file.write_all_at(&[0x7f], 13).unwrap();
+        }
+    }
+}
+
+/// N-F11.
+#[test]
+fn verify_names_the_manager_whose_records_differ() {
+    let home = tempfile::tempdir().unwrap();
+    let mut servers = brokers(home.path());
+    produce(&servers, ("orders", 1), 0);
+    until(WAIT_TIMEOUT, "equal copies", || {
+        let (code, text) = run(&servers, "cluster verify --output json");
+        (code == 0 && text.contains("\"end\": ")).then_some(())
+    });
+    // Again each time: the scrubber may have been faster.
+    until(WAIT_TIMEOUT, "a difference", || {
+        change_first_batches(&servers[2].home);
+        let (code, text) = run(&servers, "cluster verify --topic orders");
+        (code == 7 && text.contains("orders/1: n2 DIFFERS from n0, n1")).then_some(())
+    });
+    servers[2].kill();
+    until(WAIT_TIMEOUT, "a copy that is not verified", || {
+        let (code, text) = run(&servers, "cluster verify --quick --timeout 2s");
+        assert_ne!(code, 0, "{text}");
+        text.contains("state: n2 is not verified").then_some(())
+    });
+}
+
+/// N-F23, U-13.
+#[test]
+fn a_spare_gets_the_vote_and_the_replicas_of_a_lost_manager() {
+    let home = tempfile::tempdir().unwrap();
+    let mut servers = brokers(home.path());
+    let written = produce(&servers, ("orders", 0), 0);
+    let (ports, dir) = (free_ports(3), home.path().join("spare"));
+    let (http, peer, kafka, data) = (ports[0], ports[1], ports[2], dir.join("data"));
+    let known = fs::read_to_string(servers[0].home.join("node.toml")).unwrap();
+    let members = &known[known.find("[[cluster.members]]").unwrap()..];
+    let config = format!(
+        "name = 'spare'\ndata_dir = {data:?}\nprofile = 'lan'\n\
+         [listen]\nhttp = '{http}'\npeer = '{peer}'\nkafka = '{kafka}'\n\
+         [cluster]\njoin = true\n{members}"
+    );
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("node.toml"), config).unwrap();
+    let add = format!("cluster members add spare --peer {peer} --http {http}");
+    until(WAIT_TIMEOUT, "a spare", || {
+        run(&servers, &add);
+        let (code, _) = run(&servers, "cluster repair on --spare spare --down-after 10s");
+        (code == 0).then_some(())
+    });
+    servers.push(Server {
+        name: "spare".to_owned(),
+        http,
+        home: dir,
+        program: common::PROGRAM.into(),
+        child: None,
+    });
+    servers[3].start();
+    wait_for_replicas(&servers);
+
+    drop(servers.remove(2));
+    let events = until(WAIT_TIMEOUT, "the end of the repair", || {
+        let (_, events) = run(&servers, "events");
+        events.contains("repair.completed").then_some(events)
+    });
+    assert!(events.contains("n2, which was removed"), "{events}");
+    common::wait_for_voters(&servers, 3);
+    wait_for_replicas(&servers);
+    assert_eq!(consume(&servers, ("orders", 0)), written);
 }

@@ -191,6 +191,39 @@ fn wait_for_starts(dir: &Path, values: &str) {
     });
 }
 
+/// Writes a shell script for `site drill --check`, in which `$S` is the program.
+fn write_check(operator: &Operator, name: &str, script: &str) {
+    let file = operator.0.join(name);
+    fs::write(&file, format!("#!/bin/sh -e\nS='{PROGRAM}'\n{script}\n")).unwrap();
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o700)).unwrap();
+}
+
+/// Runs a drill whose targets do not depend on the speed of this machine.
+const DRILL: &str = "site drill --context west --temp-dir . --max-rto 1h --max-rpo 1h";
+
+/// N-F21, N-S8: the copy is a cluster of its own, and leaves nothing behind.
+fn drill_with_a_secret_and_a_service(operator: &Operator) {
+    let key = operator.eventually("backup key --replace --context west");
+    fs::write(operator.0.join("key"), text(&key["recovery_key"])).unwrap();
+    let script =
+        "$S service inspect web; $S kv put from-drill 1; $S site status | grep 'not paired'";
+    write_check(operator, "check", script);
+    let drill = operator.eventually(&format!("{DRILL} --recovery-key-file key --check ./check"));
+    let checks = drill["checks"].as_array().unwrap().iter();
+    let checks: Vec<String> = checks.map(|check| text(&check["name"])).collect();
+    let all = "standby, keys, topics, services, secrets, ./check, copy removed, RTO, RPO";
+    assert_eq!(checks.join(", "), all);
+    assert!(drill["rto_ms"].as_u64() >= Some(5_000) && drill["rpo_ms"].is_u64());
+    assert!(operator.keys("west").is_empty() && operator.keys("east").is_empty());
+    for entry in fs::read_dir(&operator.0).unwrap() {
+        let name = entry.unwrap().file_name();
+        assert!(
+            !name.to_string_lossy().starts_with("seaworthy-"),
+            "{name:?}"
+        );
+    }
+}
+
 #[test]
 fn standby_takes_over_from_a_killed_site_and_hands_back() {
     // Workers write secrets only to memory.
@@ -222,6 +255,7 @@ fn standby_takes_over_from_a_killed_site_and_hands_back() {
             .then_some(())
     });
     assert!(!west.is_primary());
+    drill_with_a_secret_and_a_service(operator);
 
     let written = operator.under_load("east", |more_writes| {
         more_writes();
@@ -313,6 +347,29 @@ fn small_site(operator: &Operator, name: &str, settings: &str) -> Server {
     operator.eventually(&format!("context set {name} --endpoints {http}"));
     operator.eventually(&format!("kv range --context {name}"));
     server
+}
+
+/// N-S8.
+#[test]
+fn drills_that_fail_are_in_the_report() {
+    let home = tempfile::tempdir_in("/dev/shm").unwrap();
+    let operator = &Operator(home.path().to_owned());
+    let _sites = ["east", "west"].map(|name| small_site(operator, name, ""));
+    let unpaired = operator.run(DRILL).unwrap_err();
+    assert!(unpaired.contains("not paired"), "{unpaired}");
+    operator.eventually("kv put orders none --context east");
+    operator.eventually("site pair --primary east --standby west");
+    write_check(operator, "check", "$S kv get orders; exit 3");
+    until(WAIT_TIMEOUT, "a check that fails", || {
+        let failed = operator
+            .run(&format!("{DRILL} --check ./check"))
+            .unwrap_err();
+        failed.contains("exit code 3\\n    none").then_some(())
+    });
+    let report = operator.run("site drill report").unwrap();
+    let months = report["months"].as_array().unwrap().iter();
+    let failed: u64 = months.map(|one| one["failed"].as_u64().unwrap()).sum();
+    assert!(failed >= 2, "{report}");
 }
 
 #[test]

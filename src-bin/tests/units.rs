@@ -52,6 +52,8 @@ fn systemd_accepts_the_units() {
         "seaworthy-archive.service",
         "seaworthy-backup.service",
         "seaworthy-backup.timer",
+        "seaworthy-drill.service",
+        "seaworthy-drill.timer",
     ] {
         // systemd-analyze checks that the program exists.
         let text = std::fs::read_to_string(unit(name)).unwrap();

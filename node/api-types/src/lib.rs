@@ -34,6 +34,7 @@ pub mod operation;
 pub mod operations;
 pub mod params;
 pub mod quotas;
+pub mod repair;
 pub mod secrets;
 pub mod services;
 pub mod site;

@@ -50,6 +50,7 @@ use crate::operation::{
 };
 use crate::params::*;
 use crate::quotas::{QuotaRequest, QuotasAnswer};
+use crate::repair::*;
 use crate::secrets::{
     SecretAnswer, SecretCompared, SecretRequest, SecretValue, SecretWritten, SecretsAnswer,
 };
@@ -475,6 +476,21 @@ operations! {
     /// Returns the health of all managers. This one asks the others, at most for two seconds.
     ShowManagersHealth: GET "/v1/cluster/health" -> Json<ManagersHealthAnswer>,
         Node, Read, [], [];
+    /// Returns which managers and workers this manager reaches. Takes up to three seconds.
+    ShowLinks: GET "/v1/cluster/links" -> Json<LinksAnswer>,
+        Node, Read, [], [];
+    /// Returns the hashes of this manager's recent states.
+    VerifyState: POST "/v1/cluster/verify" (Json<VerifyRequest>) -> Json<VerifyAnswer>,
+        Node, Admin, [], [Conflict, NoLeader, Timeout, ShuttingDown, Poisoned];
+    /// Returns hashes of this manager's replica of a partition.
+    VerifyReplica: POST "/v1/cluster/verify/replica" (Json<ReplicaRequest>) -> Json<ReplicaAnswer>,
+        Node, Admin, [], [NoLeader, Timeout, ShuttingDown, Poisoned];
+    /// Returns the settings of automatic repair, and the repair in progress.
+    ShowRepair: GET "/v1/cluster/repair" -> Json<RepairAnswer>,
+        Read, Read, [], [];
+    /// Lets the leader replace voters that are down by spare managers, or ends that.
+    SetRepair: PUT "/v1/cluster/repair" (Json<RepairRequest>) -> Json<WriteHeader>,
+        Write, Admin + Tokens, [], [NotFound, Conflict];
     /// Adds a member as a learner, which has no vote.
     AddMember: POST "/v1/cluster/members" (Json<MemberRequest>) -> Created<MemberAnswer>,
         Write, Admin + AllRights, [], [Conflict];

@@ -196,6 +196,11 @@ handlers! {
 
     ShowCluster => cluster::show,
     ShowManagersHealth => managers::health,
+    ShowLinks => super::repair::links,
+    VerifyState => super::repair::verify,
+    VerifyReplica => super::repair::verify_replica,
+    ShowRepair => super::repair::show,
+    SetRepair => super::repair::set,
     AddMember => cluster::add,
     RemoveMember => cluster::remove,
     PromoteMember => cluster::promote,

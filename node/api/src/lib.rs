@@ -66,6 +66,7 @@ mod plan;
 mod quotas;
 mod read_only;
 mod records;
+mod repair;
 mod reply;
 mod request;
 mod reserved_ports;

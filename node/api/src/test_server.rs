@@ -382,6 +382,10 @@ async fn run(
                 fake.changes.push(change);
                 reply.send(id).ok();
             }
+            Request::Repair(handle::repair::RepairRequest::Hashes(reply)) => {
+                drop(reply.send(Ok(vec![(Index(fake.index), 0)])));
+            }
+            Request::Repair(request) => request.fail(Error::new(Code::Conflict, "no store")),
             Request::Dispatch { call, reply, .. } => {
                 reply.send(Ok(worker_reply(&call))).ok();
             }
@@ -440,6 +444,7 @@ fn worker_reply(call: &worker_protocol::Call) -> worker_protocol::Reply {
             incarnation: reports.incarnation,
             number: reports.reports.last().map_or(0, |report| report.number),
         },
+        worker_protocol::Call::Probe { .. } => worker_protocol::Reply::Probed { is_reached: true },
         worker_protocol::Call::LastContacts => worker_protocol::Reply::LastContacts {
             workers: vec![worker_protocol::LastContact {
                 worker: WorkerId(1),

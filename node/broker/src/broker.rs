@@ -21,6 +21,7 @@ use handle::metrics::Metrics;
 use handle::{Consistency, Handle};
 use kafka::Broker;
 use kafka::broker::*;
+use kafka::verify::ReplicaDigest;
 use rand_core::RngCore;
 use replica::Groups;
 use rt::net::BoxFuture;
@@ -488,6 +489,10 @@ impl Broker for ClusterBroker {
             let start = lock(&led.local.state).partition.start;
             Ok(start)
         })
+    }
+
+    fn digest_replica(&self, group: u64, part: Range<i64>) -> BoxFuture<'_, Option<ReplicaDigest>> {
+        Box::pin(self.digest(group, part))
     }
 
     fn checkpoint<'a>(&'a self, place: &'a TopicPartition) -> Pending<'a, Checkpoint> {

@@ -14,7 +14,8 @@
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
 //! `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator`, consumer groups;
 //! `broker`, the implementation of the trait, with `reads`, `topics`, `key_check` and `epochs`;
-//! `transactions` with `markers`; `backup` and [`restore`]; `no_listener`, a former broker.
+//! `transactions` with `markers`; `backup` and [`restore`]; `verify`;
+//! `no_listener`, a former broker.
 //!
 //! # Safety
 //!
@@ -48,6 +49,7 @@ mod snapshot;
 mod space;
 mod topics;
 mod transactions;
+mod verify;
 
 pub use broker::{ClusterBroker, Options};
 pub use no_listener::run_without_listener;

@@ -244,6 +244,7 @@ impl Machine {
         let hashed = [self.hash, entry_hash, result_hash].map(u64::to_le_bytes);
         self.hash = xxh3::xxh3_64(hashed.as_flattened());
         self.applied = (Index(entry.index), Term(entry.term));
+        (lock(&self.local.state).hashes).record(self.applied.0, self.hash);
         // Empty entries count, too: they are in the log.
         self.unsaved_bytes += entry.data.len() + 1;
         Ok(AppliedEntry {
@@ -359,6 +360,7 @@ impl Machine {
         *records = Some(log);
         let mut state = lock(&self.local.state);
         state.generation += 1;
+        state.hashes.record(self.applied.0, self.hash);
         (state.progress, state.saved_compaction) = (saved.progress, compaction);
         state.partition = saved.partition;
         state.offsets = Offsets::load(&saved.offsets);

@@ -17,9 +17,9 @@ pub const ALIASES: &[(&[&str], &[&str])] = &[
         &["cluster", "token", "create", "--role", "manager"],
     ),
     (&["cluster", "status"], &["cluster", "info"]),
-    (&["cluster", "verify"], &["cluster", "health"]),
+    (&["cluster", "verify-consistency"], &["cluster", "verify"]),
     (&["cluster", "health-score"], &["cluster", "health"]),
-    (&["cluster", "check-partition"], &["cluster", "health"]),
+    (&["cluster", "check-partition"], &["cluster", "partitions"]),
     (&["site", "set-readonly"], &["cluster", "read-only", "on"]),
     (&["node", "demote"], &["cluster", "members", "demote"]),
     (&["node", "promote"], &["cluster", "members", "promote"]),
@@ -51,10 +51,6 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
         "start another manager with a token: seaworthy cluster token create --role manager",
     ),
     (
-        &["cluster", "verify-consistency"],
-        "managers compare the hash of their state all the time, and `seaworthy cluster health` reports a difference",
-    ),
-    (
         &["node", "restart"],
         "seaworthy cluster restart NAME; a worker keeps its tasks meanwhile",
     ),
@@ -77,7 +73,7 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["partition"],
-        "`seaworthy cluster health` shows which managers respond; only the side with a majority accepts writes",
+        "`seaworthy cluster partitions` shows the sides; only the side with a majority accepts writes",
     ),
     (&["logs"], "seaworthy service logs NAME --follow"),
     (&["deploy", "rollback"], "seaworthy service rollback NAME"),
@@ -173,11 +169,11 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["data", "verify"],
-        "`seaworthy cluster health` reports managers whose data differs; `seaworthy backup verify` checks a backup",
+        "`seaworthy cluster verify` reports managers whose data differs; `seaworthy backup verify` checks a backup",
     ),
     (
         &["test", "run"],
-        "`seaworthy backup drill` restores a backup to a temporary cluster, checks it, and removes it",
+        "`seaworthy backup drill` restores a backup to a temporary cluster, checks it, and removes it; `seaworthy site drill --check PROGRAM` does so with a standby",
     ),
     (
         &["backup", "schedule"],

@@ -471,6 +471,18 @@ pub enum Cluster {
     /// Show the health of managers, disks, workers and services; exit code 7 if a manager is not
     /// healthy
     Health,
+    /// Show which managers reach each other, and which side has the majority; exit code 7 if a link
+    /// is cut or unknown
+    #[command(after_help = super::args_repair::PARTITIONS_HELP)]
+    Partitions,
+    /// Compare the data of all managers, and all replicas of topics
+    Verify(super::args_repair::Verify),
+    /// Show or set whether spare managers replace voters that are down
+    #[command(after_help = super::args_repair::REPAIR_HELP)]
+    Repair {
+        #[command(subcommand)]
+        verb: Option<super::args_repair::Repair>,
+    },
     /// Save the state of the cluster to files, before you restart anything
     #[command(after_help = "\
 Examples:

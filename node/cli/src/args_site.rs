@@ -41,6 +41,8 @@ pub enum Site {
     /// Make the standby the primary
     #[command(after_help = FAILOVER_HELP)]
     Failover(Failover),
+    /// Try a failover on a copy of the standby, and measure RTO and RPO
+    Drill(Box<super::args_repair::Drill>),
     /// Export the lost changes of a former primary, and make it the standby
     Rejoin {
         /// New file for the changes that the new primary lacks, as JSON lines

@@ -72,8 +72,8 @@ pub struct FetchedBackup {
     pub topics: Arc<StoredTopics>,
     /// The data key of the secrets; none if the backup has none or the operator gave it up.
     pub data_key: Option<DataKey>,
-    /// Holds the file.
-    _dir: Arc<PrivateDir>,
+    /// Hold the files.
+    _dirs: Vec<Arc<PrivateDir>>,
 }
 
 /// Where a restore ends; by default after the last archived entry.
@@ -208,6 +208,31 @@ pub(super) async fn new_backup(
         topics: options.topics.clone(),
     };
     create(remote, place, None, wanted, context).await
+}
+
+/// Creates a backup in a temporary directory, and fetches it from there.
+pub(super) async fn temporary_copy(
+    remote: &Remote,
+    above: Option<String>,
+    (key, topics): (&KeySource, &TopicChoice),
+    context: &Context,
+) -> Result<FetchedBackup, Error> {
+    let mut place = StorageArgs {
+        storage: None,
+        temp_dir: above,
+    };
+    let storage = temp_dir(&place, context)?;
+    place.storage = Some(storage.path().display().to_string());
+    let wanted = Wanted {
+        node: None,
+        tag: None,
+        without_secrets: key.without_secrets,
+        topics: topics.clone(),
+    };
+    create(remote, &place, None, wanted, context).await?;
+    let mut backup = fetch((None, Until::default()), &place, (key, topics), context).await?;
+    backup._dirs.push(Arc::new(storage));
+    Ok(backup)
 }
 
 /// What the operator wants of a new backup.
@@ -485,7 +510,7 @@ async fn fetch(
         until,
         topics,
         data_key,
-        _dir: Arc::new(dir),
+        _dirs: vec![Arc::new(dir)],
     })
 }
 

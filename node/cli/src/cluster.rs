@@ -35,6 +35,11 @@ pub async fn run(
     let answer = match verb {
         Cluster::Info => info(remote).await?,
         Cluster::Health => return super::health::run(remote, output, context).await,
+        Cluster::Partitions => return super::partitions::run(remote, output, context).await,
+        Cluster::Verify(options) => {
+            return Box::pin(super::verify::run(&options, remote, output, context)).await;
+        }
+        Cluster::Repair { verb } => super::repair::run(verb, remote).await?,
         Cluster::Diagnose { dir, profile } => {
             return super::diagnose::run(dir, profile, remote, context).await;
         }

@@ -65,6 +65,8 @@ pub enum HostCommand {
         fetch_time: Duration,
         output: Output,
     },
+    /// Start a copy of a standby in isolation, and check it.
+    SiteDrill(Box<super::site_drill::CopyDrill>),
     /// Compare data directories after the loss of a majority, and create a cluster from the best.
     Recover {
         config: Box<Config>,

@@ -21,7 +21,7 @@ const COMMANDS: &str = "
     service dependency-map
     cluster token create --role manager | cluster join-token manager
     cluster status | cluster health | cluster health-score | cluster check-partition
-    raft status | raft leader | raft snapshot create
+    cluster verify-consistency | raft status | raft leader | raft snapshot create
     backup list | site failover --to=west";
 
 /// Command lines that get an answer.
@@ -37,7 +37,7 @@ const ANSWERED: &str = "
     --config c.yaml --validate
     --validate-config
 
-    cluster verify-consistency | cluster scale --add-nodes=2 | cluster health --format=summary
+    cluster scale --add-nodes=2 | cluster health --format=summary
     health verify --strict
     raft status --node=a | raft quorum-status --node=a | raft log compact
     node list --unhealthy | node list --format=json | node drain --node=a | node restart --node=a

@@ -41,6 +41,9 @@ pub(super) async fn run(
     let remote = || Remote::new(global, context);
     let answer = match verb {
         Site::Status => return status(&remote()?, output, context).await,
+        Site::Drill(options) => {
+            return Box::pin(super::site_drill::run(*options, remote, output, context)).await;
+        }
         Site::Witness { data_dir, listen } => {
             return context
                 .host(HostCommand::Witness { data_dir, listen })

@@ -12,6 +12,7 @@ mod events;
 mod placement;
 mod plan;
 mod register;
+mod repair;
 mod rotation;
 mod secrets;
 mod services;
@@ -184,6 +185,8 @@ impl Fleet {
                 until_ms,
             } => self.revoke_certificate(serial, holder, *until_ms, at),
             Command::RecoveryKeySet { public_key } => Ok(self.set_recovery_key(*public_key, at)),
+            Command::RepairSet { settings } => self.set_repair(settings.as_ref(), at),
+            Command::RepairRecord { term, change } => self.record_repair(*term, change, at),
             Command::WorkersAdopt { from } => self.adopt_workers(*from, at),
             Command::BrokerRegister {
                 node,

@@ -240,6 +240,16 @@ pub enum Command {
     },
     /// Sets the key for which backups seal the data key. Returns [`CommandResult::Nothing`].
     RecoveryKeySet { public_key: PublicKey },
+    /// Turns automatic repair on or off. Returns [`CommandResult::Nothing`].
+    RepairSet {
+        settings: Option<crate::repair::RepairSettings>,
+    },
+    /// Records a step of a repair. Refused from the leader of another term. Returns
+    /// [`CommandResult::Nothing`].
+    RepairRecord {
+        term: Term,
+        change: crate::repair::RepairChange,
+    },
     /// Accepts the workers of the clusters from which this one was restored, directly or not.
     /// Refused if it was not restored. Returns [`CommandResult::Nothing`].
     WorkersAdopt {

@@ -29,6 +29,7 @@ const FLEET_TOPIC: u8 = 0x72;
 const FLEET_PARTITION: u8 = 0x73;
 const FLEET_AUDIT: u8 = 0x78;
 const FLEET_SITE: u8 = 0x7a;
+const FLEET_REPAIR: u8 = 0x7e;
 /// End (exclusive) of the families reserved for the fleet.
 const FLEET_END: u8 = 0x80;
 
@@ -52,6 +53,7 @@ pub fn record_key(of: &Key) -> Bytes {
         Key::Revocation(serial) => key(FLEET_REVOCATION, &[], serial.to_string().as_bytes()),
         Key::Site => key(FLEET_SITE, &[], &[]),
         Key::Backup => key(FLEET_BACKUP, &[], &[]),
+        Key::Repair => key(FLEET_REPAIR, &[], &[]),
         Key::StreamCounters => key(FLEET_STREAM_COUNTERS, &[], &[]),
         Key::Broker(id) => key(FLEET_BROKER, &[id.0], &[]),
         Key::Topic(name) => key(FLEET_TOPIC, &[], name.as_bytes()),
@@ -88,6 +90,7 @@ pub fn parts(record_key: &[u8]) -> Option<Key> {
         (FLEET_REVOCATION, _) => text()?.parse().ok().map(Key::Revocation),
         (FLEET_SITE, 0) => Some(Key::Site),
         (FLEET_BACKUP, 0) => Some(Key::Backup),
+        (FLEET_REPAIR, 0) => Some(Key::Repair),
         (FLEET_STREAM_COUNTERS, 0) => Some(Key::StreamCounters),
         (FLEET_BROKER, 8) => Some(Key::Broker(NodeId(first()))),
         (FLEET_TOPIC, _) => text().map(Key::Topic),

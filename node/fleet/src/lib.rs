@@ -13,7 +13,8 @@
 //!
 //! Reading order: [`command`], commands and their results; [`event`]; [`apply`]; [`records`] with
 //! [`keys`]; [`secret`], sealed values and who can open them; [`access`], the authority and API
-//! keys; [`audit`]; [`backup`], the recovery key; [`streams`], topics and their partitions;
+//! keys; [`audit`]; [`backup`], the recovery key; [`repair`];
+//! [`streams`], topics and their partitions;
 //! [`placement`], which brokers get their replicas;
 //! [`worker_protocol`], messages between workers and managers, with [`assignment`] and [`report`];
 //! [`publisher`], publishes the fleet to other tasks of this node; [`site`], standby clusters.
@@ -34,6 +35,7 @@ pub mod publisher;
 pub mod quota;
 pub mod recent;
 pub mod records;
+pub mod repair;
 pub mod report;
 pub mod secret;
 pub mod site;
@@ -94,6 +96,7 @@ pub struct Fleet {
     pub revocations: PersistentMap<Serial, access::Revocation>,
     /// The recovery key, and the backup from which the cluster was restored.
     pub backup: backup::BackupSettings,
+    pub repair: Arc<repair::RepairState>,
     /// None if the cluster is not paired with another one.
     pub site: Option<Arc<site::Site>>,
     /// Whether an operator has ended the pair and left this cluster as the one that serves.

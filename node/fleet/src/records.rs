@@ -50,6 +50,7 @@ pub enum Key {
     ApiKey(String),
     Revocation(Serial),
     Backup,
+    Repair,
     Site,
     StreamCounters,
     Broker(NodeId),
@@ -74,6 +75,7 @@ impl Key {
             | Key::ApiKey(_)
             | Key::Revocation(_)
             | Key::Backup
+            | Key::Repair
             | Key::Site
             | Key::StreamCounters
             | Key::Broker(_)
@@ -211,6 +213,7 @@ impl Fleet {
                 self.site = Some(Arc::new(site));
             }
             Key::Backup => self.backup = read(&key, value)?,
+            Key::Repair => self.repair = Arc::new(read(&key, value)?),
             Key::StreamCounters => self.streams.counters = read(&key, value)?,
             Key::Broker(id) => {
                 let broker: Broker = read(&key, value)?;
@@ -262,6 +265,7 @@ impl Fleet {
             Key::Revocation(serial) => self.revocations.get(serial).map(write),
             Key::Site => self.site.as_deref().map(write),
             Key::Backup => Some(write(&self.backup)),
+            Key::Repair => Some(write(&*self.repair)),
             Key::StreamCounters => Some(write(&self.streams.counters)),
             Key::Broker(id) => self.streams.brokers.get(id).map(write),
             Key::Topic(name) => self.streams.topics.get(name).map(write),

@@ -8,7 +8,7 @@ use super::access::AuthMode;
 use super::command::{MachineInfo, WorkerReports};
 use crate::assignment::{Assignments, SealedSecret};
 use crate::report::{Identity, Registration};
-use base::types::{ClusterId, Epoch, Incarnation, ServiceId, TaskId, WorkerId};
+use base::types::{ClusterId, Epoch, Incarnation, NodeId, ServiceId, TaskId, WorkerId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service::spec::{Route, Traffic};
@@ -27,6 +27,9 @@ pub enum Call {
     /// Sent by the leader: asks another manager when it last heard from these workers. Answered by
     /// [`Reply::LastSeen`].
     LastSeen { workers: Vec<WorkerId> },
+    /// Sent by the leader: asks another manager whether it reaches this one. Answered by
+    /// [`Reply::Probed`].
+    Probe { manager: NodeId },
     /// Sent by the API of any manager: asks the leader how long each ready worker has been silent.
     /// Answered by [`Reply::LastContacts`].
     LastContacts,
@@ -177,6 +180,8 @@ pub enum Reply {
         /// Worker and time since its last call, milliseconds. Workers without a call are missing.
         ago_ms: Vec<(WorkerId, u64)>,
     },
+    /// Whether this manager reaches another one.
+    Probed { is_reached: bool },
     /// How long workers have been silent.
     LastContacts {
         /// The ready workers. Empty if the leader's term has just begun.

@@ -29,7 +29,7 @@ impl LastSeen {
                 ..
             }) => (*worker, *incarnation),
             Call::Report(reports) => (reports.worker, reports.incarnation),
-            Call::LastSeen { .. } | Call::LastContacts => return,
+            Call::LastSeen { .. } | Call::Probe { .. } | Call::LastContacts => return,
         };
         if fleet
             .worker_details

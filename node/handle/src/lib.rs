@@ -19,6 +19,7 @@ mod keys;
 pub mod last_seen;
 pub mod metrics;
 mod put_secret;
+pub mod repair;
 mod restart;
 mod rotation;
 pub mod site;
@@ -261,6 +262,8 @@ pub enum Request {
         /// Id of the member that was changed or added.
         reply: Reply<NodeId>,
     },
+    /// For `cluster verify` and automatic repair.
+    Repair(repair::RepairRequest),
     /// Calls a manager on behalf of a worker.
     Dispatch {
         /// The manager; none for the leader.

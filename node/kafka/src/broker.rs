@@ -4,9 +4,11 @@
 //! cluster where it can (topics, settings), and refuses with `NotLeaderOrFollower` or
 //! `NotCoordinator` where only another node can.
 
+use crate::verify::ReplicaDigest;
 use bytes::Bytes;
 use rt::net::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use stream::ErrorCode;
 use stream::backup::{Checkpoint, CompactionBounds};
 use stream::group::{Answer, GroupInfo, Join, Sender};
@@ -190,6 +192,11 @@ pub trait Broker: Send + Sync {
     /// `None` if the topic has no remote storage, or this node no replica.
     fn remote(&self, _place: &TopicPartition) -> Option<RemoteInfo> {
         None
+    }
+    /// Describes this node's replica of a group, and hashes its first batches within some offsets.
+    /// `None` if it has none.
+    fn digest_replica(&self, _group: u64, _: Range<i64>) -> BoxFuture<'_, Option<ReplicaDigest>> {
+        Box::pin(async { None })
     }
     /// Appends a batch that [`stream_log::batch::check_new`] has accepted. The order of the calls
     /// is the order of the batches. `InvalidRecord` means that the topic needs keys.

@@ -39,6 +39,7 @@ mod sasl;
 pub mod server;
 #[cfg(test)]
 mod tests;
+pub mod verify;
 pub mod wire;
 
 pub use broker::Broker;

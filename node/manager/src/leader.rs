@@ -267,6 +267,7 @@ impl LeaderState {
             }),
             Call::Report(reports) => self.on_report(reports, answer),
             Call::LastSeen { workers } => answer(Ok(self.context.last_seen_reply(&workers))),
+            Call::Probe { .. } => unreachable!("the manager task answers probes itself"),
         }
     }
 

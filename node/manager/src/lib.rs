@@ -43,6 +43,7 @@
 //! - `assignments`: the tasks that a worker must run
 //! - `leader`: the state of one leader's term
 //! - `jobs`: everything that waits
+//! - [`repair`]: a task of its own, which replaces voters that are down
 //!
 //! # Caveats
 //!
@@ -59,6 +60,7 @@ mod leader;
 mod leases;
 mod liveness;
 pub mod registration;
+pub mod repair;
 #[cfg(test)]
 mod tests;
 
@@ -125,6 +127,7 @@ pub async fn run(
         context.handle.subscribe_fleet(),
     );
     let mut jobs = FuturesUnordered::new();
+    let probes = env.tasks();
     let mut timer = Timer::default();
     let mut leader: Option<LeaderState> = None;
     let mut wake = Wake::StateChanged;
@@ -152,6 +155,14 @@ pub async fn run(
                 (Call::LastSeen { workers }, _) => {
                     let reply = context.last_seen_reply(workers);
                     (asked.answer)(Ok(reply));
+                }
+                (&Call::Probe { manager }, _) => {
+                    // Only a leader asks, and it waits for the answers.
+                    let handle = context.handle.clone();
+                    probes.spawn(async move {
+                        let is_reached = handle.probe(manager, &[]).await.is_ok();
+                        (asked.answer)(Ok(Reply::Probed { is_reached }));
+                    });
                 }
                 (_, Some(leader)) => leader.on_call(asked),
                 (_, None) => (asked.answer)(Err(not_leader(&context))),

@@ -397,6 +397,7 @@ pub(super) fn reject_during_startup(request: Option<Request>) -> Result<(), Star
         Some(Request::SiteFeed { reply, .. }) => drop(reply.send(Err(error()))),
         Some(Request::Leases { reply, .. }) => drop(reply.send(Err(error()))),
         Some(Request::Change { reply, .. }) => drop(reply.send(Err(error()))),
+        Some(Request::Repair(request)) => request.fail(error()),
         Some(Request::Dispatch { reply, .. }) => drop(reply.send(Err(error()))),
         Some(Request::Snapshot { reply }) => drop(reply.send(Err(error()))),
         Some(Request::ReadLog { reply, .. }) => drop(reply.send(Err(error()))),

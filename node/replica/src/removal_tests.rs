@@ -11,6 +11,7 @@ use rt::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
 use rt::net::BoxFuture;
 use rt::{IoThread, IoThreads, real};
 use state::MemberChange;
+use state::command::{Command, Op, Put};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,6 +105,47 @@ async fn start_three(home: &Path) -> Vec<(Running, Arc<RwLock<()>>)> {
     nodes
 }
 
+async fn wait_until_replicated(leader: &Running) {
+    wait_for_status(leader, |status| {
+        let mut members = status.members.iter();
+        members.all(|one| one.replication_lag == Some(0))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_voter_is_not_removed_while_the_others_are_behind() {
+    let home = tempfile::tempdir().unwrap();
+    let mut nodes = start_three(home.path()).await;
+    let leads = |node: &Running| node.handle.status().leader == node.handle.status().id;
+    nodes.sort_by_key(|(node, _)| leads(node));
+    let (id, leader) = (nodes[0].0.handle.status().id, &nodes[2].0);
+
+    let stall = nodes[1].1.write().await;
+    let put = || {
+        let op = Some(Op::Put(Put {
+            key: "a".into(),
+            ..Put::default()
+        }));
+        let command = Command {
+            op,
+            ..Command::default()
+        };
+        leader.handle.propose(command, Some(WAIT_TIMEOUT))
+    };
+    for written in futures::future::join_all((0..120).map(|_| put())).await {
+        written.unwrap();
+    }
+    // On a busy machine, the one that is behind may look dead for a moment.
+    let refusal = remove(leader, id, |error| error.message.contains("caught up")).await;
+    assert!(refusal.unwrap_err().retryable);
+
+    drop(stall);
+    for (node, _) in nodes {
+        stop(node).await;
+    }
+}
+
 #[tokio::test]
 async fn a_removed_member_is_not_found_only_after_the_confirmation() {
     let home = tempfile::tempdir().unwrap();
@@ -111,6 +153,8 @@ async fn a_removed_member_is_not_found_only_after_the_confirmation() {
     let leads = |node: &Running| node.handle.status().leader == node.handle.status().id;
     nodes.sort_by_key(|(node, _)| leads(node));
     let (id, leader) = (nodes[0].0.handle.status().id, &nodes[2].0);
+
+    wait_until_replicated(leader).await;
 
     // The leader and the leaving member commit the change. The third one cannot record it.
     let stall = nodes[1].1.write().await;

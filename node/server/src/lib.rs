@@ -234,6 +234,7 @@ pub async fn start_with_remote(
         name,
         site_settings,
     ));
+    tasks.spawn(manager::repair::run(handle.clone()));
     tasks.spawn(manager::run(env, knobs, handle.clone(), metrics, calls));
     tasks.spawn(handle::key_distribution::run(
         clock,

@@ -84,6 +84,12 @@ async fn execute(env: &Env, program: &str, site: &Site, timeout: Duration) -> Re
         kill_with: KillWith::Program,
         ..Command::default()
     };
+    run_program(env, command, timeout).await
+}
+
+/// Runs an operator's program. An error says why it did not end with exit code 0 in time.
+pub async fn run_program(env: &Env, command: Command, timeout: Duration) -> Result<(), String> {
+    let program = command.argv.join(" ");
     let started = env.processes.start(command).await;
     let process = started.map_err(|error| format!("cannot start {program}: {error}"))?;
     let mut ended = std::pin::pin!(env.processes.wait(process));

@@ -64,6 +64,9 @@ pub use writes::Writes;
 pub use keys::{APPLIED as APPLIED_KEY, END as END_KEY, is_data, is_history};
 pub use writes::record_hash;
 
+/// The key that exists while nodes are being restarted or upgraded.
+pub const RESTART_LOCK: &str = "seaworthy/cluster-restart";
+
 /// Longest key, bytes. The API has a lower limit.
 pub const KEY_BYTES_MAX: usize = 16 << 10;
 /// Longest value, bytes.

@@ -151,6 +151,7 @@ pub fn compare((name, one): (&str, &Fleet), (other_name, other): (&str, &Fleet))
         api_keys,
         revocations,
         backup,
+        repair,
         site,
         is_sole_site,
         streams,

@@ -118,6 +118,8 @@ pub enum Checker {
     UnsafeSteps,
     /// A rolling restart stops a manager only while all others run.
     OneAtATime,
+    /// Automatic repair starts only when it may, and never leaves fewer voters.
+    SafeRepair,
     /// Tasks run until the adoption of their workers, and those in the backup also after it.
     TasksKept,
     /// Acknowledged records are there, at their offsets.
@@ -143,13 +145,14 @@ pub enum Checker {
 }
 
 /// The words by which failures of each checker are recognised.
-const PATTERNS: [(Checker, &str); 78] = [
+const PATTERNS: [(Checker, &str); 79] = [
     (Checker::RestoreComplete, "restore_incomplete: "),
     (Checker::RestoreLoss, "restore_loss_hidden: "),
     (Checker::Counters, "counters_reused: "),
     (Checker::OldMembers, "old_member_accepted: "),
     (Checker::UnsafeSteps, "step_not_refused: "),
     (Checker::OneAtATime, "managers_down_at_once: "),
+    (Checker::SafeRepair, "repair_unsafe: "),
     (Checker::TasksKept, "tasks_not_kept: "),
     (Checker::OneLeader, "two leaders in term"),
     (Checker::OnePrimary, "two_primaries: "),
@@ -297,6 +300,7 @@ impl Checker {
             Checker::OldMembers => "old members refused",
             Checker::UnsafeSteps => "unsafe steps refused",
             Checker::OneAtATime => "one manager at a time",
+            Checker::SafeRepair => "repairs keep their budget",
             Checker::TasksKept => "tasks survive a restore",
             Checker::Records => "acknowledged records",
             Checker::RecordOrder => "order of records",

@@ -13,7 +13,7 @@ impl PlantedBug {
     }
 }
 
-pub(super) static PROCEDURE_BUGS: [Bug; 10] = [
+pub(super) static PROCEDURE_BUGS: [Bug; 12] = [
     Bug {
         name: "restore-older-backup",
         description: "a restore takes the oldest backup, not the newest one",
@@ -93,6 +93,24 @@ pub(super) static PROCEDURE_BUGS: [Bug; 10] = [
         injection: Injection::Procedure(ProcedureBug::LossAfterLastEntry),
         scenarios: &["forced-recovery"],
         checkers: &[Checker::RestoreLoss],
+        crash_mode: None,
+    },
+    Bug {
+        name: "repair-ignores-lock",
+        description: "automatic repair replaces a voter while a restart holds its lock",
+        injected_how: "procedure: the leader does not get the key of the lock",
+        injection: Injection::Procedure(ProcedureBug::RepairIgnoresLock),
+        scenarios: &["automatic-repair"],
+        checkers: &[Checker::SafeRepair],
+        crash_mode: None,
+    },
+    Bug {
+        name: "repair-removes-first",
+        description: "automatic repair removes the failed voter before the spare votes",
+        injected_how: "procedure: a command removes the voter when the repair is due",
+        injection: Injection::Procedure(ProcedureBug::RepairRemovesFirst),
+        scenarios: &["automatic-repair"],
+        checkers: &[Checker::SafeRepair],
         crash_mode: None,
     },
     Bug {

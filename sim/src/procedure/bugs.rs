@@ -19,6 +19,8 @@ pub(crate) enum ProcedureBug {
     LossAfterLastEntry,
     AdoptsAtOnce,
     NoGate,
+    RepairIgnoresLock,
+    RepairRemovesFirst,
 }
 
 pub(super) fn change_arguments(run: &Run, args: &mut Vec<String>) {

@@ -1,9 +1,9 @@
 //! A run in which an operator follows a procedure with the production command line: a restore, a
-//! forced recovery, a rolling restart or an upgrade.
+//! forced recovery, a rolling restart, an upgrade or an automatic repair.
 //!
 //! Reading order: [`simulate`], here; `operator`, the commands; `storage`, the backups; `load`, the
-//! clients; the procedures in `restore`, `recover` and `restart`; `new_cluster`, the steps after a
-//! restore; `files`, copies of data directories; `checks`; `bugs`, planted ones.
+//! clients; the procedures in `restore`, `recover`, `restart` and `repair`; `new_cluster`, the
+//! steps after a restore; `files`, copies of data directories; `checks`; `bugs`, planted ones.
 //!
 //! A restored cluster runs on the machines of the old one, and has the same Raft checker.
 
@@ -14,6 +14,7 @@ mod load;
 mod new_cluster;
 mod operator;
 mod recover;
+mod repair;
 mod restart;
 mod restore;
 mod storage;
@@ -37,7 +38,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Measures of these runs.
-pub(crate) const MEASURES: [&str; 9] = [
+pub(crate) const MEASURES: [&str; 10] = [
     "backup_ms",
     "restore_ms",
     "restore_voters_ms",
@@ -47,6 +48,7 @@ pub(crate) const MEASURES: [&str; 9] = [
     "restart_ms",
     "restart_pause_ms",
     "read_only_ms",
+    "repair_ms",
 ];
 pub(crate) const OTHER_CLUSTER_REFUSED: &str = "a member of another cluster was refused";
 /// Longest wait for something that must happen without faults.
@@ -138,6 +140,7 @@ impl Run {
                 restore::with_workers(self, &load, delay).await
             }
             Procedure::Recover => recover::from_disks(self, &load).await,
+            Procedure::Repair => repair::repair(self, &load).await,
             Procedure::Restart => restart::restart(self, &load).await,
             Procedure::Upgrade => restart::upgrade(self, &load).await,
         }

@@ -93,6 +93,11 @@ impl Fleet {
             access.read_only = None;
             self.mark_dirty(Key::Access);
         }
+        if *self.repair != Default::default() {
+            // Its spares are members of the old cluster.
+            self.repair = Arc::default();
+            self.mark_dirty(Key::Repair);
+        }
         let (cluster, index) = (restored.cluster, restored.index);
         self.backup.restored = Some(restored);
         self.backup.former.insert(cluster);

@@ -308,6 +308,7 @@ async fn serve(
             }
             Request::History { .. }
             | Request::SiteFeed { .. }
+            | Request::Repair(_)
             | Request::Leases { .. }
             | Request::Snapshot { .. }
             | Request::ReadLog { .. }

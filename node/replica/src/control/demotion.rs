@@ -1,8 +1,7 @@
 //! The demotion of a voter to a learner.
 //!
-//! For the quorum it is a removal, and it has the same rules (see `members`). In addition, the
-//! remaining majority must have caught up. The entry also clears the fields of the member's record
-//! for which a leader would promote it.
+//! For the quorum it is a removal, and it has the same rules (see `members`). The entry also
+//! clears the fields of the member's record for which a leader would promote it.
 
 use super::Control;
 use super::members::conf_change;
@@ -44,9 +43,6 @@ impl Control {
             return Err(retryable(error.hint("retry in a moment")));
         }
         self.check_majority_without(host, id)?;
-        let (progress, last) = (self.progress(host), self.raft().log().last().0);
-        let rest = voters.iter().copied().map(NodeId).filter(|one| *one != id);
-        check_caught_up(rest.collect(), host.identity.id, &progress, last)?;
         if id == host.identity.id {
             if let Some(target) = self.group.replica.best_transfer_target(host.now()) {
                 self.step(host, Input::Transfer(target));
@@ -65,8 +61,8 @@ impl Control {
 }
 
 /// Checks that a majority of the remaining `voters` can commit now. Otherwise writes would stop,
-/// and with them the promotion that undoes the demotion.
-fn check_caught_up(
+/// and with them the change that could undo this one.
+pub(super) fn check_caught_up(
     voters: Vec<NodeId>,
     leader: NodeId,
     progress: &BTreeMap<NodeId, Progress>,

@@ -239,7 +239,7 @@ impl Control {
         Ok(conf_change(ConfChangeType::RemoveNode, member))
     }
 
-    /// Checks that a majority of the voters other than the voter `id` is alive.
+    /// Checks that a majority of the voters other than the voter `id` is alive, and has caught up.
     pub(super) fn check_majority_without(&self, host: &Host, id: NodeId) -> Result<(), Error> {
         let (voters, progress) = (self.raft().configuration().voters, self.progress(host));
         let rest = voters.len() - 1;
@@ -255,7 +255,9 @@ impl Control {
             return Err(Error::new(Code::Conflict, message)
                 .hint("restart other members, or add and promote a new one first"));
         }
-        Ok(())
+        let rest = voters.into_iter().map(NodeId).filter(|one| *one != id);
+        let last = self.raft().log().last().0;
+        super::demotion::check_caught_up(rest.collect(), host.identity.id, &progress, last)
     }
 
     pub(super) fn member(&self, id: NodeId) -> Result<&Member, Error> {

@@ -3,7 +3,7 @@
 //!
 //! Reading order: [`Control`], here; `control_state`, the state machine; `requests` with
 //! `responder`; `reads` and `long_reads`; `members` with `demotion` and `removal`; `leases` and
-//! `periodic`; `status`.
+//! `periodic`; `status`; `repair`.
 
 pub(crate) mod control_state;
 mod demotion;
@@ -14,6 +14,7 @@ mod members;
 mod periodic;
 mod reads;
 mod removal;
+mod repair;
 mod requests;
 mod responder;
 mod status;
@@ -61,6 +62,7 @@ pub(crate) struct Control {
     refusals: Refusals,
     leases: Leases,
     status: StatusPublisher,
+    verifier: repair::Verifier,
     /// Revision of the applied state.
     revision: Revision,
     /// Whether the state still contains history that was compacted.
@@ -90,6 +92,7 @@ impl Control {
             refusals: Refusals::default(),
             leases: Leases::default(),
             status: StatusPublisher::default(),
+            verifier: repair::Verifier::new(),
             revision: Revision(0),
             has_compacted_history: false,
             level: FeatureLevel::new(),
@@ -110,6 +113,7 @@ impl Control {
 
     /// Passes an input to the replica, and carries out everything that follows.
     pub(crate) fn step(&mut self, host: &mut Host, input: Input<ControlState>) {
+        self.verifier.observe(&input);
         let effects = self.group.replica.step(input, host.now());
         self.carry_out(host, effects);
     }

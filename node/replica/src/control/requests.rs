@@ -136,6 +136,7 @@ impl Control {
                 deadline,
                 reply,
             } => self.read(host, (query, consistency, reply), deadline),
+            Request::Repair(request) => self.on_repair_request(host, request),
             Request::History { query, reply } => self.read_history(host, query, reply),
             Request::SiteFeed { query, reply } => self.read_site_feed(host, query, reply),
             Request::Leases { id, reply } => self.read_leases(host, id, reply),

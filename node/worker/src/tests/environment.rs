@@ -142,7 +142,7 @@ impl Script {
                     number,
                 })
             }
-            Call::LastSeen { .. } | Call::LastContacts => None,
+            Call::LastSeen { .. } | Call::Probe { .. } | Call::LastContacts => None,
         }
     }
 }

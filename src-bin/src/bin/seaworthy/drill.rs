@@ -18,7 +18,7 @@ use state::command::{Command, Get, Op, Put};
 use std::time::Duration;
 
 /// Maximum wait for the restored manager to accept a write, or to serve a partition.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(
     backup: FetchedBackup,
@@ -28,11 +28,7 @@ pub(crate) async fn run(
     let env = env()?;
     let began = env.clock.now();
     let local = |error: String| Error::local(error, "");
-    let mut builder = tempfile::Builder::new();
-    // In the directory that the operator chose: it needs space for all topics.
-    let above = backup.snapshot.parent().expect("a file is in a directory");
-    let home = builder.prefix("seaworthy-drill-").tempdir_in(above);
-    let home = home.map_err(|error| local(format!("cannot create a directory: {error}")))?;
+    let home = temporary_home(&backup)?;
     let mut config = Config::single_node(home.path());
     config.listen.kafka = Some("127.0.0.1:0".to_owned());
     let (created, partitions, replayed) = restore(&env, &config, &backup, false).await?;
@@ -83,8 +79,20 @@ pub(crate) async fn run(
     Ok(if passed { Exit::Ok } else { Exit::CheckFailed })
 }
 
+/// A directory in the one that the operator chose: it needs space for all topics.
+pub(crate) fn temporary_home(backup: &FetchedBackup) -> Result<tempfile::TempDir, Error> {
+    let mut builder = tempfile::Builder::new();
+    let above = backup.snapshot.parent().expect("a file is in a directory");
+    let home = builder.prefix("seaworthy-drill-").tempdir_in(above);
+    home.map_err(|error| Error::local(format!("cannot create a directory: {error}"), ""))
+}
+
 /// Writes a key, counts the others, and opens the data key.
-async fn check(node: &Handle, backup: &FetchedBackup, created: &Created) -> Result<(), String> {
+pub(crate) async fn check(
+    node: &Handle,
+    backup: &FetchedBackup,
+    created: &Created,
+) -> Result<(), String> {
     let describe_error = |error: base::error::Error| error.to_string();
     let key = bytes::Bytes::from_static(b"seaworthy/drill");
     let put = Op::Put(Put {

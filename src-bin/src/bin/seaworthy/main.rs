@@ -4,8 +4,8 @@
 //! Reading order: this file; [`server`], a manager and its signals; [`worker`], a worker and its
 //! signals; [`init`], process 1 of a container; [`dev`] with [`dev_workers`], a development
 //! cluster; [`start`], the start of a node; [`restore`] and [`drill`], new clusters from backups;
-//! [`restart`]; [`witness`]; [`logs`]; [`wal`]. Every command that a scenario can run is in the
-//! crate `cli`.
+//! [`site_drill`]; [`restart`]; [`witness`]; [`logs`]; [`wal`]. Every command that a scenario can
+//! run is in the crate `cli`.
 #![expect(
     clippy::disallowed_methods,
     reason = "only the program uses the operating system directly: runtime, files, environment"
@@ -20,6 +20,7 @@ mod restart;
 mod restore;
 mod restore_topics;
 mod server;
+mod site_drill;
 mod start;
 mod wal;
 mod witness;
@@ -87,7 +88,8 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     .inspector(inspect)
     .with_storage(Box::new(restore::open_storage))
     .with_host(Box::new(|command| Box::pin(host(command))));
-    let has_private_copies = has_command(&args, &["backup"]);
+    let is_site_drill = has_command(&args, &["site"]) && args.iter().any(|word| word == "drill");
+    let has_private_copies = has_command(&args, &["backup"]) || is_site_drill;
     let code = runtime.block_on(async {
         if !has_private_copies {
             return Ok(cli::run(args, &world).await);
@@ -214,6 +216,7 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
             fetch_time,
             output,
         } => drill::run(backup, fetch_time, output).await,
+        HostCommand::SiteDrill(drill) => site_drill::run(*drill).await,
         HostCommand::Recover {
             config,
             options,

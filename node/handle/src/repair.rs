@@ -1,0 +1,169 @@
+//! What the tools for repairs need of a manager: probes of its peers, the hashes of its recent
+//! states, and membership changes that only the leader of one term may make.
+
+use crate::{Handle, Reply, Request};
+use base::error::{Code, Error};
+use base::types::{Index, NodeId, Term, WorkerId};
+use fleet::worker_protocol::{self, Call};
+use rt::Instant;
+use state::MemberChange;
+use std::time::Duration;
+
+/// Timeout of one of the two attempts of a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Timeout for reading all records of the store.
+pub const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
+/// Two replicas have a hash in common if they are at most 2 to this power entries apart.
+const LEVEL_MAX: usize = 20;
+
+#[derive(Debug)]
+pub enum RepairRequest {
+    /// Returns [`StateHashes::list`] of the control group.
+    Hashes(Reply<Vec<(Index, u64)>>),
+    /// Compares all records of the store with its state hash. Returns the damage, if any.
+    Scan(Reply<Option<String>>),
+    /// As [`Request::Change`], but never forwarded: refused unless this node leads in `term`.
+    Change {
+        term: Term,
+        change: MemberChange,
+        deadline: Instant,
+        reply: Reply<NodeId>,
+    },
+}
+
+impl RepairRequest {
+    /// Responds with an error. The requester may have given up.
+    pub fn fail(self, error: Error) {
+        match self {
+            RepairRequest::Hashes(reply) => drop(reply.send(Err(error))),
+            RepairRequest::Scan(reply) => drop(reply.send(Err(error))),
+            RepairRequest::Change { reply, .. } => drop(reply.send(Err(error))),
+        }
+    }
+}
+
+/// Hashes of a replica's state after some recent entries: all of the last ones, and fewer of older
+/// ones. All replicas choose the same entries, so they can be compared at one index while writes go
+/// on.
+#[derive(Debug, Default)]
+pub struct StateHashes {
+    /// By the number of trailing zeros of the index, the last two entries. Index zero: none.
+    levels: [[(Index, u64); 2]; LEVEL_MAX + 1],
+    last: Index,
+}
+
+impl StateHashes {
+    /// Notes the hash after an entry. After a gap, the state was replaced, and older hashes say
+    /// nothing about it.
+    pub fn record(&mut self, index: Index, hash: u64) {
+        if !(self.last.0..=self.last.0 + 1).contains(&index.0) {
+            *self = StateHashes::default();
+        }
+        self.last = index;
+        let zeros = index.0.trailing_zeros() as usize;
+        let (level, shift) = match zeros < LEVEL_MAX {
+            true => (zeros, zeros + 1),
+            false => (LEVEL_MAX, LEVEL_MAX),
+        };
+        self.levels[level][usize::from((index.0 >> shift) & 1 == 1)] = (index, hash);
+    }
+
+    /// Sorted by index. The last one is of the applied state.
+    pub fn list(&self) -> Vec<(Index, u64)> {
+        let mut all = self.levels.as_flattened().to_vec();
+        all.retain(|(index, _)| index.0 != 0);
+        all.sort_unstable();
+        all
+    }
+}
+
+impl Handle {
+    /// Calls another manager over the peer network; needs no leader. Returns how long ago that one
+    /// heard from `workers`, milliseconds.
+    pub async fn probe(
+        &self,
+        manager: NodeId,
+        workers: &[WorkerId],
+    ) -> Result<Vec<(WorkerId, u64)>, Error> {
+        let ask = || {
+            let workers = workers.to_vec();
+            self.dispatch(
+                Some(manager),
+                Call::LastSeen { workers },
+                Some(PROBE_TIMEOUT),
+            )
+        };
+        // The first attempt may find a connection to an earlier process.
+        let reply = match ask().await {
+            Ok(reply) => reply,
+            Err(_) => ask().await?,
+        };
+        match reply {
+            worker_protocol::Reply::LastSeen { ago_ms } => Ok(ago_ms),
+            other => Err(Error::new(Code::Internal, format!("unexpected {other:?}"))),
+        }
+    }
+
+    /// Whether the manager `through` reaches `manager`. None if `through` does not respond.
+    pub async fn probe_through(&self, through: NodeId, manager: NodeId) -> Option<bool> {
+        let timeout = Some(PROBE_TIMEOUT * 3);
+        let asked = self.dispatch(Some(through), Call::Probe { manager }, timeout);
+        match asked.await.ok()? {
+            worker_protocol::Reply::Probed { is_reached } => Some(is_reached),
+            _ => None,
+        }
+    }
+
+    pub async fn state_hashes(&self) -> Result<Vec<(Index, u64)>, Error> {
+        let request = |reply| Request::Repair(RepairRequest::Hashes(reply));
+        self.send_request(self.deadline(None), false, request).await
+    }
+
+    /// Reads all records of the store while writes go on. Returns the damage, if there is any; the
+    /// node then replaces its store.
+    pub async fn scan_store(&self) -> Result<Option<String>, Error> {
+        let request = |reply| Request::Repair(RepairRequest::Scan(reply));
+        let deadline = self.deadline(Some(SCAN_TIMEOUT));
+        self.send_request(deadline, false, request).await
+    }
+
+    /// Changes the membership if this node leads in `term`. A former leader must not make its
+    /// successor carry out an old decision.
+    pub async fn change_members_in(&self, term: Term, change: MemberChange) -> Result<(), Error> {
+        let deadline = self.deadline(None);
+        let request = |reply| {
+            Request::Repair(RepairRequest::Change {
+                term,
+                change,
+                deadline,
+                reply,
+            })
+        };
+        self.send_request(deadline, true, request).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// N-F11.
+    #[test]
+    fn replicas_at_different_entries_have_a_recent_hash_in_common() {
+        let (mut hashes, mut lists) = (StateHashes::default(), Vec::new());
+        for index in 1..=3_000 {
+            hashes.record(Index(index), index * 7);
+            lists.push(hashes.list());
+        }
+        for behind in [1, 2, 255, 1_024, 1_777] {
+            for distance in [0, 1, 2, 3, 9, 100, 1_000] {
+                let (one, other) = (&lists[behind - 1], &lists[behind + distance - 1]);
+                let common = one.iter().rfind(|hash| other.contains(hash));
+                let age = behind - common.map_or(0, |(index, _)| index.0 as usize);
+                assert!(age <= distance, "{behind} + {distance}: {age}");
+            }
+        }
+        hashes.record(Index(5_000), 1);
+        assert_eq!(hashes.list(), [(Index(5_000), 1)], "after a snapshot");
+    }
+}

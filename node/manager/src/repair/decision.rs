@@ -1,0 +1,232 @@
+//! The next step of automatic repair. Pure.
+//!
+//! ```text
+//! record the reason ─▶ promote the spare ─▶ demote the failed voter ─▶ move its replicas ─▶ remove
+//! ```
+//!
+//! The step follows from the members and the recorded repair alone, so each leader continues where
+//! the last one ended. Until the demotion, a voter that returns keeps its vote. After it, it stays
+//! a learner. No manager that responds is removed.
+
+use base::types::NodeId;
+use fleet::repair::{Repair, RepairChange, RepairState};
+use state::MemberChange;
+
+/// What the leader knows about a member's contact.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Contact {
+    /// It responds, and has nearly all entries.
+    CaughtUp,
+    Behind,
+    /// It does not respond, but not for long enough yet.
+    Silent,
+    /// It has not responded for long enough, but another manager reaches it, or cannot be asked.
+    Unconfirmed,
+    /// It has not responded for long enough, and no manager reaches it.
+    Down,
+}
+
+/// The replicas of topics on a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Replicas {
+    None,
+    /// It has some, or may get some.
+    Assigned,
+    Moving,
+    /// A partition has no majority without it.
+    Needed,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Member {
+    pub(super) id: NodeId,
+    pub(super) name: String,
+    pub(super) is_voter: bool,
+    /// A learner that becomes a voter by itself: it has joined with a token, or replaces a member.
+    pub(super) is_joining: bool,
+    pub(super) contact: Contact,
+}
+
+/// Everything that a decision depends on.
+#[derive(Clone, Debug)]
+pub(super) struct Situation {
+    pub(super) state: RepairState,
+    pub(super) members: Vec<Member>,
+    /// Those of the failed member of the repair in progress.
+    pub(super) replicas: Replicas,
+    /// Why an operator's work forbids repairs now.
+    pub(super) hold: Option<&'static str>,
+    pub(super) now_ms: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// With a reason, a repair is due and cannot go on.
+    Wait(Option<String>),
+    Record(RepairChange),
+    Change(MemberChange),
+    MoveReplicas(NodeId),
+}
+
+impl Contact {
+    fn responds(self) -> bool {
+        matches!(self, Contact::CaughtUp | Contact::Behind)
+    }
+}
+
+impl Situation {
+    pub(super) fn decide(&self) -> Step {
+        let Some(repair) = &self.state.current else {
+            return self.start();
+        };
+        let spare = self.member(repair.spare);
+        match (self.member(repair.failed), spare.filter(|one| one.is_voter)) {
+            (None, Some(_)) => complete(None),
+            (Some(failed), Some(spare)) if failed.is_voter => self.demote(failed, spare),
+            (Some(failed), Some(_)) => self.remove(failed),
+            (Some(failed), None) if failed.is_voter => self.promote(repair, failed),
+            (_, None) => cancel("it is no voter any more"),
+        }
+    }
+
+    fn start(&self) -> Step {
+        let Some(settings) = &self.state.settings else {
+            return Step::Wait(None);
+        };
+        let voter = |contact| self.voters().find(|one| one.contact == contact);
+        let Some(failed) = voter(Contact::Down).or_else(|| voter(Contact::Unconfirmed)) else {
+            return Step::Wait(None);
+        };
+        if let Some(reason) = self.obstacle(failed) {
+            return blocked(failed, reason);
+        }
+        if self.state.is_paused(self.now_ms) {
+            return blocked(failed, "the pause after the last repair has not ended");
+        }
+        let mut spares = settings.spares.iter().filter_map(|id| self.member(*id));
+        match spares.find(|one| !one.is_voter && one.contact == Contact::CaughtUp) {
+            None => blocked(failed, "no spare responds and has caught up"),
+            Some(spare) => Step::Record(RepairChange::Start(Repair {
+                failed: failed.id,
+                failed_name: failed.name.clone(),
+                spare: spare.id,
+                spare_name: spare.name.clone(),
+            })),
+        }
+    }
+
+    fn promote(&self, repair: &Repair, failed: &Member) -> Step {
+        let settings = self.state.settings.as_ref();
+        let is_listed = settings.is_some_and(|one| one.spares.contains(&repair.spare));
+        let Some(spare) = self.member(repair.spare).filter(|_| is_listed) else {
+            return cancel("an operator has withdrawn the spare");
+        };
+        if failed.contact.responds() {
+            return cancel("it responds again");
+        }
+        if matches!(spare.contact, Contact::Unconfirmed | Contact::Down) {
+            return cancel("the spare does not respond");
+        }
+        // A new leader waits for the whole time again.
+        if failed.contact == Contact::Silent {
+            return Step::Wait(None);
+        }
+        match self.obstacle(failed) {
+            Some(reason) => blocked(failed, reason),
+            None if spare.contact == Contact::CaughtUp => {
+                Step::Change(MemberChange::Promote { id: spare.id })
+            }
+            None => blocked(failed, "the spare has not caught up"),
+        }
+    }
+
+    /// Both are voters, and the quorum is larger than it was. Nothing holds this step back.
+    fn demote(&self, failed: &Member, spare: &Member) -> Step {
+        let leaving = match failed.contact.responds() {
+            true => [spare, failed],
+            false => [failed, spare],
+        };
+        let keeps_quorum = |one: &&Member| {
+            let rest = self.voters().filter(|other| other.id != one.id);
+            has_majority(rest)
+        };
+        match leaving.into_iter().find(keeps_quorum) {
+            Some(one) => Step::Change(MemberChange::Demote { id: one.id }),
+            None => blocked(failed, "too few voters have caught up"),
+        }
+    }
+
+    /// The spare has the vote.
+    fn remove(&self, failed: &Member) -> Step {
+        if failed.contact.responds() {
+            return complete(Some("it responds again"));
+        }
+        if self.state.settings.is_none() {
+            return complete(Some("automatic repair was turned off"));
+        }
+        match failed.contact {
+            Contact::Down => {}
+            Contact::Unconfirmed => return blocked(failed, UNCONFIRMED),
+            _ => return Step::Wait(None),
+        }
+        if let Some(reason) = self.hold {
+            return blocked(failed, reason);
+        }
+        let is_next_due = self.voters().any(|one| one.contact == Contact::Down);
+        match self.replicas {
+            Replicas::None => Step::Change(MemberChange::Remove { id: failed.id }),
+            Replicas::Needed => complete(Some("records of topics would be lost with it")),
+            Replicas::Assigned => Step::MoveReplicas(failed.id),
+            Replicas::Moving if is_next_due => complete(Some("its replicas have not moved yet")),
+            Replicas::Moving => blocked(failed, "its replicas of topics are still moving"),
+        }
+    }
+
+    /// Why no spare may become a voter in the place of `failed` now.
+    fn obstacle(&self, failed: &Member) -> Option<&'static str> {
+        let is_coming = |one: &Member| one.is_joining && one.contact.responds();
+        if failed.contact != Contact::Down {
+            Some(UNCONFIRMED)
+        } else if self.hold.is_some() {
+            self.hold
+        } else if self.members.iter().any(is_coming) {
+            Some("another manager is about to become a voter")
+        } else if !has_majority(self.voters()) {
+            // With a majority and a spare that has caught up, the larger quorum is met, too.
+            Some("too few voters have caught up")
+        } else {
+            None
+        }
+    }
+
+    fn member(&self, id: NodeId) -> Option<&Member> {
+        self.members.iter().find(|one| one.id == id)
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.members.iter().filter(|one| one.is_voter)
+    }
+}
+
+const UNCONFIRMED: &str = "the leader does not reach it, but other managers may";
+
+/// Whether a majority of `voters` can commit now.
+fn has_majority<'a>(voters: impl Iterator<Item = &'a Member> + Clone) -> bool {
+    let all = voters.clone().count();
+    let ready = voters.filter(|one| one.contact == Contact::CaughtUp);
+    ready.count() * 2 > all
+}
+
+fn blocked(failed: &Member, reason: &str) -> Step {
+    let text = format!("the repair of manager {} waits: {reason}", failed.name);
+    Step::Wait(Some(text))
+}
+
+fn cancel(reason: &str) -> Step {
+    Step::Record(RepairChange::Cancel(reason.to_owned()))
+}
+
+fn complete(kept: Option<&str>) -> Step {
+    let kept = kept.map(str::to_owned);
+    Step::Record(RepairChange::Complete { kept })
+}

@@ -1,0 +1,274 @@
+//! Automatic repair: the leader replaces a voter that is down by a spare (`docs/repair.md`).
+//!
+//! Here it observes the members and carries out steps; `decision` chooses them. Silence is counted
+//! anew in each term, and only while this task runs.
+
+mod decision;
+#[cfg(test)]
+mod tests;
+
+use crate::leading_term;
+use base::error::Error;
+use base::types::{NodeId, Role, Term};
+use decision::{Contact, Member, Replicas, Situation, Step};
+use fleet::repair::{RepairChange, RepairState};
+use fleet::{Command, Fleet};
+use futures::future::join_all;
+use handle::{Consistency, Handle, MemberStatus, Status};
+use rt::Instant;
+use state::command::Get;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// A new leader has heard from all live members after this time.
+const SETTLE: Duration = Duration::from_secs(3);
+/// Of a longer time between two observations, only this counts: the process may have been stopped.
+const OBSERVED_MAX: Duration = Duration::from_secs(5);
+/// How long the answers of other managers count.
+const PROBE_AGE_MAX: Duration = Duration::from_secs(2);
+/// Shortest time between two entries about why a repair waits.
+const BLOCKED_PAUSE: Duration = Duration::from_secs(5);
+/// Entries that a member may lack and still count as caught up, as for a promotion.
+const LAG_MAX: u64 = 100;
+
+/// Runs until the node stops.
+pub async fn run(handle: Handle) {
+    let (mut fleets, mut status) = (handle.subscribe_fleet(), handle.subscribe_status());
+    while fleets.wait_for(|fleet| is_on(&fleet.repair)).await.is_ok() {
+        let term = leading_term(&status.borrow_and_update());
+        let Some(term) = term else {
+            handle.clock().sleep(INTERVAL).await;
+            continue;
+        };
+        let repairer = Repairer {
+            handle: &handle,
+            term,
+            silence: BTreeMap::new(),
+            observed_at: handle.clock().now(),
+            next_blocked: Instant::default(),
+        };
+        tokio::select! {
+            biased; // A former leader takes no further step.
+            is_stopping = async {
+                status.wait_for(|now| leading_term(now) != Some(term)).await.is_err()
+            } => if is_stopping {
+                return;
+            },
+            () = repairer.run() => {}
+        }
+    }
+}
+
+fn is_on(state: &RepairState) -> bool {
+    state.settings.is_some() || state.current.is_some()
+}
+
+/// The repairs of one term.
+struct Repairer<'a> {
+    handle: &'a Handle,
+    term: Term,
+    /// The members that do not respond.
+    silence: BTreeMap<NodeId, Silence>,
+    observed_at: Instant,
+    next_blocked: Instant,
+}
+
+#[derive(Default)]
+struct Silence {
+    length: Duration,
+    /// When the other managers last answered, and whether none of them has reached it.
+    probe: Option<(Instant, bool)>,
+}
+
+impl Repairer<'_> {
+    /// Returns when repair is off.
+    async fn run(mut self) {
+        self.handle.clock().sleep(SETTLE).await;
+        self.observed_at = self.handle.clock().now();
+        while is_on(&self.handle.fleet().repair) {
+            if let Err(error) = self.step().await {
+                tracing::debug!(%error, "a step of automatic repair failed; retrying");
+            }
+            self.handle.clock().sleep(INTERVAL).await;
+        }
+    }
+
+    async fn step(&mut self) -> Result<(), Error> {
+        let state = Arc::clone(&self.handle.fleet().repair);
+        let status = self.observe();
+        let overdue = self.overdue(&status, &state);
+        if overdue.is_empty() && state.current.is_none() && state.blocked.is_none() {
+            return Ok(());
+        }
+        self.probe(&status, &overdue).await;
+        let Some(situation) = self.read_situation().await? else {
+            return Ok(());
+        };
+        let command = match situation.decide() {
+            Step::Wait(reason) => {
+                let now = self.handle.clock().now();
+                if reason == situation.state.blocked || now < self.next_blocked {
+                    return Ok(());
+                }
+                self.next_blocked = now.plus(BLOCKED_PAUSE);
+                self.record(RepairChange::Blocked(reason))
+            }
+            Step::Record(change) => self.record(change),
+            Step::MoveReplicas(node) => Command::BrokerLeave {
+                node,
+                is_leaving: true,
+            },
+            Step::Change(change) => {
+                tracing::info!(?change, "automatic repair changes a member");
+                return self.handle.change_members_in(self.term, change).await;
+            }
+        };
+        self.handle.command(&command, None).await.map(drop)
+    }
+
+    fn record(&self, change: RepairChange) -> Command {
+        let term = self.term;
+        Command::RepairRecord { term, change }
+    }
+
+    /// Adds the time since the last call to the silence of the members that do not respond.
+    fn observe(&mut self) -> Status {
+        let (status, now) = (self.handle.status(), self.handle.clock().now());
+        let passed = now.since(self.observed_at).min(OBSERVED_MAX);
+        self.observed_at = now;
+        let mut before = std::mem::take(&mut self.silence);
+        for one in status.members.iter().filter(|one| one.active != Some(true)) {
+            let id = NodeId(one.member.id);
+            let longer = |known: Silence| Silence {
+                length: known.length + passed,
+                ..known
+            };
+            let silence = before.remove(&id).map(longer).unwrap_or_default();
+            self.silence.insert(id, silence);
+        }
+        status
+    }
+
+    /// The members that have been silent for too long, and matter for a repair.
+    fn overdue(&self, status: &Status, state: &RepairState) -> Vec<NodeId> {
+        let is_due = |one: &MemberStatus| {
+            let (id, current) = (NodeId(one.member.id), state.current.as_ref());
+            let is_involved = current.is_some_and(|one| [one.failed, one.spare].contains(&id));
+            let limit = Duration::from_millis(state.settings.as_ref()?.down_after_ms);
+            let is_long = self.silence.get(&id)?.length >= limit;
+            (is_long && (is_involved || one.role != Role::Learner)).then_some(id)
+        };
+        status.members.iter().filter_map(is_due).collect()
+    }
+
+    /// Asks all managers that respond whether they reach these members. If only the leader's link
+    /// is cut, the member is not down.
+    async fn probe(&mut self, status: &Status, overdue: &[NodeId]) {
+        let (handle, silence) = (self.handle, &self.silence);
+        let now = handle.clock().now();
+        let is_known = |id: &NodeId| {
+            let probe = silence.get(id).and_then(|one| one.probe);
+            probe.is_some_and(|(at, _)| now.since(at) < PROBE_AGE_MAX)
+        };
+        let ids = status.members.iter().map(|one| NodeId(one.member.id));
+        let others: Vec<NodeId> = ids
+            .filter(|id| *id != status.id && !silence.contains_key(id))
+            .collect();
+        let unknown: Vec<NodeId> = overdue.iter().copied().filter(|id| !is_known(id)).collect();
+        let mut asked = Vec::new();
+        for id in &unknown {
+            let probes = others.iter().map(|other| handle.probe_through(*other, *id));
+            asked.push(join_all(probes));
+        }
+        let answers = join_all(asked).await;
+        for (id, answers) in unknown.into_iter().zip(answers) {
+            let is_down = answers.iter().all(|answer| *answer == Some(false));
+            self.silence.entry(id).or_default().probe = Some((handle.clock().now(), is_down));
+        }
+    }
+
+    /// None while an entry that this leader has proposed before is not applied: it may be the last
+    /// step, whose outcome was unknown.
+    async fn read_situation(&mut self) -> Result<Option<Situation>, Error> {
+        let (handle, last) = (self.handle, self.handle.status().last_index);
+        let mut status = handle.subscribe_status();
+        let applied = async {
+            status
+                .wait_for(|now| now.applied_index >= last)
+                .await
+                .is_ok()
+        };
+        if !matches!(
+            handle.clock().timeout(OBSERVED_MAX, applied).await,
+            Ok(true)
+        ) {
+            return Ok(None);
+        }
+        let (fleet, _) = handle.read_fleet(Consistency::Linearizable, None).await?;
+        let lock = Get {
+            key: state::RESTART_LOCK.into(),
+            count_only: true,
+            ..Get::default()
+        };
+        // It follows the read above. A standby refuses linearizable reads of keys.
+        let (locks, _) = handle.read(lock, Consistency::Local, None).await?;
+        let now_ms = handle.log_time_ms();
+        let hold = if locks.count > 0 {
+            Some("a restart or an upgrade holds its lock")
+        } else if fleet.access.is_read_only(now_ms) {
+            Some("the cluster is read-only")
+        } else {
+            None
+        };
+        let status = self.observe();
+        let overdue = self.overdue(&status, &fleet.repair);
+        let members = status.members.iter().map(|one| self.member(one, &overdue));
+        Ok(Some(Situation {
+            state: (*fleet.repair).clone(),
+            members: members.collect(),
+            replicas: self.replicas(&fleet),
+            hold,
+            now_ms,
+        }))
+    }
+
+    fn member(&self, one: &MemberStatus, overdue: &[NodeId]) -> Member {
+        let (id, is_voter) = (NodeId(one.member.id), one.role != Role::Learner);
+        let has_entries = one.match_index.is_some_and(|index| index.0 > 0);
+        let is_close = one.replication_lag.is_some_and(|lag| lag <= LAG_MAX);
+        let contact = match self.silence.get(&id).map(|silence| silence.probe) {
+            None if one.role == Role::Leader || has_entries && is_close => Contact::CaughtUp,
+            None => Contact::Behind,
+            Some(Some((_, true))) if overdue.contains(&id) => Contact::Down,
+            Some(Some((_, false))) if overdue.contains(&id) => Contact::Unconfirmed,
+            Some(_) => Contact::Silent,
+        };
+        Member {
+            id,
+            name: one.member.name.clone(),
+            is_voter,
+            is_joining: !is_voter && (one.member.token != 0 || one.member.replaces != 0),
+            contact,
+        }
+    }
+
+    fn replicas(&self, fleet: &Fleet) -> Replicas {
+        let Some(failed) = fleet.repair.current.as_ref().map(|repair| repair.failed) else {
+            return Replicas::None;
+        };
+        let is_gone = |node: NodeId| node == failed || self.silence.contains_key(&node);
+        let held = || fleet.streams.with_replica(failed);
+        let broker = fleet.streams.brokers.get(&failed);
+        if held().any(|partition| !partition.survives(is_gone)) {
+            Replicas::Needed
+        } else if broker.is_some_and(|broker| !broker.is_leaving) {
+            Replicas::Assigned
+        } else if held().next().is_some() {
+            Replicas::Moving
+        } else {
+            Replicas::None
+        }
+    }
+}

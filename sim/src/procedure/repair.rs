@@ -1,0 +1,183 @@
+//! Automatic repair, with faults that must not start one, and the tools around it
+//! (`docs/repair.md`).
+
+use super::bugs::ProcedureBug;
+use super::load::Load;
+use super::{POLL_INTERVAL, Run, checks};
+use base::types::Role;
+use scenarios::{Crash, TokenKind};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const DOWN_AFTER: Duration = Duration::from_secs(12);
+/// Longer than that time, the first wait of a leader, and its probes.
+const LONG_MS: std::ops::Range<u64> = 21_000..23_000;
+
+pub(super) async fn repair(run: &Run, load: &Load) -> Result<(), String> {
+    let voters: BTreeSet<String> = run.cluster.manager_names().into_iter().collect();
+    let spare = add_spare(run).await?;
+    let victim = tokio::select! {
+        biased; // A violation counts, also at the very end.
+        failure = watch(run, |now| check_untouched(run, &voters, now)) => return Err(failure),
+        victim = faults_without_repair(run, &spare) => victim?,
+    };
+    let allowed = |now: &BTreeSet<String>| {
+        let is_kept = voters.iter().all(|one| *one == victim || now.contains(one));
+        match is_kept && now.len() >= voters.len() {
+            true => Ok(()),
+            false => Err(format!("the voters {voters:?} became {now:?}")),
+        }
+    };
+    tokio::select! {
+        biased; // As above.
+        failure = watch(run, allowed) => return Err(failure),
+        replaced = replace(run, (&victim, &spare)) => replaced?,
+    }
+    run.cluster.remove_machine(&victim).await;
+    crate::checks::expect_convergence(&run.cluster, "the repair").await;
+    run.step("The operator checks the cluster while clients write.");
+    for line in ["cluster repair", "cluster partitions", "cluster verify"] {
+        succeed_soon(run, line).await?;
+    }
+    checks::final_state(run, load).await.map(drop)
+}
+
+async fn add_spare(run: &Run) -> Result<String, String> {
+    run.step("The operator adds a manager, makes it a spare, and turns automatic repair on.");
+    crate::join::add_manager(&run.cluster, TokenKind::Valid, Duration::ZERO).await;
+    let spare = run.cluster.joined.newest().ok_or("no manager was added")?;
+    let seconds = DOWN_AFTER.as_secs();
+    let on = format!("cluster repair on --spare {spare} --down-after {seconds}s");
+    run.expect_refusal(&on, "cannot be a spare").await?;
+    run.succeed(&format!("cluster members demote {spare}"))
+        .await?;
+    succeed_soon(run, &on).await?;
+    Ok(spare)
+}
+
+/// Ends with a voter that is lost while a restart holds its lock. Returns its name.
+async fn faults_without_repair(run: &Run, spare: &str) -> Result<String, String> {
+    let network = &run.cluster.world.network;
+    let (leader, follower) = leader_and_follower(run, spare).await?;
+    if run.draw(0..2) == 0 {
+        run.step("The link between the leader and a voter is cut for a long time.");
+        network.partition(&[&[&leader], &[&follower]]);
+        run.pause(LONG_MS).await;
+        let broken = format!("{leader} does not reach {follower}");
+        run.expect_refusal("cluster partitions", &broken).await?;
+        run.recorder.sometimes("only the leader's link was cut");
+    } else {
+        run.step("The leader and the spare are cut off from the majority, but not for long.");
+        let mut majority = run.others(&leader);
+        majority.retain(|name| name != spare);
+        let majority: Vec<&str> = majority.iter().map(String::as_str).collect();
+        network.partition(&[&[&leader, spare], &majority]);
+        run.pause(1_000..2_000).await;
+        run.expect_refusal("cluster partitions", "the network is split")
+            .await?;
+        run.recorder.sometimes("the leader was in a minority");
+    }
+    network.heal_all();
+    succeed_soon(run, "cluster partitions").await?;
+
+    run.step("A restart holds its lock, and a voter loses power for good.");
+    let put = format!("kv put {} 1", state::RESTART_LOCK);
+    if run.bug != Some(ProcedureBug::RepairIgnoresLock) {
+        succeed_soon(run, &put).await?;
+    }
+    let (leader, follower) = leader_and_follower(run, spare).await?;
+    let victim = run.pick(&[leader, follower]);
+    run.end_process(&victim, Crash::PowerLoss).await;
+    run.pause(LONG_MS).await;
+    let is_blocked = || Some(()).filter(|()| has_event(run, "repair.blocked", "holds its lock"));
+    run.wait_for("the reason why the repair waits", is_blocked)
+        .await?;
+    run.succeed("cluster repair").await?;
+    Ok(victim)
+}
+
+async fn replace(run: &Run, (victim, spare): (&str, &str)) -> Result<(), String> {
+    if run.bug == Some(ProcedureBug::RepairRemovesFirst) {
+        succeed_soon(run, &format!("cluster members remove {victim}")).await?;
+    }
+    run.step("The restart releases its lock.");
+    succeed_soon(run, &format!("kv delete {}", state::RESTART_LOCK)).await?;
+    let began = run.now();
+    let has = |kind: &str| Some(()).filter(|()| has_event(run, kind, victim));
+    run.wait_for("a repair", || has("repair.started")).await?;
+    let is_interrupted = run.draw(0..2) == 0;
+    if is_interrupted {
+        run.pause(0..700).await;
+        run.step("The leader crashes during the repair, and starts again.");
+        let (leader, _) = run.leader().await?;
+        run.end_process(&leader, Crash::Kill).await;
+        run.pause(100..2_000).await;
+        run.cluster.start_process(&leader);
+        run.recorder.sometimes("a leader crashed during a repair");
+    }
+    run.wait_for("its end", || has("repair.completed")).await?;
+    if !is_interrupted {
+        run.measure("repair_ms", run.now() - began);
+    }
+    let is_done = run.is_voter(spare) && has_event(run, "repair.completed", "was removed");
+    match is_done {
+        true => Ok(()),
+        false => Err(format!("repair_unsafe: {spare} has not replaced {victim}")),
+    }
+}
+
+/// Gives the voters, as the leader has them, to `check` until it fails.
+async fn watch(run: &Run, check: impl Fn(&BTreeSet<String>) -> Result<(), String>) -> String {
+    loop {
+        let leader = run.cluster.leader();
+        if let Some(leader) = leader.and_then(|name| run.cluster.handle(&name)) {
+            let members = leader.status().members.into_iter();
+            let voters = members.filter(|one| one.role != Role::Learner);
+            if let Err(failure) = check(&voters.map(|one| one.member.name).collect()) {
+                return format!("repair_unsafe: {failure}");
+            }
+        }
+        madsim::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn check_untouched(
+    run: &Run,
+    before: &BTreeSet<String>,
+    now: &BTreeSet<String>,
+) -> Result<(), String> {
+    match before == now && !has_event(run, "repair.started", "") {
+        true => Ok(()),
+        false => Err(format!(
+            "a repair began that must not: the voters are {now:?}"
+        )),
+    }
+}
+
+fn has_event(run: &Run, kind: &str, text: &str) -> bool {
+    let leader = run.cluster.leader();
+    let leader = leader.and_then(|name| run.cluster.handle(&name));
+    leader.is_some_and(|leader| {
+        let fleet = leader.fleet();
+        let mut events = fleet.events.values();
+        events.any(|one| one.kind == kind && one.message.contains(text))
+    })
+}
+
+async fn leader_and_follower(run: &Run, spare: &str) -> Result<(String, String), String> {
+    let (leader, _) = run.leader().await?;
+    let mut followers = run.others(&leader);
+    followers.retain(|name| name != spare);
+    Ok((leader, run.pick(&followers)))
+}
+
+/// Repeats a command while managers connect again, or a dead one is asked first.
+async fn succeed_soon(run: &Run, line: &str) -> Result<(), String> {
+    for _ in 0..4 {
+        if run.command(line).await.exit == 0 {
+            return Ok(());
+        }
+        run.pause(1_000..2_000).await;
+    }
+    run.succeed(line).await.map(drop)
+}
