@@ -52,6 +52,15 @@ async fn add_spare(run: &Run) -> Result<String, String> {
     run.succeed(&format!("cluster members demote {spare}"))
         .await?;
     succeed_soon(run, &on).await?;
+    // Each manager that could lead next has applied the demotion.
+    let index = run.leader().await?.1.status().applied_index;
+    let has_applied = || {
+        let mut statuses = run.cluster.statuses().into_iter();
+        statuses
+            .all(|(_, one)| one.applied_index >= index)
+            .then_some(())
+    };
+    run.wait_for("all managers", has_applied).await?;
     Ok(spare)
 }
 

@@ -78,8 +78,25 @@ struct Repairer<'a> {
 #[derive(Default)]
 struct Silence {
     length: Duration,
+    /// The part of it since another manager last reached the member.
+    unreached: Duration,
     /// When the other managers last answered, and whether none of them has reached it.
     probe: Option<(Instant, bool)>,
+}
+
+impl Silence {
+    fn contact(&self, state: &RepairState) -> Contact {
+        match self.probe {
+            Some((_, true)) if is_long(self.unreached, state) => Contact::Down,
+            Some((_, false)) if is_long(self.length, state) => Contact::Unconfirmed,
+            _ => Contact::Silent,
+        }
+    }
+}
+
+fn is_long(silence: Duration, state: &RepairState) -> bool {
+    let settings = state.settings.as_ref();
+    settings.is_some_and(|one| silence >= Duration::from_millis(one.down_after_ms))
 }
 
 impl Repairer<'_> {
@@ -98,11 +115,12 @@ impl Repairer<'_> {
     async fn step(&mut self) -> Result<(), Error> {
         let state = Arc::clone(&self.handle.fleet().repair);
         let status = self.observe();
-        let overdue = self.overdue(&status, &state);
-        if overdue.is_empty() && state.current.is_none() && state.blocked.is_none() {
+        let silent = self.silent(&status, &state);
+        self.probe(&status, &silent).await;
+        let is_overdue = |id: &NodeId| is_long(self.silence[id].length, &state);
+        if !silent.iter().any(is_overdue) && state.current.is_none() && state.blocked.is_none() {
             return Ok(());
         }
-        self.probe(&status, &overdue).await;
         let Some(situation) = self.read_situation().await? else {
             return Ok(());
         };
@@ -143,6 +161,7 @@ impl Repairer<'_> {
             let id = NodeId(one.member.id);
             let longer = |known: Silence| Silence {
                 length: known.length + passed,
+                unreached: known.unreached + passed,
                 ..known
             };
             let silence = before.remove(&id).map(longer).unwrap_or_default();
@@ -151,21 +170,20 @@ impl Repairer<'_> {
         status
     }
 
-    /// The members that have been silent for too long, and matter for a repair.
-    fn overdue(&self, status: &Status, state: &RepairState) -> Vec<NodeId> {
-        let is_due = |one: &MemberStatus| {
+    /// The members that do not respond, and matter for a repair.
+    fn silent(&self, status: &Status, state: &RepairState) -> Vec<NodeId> {
+        let matters = |one: &MemberStatus| {
             let (id, current) = (NodeId(one.member.id), state.current.as_ref());
             let is_involved = current.is_some_and(|one| [one.failed, one.spare].contains(&id));
-            let limit = Duration::from_millis(state.settings.as_ref()?.down_after_ms);
-            let is_long = self.silence.get(&id)?.length >= limit;
-            (is_long && (is_involved || one.role != Role::Learner)).then_some(id)
+            let matters = is_involved || one.role != Role::Learner;
+            (matters && self.silence.contains_key(&id)).then_some(id)
         };
-        status.members.iter().filter_map(is_due).collect()
+        status.members.iter().filter_map(matters).collect()
     }
 
     /// Asks all managers that respond whether they reach these members. If only the leader's link
     /// is cut, the member is not down.
-    async fn probe(&mut self, status: &Status, overdue: &[NodeId]) {
+    async fn probe(&mut self, status: &Status, silent: &[NodeId]) {
         let (handle, silence) = (self.handle, &self.silence);
         let now = handle.clock().now();
         let is_known = |id: &NodeId| {
@@ -176,7 +194,7 @@ impl Repairer<'_> {
         let others: Vec<NodeId> = ids
             .filter(|id| *id != status.id && !silence.contains_key(id))
             .collect();
-        let unknown: Vec<NodeId> = overdue.iter().copied().filter(|id| !is_known(id)).collect();
+        let unknown: Vec<NodeId> = silent.iter().copied().filter(|id| !is_known(id)).collect();
         let mut asked = Vec::new();
         for id in &unknown {
             let probes = others.iter().map(|other| handle.probe_through(*other, *id));
@@ -185,7 +203,11 @@ impl Repairer<'_> {
         let answers = join_all(asked).await;
         for (id, answers) in unknown.into_iter().zip(answers) {
             let is_down = answers.iter().all(|answer| *answer == Some(false));
-            self.silence.entry(id).or_default().probe = Some((handle.clock().now(), is_down));
+            let silence = self.silence.entry(id).or_default();
+            silence.probe = Some((handle.clock().now(), is_down));
+            if answers.contains(&Some(true)) {
+                silence.unreached = Duration::ZERO;
+            }
         }
     }
 
@@ -223,8 +245,10 @@ impl Repairer<'_> {
             None
         };
         let status = self.observe();
-        let overdue = self.overdue(&status, &fleet.repair);
-        let members = status.members.iter().map(|one| self.member(one, &overdue));
+        let members = status
+            .members
+            .iter()
+            .map(|one| self.member(one, &fleet.repair));
         Ok(Some(Situation {
             state: (*fleet.repair).clone(),
             members: members.collect(),
@@ -234,16 +258,14 @@ impl Repairer<'_> {
         }))
     }
 
-    fn member(&self, one: &MemberStatus, overdue: &[NodeId]) -> Member {
+    fn member(&self, one: &MemberStatus, state: &RepairState) -> Member {
         let (id, is_voter) = (NodeId(one.member.id), one.role != Role::Learner);
         let has_entries = one.match_index.is_some_and(|index| index.0 > 0);
         let is_close = one.replication_lag.is_some_and(|lag| lag <= LAG_MAX);
-        let contact = match self.silence.get(&id).map(|silence| silence.probe) {
+        let contact = match self.silence.get(&id) {
             None if one.role == Role::Leader || has_entries && is_close => Contact::CaughtUp,
             None => Contact::Behind,
-            Some(Some((_, true))) if overdue.contains(&id) => Contact::Down,
-            Some(Some((_, false))) if overdue.contains(&id) => Contact::Unconfirmed,
-            Some(_) => Contact::Silent,
+            Some(silence) => silence.contact(state),
         };
         Member {
             id,

@@ -5,6 +5,7 @@ use base::types::NodeId;
 use fleet::repair::{RepairChange, RepairSettings, RepairState};
 use proptest::prelude::*;
 use state::MemberChange;
+use std::time::Duration;
 
 const PAUSE_MS: u64 = 60;
 const CONTACTS: [Contact; 5] = [
@@ -151,6 +152,21 @@ fn nothing_starts_while_it_is_off_or_another_voter_is_coming() {
     cluster.state.settings = None;
     cluster.get(5).is_joining = false;
     cluster.expect(&[""]);
+}
+
+#[test]
+fn time_in_which_another_manager_reached_a_voter_does_not_count() {
+    let contact = |unreached_s, is_down| {
+        let silence = super::Silence {
+            length: Duration::from_secs(60),
+            unreached: Duration::from_secs(unreached_s),
+            probe: Some((rt::Instant::default(), is_down)),
+        };
+        silence.contact(&cluster(3).state)
+    };
+    assert_eq!(contact(9, true), Contact::Silent);
+    assert_eq!(contact(10, true), Contact::Down);
+    assert_eq!(contact(10, false), Contact::Unconfirmed);
 }
 
 proptest! {
