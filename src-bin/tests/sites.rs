@@ -60,6 +60,14 @@ impl Operator {
         })
     }
 
+    /// Repeats a creation until the object exists: an attempt that times out may have succeeded.
+    fn create(&self, line: &str) {
+        until(WAIT_TIMEOUT, line, || match self.run(line) {
+            Ok(_) => Some(()),
+            Err(error) => error.contains("already exists").then_some(()),
+        });
+    }
+
     /// Revisions by key.
     fn keys(&self, site: &str) -> BTreeMap<String, u64> {
         let all = self.eventually(&format!("kv range --context {site} --consistency local"));
@@ -230,13 +238,13 @@ fn standby_takes_over_from_a_killed_site_and_hands_back() {
     let home = tempfile::tempdir_in("/dev/shm").unwrap();
     let (dir, operator) = (home.path(), &Operator(home.path().to_owned()));
     let (west, mut east) = (Site::start(operator, "west"), Site::start(operator, "east"));
-    operator.eventually("secret create db --from-literal one.");
+    operator.create("secret create db --from-literal one.");
     let log = dir.join("starts").display().to_string();
     let script =
         format!("cat $SEAWORTHY_SECRETS/db >> {log}; while [ -e {log} ]; do sleep 1; done");
     let spec = json!({ "name": "web", "secrets": ["db"], "command": ["sh", "-c", script] });
     fs::write(dir.join("web.json"), spec.to_string()).unwrap();
-    operator.eventually("service create web.json");
+    operator.create("service create web.json");
     wait_for_starts(dir, "one.");
 
     let reversed = operator

@@ -27,6 +27,7 @@ use std::time::Duration;
 /// Longest wait for the scheduler.
 const ASSIGN_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const PATH_DEFAULT: &str = "/usr/local/bin:/usr/bin:/bin";
 /// Lines from the end of a failed check's output that are kept, and their length.
 const OUTPUT_LINES_MAX: usize = 5;
 const OUTPUT_CHARS_MAX: usize = 200;
@@ -185,7 +186,7 @@ async fn variables(
     let stored = node.handle.command(&command, Some(WRITE_TIMEOUT)).await;
     stored.map_err(|error| format!("cannot create its API key: {error}"))?;
     let variables = [
-        ("PATH", std::env::var("PATH").unwrap_or_default()),
+        ("PATH", std::env::var("PATH").unwrap_or(PATH_DEFAULT.into())),
         ("HOME", home.display().to_string()),
         ("SEAWORTHY_ENDPOINTS", node.http_address.clone()),
         ("SEAWORTHY_API_KEY", text.to_string()),
