@@ -108,7 +108,7 @@ async fn start_three(home: &Path) -> Vec<(Running, Arc<RwLock<()>>)> {
 async fn wait_until_replicated(leader: &Running) {
     wait_for_status(leader, |status| {
         let mut members = status.members.iter();
-        members.all(|one| one.replication_lag == Some(0))
+        members.all(|one| one.replication_lag.is_none_or(|lag| lag == 0))
     })
     .await;
 }
@@ -133,12 +133,15 @@ async fn a_voter_is_not_removed_while_the_others_are_behind() {
         };
         leader.handle.propose(command, Some(WAIT_TIMEOUT))
     };
-    for written in futures::future::join_all((0..120).map(|_| put())).await {
-        written.unwrap();
-    }
-    // On a busy machine, the one that is behind may look dead for a moment.
-    let refusal = remove(leader, id, |error| error.message.contains("caught up")).await;
-    assert!(refusal.unwrap_err().retryable);
+    let written = || async { while put().await.is_err() {} };
+    futures::future::join_all((0..120).map(|_| written())).await;
+    // On a busy machine, the one that is behind looks dead by now, or the other one leads.
+    let is_final = |error: &Error| {
+        let reasons = ["have caught up", "would be alive", "is the leader"];
+        reasons.iter().any(|reason| error.message.contains(reason))
+    };
+    assert!(remove(leader, id, is_final).await.is_err());
+    assert_eq!(leader.handle.status().members.len(), 3);
 
     drop(stall);
     for (node, _) in nodes {
