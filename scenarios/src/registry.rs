@@ -178,6 +178,10 @@ const FILES: &[(&str, &str)] = &[
         include_str!("../files/forced-recovery.toml"),
     ),
     (
+        "automatic-repair",
+        include_str!("../files/automatic-repair.toml"),
+    ),
+    (
         "rolling-restart",
         include_str!("../files/rolling-restart.toml"),
     ),

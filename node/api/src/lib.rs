@@ -75,6 +75,7 @@ mod ramp_trial;
 mod ramps;
 mod read_only;
 mod records;
+mod repair;
 mod reply;
 mod request;
 mod reserved_ports;
