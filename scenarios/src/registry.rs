@@ -156,6 +156,7 @@ const FILES: [(&str, &str); 89] = [
     ("site-switch", include_str!("../files/site-switch.toml")),
     ("site-lost", include_str!("../files/site-lost.toml")),
     ("site-cut-off", include_str!("../files/site-cut-off.toml")),
+    ("site-topics", include_str!("../files/site-topics.toml")),
     (
         "site-far-behind",
         include_str!("../files/site-far-behind.toml"),

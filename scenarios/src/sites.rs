@@ -16,6 +16,9 @@ pub struct Sites {
     /// Whether the pair has a witness. Then the mode is always `lease`.
     #[serde(default)]
     pub witness: bool,
+    /// Whether the standby follows topics, which clients on both sites write to.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub topics: bool,
     /// With a witness: the limit for the loss of an automatic failover. Without it there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss_max_s: Option<u64>,

@@ -1,5 +1,6 @@
 //! Two sites with real processes and TLS: `kill -9` of the primary under load, a forced failover,
 //! the export of what was lost, and a planned failover back. Then an automatic failover.
+//! Then both kinds with a topic.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -118,8 +119,10 @@ impl Site {
             let config = fs::read_to_string(&file)
                 .unwrap()
                 .replace("\"lan\"", "\"edge\"");
-            let required = "[cluster]\nauth = \"required\"\n[[cluster.members]]";
-            fs::write(&file, config.replacen("[[cluster.members]]", required, 1)).unwrap();
+            let kafka = free_ports(1)[0];
+            let required =
+                format!("kafka = '{kafka}'\n[cluster]\nauth = 'required'\n[[cluster.members]]");
+            fs::write(&file, config.replacen("[[cluster.members]]", &required, 1)).unwrap();
             server.start();
         }
         set_context(operator, name, &servers);
@@ -210,7 +213,12 @@ fn standby_takes_over_from_a_killed_site_and_hands_back() {
         .run("site pair --primary west --standby east")
         .unwrap_err();
     assert!(reversed.contains("--discard"), "{reversed}");
-    operator.eventually("site pair --primary east --standby west");
+    // Its partitions have different leaders, so the standby's key is passed on.
+    until(WAIT_TIMEOUT, "a topic", || {
+        operator.run("topic create t -p 2 --context east").ok();
+        operator.run("topic inspect t --context east").ok()
+    });
+    operator.eventually("site pair --primary east --standby west --topics t");
     operator.eventually("site status --context west");
     west.wait_for_no_tasks(operator);
     until(WAIT_TIMEOUT, "a refusal with the primary's address", || {
@@ -387,4 +395,92 @@ fn standby_with_a_witness_takes_over_by_itself() {
     );
     wait_for_event("west", "hook for primary in epoch 2 on west succeeded");
     witness.stop();
+}
+
+/// N-F18, N-S5.
+#[test]
+fn standby_takes_over_topics_with_their_offsets_and_groups() {
+    let home = tempfile::tempdir_in("/dev/shm").unwrap();
+    let (dir, operator) = (home.path(), &Operator(home.path().to_owned()));
+    let [mut east, mut west] = ["east", "west"].map(|name| {
+        let kafka = format!("listen.kafka = '{}'\n", free_ports(1)[0]);
+        small_site(operator, name, &kafka)
+    });
+    let produce = |site: &Server, value: &str| {
+        let body = json!({ "records": [{ "value": value }] }).to_string();
+        let path = "/v1/topics/orders/records";
+        ask::<Value>(site.http, "POST", path, &body).ok()
+    };
+    let records = |site: &Server| {
+        let path = "/v1/topics/orders/partitions/0/records";
+        let read = ask::<Value>(site.http, "GET", path, "").ok()?;
+        Some(read["records"].as_array()?.clone())
+    };
+    let wait_until_equal = |a: &Server, b: &Server| {
+        until(WAIT_TIMEOUT, "equal records", || {
+            records(a).filter(|all| Some(all) == records(b).as_ref())
+        })
+    };
+    until(WAIT_TIMEOUT, "a first record", || {
+        for topic in ["orders retention.ms=-1", "local"] {
+            operator
+                .run(&format!("topic create {topic} --context east"))
+                .ok();
+        }
+        operator.run("topic inspect local --context east").ok()?;
+        produce(&east, "first")
+    });
+    operator.eventually("site pair --primary east --standby west --topics ord*");
+    let status = operator.eventually("site status --context west");
+    let copies = status["site"]["topics"]["copies"]["topics"].as_object();
+    assert_eq!(Vec::from_iter(copies.unwrap().keys()), ["orders"]);
+    assert_eq!(produce(&west, "refused"), None);
+
+    let last = until(WAIT_TIMEOUT, "a record", || produce(&east, "last"));
+    operator.eventually("group reset-offsets billing --topic orders --to 1 --context east");
+    until(WAIT_TIMEOUT, "a planned failover", || {
+        operator.run("site failover --to west --wait 60s").ok();
+        ask::<Value>(west.http, "GET", "/health/primary", "").ok()
+    });
+    let kept = wait_until_equal(&west, &east);
+    let is_last = |one: &Value| one["offset"] == last["offset"] && one["value"] == "last";
+    assert!(kept.iter().any(is_last), "{kept:?}");
+    let group = operator.eventually("group inspect billing --context west");
+    assert_eq!(group["offsets"][0]["offset"], 1);
+
+    // East has no chance to get this record.
+    until(WAIT_TIMEOUT, "a copy with progress", || {
+        let status = operator.run("site status --context east").ok()?;
+        status["site"]["topics"]["copies"]["topics"]["orders"]["offsets"][0].as_i64()
+    });
+    east.kill();
+    let lost = until(WAIT_TIMEOUT, "a record", || produce(&west, "lost"));
+    west.kill();
+    east.start();
+    let forced = until(WAIT_TIMEOUT, "a forced failover", || {
+        let line = "site failover --to east --wait 200ms --accept-loss";
+        operator.run(line).ok();
+        let status = ask::<Value>(east.http, "GET", "/v1/site", "").ok()?;
+        let takeover = &status["site"]["topics"]["takeover"];
+        takeover["topics"]["orders"]["offsets"][0].as_i64()
+    });
+    assert_eq!(forced as usize, kept.len());
+    until(WAIT_TIMEOUT, "a record", || produce(&east, "new"));
+
+    west.start();
+    until(WAIT_TIMEOUT, "a rejoin", || {
+        let line = "site rejoin --context west --export lost.jsonl";
+        match dir.join("lost.jsonl").exists() {
+            false => operator.run(line).ok(),
+            true => operator.run("site rejoin --context west --discard").ok(),
+        };
+        let status = ask::<Value>(west.http, "GET", "/v1/site", "").ok()?;
+        (status["site"]["role"] == "standby").then_some(())
+    });
+    let export = fs::read_to_string(dir.join("lost.jsonl")).unwrap();
+    let mut lines = export.lines().map(|line| line.parse::<Value>().unwrap());
+    assert!(lines.any(|line| line["value"] == "lost" && line["offset"] == lost["offset"]));
+    assert!(!export.contains("\"last\""), "{export}");
+    let kept = wait_until_equal(&east, &west);
+    assert_eq!(kept[forced as usize]["value"], "new");
 }

@@ -37,6 +37,7 @@ pub mod quotas;
 pub mod secrets;
 pub mod services;
 pub mod site;
+pub mod site_topics;
 pub mod streams;
 pub mod text;
 pub mod tokens;

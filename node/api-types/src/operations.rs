@@ -61,6 +61,7 @@ use crate::site::{
     SiteCatalogRequest, SiteFeedAnswer, SiteKeysRequest, SiteLeasesRequest, SiteObjectsAnswer,
     SiteObjectsRequest, SiteSource,
 };
+use crate::site_topics as followed;
 use crate::streams::{
     GroupAnswer, GroupsAnswer, PartitionAnswer, PartitionsRequest, ProduceRequest, ProducedAnswer,
     RecordsAnswer, RemovedAnswer, ResetAnswer, ResetRequest, RunbookMetadata,
@@ -568,6 +569,15 @@ operations! {
     /// For the other site: returns a page of leases.
     ReadSiteLeases: POST "/v1/site/feed/leases" (Json<SiteLeasesRequest>) -> Json<SiteFeedAnswer>,
         Node, Admin + Replicate, [], [NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];
+    /// For the other site: lists the followed topics.
+    ReadSiteTopics: GET "/v1/site/feed/topics" -> Json<followed::SiteTopicsAnswer>,
+        Node, Admin + Replicate, [], [NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];
+    /// For the other site: returns records of followed topics.
+    ReadSiteRecords: POST "/v1/site/feed/records" (Json<followed::SiteRecordsRequest>) -> Json<followed::SiteRecordsAnswer>,
+        Node, Admin + Replicate, [], [Conflict, Unreachable, NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];
+    /// For the other site: returns the offsets that groups have committed in followed topics.
+    ReadSiteOffsets: POST "/v1/site/feed/offsets" (Json<followed::SiteOffsetsRequest>) -> Json<followed::SiteOffsetsAnswer>,
+        Node, Admin + Replicate, [], [Conflict, Unreachable, NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];
     /// For the other site: lists services and secrets.
     ReadSiteCatalog: POST "/v1/site/feed/catalog" (Json<SiteCatalogRequest>) -> Json<SiteCatalogAnswer>,
         Node, Admin + Replicate, [], [NoLeader, NotLeader, Timeout, ShuttingDown, Poisoned];

@@ -1,6 +1,7 @@
 //! Sites: pairing and failover, and what a standby reads from the primary.
 
 use crate::header::ReadHeader;
+use crate::site_topics::SiteTopicsInfo;
 use base::error::Error;
 use base::types::ClusterId;
 use base64::Engine as _;
@@ -41,6 +42,8 @@ pub struct SiteInfo {
     pub lease_ms: Option<u64>,
     /// Null if the pair has none.
     pub witness: Option<SiteWitness>,
+    /// Null if the pair follows no topics.
+    pub topics: Option<SiteTopicsInfo>,
     /// Why this manager refuses writes. Null if it accepts them.
     pub refusal: Option<String>,
     /// A standby has everything that the primary acknowledged before this time. Null on other
@@ -86,7 +89,11 @@ pub struct PairRequest {
     /// The content of the witness's file `token`, a dot, and a random number. The number must be
     /// new for each pairing, and the same for both sites.
     pub witness_token: Option<String>,
-    /// Whether a new standby may have keys, services or secrets. It loses them.
+    /// The topics that the standby follows: names, or their beginnings with a `*`. At most 64, the
+    /// same for both sites.
+    #[serde(default)]
+    pub topics: Vec<String>,
+    /// Whether a new standby may have keys, services, secrets or such topics. It loses them.
     #[serde(default)]
     pub discard: bool,
 }
@@ -107,6 +114,7 @@ impl PairRequest {
             lease_ms: None,
             witness: None,
             witness_token: None,
+            topics: Vec::new(),
             discard: false,
         }
     }

@@ -8,7 +8,7 @@ use super::{
     leases, logs, managers, nodes, plan, quotas, read_only, records, secrets, services,
     slow_requests, tokens, topics, traffic, upgrade, volumes, watch, workers,
 };
-use super::{brokers, credentials, site, site_feed};
+use super::{brokers, credentials, site, site_feed, site_topics};
 use api_types::Operation;
 use api_types::operation::Request;
 use api_types::operations::{self, Id};
@@ -223,6 +223,9 @@ handlers! {
     ReadSiteState => site_feed::state,
     ReadSiteKeys => site_feed::keys,
     ReadSiteLeases => site_feed::leases,
+    ReadSiteTopics => site_topics::list,
+    ReadSiteRecords => site_topics::records,
+    ReadSiteOffsets => site_topics::offsets,
     ReadSiteCatalog => site_feed::catalog,
     ReadSiteObjects => site_feed::objects,
 

@@ -76,6 +76,7 @@ mod secrets;
 mod services;
 mod site;
 mod site_feed;
+mod site_topics;
 mod slow_requests;
 mod stream_metrics;
 mod streams;

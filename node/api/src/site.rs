@@ -11,6 +11,7 @@ use base::error::{Code, Error};
 use fleet::site::{PEER_KEY_SECRET, Pairing, SiteChange};
 use identity::Fingerprint;
 use state::site::{FeedQuery, Phase, SiteCommand};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 /// A lease must outlast an election in the standby.
@@ -29,12 +30,14 @@ pub(super) async fn show(call: ApiRequest) -> Result<Reply<SiteAnswer>, Error> {
     let site = fleet.site.as_deref().cloned().map(|site| {
         let follows = site.state.role.follows();
         let synced_ms = site.synced_ms.filter(|_| follows);
+        let topics = super::site_topics::info(&site, call.api.clock.wall_ms());
         SiteInfo {
             name: site.name,
             state: site.state,
             peer: site.peer,
             lease_ms: site.lease_ms,
             witness: site.witness,
+            topics,
             refusal: handle.not_primary(),
             synced_ms,
             lag_ms: synced_ms.map(|ms| call.api.clock.wall_ms().saturating_sub(ms)),
@@ -73,6 +76,10 @@ pub(super) async fn primary(call: ApiRequest) -> Result<Reply<PrimaryAnswer>, Er
 pub(super) async fn pair(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
     let body: PairRequest = super::secrets::body(&call)?;
     check_pair(&body).map_err(invalid)?;
+    if !body.topics.is_empty() {
+        fleet::site_topics::check_patterns(&body.topics).map_err(invalid)?;
+        super::streams::broker(&call)?;
+    }
     let keys = match body.witness_token {
         Some(token) => Some(format!("{}\n{token}", body.peer_key.unwrap_or_default())),
         None => body.peer_key,
@@ -93,6 +100,7 @@ pub(super) async fn pair(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> 
         peer: body.peer,
         lease_ms: body.lease_ms,
         witness: body.witness,
+        topics: BTreeSet::from_iter(body.topics).into_iter().collect(),
         peer_key,
         discard: body.discard,
     };

@@ -168,7 +168,7 @@ async fn seal(
         .ok_or_else(|| invalid("`public_key` is not a usable key".to_owned()))
 }
 
-async fn current(handle: &Handle) -> Result<(Arc<Fleet>, SiteSource), Error> {
+pub(super) async fn current(handle: &Handle) -> Result<(Arc<Fleet>, SiteSource), Error> {
     let (fleet, _) = handle.read_fleet(Consistency::Linearizable, None).await?;
     let source = SiteSource {
         cluster_id: handle.status().cluster_id,

@@ -1,6 +1,6 @@
 //! Reports offsets, under-replicated partitions and the lag of consumer groups as metrics.
 
-use super::Api;
+use super::{Api, site_topics};
 use handle::metrics::{LedPartition, StreamReport};
 use kafka::Broker;
 use std::sync::Arc;
@@ -14,7 +14,9 @@ pub(super) async fn run(api: Arc<Api>, broker: Arc<dyn Broker>) {
     loop {
         api.clock.sleep(INTERVAL).await;
         let here = i32::try_from(api.handle.status().id.0).unwrap_or(i32::MAX);
-        api.metrics.report_streams(&report(&*broker, here));
+        let mut report = report(&*broker, here);
+        report.copies = site_topics::lags(api.handle.site().as_deref(), api.clock.wall_ms());
+        api.metrics.report_streams(&report);
     }
 }
 

@@ -135,7 +135,7 @@ pub(super) fn group_error(group: &str, code: ErrorCode) -> Error {
 }
 
 /// What a code of Kafka's protocol means, for people.
-fn reason(code: ErrorCode) -> String {
+pub(super) fn reason(code: ErrorCode) -> String {
     let text = match code {
         ErrorCode::OffsetOutOfRange => "the offset does not exist",
         ErrorCode::MessageTooLarge => {
@@ -156,6 +156,7 @@ fn reason(code: ErrorCode) -> String {
         | ErrorCode::UnknownMemberId
         | ErrorCode::RebalanceInProgress => "it has members",
         ErrorCode::GroupIdNotFound => "there is no such group",
+        ErrorCode::NotLeaderOrFollower => "it has no leader at the moment",
         other => return format!("error {} ({other:?})", other.number()),
     };
     text.to_owned()

@@ -86,8 +86,8 @@ pub struct ClusterBroker {
     keys: KeyCheck,
     pub(crate) coordinator: Coordinator,
     pub(crate) markers: Arc<Markers>,
-    /// Reserved ids of producers.
-    producers: tokio::sync::Mutex<Range<i64>>,
+    /// Reserved ids of producers, and the version of the site's role in which they were reserved.
+    producers: tokio::sync::Mutex<(Range<i64>, Option<u64>)>,
 }
 
 impl ClusterBroker {
@@ -194,7 +194,7 @@ impl ClusterBroker {
             reads,
             coordinator,
             markers,
-            producers: tokio::sync::Mutex::new(0..0),
+            producers: tokio::sync::Mutex::new((0..0, None)),
         }
     }
 
@@ -502,17 +502,23 @@ impl Broker for ClusterBroker {
         Box::pin(self.read_with_bounds(place, offset))
     }
 
+    fn site_feed(&self) -> Option<&dyn SiteFeed> {
+        Some(self)
+    }
+
     fn new_producer_id(&self) -> Pending<'_, i64> {
         Box::pin(async move {
-            let mut ids = self.producers.lock().await;
-            if ids.is_empty() {
+            let (ids, reserved_in) = &mut *self.producers.lock().await;
+            // The other site may have given out the same ids.
+            let version = self.shared.handle.site().map(|site| site.state.version);
+            if ids.is_empty() || *reserved_in != version {
                 let count = PRODUCER_IDS;
                 let command = Command::ProducerIds { count };
                 let reserved = self.shared.handle.command(&command, None).await;
                 let Ok((fleet::CommandResult::ProducerIds { first }, _)) = reserved else {
                     return Err(ErrorCode::CoordinatorNotAvailable);
                 };
-                *ids = first..first + i64::from(count);
+                (*ids, *reserved_in) = (first..first + i64::from(count), version);
             }
             ids.next().ok_or(ErrorCode::CoordinatorNotAvailable)
         })

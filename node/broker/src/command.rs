@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 use stream::ErrorCode;
+use stream::follow::{self, Fence, OffsetsPage, Position};
 use stream::offsets::{Commit, Expire};
 use stream::partition;
 use stream::transactions::{self, ProducerEpoch};
@@ -10,8 +11,11 @@ use stream::transactions::{self, ProducerEpoch};
 /// Payload of a log entry.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Command {
-    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14, 15, 16")]
+    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14, 15, 16, 41, 42, 43")]
     pub(crate) op: Option<Op>,
+    /// Only in partitions that two sites share.
+    #[prost(message, optional, tag = "40")]
+    pub(crate) fence: Option<Fence>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -35,7 +39,19 @@ pub(crate) enum Op {
     ExpireOffsets(Expire),
     #[prost(message, tag = "16")]
     Transaction(transactions::Command),
+    /// Only raises the fence.
+    #[prost(message, tag = "41")]
+    Fence(Nothing),
+    /// Appends records of the primary site.
+    #[prost(message, tag = "42")]
+    Follow(follow::Append),
+    /// Stores committed offsets of the primary site.
+    #[prost(message, tag = "43")]
+    FollowOffsets(OffsetsPage),
 }
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Nothing {}
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Commits {
@@ -53,8 +69,14 @@ pub(crate) struct Topics {
 
 impl Op {
     /// The payload of the log entry.
+    pub(crate) fn into_fenced(self, fence: Option<Fence>) -> Vec<u8> {
+        let op = Some(self);
+        Command { op, fence }.encode_to_vec()
+    }
+
+    #[cfg(test)]
     pub(crate) fn into_command(self) -> Vec<u8> {
-        Command { op: Some(self) }.encode_to_vec()
+        self.into_fenced(None)
     }
 }
 
@@ -70,6 +92,8 @@ pub(crate) enum Outcome {
     Producer(ProducerEpoch),
     /// The number of an open transaction.
     Transaction(u64),
+    /// How far the copy of a partition is now.
+    Followed(Position),
 }
 
 impl From<ErrorCode> for Outcome {
@@ -101,8 +125,9 @@ impl From<transactions::Outcome> for Outcome {
     }
 }
 
-/// Kind of the only outcome that is a message instead of a number.
+/// Kinds of the outcomes that are not one number.
 const PRODUCER: u8 = 4;
+const FOLLOWED: u8 = 5;
 
 impl Outcome {
     pub(crate) fn encode(self) -> Bytes {
@@ -111,6 +136,10 @@ impl Outcome {
             Outcome::Appended(offset) => (1, offset),
             Outcome::Refused(code) => (2, i64::from(code)),
             Outcome::Transaction(number) => (3, number.cast_signed()),
+            Outcome::Followed(Position { end, stable }) => {
+                let numbers = [end, stable].map(i64::to_be_bytes);
+                return [&[FOLLOWED], numbers.as_flattened()].concat().into();
+            }
             Outcome::Producer(producer) => {
                 return [vec![PRODUCER], producer.encode_to_vec()].concat().into();
             }
@@ -124,6 +153,13 @@ impl Outcome {
         let (kind, rest) = bytes.split_first()?;
         if *kind == PRODUCER {
             return ProducerEpoch::decode(rest).ok().map(Outcome::Producer);
+        }
+        if *kind == FOLLOWED {
+            let (end, stable) = rest.split_first_chunk()?;
+            return Some(Outcome::Followed(Position {
+                end: i64::from_be_bytes(*end),
+                stable: i64::from_be_bytes(stable.try_into().ok()?),
+            }));
         }
         let number = i64::from_be_bytes(rest.try_into().ok()?);
         match kind {

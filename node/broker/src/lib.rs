@@ -14,7 +14,8 @@
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
 //! `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator`, consumer groups;
 //! `broker`, the implementation of the trait, with `reads`, `topics`, `key_check` and `epochs`;
-//! `transactions` with `markers`; `backup` and [`restore`]; `no_listener`, a former broker.
+//! `transactions` with `markers`; `backup` and [`restore`]; `no_listener`, a former broker;
+//! `site_feed`, `follow` and `fences`, topics that two sites share.
 //!
 //! # Safety
 //!
@@ -30,7 +31,9 @@ mod command;
 mod compaction;
 mod coordinator;
 mod epochs;
+mod fences;
 mod files;
+mod follow;
 mod key_check;
 mod local;
 mod machine;
@@ -44,6 +47,7 @@ pub mod restore;
 mod retention;
 mod scrub;
 mod shared;
+mod site_feed;
 mod snapshot;
 mod space;
 mod topics;

@@ -6,9 +6,9 @@
 //! applies the log after that point again.
 
 use crate::command::{Command, Commits, Op, Outcome};
-use crate::files;
 use crate::local::{LocalPartition, SavedCompaction, State, lock};
 use crate::snapshot::Frozen;
+use crate::{fences, files, follow};
 use base::disk_error::is_shortage;
 use base::types::{ClusterId, Index, Revision, Term};
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use raft::eraftpb::ConfState;
 use replica::state_machine::{
     Applied, AppliedEntry, Committed, NotLoaded, Position, SnapshotTarget, StateMachine,
 };
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -73,6 +74,8 @@ struct Unwritten {
     index: u64,
     outcome: Outcome,
     batch: Option<Vec<u8>>,
+    /// Batches of the primary site.
+    copied: VecDeque<Vec<u8>>,
 }
 
 #[derive(Clone, Debug)]
@@ -145,7 +148,8 @@ impl Machine {
         let log = records.as_mut().ok_or("the partition is not open")?;
         let written = match &unwritten.batch {
             Some(batch) => log.append(batch),
-            None => log.advance_start(lock(&self.local.state).partition.local_start()),
+            None => follow::write(log, &mut unwritten.copied)
+                .and_then(|()| log.advance_start(lock(&self.local.state).partition.local_start())),
         };
         match written {
             Ok(()) => {
@@ -171,8 +175,11 @@ impl Machine {
             transactions,
             ..
         } = &mut *state;
-        let mut batch = None;
-        let outcome = match command.op.ok_or_else(unknown)? {
+        let (mut batch, mut copied) = (None, VecDeque::new());
+        let op = command.op.ok_or_else(unknown)?;
+        let is_late = command.fence.is_some_and(|fence| !partition.pass(fence));
+        let outcome = match op {
+            op if is_late => fences::refusal(&op).into(),
             Op::Partition(command) => {
                 let outcome = partition
                     .apply(&command, read_info)
@@ -223,11 +230,24 @@ impl Machine {
                 offsets.expire(&expire);
                 Outcome::Done
             }
+            Op::Fence(_) => Outcome::Done,
+            Op::Follow(append) => match follow::apply(partition, &append) {
+                Ok(batches) => {
+                    copied = batches;
+                    Outcome::Followed(partition.followed())
+                }
+                Err(code) => code.into(),
+            },
+            Op::FollowOffsets(page) => {
+                offsets.replace(&page);
+                Outcome::Done
+            }
         };
         Ok(Unwritten {
             index,
             outcome,
             batch,
+            copied,
         })
     }
 
@@ -546,7 +566,7 @@ pub(crate) fn batch_of(command: partition::Command) -> Vec<u8> {
     }
 }
 
-fn read_info(batch: &Bytes) -> Option<BatchInfo> {
+pub(crate) fn read_info(batch: &Bytes) -> Option<BatchInfo> {
     let header = Header::parse(batch).ok()?;
     Some(BatchInfo {
         records: header.record_count,

@@ -53,15 +53,29 @@ impl Markers {
 pub(crate) async fn run(shared: Arc<Shared>, markers: Arc<Markers>, tasks: TaskGroup) {
     // Time-outs begin again with each leader, so they depend on no wall clock.
     let mut first_seen: BTreeMap<Serial, Instant> = BTreeMap::new();
+    let mut next_orphans = shared.clock.now();
     loop {
         shared
             .clock
             .timeout(CHECK_INTERVAL, markers.decided.notified())
             .await
             .ok();
+        let fleet = shared.handle.fleet();
+        // After a failover, consumers wait for the end of the former primary's transactions.
+        let takeover = fleet
+            .site
+            .as_ref()
+            .filter(|site| site.topics.takeover.is_some());
+        if takeover.is_some() && shared.clock.now() >= next_orphans {
+            next_orphans = shared.clock.now().plus(CHECK_INTERVAL);
+            let shared = Arc::clone(&shared);
+            tasks.spawn(async move { abort_orphans(&shared).await });
+        }
         let Ok(led) = shared.offsets() else {
             continue;
         };
+        // The other site has aborted them. They must not commit after a failback.
+        let is_standby = fleet.is_copy(led.group);
         let (known, now) = (std::mem::take(&mut first_seen), shared.clock.now());
         for (id, open) in &lock(&led.local.state).transactions.open {
             let serial = Serial {
@@ -70,7 +84,8 @@ pub(crate) async fn run(shared: Arc<Shared>, markers: Arc<Markers>, tasks: TaskG
             };
             let since = known.get(&serial).copied().unwrap_or(now);
             first_seen.insert(serial, since);
-            let is_late = now.since(since) >= Duration::from_millis(open.timeout_ms.into());
+            let is_late =
+                is_standby || now.since(since) >= Duration::from_millis(open.timeout_ms.into());
             if (is_late || open.is_committed.is_some()) && lock(&markers.ending).insert(serial) {
                 let (shared, markers) = (Arc::clone(&shared), Arc::clone(&markers));
                 let (led, id) = (led.clone(), id.clone());
@@ -111,6 +126,8 @@ async fn end(
     });
     let (mut left, began) = (decided.partitions, shared.clock.now());
     while shared.leads(led.group) == Some(led.term) {
+        // These get their markers from the other site.
+        left.retain(|group| !shared.handle.fleet().is_copy(GroupId(*group)));
         let failed = send_all(shared, left, &end).await.into_iter();
         // The partitions of a deleted topic need no marker.
         let failed = failed.filter(|(_, code)| *code != ErrorCode::UnknownTopicOrPartition);
@@ -152,14 +169,15 @@ pub(crate) async fn send_all(
 }
 
 /// Aborts transactions whose coordinator's state was lost with its managers. Nobody knows their
-/// decision any more, and they would stop consumers for ever.
+/// decision any more, and they would stop consumers for ever. The same holds for those that were
+/// open in a copy when its site took over.
 pub(crate) async fn abort_orphans(shared: &Shared) {
     let fleet = shared.handle.fleet();
     let Some((GroupId(coordinator), _)) = fleet.streams.offsets() else {
         return;
     };
     let groups: Vec<GroupId> = lock(&shared.locals).keys().copied().collect();
-    for group in groups {
+    for group in groups.into_iter().filter(|group| !fleet.is_copy(*group)) {
         let Ok(led) = shared.led(group) else { continue };
         let mut open: Vec<_> = lock(&led.local.state)
             .partition

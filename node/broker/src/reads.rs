@@ -108,7 +108,7 @@ impl Reads {
     }
 
     /// Runs a job with the local records of a partition on the thread for reads.
-    async fn with_log<T: Send + 'static>(
+    pub(crate) async fn with_log<T: Send + 'static>(
         &self,
         place: &TopicPartition,
         job: impl FnOnce(&mut StreamLog) -> Result<T, stream_log::Error> + Send + 'static,

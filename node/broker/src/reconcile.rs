@@ -10,7 +10,7 @@ use crate::files;
 use crate::local::{LocalPartition, lock};
 use crate::machine::{Machine, Sizes};
 use crate::moves::STEP_PAUSE;
-use crate::shared::Shared;
+use crate::shared::{Led, Shared};
 use crate::space::FullPartitions;
 use base::error::Error;
 use base::types::{GroupId, NodeId, Role, Term};
@@ -405,9 +405,12 @@ impl Reconciler {
         let mut is_beginning = false;
         for (group, partition) in streams.partitions.iter() {
             let term = partition.term;
+            // A standby site raises epochs without an election.
+            let has_epoch =
+                |led: Led| lock(&led.local.state).partition.leader_epoch >= partition.epoch;
             if partition.leader != me
                 || self.shared.leads(*group) != Some(term)
-                || self.shared.led(*group).is_ok()
+                || self.shared.led(*group).is_ok_and(has_epoch)
             {
                 continue;
             }

@@ -67,7 +67,9 @@ async fn expire_offsets(
     coordinator: &Coordinator,
     coordinates: &mut Option<(Term, Instant)>,
 ) {
-    let Ok(led) = shared.offsets() else {
+    // A standby site does not know which groups have members.
+    let led = shared.offsets().ok();
+    let Some(led) = led.filter(|led| !shared.handle.fleet().is_copy(led.group)) else {
         return *coordinates = None;
     };
     let now = shared.clock.now();
@@ -126,7 +128,8 @@ fn expired(shared: &Shared, now_ms: i64) -> Vec<(GroupId, i64)> {
             continue;
         }
         let retention = retention_of(topic.id, &settings, fleet.backup.restored, now_ms);
-        for group in &topic.partitions {
+        // A copy begins where the primary site's partition does.
+        for group in topic.partitions.iter().filter(|one| !fleet.is_copy(**one)) {
             let Ok(led) = shared.led(*group) else {
                 continue;
             };

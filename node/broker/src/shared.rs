@@ -1,6 +1,7 @@
 //! What requests and background tasks share: this node's partitions, and where those of others are.
 
 use crate::command::{Op, Outcome};
+use crate::fences;
 use crate::local::{LocalPartition, lock};
 use base::error::{Code, Error};
 use base::types::{GroupId, NodeId, Role, Term};
@@ -15,6 +16,7 @@ use std::future::Future;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use stream::ErrorCode;
+use stream::follow::Fence;
 use stream::offsets::TopicPartition;
 use stream::partition;
 use stream::topics::Settings;
@@ -146,8 +148,20 @@ impl Shared {
         group: GroupId,
         op: Op,
     ) -> impl Future<Output = Result<Outcome, ErrorCode>> + Send + use<> {
-        let proposed = self.groups.propose_now(group, op.into_command());
-        async move { outcome_of(proposed.await) }
+        let proposed = fences::fence_of(&self.handle, group, &op).map(|fence| {
+            let is_checked = fences::needs_primary(&op, fence) && self.handle.site().is_some();
+            let site = is_checked.then(|| self.handle.clone());
+            (self.groups.propose_now(group, op.into_fenced(fence)), site)
+        });
+        async move {
+            let (proposed, site) = proposed?;
+            let outcome = outcome_of(proposed.await)?;
+            // The lease may have ended meanwhile, and the other site may have taken over.
+            match site.is_some_and(|handle| handle.not_primary().is_some()) {
+                true => Err(ErrorCode::RequestTimedOut),
+                false => Ok(outcome),
+            }
+        }
     }
 
     /// Proposes a command for the records of a partition.
@@ -166,6 +180,18 @@ impl Shared {
         group: GroupId,
         op: partition::Op,
     ) -> Result<Outcome, ErrorCode> {
+        let op = self.with_time(op);
+        let fence = fences::fence_of(&self.handle, group, &op)?;
+        self.propose_fenced(group, op, fence).await
+    }
+
+    /// As [`Shared::propose_on_leader`], for any command with its fence.
+    pub(crate) async fn propose_fenced(
+        &self,
+        group: GroupId,
+        op: Op,
+        fence: Option<Fence>,
+    ) -> Result<Outcome, ErrorCode> {
         let fleet = self.handle.fleet();
         let Some(partition) = fleet.streams.partitions.get(&group) else {
             // This node may not know the newest topics yet.
@@ -174,10 +200,10 @@ impl Shared {
                 false => ErrorCode::LeaderNotAvailable,
             });
         };
+        let command = op.into_fenced(fence);
         if self.leads(group).is_some() {
-            return self.propose_to(group, op).await;
+            return outcome_of(self.groups.propose_now(group, command).await);
         }
-        let command = self.with_time(op).into_command();
         outcome_of(self.groups.forward(partition.leader, group, command).await)
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 const PAIR_HELP: &str = "\
 Examples:
   seaworthy site pair --primary east --standby west
+  seaworthy site pair --primary east --standby west --topics 'orders,billing.*'
   seaworthy site pair --primary east --standby west --witness third:8300 --witness-token-file token
 
 A site is named by its context (`seaworthy context set`). The managers of each site must reach the
@@ -98,7 +99,13 @@ pub struct Pair {
     /// No automatic failover if it could lose the writes of a longer time [default: 3 leases + 10s]
     #[arg(long, value_name = "TIME", value_parser = nonzero_duration, requires = "auto_failover")]
     pub max_loss: Option<Duration>,
-    /// Replace the keys, services and secrets that the standby has
+    /// Topics that the standby follows: names, or their beginnings with a `*` [default: as before]
+    #[arg(long, value_name = "PATTERN,...", value_delimiter = ',')]
+    pub topics: Vec<String>,
+    /// Follow no topics any more. Both sites keep what they have
+    #[arg(long, conflicts_with = "topics")]
+    pub no_topics: bool,
+    /// Replace the keys, services, secrets and followed topics that the standby has
     #[arg(long)]
     pub discard: bool,
 }

@@ -59,6 +59,7 @@ pub mod secret;
 pub mod service;
 mod site;
 mod site_export;
+mod site_topics;
 mod spec_flags;
 mod stack;
 mod stack_secrets;

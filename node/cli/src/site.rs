@@ -7,7 +7,7 @@ use super::context::{CommandOutput, Context, HostCommand};
 use super::exit::{Error, Exit};
 use super::remote::Remote;
 use super::spec_flags::to_millis;
-use super::{contexts, site_export, table};
+use super::{contexts, site_export, site_topics, table};
 use api_types::Call;
 use api_types::access::ApiKeyRequest;
 use api_types::operations::{
@@ -54,7 +54,7 @@ pub(super) async fn run(
             )
             .await?
         }
-        Site::Rejoin { export, .. } => rejoin(export, &remote()?, context).await?,
+        Site::Rejoin { export, .. } => rejoin(export, global, context).await?,
         Site::Remove { .. } => remove(&remote()?).await?,
     };
     context.print(output, &answer)?;
@@ -176,6 +176,10 @@ async fn pair(options: &Pair, global: &Global, context: &Context) -> Result<Comm
             .or(Some(to_millis(LEASE_DEFAULT))),
     };
     let witness = witness(options, existing, lease_ms)?;
+    let topics = match existing.filter(|_| options.topics.is_empty() && !options.no_topics) {
+        Some(site) => site_topics::patterns(site),
+        None => &options.topics,
+    };
     // Exact in JSON.
     let random = context.env.rngs.stream("site").next_u64() >> 11;
     // A new standby comes first: it is the one that may refuse. Later the primary does: it must
@@ -194,6 +198,7 @@ async fn pair(options: &Pair, global: &Global, context: &Context) -> Result<Comm
             lease_ms,
             witness: witness.clone(),
             witness_token: witness_token.clone(),
+            topics: topics.to_vec(),
             discard: options.discard,
         };
         site.pair(peer, request).await?;
@@ -202,10 +207,11 @@ async fn pair(options: &Pair, global: &Global, context: &Context) -> Result<Comm
         primary, standby, ..
     } = options;
     Ok(CommandOutput {
-        json: json!({ "primary": primary, "standby": standby, "lease_ms": lease_ms, "witness": witness }),
+        json: json!({ "primary": primary, "standby": standby, "lease_ms": lease_ms, "witness": witness, "topics": topics }),
         text: format!(
-            "sites {primary} and {standby} are paired, mode {}\nnot copied: volumes, topics and API keys; clients need credentials for both sites\nsee the progress with `seaworthy site status --context {standby}`\n",
-            mode(lease_ms, witness.as_ref())
+            "sites {primary} and {standby} are paired, mode {}\nnot copied: {}; clients need credentials for both sites\nsee the progress with `seaworthy site status --context {standby}`\n",
+            mode(lease_ms, witness.as_ref()),
+            site_topics::not_copied(topics)
         ),
     })
 }
@@ -275,7 +281,7 @@ fn mode(lease_ms: Option<u64>, witness: Option<&SiteWitness>) -> String {
     format!("{mode}, witness {}, {failover}", witness.address)
 }
 
-fn seconds(ms: u64) -> String {
+pub(super) fn seconds(ms: u64) -> String {
     format!("{:.1} s", ms as f64 / 1e3)
 }
 
@@ -317,6 +323,7 @@ async fn status(remote: &Remote, output: Output, context: &Context) -> Result<Ex
         site.is_copying
             .then(|| ("full copy", "in progress".to_owned())),
     );
+    rows.extend(site_topics::status(&site));
     if let Some(failover) = &state.failover {
         let how = if failover.is_automatic {
             " (automatic)"
@@ -325,9 +332,11 @@ async fn status(remote: &Remote, output: Output, context: &Context) -> Result<Ex
         };
         rows.push(("last failover", table::time(failover.time_ms) + how));
         rows.push(("its loss", loss(failover)));
+        rows.extend(site_topics::loss(&site));
     }
     let problems: Vec<String> = role_problem(&site)
         .into_iter()
+        .chain(site_topics::problems(&site))
         .chain(site.problem)
         .chain(site.witness_problem)
         .collect();
@@ -431,8 +440,10 @@ async fn failover(options: &Failover, remote: &Remote) -> Result<CommandOutput, 
             format!("{} since this command started", seconds(rto_ms)),
         ),
         ("loss", loss(&done)),
-        ("not copied", "volumes, topics and API keys".to_owned()),
     ];
+    rows.extend(site_topics::loss(&site));
+    let patterns = site_topics::patterns(&site);
+    rows.push(("not copied", site_topics::not_copied(patterns)));
     rows.extend(site.refusal.clone().map(|reason| ("no writes", reason)));
     if done.loss.is_some() {
         let peer = &site.peer.name;
@@ -446,7 +457,7 @@ async fn failover(options: &Failover, remote: &Remote) -> Result<CommandOutput, 
         ));
     }
     Ok(CommandOutput {
-        json: json!({ "primary": site.name, "rto_ms": rto_ms, "failover": done, "refusal": site.refusal }),
+        json: json!({ "primary": site.name, "rto_ms": rto_ms, "failover": done, "topics": site.topics, "refusal": site.refusal }),
         text: table::pairs(&rows),
     })
 }
@@ -468,10 +479,11 @@ fn not_promoted(site: &SiteInfo, options: &Failover) -> Error {
         );
     }
     let message = format!(
-        "failover cancelled: site {} did not hand over in time; taking over now may lose the changes since {} ({} ago)",
+        "failover cancelled: site {} did not hand over in time; taking over now may lose the changes since {} ({} ago){}",
         site.peer.name,
         table::time(site.synced_ms.unwrap_or(0)),
         seconds(site.lag_ms.unwrap_or(0)),
+        site_topics::risk(site),
     );
     let hint = match site.lease_ms {
         Some(_) => "use a longer --wait, or add --accept-loss",
@@ -484,9 +496,10 @@ fn not_promoted(site: &SiteInfo, options: &Failover) -> Error {
 
 async fn rejoin(
     export: Option<String>,
-    remote: &Remote,
+    global: &Global,
     context: &Context,
 ) -> Result<CommandOutput, Error> {
+    let remote = &Remote::new(global, context)?;
     // A site that has just started needs a moment to learn of the failover.
     let site = wait_for(remote, remote.timeout, |site| !site.state.role.is_active()).await?;
     let (name, state) = (&site.name, site.state);
@@ -499,7 +512,14 @@ async fn rejoin(
         ));
     };
     let mut answer = match export {
-        Some(path) => site_export::write(path, &site, failover, remote, context).await?,
+        Some(path) => {
+            let mut takeover = None;
+            if site.topics.is_some() {
+                let primary = Remote::new(&named(global, &site.peer.name), context)?;
+                takeover = Some(site_topics::takeover(&primary, failover).await?);
+            }
+            site_export::write(path, &site, failover, takeover, remote, context).await?
+        }
         None => CommandOutput {
             json: json!({}),
             text: String::new(),

@@ -3,11 +3,13 @@
 use super::context::{CommandOutput, Context, HostCommand};
 use super::exit::Error;
 use super::remote::Remote;
+use super::site_topics;
 use api_types::Call;
 use api_types::operations::{ReadSiteCatalog, ReadSiteKeys, ReadSiteObjects};
 use api_types::site::{
     Failover, OBJECTS_MAX, SiteCatalogRequest, SiteInfo, SiteKeysRequest, SiteObjectsRequest,
 };
+use api_types::site_topics::TopicCopies;
 use api_types::text::to_text;
 use base::config::TokenText;
 use serde_json::{Value, json};
@@ -24,11 +26,13 @@ struct Export<'a> {
     changes: u64,
 }
 
-/// Writes the file, and returns when it is durable.
+/// Writes the file, and returns when it is durable. `takeover` is what the new primary has of the
+/// followed topics, if there are any.
 pub(super) async fn write(
     path: String,
     site: &SiteInfo,
     failover: Failover,
+    takeover: Option<TopicCopies>,
     remote: &Remote,
     context: &Context,
 ) -> Result<CommandOutput, Error> {
@@ -62,15 +66,22 @@ pub(super) async fn write(
     }
     export.add_history(history_after).await?;
     export.add_objects().await?;
+    let mut records = 0;
+    if let Some(takeover) = &takeover {
+        records = site_topics::export(remote, takeover, &mut |line| export.add(line)).await?;
+    }
     let Export { lines, changes, .. } = export;
     let mut text =
         format!("{revisions} revisions were lost; {changes} changes of keys exported to {path}\n");
+    if takeover.is_some() {
+        text += &format!("{records} records of topics may be lost, and are in the file, too\n");
+    }
     if history_after > after {
         text += &format!(
             "the history up to revision {history_after} was compacted: its deletions and overwritten values are missing\n"
         );
     }
-    let json = json!({ "export": path, "lost_revisions": revisions, "changes": changes, "is_complete": history_after == after });
+    let json = json!({ "export": path, "lost_revisions": revisions, "changes": changes, "records": records, "is_complete": history_after == after });
     context
         .host(HostCommand::SavePrivate {
             path,

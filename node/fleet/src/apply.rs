@@ -16,6 +16,7 @@ mod rotation;
 mod secrets;
 mod services;
 mod site;
+mod site_topics;
 mod tokens;
 mod topics;
 mod volumes;

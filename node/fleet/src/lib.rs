@@ -37,6 +37,7 @@ pub mod records;
 pub mod report;
 pub mod secret;
 pub mod site;
+pub mod site_topics;
 pub mod streams;
 #[cfg(test)]
 mod tolerant_tests;

@@ -11,6 +11,7 @@
 //! ```
 
 use crate::secret::Version;
+use crate::site_topics::{SiteTopics, TopicChange};
 use base::types::ClusterId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -142,6 +143,8 @@ pub struct Site {
     /// Length of the primary's lease, milliseconds. None in mode `manual`.
     pub lease_ms: Option<u64>,
     pub witness: Option<SiteWitness>,
+    #[serde(default, skip_serializing_if = "SiteTopics::is_empty")]
+    pub topics: SiteTopics,
     /// The failover in progress.
     pub promotion: Option<Promotion>,
     /// Whether this site has started the last `promotion` by itself.
@@ -170,6 +173,9 @@ pub struct Pairing {
     pub peer: SitePeer,
     pub lease_ms: Option<u64>,
     pub witness: Option<SiteWitness>,
+    /// [`SiteTopics::patterns`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub topics: Vec<String>,
     /// Version 1 of [`PEER_KEY_SECRET`].
     pub peer_key: Option<Version>,
     /// Whether a new standby may have data, which it then loses.
@@ -218,6 +224,7 @@ pub enum SiteChange {
         data: Version,
     },
     RemoveSecret(String),
+    Topics(Box<TopicChange>),
 }
 
 /// What changes of a site need to know about the keys.
@@ -273,7 +280,7 @@ impl Site {
             return Some("this pair has no automatic failover".to_owned());
         };
         let is_within = |synced_ms| (granted_ms + lease_ms).saturating_sub(synced_ms) <= limit_ms;
-        (!self.synced_ms.is_some_and(is_within)).then(|| {
+        (!self.all_synced_ms().is_some_and(is_within)).then(|| {
             format!(
                 "it could lose the writes of more than {:.1} s: decide with `site failover --to {}`",
                 limit_ms as f64 / 1e3,

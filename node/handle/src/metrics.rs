@@ -16,7 +16,7 @@ mod streams;
 mod table;
 
 pub use fleet::TaskCounts;
-pub use streams::{LedPartition, StreamReport};
+pub use streams::{CopyLag, LedPartition, StreamReport};
 pub use table::Values;
 
 use crate::{MemberStatus, Status};

@@ -9,6 +9,7 @@ use rt::net::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
 use stream::backup::{Checkpoint, CompactionBounds};
+use stream::follow::{OffsetsPage, Records};
 use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::{Aborted, Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
@@ -241,6 +242,11 @@ pub trait Broker: Send + Sync {
         offset: i64,
     ) -> Pending<'a, BackupRecords>;
 
+    /// `None` if this broker cannot be read by a standby site.
+    fn site_feed(&self) -> Option<&dyn SiteFeed> {
+        None
+    }
+
     /// The broker that coordinates a group.
     fn coordinator(&self, group: &str) -> Result<i32, ErrorCode>;
     fn join_group(&self, join: Join) -> BoxFuture<'_, Answer>;
@@ -290,6 +296,22 @@ pub trait Broker: Send + Sync {
         settings: BTreeMap<String, String>,
         check_only: bool,
     ) -> Pending<'a, (), Refusal>;
+}
+
+/// What a standby site reads of the followed topics. Each result has everything that was
+/// acknowledged before the call. With `fence`, the version of the role `yielding`, it is final:
+/// nothing changes it until this site is the primary again.
+pub trait SiteFeed: Send + Sync {
+    /// Reads each partition from an offset on. The partitions are named by their Raft groups.
+    fn records<'a>(
+        &'a self,
+        partitions: &'a [(u64, i64)],
+        bytes_max: usize,
+        fence: Option<u64>,
+    ) -> BoxFuture<'a, Vec<Result<Records, ErrorCode>>>;
+    /// The committed offsets of the groups after `after`. With `fence`, all committed transactions
+    /// have their markers.
+    fn offsets(&self, after: Option<String>, fence: Option<u64>) -> Pending<'_, OffsetsPage>;
 }
 
 /// A producer with a transactional id.

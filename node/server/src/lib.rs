@@ -226,6 +226,7 @@ pub async fn start_with_remote(
         knobs.clone(),
         site_settings.copy_bytes_per_s,
         handle.clone(),
+        broker.clone(),
         metrics.clone(),
     ));
     tasks.spawn(site::hook::run(

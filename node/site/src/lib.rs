@@ -4,6 +4,7 @@
 //! Reading order: [`fleet::site`], the roles; [`run`], here; `peer`, requests to the other site;
 //! `primary`; `standby` with `catalog`, `leases` and `failover`; [`witness`]; [`hook`].
 //! [`state::site`] applies what arrives. `docs/sites.md` is the contract.
+//! `topics` with `rate` follows the chosen topics.
 //!
 //! The task keeps nothing that it cannot read again. It starts anew whenever the role of the site
 //! or the leader changes. In a cluster that is not paired, it only waits for changes of the fleet.
@@ -14,12 +15,15 @@ pub mod hook;
 mod leases;
 mod peer;
 mod primary;
+mod rate;
 mod standby;
+mod topics;
 pub mod witness;
 
 use base::error::Error;
 use base::knobs::Knobs;
 use base::types::{Role, Term};
+use broker::ClusterBroker;
 use catalog::Catalog;
 use fleet::Fleet;
 use fleet::secret::Secret;
@@ -49,6 +53,7 @@ pub async fn run(
     knobs: Knobs,
     copy_bytes_per_s: Option<u64>,
     handle: Handle,
+    broker: Option<Arc<ClusterBroker>>,
     metrics: Metrics,
 ) {
     let mut fleets = handle.subscribe_fleet();
@@ -74,6 +79,8 @@ pub async fn run(
             handle: handle.clone(),
             batch_bytes_max: knobs.append_bytes_max,
             copy_bytes_per_s,
+            rate_used_until: Mutex::new(env.clock.now()),
+            broker: broker.clone(),
             fleet,
             site,
             term: inputs.term,
@@ -101,6 +108,7 @@ struct Inputs {
     version: u64,
     peer: SitePeer,
     witness: Option<SiteWitness>,
+    topics: Vec<String>,
     peer_key: Option<Secret>,
     /// The term in which this manager leads.
     term: Option<Term>,
@@ -114,6 +122,7 @@ impl Inputs {
             version: site.state.version,
             peer: site.peer.clone(),
             witness: site.witness.clone(),
+            topics: site.topics.patterns.clone(),
             peer_key: fleet.secrets.get(PEER_KEY_SECRET).cloned(),
             term: (status.role == Role::Leader).then_some(status.term),
         };
@@ -128,6 +137,10 @@ struct Context {
     handle: Handle,
     batch_bytes_max: u64,
     copy_bytes_per_s: Option<u64>,
+    /// What was read so far uses up that rate until this time.
+    rate_used_until: Mutex<Instant>,
+    /// None if this manager serves no topics.
+    broker: Option<Arc<ClusterBroker>>,
     /// The fleet at the start.
     fleet: Arc<Fleet>,
     /// Its site.
@@ -250,15 +263,16 @@ fn report(handle: &Handle, metrics: &Metrics) {
     let standby = site.as_deref().filter(|site| site.state.role.follows());
     let is_fenced = site.iter().any(|site| site.state.role == SiteRole::Fenced);
     let revision = handle.subscribe_status().borrow().revision.0;
-    let (seconds, revisions) = match standby.map(|site| (site.synced_ms, site.primary_revision)) {
-        Some((Some(synced_ms), newest)) => {
-            let lag_ms = handle.clock().wall_ms().saturating_sub(synced_ms);
-            (lag_ms as f64 / 1e3, newest.saturating_sub(revision))
-        }
-        Some((None, _)) => (-1.0, 0),
-        None if is_fenced => (-1.0, 0),
-        None => (0.0, 0),
-    };
+    let (seconds, revisions) =
+        match standby.map(|site| (site.all_synced_ms(), site.primary_revision)) {
+            Some((Some(synced_ms), newest)) => {
+                let lag_ms = handle.clock().wall_ms().saturating_sub(synced_ms);
+                (lag_ms as f64 / 1e3, newest.saturating_sub(revision))
+            }
+            Some((None, _)) => (-1.0, 0),
+            None if is_fenced => (-1.0, 0),
+            None => (0.0, 0),
+        };
     metrics.site_lag_seconds.set(seconds);
     metrics.site_lag_revisions.set(revisions as f64);
     let epoch = site.as_ref().map_or(0, |site| site.state.epoch);

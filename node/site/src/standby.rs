@@ -2,7 +2,7 @@
 
 use crate::catalog::Catalog;
 use crate::peer::Peer;
-use crate::{Context, Problems, RETRY_PAUSE, failover, leases};
+use crate::{Context, Problems, RETRY_PAUSE, failover, leases, topics};
 use api_types::Call;
 use api_types::operations::{ReadSiteKeys, ReadSiteState};
 use api_types::site::SiteKeysRequest;
@@ -26,13 +26,15 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 pub(crate) async fn run(context: &Context, catalog: &mut Catalog) {
     let clock = &context.env.clock;
     let mut follower = Follower::new(context, catalog);
+    let topics = Box::pin(topics::follow(context));
     let Some(promotion) = context.site.promotion else {
-        tokio::join!(follower.follow(), failover::watch(context));
+        tokio::join!(follower.follow(), topics, failover::watch(context));
         return;
     };
+    let complete = async { tokio::join!(follower.follow(), topics) };
     let end = tokio::select! {
         biased; // A failover without loss is better.
-        () = follower.follow() => SiteChange::EndPromotion { is_complete: true },
+        _ = complete => SiteChange::EndPromotion { is_complete: true },
         end = failover::wait(context, promotion) => end,
     };
     while context.commit(end.clone()).await.is_err() {
@@ -189,6 +191,7 @@ impl<'a> Follower<'a> {
             answer => {
                 let answer = answer?;
                 let bytes = answer.data_base64.len() as u64;
+                context.count_bytes(bytes);
                 let span_ms = rate.map_or(0, |rate| bytes * 1_000 / rate);
                 self.next_read = sent.plus(Duration::from_millis(span_ms));
                 self.peer.feed(answer).map(Some)

@@ -110,6 +110,12 @@ pub fn encode_marker(id: i64, epoch: i16, commit: bool, timestamp: i64) -> Vec<u
     batch
 }
 
+/// Whether a marker commits its transaction. None if the batch has no marker.
+pub fn is_commit_marker(batch: &Bytes) -> Option<bool> {
+    let (_, record) = decode(batch).ok()?.pop()?;
+    Some(*record.key?.get(3)? == 1)
+}
+
 /// The records of a batch with their offsets. Compressed ones are opened.
 pub fn decode(batch: &Bytes) -> Result<Vec<(i64, Record)>, RecordsError> {
     let header = Header::parse(batch).map_err(|_| RecordsError::Invalid)?;

@@ -214,6 +214,50 @@ impl PartitionTransactions {
         }
     }
 
+    /// On a standby site: a batch of the primary opens its transaction, unless that is open.
+    pub(crate) fn follow_batch(&mut self, batch: BatchInfo, offset: i64) {
+        let begin = Begin {
+            serial: Serial {
+                coordinator: 0,
+                number: offset.cast_unsigned(),
+            },
+            producer: ProducerEpoch {
+                id: batch.producer_id,
+                epoch: batch.producer_epoch.into(),
+            },
+        };
+        let first_offset = Some(offset);
+        self.open.entry(batch.producer_id).or_insert(Open {
+            begin,
+            first_offset,
+        });
+    }
+
+    /// On a standby site: a marker of the primary ends the transaction of its producer.
+    pub(crate) fn follow_marker(&mut self, producer_id: i64, commit: bool, offset: i64) {
+        if let Some(Begin { serial, producer }) = self.open.get(&producer_id).map(|one| one.begin) {
+            let end = End {
+                serial,
+                producer,
+                commit,
+            };
+            self.end(end, offset);
+        }
+    }
+
+    /// Takes the open transactions from their coordinator, because the site has become a standby.
+    /// The primary ends those that have records. A failover aborts them if it has not.
+    pub(crate) fn disown(&mut self) {
+        self.open.retain(|_, one| {
+            one.begin.serial.coordinator = 0;
+            one.first_offset.is_some()
+        });
+    }
+
+    pub(crate) fn forget_open(&mut self) {
+        self.open.clear();
+    }
+
     /// Forgets which transactions have ended. No command about them may arrive any more.
     pub(crate) fn forget_ended(&mut self) {
         (self.ended, self.forgotten) = Default::default();

@@ -10,6 +10,7 @@
 //! - [`group`]: the members of consumer groups, and who reads which partitions.
 //!
 //! [`backup`]: a partition in a backup, and its first state after a restore.
+//! [`follow`]: the copy of a partition on a standby site.
 //!
 //! [`topics`] has the rules for names and settings of topics, [`error`] the error codes. Which
 //! topics there are is part of the fleet (`fleet::streams`).
@@ -27,6 +28,7 @@
 pub mod backup;
 pub mod compaction;
 pub mod error;
+pub mod follow;
 pub mod group;
 pub mod isolation;
 pub mod offsets;

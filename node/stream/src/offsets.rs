@@ -1,7 +1,10 @@
 //! The offsets that consumer groups have committed. Replicated.
 
 use crate::ErrorCode;
+use crate::follow::{GroupCommits, OffsetsPage};
+use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 /// Longest metadata of a committed offset, bytes.
 pub const METADATA_BYTES_MAX: usize = 4096;
@@ -186,6 +189,51 @@ impl Offsets {
         self.groups.retain(|_, group| !group.offsets.is_empty());
     }
 
+    /// The offsets in `topics` of the groups after `after`, for a standby site. The page ends with
+    /// the group that reaches `bytes_max`.
+    pub fn page(&self, after: Option<String>, topics: Vec<u64>, bytes_max: usize) -> OffsetsPage {
+        let wanted = BTreeSet::from_iter(topics.iter().copied());
+        let start = after.clone().map_or(Bound::Unbounded, Bound::Excluded);
+        let (mut groups, mut last, mut bytes) = (Vec::new(), None, 0);
+        for (name, group) in self.groups.range((start, Bound::Unbounded)) {
+            let offsets = group.offsets.iter();
+            let offsets = offsets.filter(|(_, one)| wanted.contains(&one.topic_id));
+            let group = GroupCommits {
+                name: name.clone(),
+                commits: offsets.map(to_commit).collect(),
+            };
+            if !group.commits.is_empty() {
+                bytes += group.encoded_len();
+                groups.push(group);
+            }
+            if bytes >= bytes_max {
+                last = Some(name.clone());
+                break;
+            }
+        }
+        OffsetsPage {
+            after,
+            last,
+            topics,
+            groups,
+        }
+    }
+
+    /// Replaces the offsets that a page of the primary site covers.
+    pub fn replace(&mut self, page: &OffsetsPage) {
+        let topics = BTreeSet::from_iter(&page.topics);
+        self.groups.retain(|name, group| {
+            if page.covers(name) {
+                let offsets = &mut group.offsets;
+                offsets.retain(|_, one| !topics.contains(&one.topic_id));
+            }
+            !group.offsets.is_empty()
+        });
+        for group in page.groups.iter().filter(|one| !one.commits.is_empty()) {
+            self.insert(&group.name, &group.commits);
+        }
+    }
+
     pub fn get(&self, group: &str) -> Option<&BTreeMap<TopicPartition, Committed>> {
         self.groups.get(group).map(|group| &group.offsets)
     }
@@ -195,14 +243,9 @@ impl Offsets {
     }
 
     pub fn save(&self) -> SavedOffsets {
-        let commit = |(place, committed): (&TopicPartition, &Committed)| Commit {
-            topic: place.topic.clone(),
-            partition: place.partition,
-            committed: committed.clone(),
-        };
         let groups = self.groups.iter().map(|(name, group)| SavedGroup {
             name: name.clone(),
-            offsets: group.offsets.iter().map(commit).collect(),
+            offsets: group.offsets.iter().map(to_commit).collect(),
             used_ms: group.used_ms,
         });
         SavedOffsets {
@@ -219,6 +262,14 @@ impl Offsets {
             }
         }
         offsets
+    }
+}
+
+fn to_commit((place, committed): (&TopicPartition, &Committed)) -> Commit {
+    Commit {
+        topic: place.topic.clone(),
+        partition: place.partition,
+        committed: committed.clone(),
     }
 }
 

@@ -4,6 +4,7 @@
 //! is its high watermark.
 
 use crate::compaction::Compaction;
+use crate::follow::Fence;
 use crate::isolation::{Begin, End, PartitionTransactions};
 use crate::remote::{ObjectId, Remote, RemoteSegment};
 use crate::unknown_producers::UnknownProducers;
@@ -140,9 +141,15 @@ pub struct Partition {
     pub compaction: Compaction,
     #[prost(message, required, tag = "10")]
     pub remote: Remote,
-    /// The records before this offset come from another cluster, by a restore.
+    /// The records before this offset come from another cluster: a backup, or the primary site.
     #[prost(int64, tag = "20")]
     pub restored_end: i64,
+    /// The highest fence of all commands so far.
+    #[prost(message, optional, tag = "40")]
+    pub fence: Option<Fence>,
+    /// On a standby site: all records were read from replicas that were compacted this far.
+    #[prost(int64, tag = "41")]
+    pub compacted_min: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -363,7 +370,7 @@ impl Partition {
         }
     }
 
-    fn remember(&mut self, batch: BatchInfo, base_offset: i64, time_ms: i64) {
+    pub(crate) fn remember(&mut self, batch: BatchInfo, base_offset: i64, time_ms: i64) {
         if !self.producers.contains_key(&batch.producer_id) {
             self.forget_producers();
             self.unknown_producers.forget(batch.producer_id);
@@ -407,19 +414,24 @@ impl Partition {
         }
         self.leader_epoch = lead.epoch;
         (self.leader, self.leader_term) = (lead.leader, lead.term);
+        self.begin_epoch(lead.epoch);
+        Outcome::Done
+    }
+
+    /// The next records have this epoch.
+    pub(crate) fn begin_epoch(&mut self, epoch: i32) {
         // An epoch without records needs no place.
         if self.epochs.last().is_some_and(|one| one.offset == self.end) {
             self.epochs.pop();
         }
         self.epochs.push(EpochStart {
-            epoch: self.leader_epoch,
+            epoch,
             offset: self.end,
         });
         if self.epochs.len() > EPOCHS_MAX {
             // Its records now count as the epoch before. No client takes that for a loss.
             self.epochs.remove(1);
         }
-        Outcome::Done
     }
 
     pub(crate) fn advance_start(&mut self, offset: i64) -> Outcome {
@@ -444,7 +456,7 @@ impl Partition {
         added.map_or_else(Outcome::Refused, |()| Outcome::Done)
     }
 
-    fn compact(&mut self, wanted: Compaction) -> Outcome {
+    pub(crate) fn compact(&mut self, wanted: Compaction) -> Outcome {
         if !self.remote.segments().is_empty() {
             return Outcome::Refused(ErrorCode::PolicyViolation);
         }

@@ -43,6 +43,13 @@ const SITE_CHECKS: [&str; 6] = [
     "After each incident, both sites had the same keys, leases, services and secrets.",
 ];
 
+/// Those of a run in which the sites share topics.
+const SITE_TOPIC_CHECKS: [&str; 3] = [
+    "The same held for records and for commits of groups. Kept records had their offsets.",
+    "No record of an aborted transaction was read, and none twice.",
+    "After each incident, both sites had the same topics, settings, records and committed offsets.",
+];
+
 /// The other checks of every run with a procedure: its clients only write.
 const PROCEDURE_CHECKS: [&str; 4] = [
     "No acknowledged write was lost, except after the entry that a restore or a forced recovery printed.",
@@ -67,6 +74,9 @@ pub fn write(model: &PageData) -> String {
     page.section("Commands and their output", &commands(run));
     let of_streams = STREAM_CHECKS.iter().filter(|_| scenario.workload.streams);
     let checks = match (&scenario.sites, &scenario.procedure) {
+        (Some(sites), _) if sites.topics => {
+            [&CHECKS[..RAFT_CHECKS], &SITE_CHECKS, &SITE_TOPIC_CHECKS].concat()
+        }
         (Some(_), _) => [&CHECKS[..RAFT_CHECKS], &SITE_CHECKS].concat(),
         (_, Some(_)) => [&CHECKS[..RAFT_CHECKS], &PROCEDURE_CHECKS].concat(),
         _ => CHECKS.to_vec(),

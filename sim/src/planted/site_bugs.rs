@@ -13,7 +13,7 @@ impl PlantedBug {
     }
 }
 
-pub(super) static SITE_BUGS: [Bug; 16] = [
+pub(super) static SITE_BUGS: [Bug; 19] = [
     Bug {
         name: "site-endless-lease",
         description: "the primary's lease does not end",
@@ -48,6 +48,33 @@ pub(super) static SITE_BUGS: [Bug; 16] = [
         injection: Injection::Site(SiteBug::EarlyProgress),
         scenarios: &["site-cut-off"],
         checkers: &[Checker::SiteLoss],
+        crash_mode: None,
+    },
+    Bug {
+        name: "site-no-wait-for-topics",
+        description: "a planned failover waits only for the keys",
+        injected_how: "sites: the promotion is ended when the keys are complete",
+        injection: Injection::Site(SiteBug::NoWaitForTopics),
+        scenarios: &["site-topics"],
+        checkers: &[Checker::SiteLoss],
+        crash_mode: None,
+    },
+    Bug {
+        name: "site-early-topic-progress",
+        description: "an attempt to read a topic counts as progress",
+        injected_how: "sites: the progress of topics is committed during the failover",
+        injection: Injection::Site(SiteBug::EarlyTopicProgress),
+        scenarios: &["site-topics"],
+        checkers: &[Checker::SiteLoss],
+        crash_mode: None,
+    },
+    Bug {
+        name: "site-export-without-offsets",
+        description: "the export does not say where lost records were",
+        injected_how: "sites: the offsets are removed from the export",
+        injection: Injection::Site(SiteBug::ExportWithoutOffsets),
+        scenarios: &["site-topics"],
+        checkers: &[Checker::SiteExport],
         crash_mode: None,
     },
     Bug {

@@ -2,6 +2,7 @@
 
 use super::{LEASE, Pair};
 use fleet::site::{Promotion, Site, SiteChange, SiteRole, SiteState};
+use fleet::site_topics::TopicChange;
 use handle::Handle;
 use handle::site::SiteLease;
 use state::site::{FeedQuery, SiteCommand, SiteStep};
@@ -17,6 +18,9 @@ pub(crate) enum SiteBug {
     TornRevision,
     NoFencing,
     ExportWithoutDeletions,
+    ExportWithoutOffsets,
+    NoWaitForTopics,
+    EarlyTopicProgress,
     KeptService,
     WrongSecret,
     WitnessForgets,
@@ -78,6 +82,24 @@ async fn wrong_step(
             synced_ms: Some(pair.wall_ms()),
             primary_revision: 0,
         },
+        (SiteBug::NoWaitForTopics, SiteRole::Promoting) => {
+            // Only the keys are complete.
+            let (primary, revision) = (pair.leader(1 - at)?, leader.status().revision);
+            let has_yielded = primary.site()?.state.role == SiteRole::Yielding;
+            (has_yielded && primary.status().revision == revision).then_some(())?;
+            SiteChange::EndPromotion { is_complete: true }
+        }
+        (SiteBug::EarlyTopicProgress, SiteRole::Promoting) => {
+            let mut copies = site.topics.copies.clone();
+            for copy in copies.topics.values_mut() {
+                copy.synced_ms = Some(pair.wall_ms());
+            }
+            SiteChange::Topics(Box::new(TopicChange::Progress {
+                patterns: site.topics.patterns.clone(),
+                ids: Vec::new(),
+                copies,
+            }))
+        }
         (SiteBug::NoFencing, SiteRole::Primary) if site.state.peer_version != u64::MAX => {
             SiteChange::Observe(SiteState {
                 version: u64::MAX,

@@ -3,7 +3,7 @@
 //!
 //! Reading order: [`simulate`], here; `operator`; `incidents`; `load`, the clients; `checks`;
 //! `witness`; `hooks`; `bugs`, planted ones. Each site has its own recorder, so the Raft checkers
-//! see one cluster.
+//! see one cluster. `topics` has the clients and checks of followed topics.
 
 pub(crate) mod bugs;
 mod checks;
@@ -11,6 +11,7 @@ pub(crate) mod hooks;
 mod incidents;
 mod load;
 mod operator;
+mod topics;
 mod witness;
 
 use crate::cluster::Cluster;
@@ -72,6 +73,7 @@ struct PairState {
     in_flight: u32,
     /// Writes that were acknowledged since the last incident.
     acknowledged: Vec<load::Write>,
+    topics: topics::History,
     /// The results of all requests of clients.
     timeline: Timeline,
     errors: BTreeMap<String, u64>,
@@ -92,7 +94,7 @@ pub(crate) async fn simulate(
 ) -> Report {
     let plan = Plan {
         groups: false,
-        streams: false,
+        streams: sites.topics,
         two_versions: plan.two_versions || sites.incidents.concat().contains(&Incident::Upgrade),
         ..plan.clone()
     };
@@ -115,6 +117,7 @@ pub(crate) async fn simulate(
             is_writing: true,
             in_flight: 0,
             acknowledged: Vec::new(),
+            topics: topics::History::default(),
             timeline: Timeline::default(),
             errors: BTreeMap::new(),
             commands: Vec::new(),
@@ -155,9 +158,11 @@ impl Pair {
                 .slow(&from, &to, delay, Duration::from_secs(3_600));
         }
         load::start(self, 0);
+        topics::start(self, 0);
         self.pause(200..1_500).await;
         self.pair("").await?;
         load::start(self, 1);
+        topics::start(self, 1);
         madsim::task::spawn(self.clone().log_roles());
         madsim::task::spawn(checks::watch_transactions(self.clone()));
         self.settle().await?;
@@ -214,7 +219,7 @@ impl Pair {
                 matches!(other, SiteRole::Standby | SiteRole::Fenced).then_some((primary, other))
             })
             .await?;
-        self.pair_state().primary = primary;
+        let former = std::mem::replace(&mut self.pair_state().primary, primary);
         if other == SiteRole::Fenced {
             self.rejoin(1 - primary).await?;
         }
@@ -224,6 +229,7 @@ impl Pair {
         let began = self.recorder.now();
         let state = checks::wait_until_equal(self, primary).await?;
         self.measure("sites_equal_ms", self.recorder.now() - began);
+        Box::pin(topics::check(self, former, primary)).await?;
         self.wait_for_hooks().await?;
         self.pair_state().is_writing = true;
         Ok(state)
@@ -252,7 +258,11 @@ impl Pair {
     /// Waits until the standby says that it has everything up to now.
     async fn wait_until_synced(&self, standby: usize) -> Result<(), String> {
         let now_ms = self.wall_ms();
-        let is_synced = || self.site(standby)?.synced_ms.filter(|ms| *ms > now_ms);
+        let is_synced = || {
+            self.site(standby)?
+                .all_synced_ms()
+                .filter(|ms| *ms > now_ms)
+        };
         self.wait_for("sites_differ: the standby does not catch up", is_synced)
             .await
             .map(drop)

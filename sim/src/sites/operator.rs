@@ -1,7 +1,7 @@
 //! The operator of two sites, with a context for each.
 
 use super::bugs::SiteBug;
-use super::{LEASE, NAMES, Pair, witness};
+use super::{LEASE, NAMES, Pair, topics, witness};
 use crate::nemesis::CommandRun;
 use crate::operator::{HOST, NoJournal, OutputBuffer};
 use crate::trace::{Level, micros};
@@ -49,6 +49,7 @@ impl Pair {
             if let HostCommand::SavePrivate { text, .. } = command {
                 pair.pair_state().export = match pair.bug {
                     Some(SiteBug::ExportWithoutDeletions) => text.0.replace("\"delete\"", "null"),
+                    Some(SiteBug::ExportWithoutOffsets) => text.0.replace("\"offset\":", "\"at\":"),
                     _ => text.0,
                 };
             }
@@ -91,6 +92,9 @@ impl Pair {
         let primary = self.pair_state().primary;
         let (primary, standby) = (NAMES[primary], NAMES[1 - primary]);
         let mut line = format!("site pair --primary {primary} --standby {standby}{flags}");
+        if self.settings.topics {
+            line += &format!(" --topics {}", topics::PATTERNS);
+        }
         if self.has_lease {
             line += &format!(" --mode lease --lease {LEASE:?}");
         }
@@ -112,13 +116,17 @@ impl Pair {
         let failover = self
             .wait_for("no leader", || self.site(to)?.state.failover)
             .await?;
-        let facts = match failover.loss {
+        let mut facts = match failover.loss {
             None => vec![" none\n".to_owned()],
             Some(loss) => vec![
                 format!("revisions after {} ", failover.revision),
                 format!("since {} ", cli::table::time(loss.since_ms)),
             ],
         };
+        if failover.loss.is_some() {
+            let site = self.wait_for("no leader", || self.site(to)).await?;
+            facts.extend(topics::loss_facts(site.topics.takeover.as_ref()));
+        }
         match facts.iter().all(|fact| printed.contains(fact)) {
             true => Ok(failover),
             false => Err(format!(

@@ -8,6 +8,7 @@ use crate::site::{
     Failover, KeySummary, Loss, PEER_KEY_SECRET, PEER_USER, Pairing, Promotion, Site, SiteChange,
     SiteRole, SiteState,
 };
+use crate::site_topics::SiteTopics;
 use crate::{Fleet, PutCondition};
 use base::error::Refusal;
 use base::types::ServiceId;
@@ -53,7 +54,9 @@ impl Fleet {
                     let message = "the mode and the lease of a pair cannot be changed: remove the pair, and create it again";
                     return refuse(Refusal::Conflict, message);
                 }
+                self.check_topics(&site.topics.patterns, pairing)?;
                 self.set_peer_key(pairing.peer_key.as_ref(), at)?;
+                site.topics = self.pair_topics(site.topics, pairing, at);
                 (site.name, site.peer) = (pairing.name.clone(), pairing.peer.clone());
                 (site.witness, site.witness_problem) = (pairing.witness.clone(), None);
             }
@@ -120,9 +123,11 @@ impl Fleet {
                 return self.replace_secret(name, *version, data, at);
             }
             SiteChange::RemoveSecret(name) => self.drop_secret(name),
+            SiteChange::Topics(change) => return self.follow_topics(change, at),
         }
         if site.state.role != role {
             site.state.version += 1;
+            self.change_role_of_topics(&mut site, role, at);
             self.enter_role(&site, at);
         }
         self.set_site(Some(site));
@@ -162,6 +167,7 @@ impl Fleet {
             );
             return refuse(Refusal::Conflict, message);
         }
+        self.check_topics(&[], pairing)?;
         self.set_peer_key(pairing.peer_key.as_ref(), at)?;
         let site = Site {
             name: pairing.name.clone(),
@@ -181,6 +187,7 @@ impl Fleet {
             peer: pairing.peer.clone(),
             lease_ms: pairing.lease_ms,
             witness: pairing.witness.clone(),
+            topics: self.pair_topics(SiteTopics::default(), pairing, at),
             promotion: None,
             is_promotion_automatic: false,
             synced_ms: None,

@@ -278,6 +278,7 @@ impl Fleet {
         }
         self.forget_stopped_partitions();
         self.streams.topics.remove(name);
+        self.forget_copy(name);
         self.mark_dirty(Key::Topic(name.to_owned()));
         let message = format!("topic {name} removed");
         self.emit("topic.removed", EventSubject::default(), message, at);

@@ -30,6 +30,17 @@ pub struct StreamReport {
     pub without_leader: usize,
     /// Unread records by group and topic.
     pub lags: BTreeMap<(String, String), u64>,
+    /// On a standby site: the followed topics, by name.
+    pub copies: BTreeMap<String, CopyLag>,
+}
+
+/// What a standby site lacks of a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CopyLag {
+    pub records: u64,
+    pub bytes: u64,
+    /// None before the first complete copy.
+    pub age_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,6 +113,16 @@ impl Metrics {
             let labels = vec![topic.clone(), group.clone()];
             values.insert(("seaworthy_stream_group_lag_records", labels), float(*lag));
         }
+        for (topic, lag) in &report.copies {
+            let seconds = lag.age_ms.map_or(-1.0, |ms| float(ms) / 1e3);
+            for (name, value) in [
+                ("seaworthy_site_topic_lag_records", float(lag.records)),
+                ("seaworthy_site_topic_lag_bytes", float(lag.bytes)),
+                ("seaworthy_site_topic_lag_seconds", seconds),
+            ] {
+                values.insert((name, vec![topic.clone()]), value);
+            }
+        }
         let mut gauges = lock(&self.0.streams.gauges);
         gauges.retain(|series, gauge| {
             let is_reported = values.contains_key(series);
@@ -140,10 +161,16 @@ pub(super) mod tests {
             is_under_replicated: true,
         };
         let lag = (("readers".to_owned(), "orders".to_owned()), 6);
+        let copy = CopyLag {
+            records: 3,
+            bytes: 70,
+            age_ms: Some(1_500),
+        };
         StreamReport {
             partitions: vec![led],
             without_leader: 2,
             lags: [lag].into(),
+            copies: [("orders".to_owned(), copy)].into(),
         }
     }
 
@@ -161,6 +188,7 @@ pub(super) mod tests {
             "seaworthy_stream_start_offset{topic=\"orders\",partition=\"1\"} 4",
             "seaworthy_stream_end_offset{topic=\"orders\",partition=\"1\"} 9",
             "seaworthy_stream_group_lag_records{topic=\"orders\",group=\"readers\"} 6",
+            "seaworthy_site_topic_lag_seconds{topic=\"orders\"} 1.5",
             "seaworthy_stream_under_replicated_partitions 1",
             "seaworthy_stream_partitions_led 1",
             "seaworthy_stream_partitions_without_leader 2",

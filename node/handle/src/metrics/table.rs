@@ -270,6 +270,21 @@ const LABELLED: &[Family] = &[
         "Offset after the last committed record of a partition. Only reported by its leader.",
     ),
     family(
+        "seaworthy_site_topic_lag_records",
+        Kind::Gauge,
+        "Records of a followed topic that a standby site lacked at the last contact.",
+    ),
+    family(
+        "seaworthy_site_topic_lag_bytes",
+        Kind::Gauge,
+        "Estimated size of the records of a followed topic that a standby site lacked at the last contact.",
+    ),
+    family(
+        "seaworthy_site_topic_lag_seconds",
+        Kind::Gauge,
+        "Age of a standby site's copy of a topic; -1 before its first complete copy.",
+    ),
+    family(
         "seaworthy_stream_group_lag_records",
         Kind::Gauge,
         "Records of a topic that a consumer group has not read yet. Only reported by the group's coordinator.",

@@ -27,6 +27,7 @@ impl TestState {
                 address: "third:7100".to_owned(),
                 loss_max_ms: Some(LOSS_MAX_MS),
             }),
+            topics: Vec::new(),
             peer_key: None,
             discard: true,
         })));
@@ -257,6 +258,7 @@ fn standby_with_a_copy_leaves_its_pair_only_by_a_failover() {
             },
             lease_ms: None,
             witness: None,
+            topics: Vec::new(),
             peer_key: None,
             discard: true,
         })))

@@ -1,0 +1,146 @@
+//! Hands out the followed topics to the other site. The broker keeps nothing for it, so it can
+//! continue with another leader.
+
+use crate::broker::ClusterBroker;
+use crate::command::{Nothing, Op};
+use crate::fences;
+use crate::local::lock;
+use crate::shared::Led;
+use base::types::GroupId;
+use bytes::Bytes;
+use futures::StreamExt;
+use kafka::Broker;
+use kafka::broker::{Pending, SiteFeed};
+use rt::net::BoxFuture;
+use std::sync::Arc;
+use std::time::Duration;
+use stream::ErrorCode;
+use stream::follow::{OffsetsPage, Records};
+use stream::isolation::Isolation;
+use stream::offsets::TopicPartition;
+use stream_log::batch;
+
+/// Partitions whose leadership is confirmed at once.
+const PARALLEL_MAX: usize = 32;
+const PAGE_BYTES: usize = 256 << 10;
+/// How long a response waits for the markers of committed transactions.
+const MARKERS_WAIT: Duration = Duration::from_secs(1);
+
+impl SiteFeed for ClusterBroker {
+    fn records<'a>(
+        &'a self,
+        partitions: &'a [(u64, i64)],
+        bytes_max: usize,
+        fence: Option<u64>,
+    ) -> BoxFuture<'a, Vec<Result<Records, ErrorCode>>> {
+        Box::pin(async move {
+            let groups: Vec<GroupId> = partitions.iter().map(|one| GroupId(one.0)).collect();
+            let current = futures::stream::iter(groups).map(|group| self.current(group, fence));
+            let current: Vec<_> = current.buffered(PARALLEL_MAX).collect().await;
+            let (mut results, mut left) = (Vec::new(), bytes_max);
+            for (at, led) in current.into_iter().enumerate() {
+                let read = match led {
+                    Ok(led) => self.read_for_site(&led, partitions[at].1, left).await,
+                    Err(code) => Err(code),
+                };
+                left = left.saturating_sub(read.as_ref().map_or(0, |one| one.batches.len()));
+                results.push(read);
+            }
+            results
+        })
+    }
+
+    fn offsets(&self, after: Option<String>, fence: Option<u64>) -> Pending<'_, OffsetsPage> {
+        Box::pin(async move {
+            let led = self.current(self.shared.offsets()?.group, fence).await?;
+            if fence.is_some() {
+                self.wait_for_commits(&led).await?;
+            }
+            let fleet = self.shared.handle.fleet();
+            let topics = fleet.followed_topics().map(|(_, topic)| topic.id).collect();
+            Ok(lock(&led.local.state)
+                .offsets
+                .page(after, topics, PAGE_BYTES))
+        })
+    }
+}
+
+impl ClusterBroker {
+    /// A followed partition that this node leads, with everything that was acknowledged so far.
+    async fn current(&self, group: GroupId, fence: Option<u64>) -> Result<Led, ErrorCode> {
+        if self.shared.handle.fleet().site_of(group).is_none() {
+            return Err(ErrorCode::UnknownTopicOrPartition);
+        }
+        let led = self.shared.led(group)?;
+        let fence = fence.map(fences::of_version);
+        if fence.is_some() && lock(&led.local.state).partition.fence != fence {
+            let op = Op::Fence(Nothing {});
+            self.shared.propose_fenced(group, op, fence).await?;
+        } else {
+            self.confirm(&led, ErrorCode::NotLeaderOrFollower).await?;
+        }
+        Ok(led)
+    }
+
+    async fn wait_for_commits(&self, led: &Led) -> Result<(), ErrorCode> {
+        let are_complete = |_: &()| {
+            let state = lock(&led.local.state);
+            let mut open = state.transactions.open.values();
+            open.all(|one| one.is_committed != Some(true))
+        };
+        let mut completed = self.markers.completed.subscribe();
+        let waiting = async { completed.wait_for(are_complete).await.is_ok() };
+        match self.shared.clock.timeout(MARKERS_WAIT, waiting).await {
+            Ok(true) => Ok(()),
+            _ => Err(ErrorCode::ConcurrentTransactions),
+        }
+    }
+
+    /// With a `bytes_max` of zero, it reads no batch.
+    async fn read_for_site(
+        &self,
+        led: &Led,
+        offset: i64,
+        bytes_max: usize,
+    ) -> Result<Records, ErrorCode> {
+        let fleet = self.shared.handle.fleet();
+        let partition = fleet.streams.partitions.get(&led.group);
+        let partition = partition.ok_or(ErrorCode::UnknownTopicOrPartition)?;
+        let place = TopicPartition {
+            topic: partition.topic.clone(),
+            partition: partition.number.cast_signed(),
+        };
+        let (generation, compacted_end, position) = {
+            let state = lock(&led.local.state);
+            (state.generation, state.progress.done.end, state.position())
+        };
+        let position = position.ok_or(ErrorCode::NotLeaderOrFollower)?;
+        let offset = offset.max(position.start);
+        let mut batches = Bytes::new();
+        if offset < position.end && bytes_max > 0 {
+            let reading = self.read(&place, offset, bytes_max, Isolation::ReadUncommitted);
+            batches = reading.await?.batches;
+        }
+        let next = batch::before(&batches, i64::MAX).map_or(offset, |(_, next)| next);
+        let mut bytes_left = 0;
+        if next < position.end {
+            let measuring = self
+                .reads
+                .with_log(&place, move |log| Ok(log.bytes() - log.bytes_before(next)));
+            bytes_left = measuring.await?;
+        }
+        let is_same = Arc::ptr_eq(&led.local, &self.shared.find(&place)?.local);
+        let state = lock(&led.local.state);
+        if !is_same || state.generation != generation {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        Ok(Records {
+            batches,
+            start: position.start,
+            end: position.end,
+            compacted_end,
+            compaction: state.partition.compaction,
+            bytes_left,
+        })
+    }
+}

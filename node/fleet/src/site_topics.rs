@@ -1,0 +1,210 @@
+//! The topics that two sites share, and how much of them a standby has. Their records are not here:
+//! they go from the log of each partition to that of its copy.
+
+use crate::Fleet;
+use crate::site::Site;
+use crate::streams::{OFFSETS, Topic};
+use base::types::{ClusterId, GroupId};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+const PATTERNS_MAX: usize = 64;
+/// A standby keeps its leader epochs this far above the primary's. Clients ignore a leader with an
+/// older epoch than they have seen.
+pub(crate) const EPOCH_MARGIN: i32 = 100_000;
+/// The same for the ids of producers. A new producer with the id of a copied one would have its
+/// records taken for duplicates.
+pub(crate) const PRODUCER_MARGIN: i64 = 1_000_000_000;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SiteTopics {
+    /// Names of topics, or their beginnings with a `*`. Sorted, and the same on both sites.
+    pub patterns: Vec<String>,
+    /// The topics that this site has created as copies.
+    pub origins: BTreeMap<String, Origin>,
+    /// What this standby has.
+    pub copies: TopicCopies,
+    /// What this primary had when it took over.
+    pub takeover: Option<TopicCopies>,
+    /// Why the leader cannot follow the topics.
+    pub problem: Option<String>,
+}
+
+/// Identifies a topic on both sites. A later topic of the same name has another origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Origin {
+    /// The cluster in which it was created.
+    pub cluster_id: ClusterId,
+    /// Its id there.
+    pub topic_id: u64,
+}
+
+/// What a standby has of the primary's topics.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TopicCopies {
+    /// Topics that the primary has created or removed since this time may be unknown. Null before
+    /// the first contact.
+    pub listed_ms: Option<u64>,
+    /// By name.
+    pub topics: BTreeMap<String, TopicCopy>,
+}
+
+/// What a standby has of one topic.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TopicCopy {
+    pub origin: Origin,
+    /// It has the records and committed offsets that were acknowledged before this time. Null
+    /// before the first complete copy.
+    pub synced_ms: Option<u64>,
+    /// For each partition: it has the records before this offset, and the ends of their
+    /// transactions.
+    pub offsets: Vec<i64>,
+    /// Offsets that it lacked at the last contact.
+    pub lag_records: u64,
+    /// Their size; an estimate.
+    pub lag_bytes: u64,
+}
+
+/// What a standby copies of a topic, besides its records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FollowedTopic {
+    pub name: String,
+    pub origin: Origin,
+    pub partitions: u32,
+    pub replicas: u32,
+    pub settings: BTreeMap<String, String>,
+}
+
+/// The greatest numbers that the clients of a site may have seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TopicCounters {
+    pub leader_epoch: i32,
+    pub producer_id: i64,
+}
+
+/// A change of the topics of a standby.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TopicChange {
+    /// Creates a topic, or gives it these settings and partitions.
+    Put(FollowedTopic),
+    Remove(String),
+    /// Raises the counters of this site above these of the primary.
+    Raise(TopicCounters),
+    /// Refused unless the site has these patterns, and its topics have these ids.
+    Progress {
+        patterns: Vec<String>,
+        ids: Vec<(String, u64)>,
+        copies: TopicCopies,
+    },
+    Problem(Option<String>),
+}
+
+/// Checks the patterns of a pair.
+pub fn check_patterns(patterns: &[String]) -> Result<(), String> {
+    if patterns.len() > PATTERNS_MAX {
+        return Err(format!(
+            "a pair has at most {PATTERNS_MAX} patterns of topics: use one such as `orders.*`"
+        ));
+    }
+    let is_valid = |pattern: &&String| {
+        let name = pattern.strip_suffix('*').map(|start| format!("{start}x"));
+        *pattern != OFFSETS && stream::topics::check_name(name.as_ref().unwrap_or(pattern)).is_ok()
+    };
+    match patterns.iter().find(|pattern| !is_valid(pattern)) {
+        None => Ok(()),
+        Some(pattern) => Err(format!(
+            "`{}` is no pattern of topics: use a name, or the beginning of names and a `*`",
+            pattern.escape_debug()
+        )),
+    }
+}
+
+pub(crate) fn matches(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|one| match one.strip_suffix('*') {
+        Some(start) => name.starts_with(start),
+        None => name == one,
+    })
+}
+
+impl SiteTopics {
+    pub fn is_empty(&self) -> bool {
+        *self == SiteTopics::default()
+    }
+
+    /// Whether the sites share this topic. For [`OFFSETS`]: whether they share any.
+    pub fn follows(&self, name: &str) -> bool {
+        matches(&self.patterns, name) || name == OFFSETS && !self.patterns.is_empty()
+    }
+
+    /// The origin of a topic of this site, which is the cluster `cluster_id`.
+    pub fn origin(&self, cluster_id: ClusterId, name: &str, topic: &Topic) -> Origin {
+        let topic_id = topic.id;
+        let own = Origin {
+            cluster_id,
+            topic_id,
+        };
+        self.origins.get(name).copied().unwrap_or(own)
+    }
+}
+
+impl TopicCopies {
+    /// The standby has everything in topics that was acknowledged before this time.
+    pub fn synced_ms(&self) -> Option<u64> {
+        let times = self.topics.values().map(|one| one.synced_ms);
+        times.fold(self.listed_ms, Option::min)
+    }
+}
+
+impl Site {
+    /// As [`Site::synced_ms`], and for the followed topics, too.
+    pub fn all_synced_ms(&self) -> Option<u64> {
+        match self.topics.patterns.is_empty() {
+            true => self.synced_ms,
+            false => self.synced_ms.min(self.topics.copies.synced_ms()),
+        }
+    }
+}
+
+impl Fleet {
+    /// The topics that this site shares with its peer.
+    pub fn followed_topics(&self) -> impl Iterator<Item = (&String, &Topic)> {
+        let is_followed = |name| self.site.iter().any(|site| site.topics.follows(name));
+        let topics = self.streams.topics.iter();
+        topics.filter(move |(name, _)| is_followed(name))
+    }
+
+    /// The site, if it shares this partition with its peer.
+    pub fn site_of(&self, group: GroupId) -> Option<&Site> {
+        let site = self.site.as_deref()?;
+        let topic = &self.streams.partitions.get(&group)?.topic;
+        site.topics.follows(topic).then_some(site)
+    }
+
+    /// Whether the other site decides what happens to this partition.
+    pub fn is_copy(&self, group: GroupId) -> bool {
+        let site = self.site_of(group);
+        site.is_some_and(|site| !site.state.role.is_active())
+    }
+
+    pub fn topic_counters(&self) -> TopicCounters {
+        let epochs = self.streams.partitions.values().map(|one| one.epoch);
+        TopicCounters {
+            leader_epoch: epochs.fold(self.streams.counters.epochs, i32::max),
+            producer_id: self.streams.counters.producers,
+        }
+    }
+
+    /// Whether this standby needs no [`TopicChange::Raise`] yet. The primary may continue for long
+    /// before it does.
+    pub fn is_above(&self, primary: TopicCounters) -> bool {
+        let groups = self.followed_topics().flat_map(|(_, one)| &one.partitions);
+        let partitions = groups.filter_map(|group| self.streams.partitions.get(group));
+        let counters = self.streams.counters;
+        let epoch = partitions.fold(counters.epochs, |least, one| least.min(one.epoch));
+        epoch >= primary.leader_epoch.saturating_add(EPOCH_MARGIN / 2)
+            && counters.producers >= primary.producer_id.saturating_add(PRODUCER_MARGIN / 2)
+    }
+}

@@ -1,0 +1,298 @@
+//! The leader of a standby follows topics. `docs/decisions/topics-on-a-standby.md` has the reasons.
+//!
+//! A round reads the primary's list of topics and its committed offsets (`offsets`), copies records
+//! for a while (`records`), stores the offsets, and commits the progress. It runs beside the copy
+//! of the keys, so a partition without a leader does not hold those back.
+
+mod offsets;
+mod records;
+
+use crate::peer::{Peer, conflict};
+use crate::{Context, PROBLEM_DELAY, PROBLEM_LEN_MAX, RETRY_PAUSE};
+use api_types::Call;
+use api_types::operations::ReadSiteTopics;
+use api_types::site_topics::{SiteTopic, SiteTopicsAnswer};
+use base::error::Error;
+use base::types::GroupId;
+use broker::ClusterBroker;
+use fleet::Fleet;
+use fleet::site::{SiteChange, SiteRole};
+use fleet::site_topics::{FollowedTopic, TopicChange, TopicCopies, TopicCopy};
+use fleet::streams::Topic;
+use offsets::Offsets;
+use records::{Link, Partitions};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use stream::follow::Fence;
+
+/// A round copies records for this time.
+const ROUND_TIME: Duration = Duration::from_secs(1);
+/// Pause when the standby has all records, so that a request gets those of some time.
+const READ_PAUSE: Duration = Duration::from_millis(250);
+/// The rounds of a failover are short: they do not wait for records.
+const ROUND_PAUSE: Duration = Duration::from_millis(20);
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// Returns when a failover can lose nothing in topics, or if there is nothing to follow.
+pub(crate) async fn follow(context: &Context) {
+    let is_failover = context.site.promotion.is_some();
+    // A failover must know that the primary has no patterns either.
+    if context.site.topics.patterns.is_empty() && !is_failover {
+        return;
+    }
+    let mut follower = Follower {
+        context,
+        peer: Peer::new(context, TIMEOUT_MAX),
+        partitions: Partitions::default(),
+        offsets: Offsets::default(),
+    };
+    let (clock, mut failing_since) = (&context.env.clock, None);
+    loop {
+        let began = clock.now();
+        let result = follower.round().await;
+        failing_since = result.is_err().then(|| failing_since.unwrap_or(began));
+        let is_lasting = failing_since.is_some_and(|at| clock.now().since(at) >= PROBLEM_DELAY);
+        match result {
+            Ok(true) => return,
+            Ok(false) => {
+                report(context, None).await;
+                clock.sleep(ROUND_PAUSE).await;
+            }
+            Err(error) => {
+                if is_lasting {
+                    report(context, Some(&error)).await;
+                    failing_since = None;
+                }
+                clock.sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Writes a lasting failure, or its end, to the state.
+async fn report(context: &Context, error: Option<&Error>) {
+    let problem = error.map(|error| {
+        let text = error.message.chars().filter(|one| !one.is_control());
+        text.take(PROBLEM_LEN_MAX).collect::<String>()
+    });
+    let known = context.handle.site();
+    if known.is_some_and(|site| site.topics.problem != problem) {
+        if problem.is_some() {
+            tracing::warn!(problem, "this site cannot follow its topics");
+        }
+        // After a failure, a later call reports it.
+        commit(context, TopicChange::Problem(problem)).await.ok();
+    }
+}
+
+async fn commit(context: &Context, change: TopicChange) -> Result<(), Error> {
+    context.commit(SiteChange::Topics(Box::new(change))).await
+}
+
+struct Follower<'a> {
+    context: &'a Context,
+    peer: Peer<'a>,
+    partitions: Partitions<'a>,
+    offsets: Offsets,
+}
+
+/// A topic of the primary, and its copy.
+struct Followed<'a> {
+    name: &'a str,
+    primary: &'a SiteTopic,
+    /// None until it exists, with all partitions.
+    own: Option<&'a Topic>,
+}
+
+impl Follower<'_> {
+    /// True if the primary has yielded to this failover, and this site has everything.
+    async fn round(&mut self) -> Result<bool, Error> {
+        let (context, clock) = (self.context, &self.context.env.clock);
+        let listed_ms = clock.wall_ms();
+        let list = self.peer.call(Call::<ReadSiteTopics>::new()).await?;
+        let primary = self.peer.check_primary(&list.source)?;
+        if list.patterns != context.site.topics.patterns {
+            return Err(conflict(
+                "the two sites have different lists of topics: run `site pair` again".to_owned(),
+            ));
+        }
+        if list.patterns.is_empty() {
+            return Ok(true);
+        }
+        let has_yielded = primary.role == SiteRole::Yielding
+            && primary.peer_version == context.site.state.version;
+        let fence = has_yielded.then_some(primary.version);
+        let matched = match_topics(context, &list).await;
+        let fleet = context.handle.fleet();
+        let topics = followed(context, &fleet, &list);
+        // First the offsets: their fence ends the transactions, whose markers the records need.
+        let read = match topics.is_empty() {
+            true => Ok(()),
+            false => self.offsets.read(context, &mut self.peer, fence).await,
+        };
+        let fence = fence.filter(|_| read.is_ok());
+        let copied = self.copy_records(&topics, fence).await;
+        let stored = match &read {
+            Ok(()) => self.offsets.store(context, &topics, &self.partitions).await,
+            Err(_) => Ok(()),
+        };
+        self.commit_progress(&topics, listed_ms).await?;
+        matched.and(read).and(copied).and(stored)?;
+        let has_all = topics.iter().all(|topic| topic.own.is_some());
+        Ok(fence.is_some() && has_all && !self.partitions.is_behind())
+    }
+
+    async fn copy_records(
+        &mut self,
+        topics: &[Followed<'_>],
+        fence: Option<u64>,
+    ) -> Result<(), Error> {
+        let (context, clock) = (self.context, &self.context.env.clock);
+        let links: Vec<Link> = topics.iter().flat_map(Link::all_of).collect();
+        let end = clock.now().plus(ROUND_TIME);
+        loop {
+            self.partitions.copy(context, &links, fence).await?;
+            let is_behind = self.partitions.is_behind();
+            if clock.now() >= end || !is_behind && context.site.promotion.is_some() {
+                return Ok(());
+            }
+            if !is_behind {
+                clock.sleep(READ_PAUSE).await;
+            }
+        }
+    }
+
+    async fn commit_progress(&self, topics: &[Followed<'_>], listed_ms: u64) -> Result<(), Error> {
+        let context = self.context;
+        let site = context.handle.site();
+        let known = site.map(|site| site.topics.copies.clone());
+        let known = known.unwrap_or_default();
+        let (mut ids, mut copies) = (Vec::new(), BTreeMap::new());
+        for topic in topics {
+            let mut copy = known_copy(&known, topic);
+            if let Some(own) = topic.own {
+                ids.push((topic.name.to_owned(), own.id));
+                let offsets_ms = self.offsets.synced_ms(own.id);
+                let others_ms = offsets_ms.min(Some(listed_ms));
+                self.partitions
+                    .update(&mut copy, &own.partitions, others_ms);
+            }
+            copies.insert(topic.name.to_owned(), copy);
+        }
+        let progress = TopicChange::Progress {
+            patterns: context.site.topics.patterns.clone(),
+            ids,
+            copies: TopicCopies {
+                listed_ms: Some(listed_ms),
+                topics: copies,
+            },
+        };
+        commit(context, progress).await
+    }
+}
+
+/// The last progress of a topic. One that the last list did not have is newer than that list.
+fn known_copy(known: &TopicCopies, topic: &Followed) -> TopicCopy {
+    let origin = topic.primary.origin;
+    let copy = known.topics.get(topic.name);
+    let copy = copy.filter(|copy| copy.origin == origin).cloned();
+    copy.unwrap_or(TopicCopy {
+        origin,
+        synced_ms: known.listed_ms,
+        offsets: Vec::new(),
+        lag_records: 0,
+        lag_bytes: 0,
+    })
+}
+
+/// Creates, changes and removes topics until they are those of the primary.
+async fn match_topics(context: &Context, list: &SiteTopicsAnswer) -> Result<(), Error> {
+    let fleet = context.handle.fleet();
+    if !fleet.is_above(list.counters) {
+        commit(context, TopicChange::Raise(list.counters)).await?;
+    }
+    let mut changes = Vec::new();
+    for (name, own) in fleet.followed_topics() {
+        let primary = list.topics.get(name);
+        if !primary.is_some_and(|primary| is_copy(context, &fleet, name, own, primary)) {
+            changes.push((name.clone(), TopicChange::Remove(name.clone())));
+        }
+    }
+    for topic in followed(context, &fleet, list) {
+        let (name, primary) = (topic.name.to_owned(), topic.primary);
+        if topic.own.is_none_or(|own| own.settings != primary.settings) {
+            let wanted = FollowedTopic {
+                name: name.clone(),
+                origin: primary.origin,
+                partitions: u32::try_from(primary.partitions.len()).unwrap_or(u32::MAX),
+                replicas: primary.replicas,
+                settings: primary.settings.clone(),
+            };
+            changes.push((name, TopicChange::Put(wanted)));
+        }
+    }
+    if !changes.is_empty() {
+        broker(context)?;
+    }
+    let (mut result, mut failed) = (Ok(()), Vec::new());
+    for (name, change) in changes {
+        // A topic that was not removed must not get the settings of its successor.
+        if failed.contains(&name) {
+            continue;
+        }
+        match commit(context, change).await {
+            Ok(()) => {}
+            Err(error) if error.outcome_unknown => return Err(error),
+            Err(error) => {
+                result = Err(conflict(format!("topic {name}: {}", error.message)));
+                failed.push(name);
+            }
+        }
+    }
+    result
+}
+
+fn followed<'a>(
+    context: &Context,
+    fleet: &'a Fleet,
+    list: &'a SiteTopicsAnswer,
+) -> Vec<Followed<'a>> {
+    let topics = list.topics.iter().map(|(name, primary)| {
+        let own = fleet.streams.topics.get(name).filter(|own| {
+            is_copy(context, fleet, name, own, primary)
+                && own.partitions.len() == primary.partitions.len()
+        });
+        Followed { name, primary, own }
+    });
+    topics.collect()
+}
+
+/// Whether the topic `own` is a copy of `primary`, or can grow into one.
+fn is_copy(context: &Context, fleet: &Fleet, name: &str, own: &Topic, primary: &SiteTopic) -> bool {
+    let cluster_id = context.handle.subscribe_status().borrow().cluster_id;
+    let site = fleet.site.as_ref();
+    site.is_some_and(|site| site.topics.origin(cluster_id, name, own) == primary.origin)
+        && own.partitions.len() <= primary.partitions.len()
+}
+
+fn broker(context: &Context) -> Result<&ClusterBroker, Error> {
+    context.broker.as_deref().ok_or_else(|| {
+        conflict("the leader serves no topics: set `listen.kafka` on all managers".to_owned())
+    })
+}
+
+/// The fence of a command for a partition of this site. A command that was delayed on its way
+/// cannot undo a later one.
+fn own_fence(context: &Context) -> Fence {
+    Fence {
+        version: context.site.state.version,
+        term: context.term.unwrap_or_default().0,
+        time_us: u64::try_from(context.env.clock.now().0.as_micros()).unwrap_or(u64::MAX),
+    }
+}
+
+/// The partition of this site that has the committed offsets.
+fn offsets_group(context: &Context) -> Option<GroupId> {
+    let fleet = context.handle.fleet();
+    fleet.streams.offsets().map(|(group, _)| group)
+}

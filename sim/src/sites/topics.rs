@@ -1,0 +1,465 @@
+//! Clients of the topics that two sites share, and what must hold for their records.
+//!
+//! [`ORDERS`] keeps every record, and groups commit offsets in it. The topic for transactions has a
+//! Kafka producer on each site. [`SCRATCH`] is compacted, grows, and is removed and created again.
+
+use super::{NAMES, Pair, WAIT_MAX};
+use crate::operator::NoJournal;
+use api_types::Call;
+use api_types::operations::{
+    AddPartitions, CreateTopic, DeleteTopic, ListTopics, ProduceRecords, ReadRecords, ResetGroup,
+    SetTopic, ShowGroup, ShowTopic,
+};
+use api_types::params::{GROUP, PARTITION, RECORD_OFFSET, RecordOffset, TOPIC};
+use api_types::streams::{NewRecord, ProduceRequest, RecordInfo};
+use base::error::{Code, Error};
+use client::{Client, Options};
+use fleet::site::Failover;
+use fleet::site_topics::{TopicCopies, TopicCopy};
+use rt::TaskGroup;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use workloads::streams::history::{Ending, RecordId, StreamRecorder};
+use workloads::streams::transactional::{self, TransactionalProducer};
+
+pub(super) const PATTERNS: &str = "orders*,transactions";
+const ORDERS: &str = "orders";
+const SCRATCH: &str = "orders.scratch";
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What the clients have done since the last incident.
+#[derive(Default)]
+pub(super) struct History {
+    acknowledged: Vec<Acknowledged>,
+    /// Of both sites, and of all incidents.
+    transactions: Option<StreamRecorder>,
+    /// The transactions that earlier incidents have lost.
+    lost: BTreeSet<(RecordId, i32)>,
+}
+
+/// A record in [`ORDERS`], or the commit of its offset by a new group.
+#[derive(Clone, Debug)]
+struct Acknowledged {
+    site: usize,
+    partition: u32,
+    offset: i64,
+    /// The value of the record, or the name of the group.
+    text: String,
+    is_commit: bool,
+    sent_ms: u64,
+    acknowledged_ms: u64,
+}
+
+/// The followed topics of a site, as a reader of committed records sees them.
+#[derive(Debug, Default, PartialEq)]
+struct Contents {
+    settings: BTreeMap<String, Vec<(String, String)>>,
+    /// By topic and partition: the end, and the records by offset. Of a compacted topic, only the
+    /// last one of each key, and no tombstones.
+    partitions: BTreeMap<(String, u32), (i64, BTreeMap<i64, String>)>,
+    /// The offsets of the groups in the history.
+    commits: BTreeMap<String, Option<i64>>,
+}
+
+pub(super) fn start(pair: &Pair, site: usize) {
+    if !pair.settings.topics {
+        return;
+    }
+    madsim::task::spawn(produce(pair.clone(), site));
+    madsim::task::spawn(transact(pair.clone(), site));
+    madsim::task::spawn(change_scratch(pair.clone(), site));
+}
+
+fn client(pair: &Pair, host: &str, site: usize, tasks: &TaskGroup) -> Client {
+    let options = Options {
+        timeout: TIMEOUT,
+        sessions: false,
+        ..Options::default()
+    };
+    let env = pair
+        .world
+        .env(&format!("{host}-{}", NAMES[site]), NoJournal);
+    Client::with_options(&env, tasks, pair.endpoints(site), options)
+}
+
+fn body<T: DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).expect("a request of the API")
+}
+
+/// Runs `request` unless the clients rest. Refusals are expected.
+async fn unless_resting(pair: &Pair, request: impl Future<Output = Result<(), Error>>) {
+    if pair.pair_state().is_writing {
+        pair.pair_state().in_flight += 1;
+        request.await.ok();
+        pair.pair_state().in_flight -= 1;
+    }
+}
+
+async fn produce(pair: Pair, site: usize) {
+    let tasks = TaskGroup::default();
+    let client = client(&pair, "producer", site, &tasks);
+    let create = body(json!({ "name": ORDERS, "partitions": 2, "replicas": 3 }));
+    while site == 0
+        && client
+            .call(Call::<ShowTopic>::new().with(&TOPIC, ORDERS))
+            .await
+            .is_err()
+    {
+        client
+            .call(Call::<CreateTopic>::new().body(&create))
+            .await
+            .ok();
+        pair.pause(50..100).await;
+    }
+    for number in 0.. {
+        pair.pause(20..120).await;
+        unless_resting(&pair, write_order(&pair, site, &client, number)).await;
+    }
+}
+
+async fn write_order(pair: &Pair, site: usize, client: &Client, number: u64) -> Result<(), Error> {
+    let (text, partition) = (format!("{}{number}", NAMES[site]), pair.draw(0..2) as u32);
+    let request = ProduceRequest {
+        partition: Some(partition),
+        records: vec![NewRecord::new(None, Some(text.as_bytes()))],
+    };
+    let sent_ms = pair.wall_ms();
+    let call = Call::<ProduceRecords>::new().with(&TOPIC, ORDERS);
+    let offset = client.call(call.body(&request)).await?.offset;
+    let note = |text, is_commit, sent_ms| {
+        let acknowledged = Acknowledged {
+            site,
+            partition,
+            offset,
+            text,
+            is_commit,
+            sent_ms,
+            acknowledged_ms: pair.wall_ms(),
+        };
+        pair.pair_state().topics.acknowledged.push(acknowledged);
+    };
+    note(text.clone(), false, sent_ms);
+    if pair.draw(0..4) == 0 {
+        let (to, sent_ms) = (json!({ "offset": offset + 1 }), pair.wall_ms());
+        let request = body(json!({ "to": to, "topic": ORDERS, "partitions": [partition] }));
+        let call = Call::<ResetGroup>::new().with(&GROUP, text.clone());
+        client.call(call.body(&request)).await?;
+        note(text, true, sent_ms);
+    }
+    Ok(())
+}
+
+async fn transact(pair: Pair, site: usize) {
+    let (name, clock) = (format!("transactor-{}", NAMES[site]), pair.recorder.clone());
+    let recorder = {
+        let shared = &mut pair.pair_state().topics.transactions;
+        let new = || StreamRecorder::new(move || clock.now());
+        shared.get_or_insert_with(new).clone()
+    };
+    let names = pair.sites[site].manager_names();
+    let seeds = names.iter().map(|name| crate::streams::address(name));
+    let (env, state) = (pair.world.env(&name, NoJournal), pair.clone());
+    let mut producer = TransactionalProducer {
+        rng: pair.world.rngs().stream(&name),
+        client: workloads::streams::client::Client::new(&env, name, seeds.collect(), TIMEOUT),
+        recorder,
+        next: RecordId {
+            producer: site as u32,
+            number: 0,
+        },
+        coordinator: None,
+        is_done: Box::new(move || !state.pair_state().is_writing),
+    };
+    loop {
+        pair.pause(50..100).await;
+        let running = async {
+            producer.run(3).await;
+            Ok(())
+        };
+        unless_resting(&pair, running).await;
+    }
+}
+
+async fn change_scratch(pair: Pair, site: usize) {
+    let tasks = TaskGroup::default();
+    let client = client(&pair, "admin", site, &tasks);
+    loop {
+        pair.pause(50..250).await;
+        // A change on the standby would only be undone.
+        let is_primary = pair.site(site).is_some_and(|one| one.refusal().is_none());
+        if is_primary {
+            unless_resting(&pair, change_once(&pair, &client)).await;
+        }
+    }
+}
+
+async fn change_once(pair: &Pair, client: &Client) -> Result<(), Error> {
+    match pair.draw(0..100) {
+        0 => {
+            let call = Call::<DeleteTopic>::new().with(&TOPIC, SCRATCH);
+            client.call(call).await.map(drop)
+        }
+        1 | 2 => {
+            let request = body(json!({ "partitions": 2 }));
+            let call = Call::<AddPartitions>::new().with(&TOPIC, SCRATCH);
+            client.call(call.body(&request)).await.map(drop)
+        }
+        3 | 4 => {
+            let bytes = pair.draw(10_000..20_000).to_string();
+            let request = body(json!({ "settings": { "max.message.bytes": bytes } }));
+            let call = Call::<SetTopic>::new().with(&TOPIC, SCRATCH);
+            client.call(call.body(&request)).await.map(drop)
+        }
+        _ => {
+            let (key, value) = (pair.draw(0..8).to_string(), pair.draw(0..30).to_string());
+            let value = (value.len() > 1).then_some(value.as_bytes());
+            let request = ProduceRequest {
+                partition: None,
+                records: vec![NewRecord::new(Some(key.as_bytes()), value)],
+            };
+            let call = Call::<ProduceRecords>::new().with(&TOPIC, SCRATCH);
+            match client.call(call.body(&request)).await {
+                Err(error) if error.code == Code::NotFound => {
+                    let request = body(json!({ "name": SCRATCH, "settings": {
+                        "cleanup.policy": "compact",
+                        "delete.retention.ms": "0",
+                        "min.cleanable.dirty.ratio": "0",
+                    }}));
+                    let call = Call::<CreateTopic>::new().body(&request);
+                    client.call(call).await.map(drop)
+                }
+                produced => produced.map(drop),
+            }
+        }
+    }
+}
+
+/// An error also while a transaction is open.
+async fn read(client: &Client, groups: &[Acknowledged]) -> Result<Contents, Error> {
+    let mut contents = Contents::default();
+    for listed in client.call(Call::<ListTopics>::new()).await?.topics {
+        let name = listed.name;
+        let call = Call::<ShowTopic>::new().with(&TOPIC, name.clone());
+        let topic = client.call(call).await?;
+        for info in topic.partitions {
+            let (end, mut records) = read_partition(client, &name, info.partition).await?;
+            if Some(end) != info.end_offset {
+                let message = format!("a transaction does not end in {name}");
+                return Err(Error::new(Code::Conflict, message));
+            }
+            if name == SCRATCH {
+                let last = records.into_iter().map(|one| (one.key.clone(), one));
+                records = BTreeMap::from_iter(last).into_values().collect();
+            }
+            let records = records.into_iter();
+            let records = records.filter_map(|one| Some((one.offset, one.value?)));
+            let place = (name.clone(), info.partition);
+            contents.partitions.insert(place, (end, records.collect()));
+        }
+        let settings = topic.settings.into_iter().map(|one| (one.name, one.value));
+        contents.settings.insert(name, settings.collect());
+    }
+    for group in groups {
+        let call = Call::<ShowGroup>::new().with(&GROUP, group.text.clone());
+        let offset = match client.call(call).await {
+            Err(error) if error.code == Code::NotFound => None,
+            found => found?.offsets.iter().find_map(|one| one.offset),
+        };
+        contents.commits.insert(group.text.clone(), offset);
+    }
+    Ok(contents)
+}
+
+async fn read_partition(
+    client: &Client,
+    topic: &str,
+    partition: u32,
+) -> Result<(i64, Vec<RecordInfo>), Error> {
+    let (mut records, mut offset) = (Vec::new(), RecordOffset::Start);
+    loop {
+        let call = Call::<ReadRecords>::new().with(&TOPIC, topic.to_owned());
+        let call = call.with(&PARTITION, u64::from(partition));
+        let read = client.call(call.with(&RECORD_OFFSET, offset)).await?;
+        records.extend(read.records);
+        if read.next_offset >= read.end_offset {
+            return Ok((read.next_offset, records));
+        }
+        offset = RecordOffset::At(read.next_offset.cast_unsigned());
+    }
+}
+
+/// While the clients rest, waits until both sites have the same topics, and returns them.
+async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Contents, String> {
+    let (end, tasks) = (pair.recorder.now() + WAIT_MAX, TaskGroup::default());
+    let [first, second] = [primary, 1 - primary].map(|site| client(pair, "checker", site, &tasks));
+    let mut groups = pair.pair_state().topics.acknowledged.clone();
+    groups.retain(|one| one.is_commit);
+    let result = loop {
+        let difference = match tokio::join!(read(&first, &groups), read(&second, &groups)) {
+            (Ok(a), Ok(b)) if a == b => break Ok(a),
+            (Ok(a), Ok(b)) if a.settings != b.settings => "the topics differ".to_owned(),
+            (Ok(a), Ok(b)) if a.commits != b.commits => "committed offsets differ".to_owned(),
+            (Ok(_), Ok(_)) => "the records differ".to_owned(),
+            (Err(error), _) | (_, Err(error)) => error.message,
+        };
+        if pair.recorder.now() > end {
+            let site = pair.site(1 - primary).map(|site| site.topics.clone());
+            break Err(format!("sites_differ: {difference}: {site:?}"));
+        }
+        pair.pause(400..500).await;
+    };
+    tasks.stop().await;
+    result
+}
+
+/// Checks the records of the last incident, while the clients rest. `former` was the primary before
+/// it.
+pub(super) async fn check(pair: &Pair, former: usize, primary: usize) -> Result<(), String> {
+    if !pair.settings.topics {
+        return Ok(());
+    }
+    let contents = wait_until_equal(pair, primary).await?;
+    let site = pair.wait_for("no leader", || pair.site(primary)).await?;
+    let is_forced = |failover: Failover| primary != former && failover.loss.is_some();
+    let is_forced = site.state.failover.is_some_and(is_forced);
+    let printed = site.topics.takeover.as_ref().filter(|_| is_forced);
+    let export = pair.pair_state().export.clone();
+    let export = export
+        .lines()
+        .filter_map(|line| serde_json::from_str(line).ok());
+    let judge = Judge {
+        pair,
+        former,
+        printed,
+        contents,
+        export: export.collect(),
+    };
+    judge.check_orders()?;
+    judge.check_transactions()
+}
+
+/// What `site failover` must print about the loss of a topic.
+pub(super) fn loss_facts(takeover: Option<&TopicCopies>) -> Vec<String> {
+    let topics = takeover.iter().flat_map(|takeover| &takeover.topics);
+    let facts = topics.flat_map(|(name, copy)| {
+        let offsets: Vec<String> = copy.offsets.iter().map(i64::to_string).collect();
+        let since = copy.synced_ms.map(cli::table::time);
+        [
+            format!(" {name}: records"),
+            offsets.join(","),
+            since.unwrap_or("any age".to_owned()),
+        ]
+    });
+    facts.collect()
+}
+
+struct Judge<'a> {
+    pair: &'a Pair,
+    former: usize,
+    /// None unless a failover was forced.
+    printed: Option<&'a TopicCopies>,
+    contents: Contents,
+    export: Vec<Value>,
+}
+
+impl Judge<'_> {
+    fn check_orders(&self) -> Result<(), String> {
+        let all = std::mem::take(&mut self.pair.pair_state().topics.acknowledged);
+        let last_old = all.iter().rfind(|one| one.site == self.former);
+        if let (Some(old), Some(new)) = (last_old, all.iter().find(|one| one.site != self.former))
+            && old.sent_ms > new.acknowledged_ms
+            && (self.pair.has_lease || self.printed.is_none())
+        {
+            return Err(format!("two_primaries: {old:?} was sent after {new:?}"));
+        }
+        for one in all.iter().filter(|one| !self.is_kept(one)) {
+            if !self.is_printed(one) {
+                let printed = self.printed;
+                return Err(format!(
+                    "site_loss_hidden: {one:?} is lost; printed: {printed:?}"
+                ));
+            }
+            let is_exported = self.export.iter().any(|line| match one.is_commit {
+                true => line["group"] == one.text && line["offset"] == one.offset + 1,
+                false => line["value"] == one.text && line["offset"] == one.offset,
+            });
+            if !is_exported {
+                return Err(format!("site_export_incomplete: {one:?} is missing"));
+            }
+            self.pair
+                .recorder
+                .sometimes("a forced failover lost a record");
+        }
+        Ok(())
+    }
+
+    fn records(&self, topic: &str, partition: u32) -> Option<&BTreeMap<i64, String>> {
+        let found = self.contents.partitions.get(&(topic.to_owned(), partition));
+        found.map(|(_, records)| records)
+    }
+
+    fn is_kept(&self, one: &Acknowledged) -> bool {
+        let records = self.records(ORDERS, one.partition);
+        match one.is_commit {
+            true => self.contents.commits.get(&one.text) == Some(&Some(one.offset + 1)),
+            false => records.and_then(|all| all.get(&one.offset)) == Some(&one.text),
+        }
+    }
+
+    fn is_printed(&self, one: &Acknowledged) -> bool {
+        let is_in = |copy: &TopicCopy| {
+            let kept = copy.offsets.get(one.partition as usize);
+            Some(one.acknowledged_ms) >= copy.synced_ms
+                && (one.is_commit || kept.is_none_or(|kept| one.offset >= *kept))
+        };
+        let printed = self.printed.filter(|_| one.site == self.former);
+        printed.is_some_and(|printed| match printed.topics.get(ORDERS) {
+            Some(copy) => is_in(copy),
+            None => Some(one.acknowledged_ms) >= printed.listed_ms,
+        })
+    }
+
+    fn check_transactions(&self) -> Result<(), String> {
+        let recorder = self.pair.pair_state().topics.transactions.clone();
+        let all = recorder.map(|recorder| recorder.edit().transactions.clone());
+        for (id, transaction) in all.unwrap_or_default() {
+            let text = id.text(0);
+            for partition in transaction.partitions {
+                let records = self.records(transactional::TOPIC, partition.cast_unsigned());
+                let values = records.iter().flat_map(|records| records.values());
+                match (
+                    values.filter(|value| **value == text).count(),
+                    transaction.ending,
+                ) {
+                    (0, Ending::Committed) => self.check_lost(id, partition)?,
+                    (0, _) | (1, Ending::Committed | Ending::Unknown) => {}
+                    (count, ending) => {
+                        return Err(format!(
+                            "site_transaction_torn: {text} is {ending:?}, and was read {count} times"
+                        ));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_lost(&self, id: RecordId, partition: i32) -> Result<(), String> {
+        if !self.pair.pair_state().topics.lost.insert((id, partition)) {
+            return Ok(());
+        }
+        let text = id.text(0);
+        if self.printed.is_none() || id.producer as usize != self.former {
+            return Err(format!("site_loss_hidden: transaction {text} is lost"));
+        }
+        let mut lines = self.export.iter();
+        match lines.any(|line| line["value"] == text && line["partition"] == partition) {
+            true => Ok(()),
+            false => Err(format!(
+                "site_export_incomplete: transaction {text} is missing"
+            )),
+        }
+    }
+}
