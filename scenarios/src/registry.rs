@@ -3,7 +3,7 @@
 use super::Scenario;
 
 /// The files, in the order of the handbook.
-const FILES: [(&str, &str); 89] = [
+const FILES: [(&str, &str); 90] = [
     ("leader-crash", include_str!("../files/leader-crash.toml")),
     (
         "follower-crash",

@@ -403,8 +403,9 @@ fn standby_takes_over_topics_with_their_offsets_and_groups() {
     let home = tempfile::tempdir_in("/dev/shm").unwrap();
     let (dir, operator) = (home.path(), &Operator(home.path().to_owned()));
     let [mut east, mut west] = ["east", "west"].map(|name| {
-        let kafka = format!("listen.kafka = '{}'\n", free_ports(1)[0]);
-        small_site(operator, name, &kafka)
+        let kafka = free_ports(1)[0];
+        let settings = format!("listen.kafka = '{kafka}'\nsite.copy_bytes_per_s = 40000\n");
+        small_site(operator, name, &settings)
     });
     let produce = |site: &Server, value: &str| {
         let body = json!({ "records": [{ "value": value }] }).to_string();
@@ -428,10 +429,14 @@ fn standby_takes_over_topics_with_their_offsets_and_groups() {
                 .ok();
         }
         operator.run("topic inspect local --context east").ok()?;
-        produce(&east, "first")
+        produce(&east, &"1".repeat(45_000))
     });
+    until(WAIT_TIMEOUT, "a record", || produce(&east, "second"));
+    let began = std::time::Instant::now();
     operator.eventually("site pair --primary east --standby west --topics ord*");
     let status = operator.eventually("site status --context west");
+    // The first record has 60,000 bytes in base64.
+    assert!(began.elapsed() >= Duration::from_millis(1_500));
     let copies = status["site"]["topics"]["copies"]["topics"].as_object();
     assert_eq!(Vec::from_iter(copies.unwrap().keys()), ["orders"]);
     assert_eq!(produce(&west, "refused"), None);

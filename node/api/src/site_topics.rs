@@ -122,15 +122,16 @@ pub(super) async fn offsets(
     call: ApiRequest,
     mut body: SiteOffsetsRequest,
 ) -> Result<Reply<SiteOffsetsAnswer>, Error> {
-    let (fleet, source) = current(&call.api.handle).await?;
+    let broker = broker(&call)?;
+    let (_, source) = current(&call.api.handle).await?;
     let is_forwarded = std::mem::replace(&mut body.is_forwarded, true);
-    let coordinator = fleet.streams.offsets().map(|(_, one)| one.leader);
+    let coordinator = broker.coordinator("").ok();
+    let coordinator = coordinator.map(|id| NodeId(id.unsigned_abs().into()));
     if let Some(leader) = other_manager(&call, coordinator.filter(|_| !is_forwarded))? {
         let request = Call::<ReadSiteOffsets>::new().body(&body);
         return reply(ask(&call, &leader, request, FORWARD_TIMEOUT).await?);
     }
     check_fence(&source, body.fence)?;
-    let broker = broker(&call)?;
     let page = feed(&*broker)?.offsets(body.after, body.fence).await;
     let page = page.map_err(|code| {
         let message = format!("the committed offsets cannot be read: {}", reason(code));

@@ -11,6 +11,7 @@ use std::future::ready;
 use std::sync::{Mutex, MutexGuard};
 use stream::ErrorCode;
 use stream::backup::Checkpoint;
+use stream::follow::{OffsetsPage, Records};
 use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::Isolation;
 use stream::offsets::{Commit, Committed, Offsets, TopicPartition};
@@ -100,6 +101,23 @@ impl FakeBroker {
             Some(topic) => change(topic),
             None => refuse(ErrorCode::UnknownTopicOrPartition, "there is no such topic"),
         }
+    }
+}
+
+/// It follows no topics.
+impl SiteFeed for FakeBroker {
+    fn records<'a>(
+        &'a self,
+        partitions: &'a [(u64, i64)],
+        _: usize,
+        _: Option<u64>,
+    ) -> BoxFuture<'a, Vec<Result<Records, ErrorCode>>> {
+        let unknown = Err(ErrorCode::UnknownTopicOrPartition);
+        Box::pin(ready(vec![unknown; partitions.len()]))
+    }
+
+    fn offsets(&self, _: Option<String>, _: Option<u64>) -> Pending<'_, OffsetsPage> {
+        Box::pin(ready(Ok(OffsetsPage::default())))
     }
 }
 
@@ -232,6 +250,10 @@ impl Broker for FakeBroker {
             checkpoint
         });
         Box::pin(ready(taken))
+    }
+
+    fn site_feed(&self) -> Option<&dyn SiteFeed> {
+        Some(self)
     }
 
     fn read_for_backup<'a>(
