@@ -1,3 +1,5 @@
+//! The copy of a partition, before and after a failover.
+
 use super::*;
 use crate::offsets::{Committed, Offsets};
 use crate::partition::{self, Command, Lead, Op, Outcome};

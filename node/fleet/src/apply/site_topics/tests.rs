@@ -1,3 +1,5 @@
+//! A standby and a primary with topics.
+
 use super::*;
 use crate::site::{KeySummary, Promotion, SiteChange, SiteState};
 use crate::site_topics::{Origin, TopicCopy, check_patterns};
