@@ -94,7 +94,11 @@ async fn check_every_operation_in(
         }
         if route.extra_right == Some(ExtraRight::Replicate) && grants.is_some() {
             let may = grants == Some("replicate");
-            assert_eq!(status, if may { 200 } else { 403 }, "{target}: {text}");
+            // This server has no broker.
+            let needs_broker = matches!(route.id, Id::ReadSiteRecords | Id::ReadSiteOffsets);
+            let allowed = if needs_broker { 409 } else { 200 };
+            let expected = if may { allowed } else { 403 };
+            assert_eq!(status, expected, "{target}: {text}");
             continue;
         }
         let names =
