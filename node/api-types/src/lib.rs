@@ -38,6 +38,7 @@ pub mod repair;
 pub mod secrets;
 pub mod services;
 pub mod site;
+pub mod site_topics;
 pub mod slo;
 pub mod streams;
 pub mod switches;

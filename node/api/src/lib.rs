@@ -87,6 +87,7 @@ mod services;
 mod site;
 mod site_feed;
 mod site_services;
+mod site_topics;
 mod slow_requests;
 mod stream_metrics;
 mod streams;

@@ -180,7 +180,7 @@ async fn seal(
         .ok_or_else(|| invalid("`public_key` is not a usable key".to_owned()))
 }
 
-async fn current(handle: &Handle) -> Result<(Arc<Fleet>, SiteSource), Error> {
+pub(super) async fn current(handle: &Handle) -> Result<(Arc<Fleet>, SiteSource), Error> {
     let now_ms = handle.clock().wall_ms();
     let (fleet, _) = handle.read_fleet(Consistency::Linearizable, None).await?;
     let synced_ms = match handle.not_primary() {

@@ -68,6 +68,7 @@ mod site_export;
 mod site_follow;
 mod site_seed;
 mod site_services;
+mod site_topics;
 mod slo_flags;
 mod slo_output;
 mod spec_flags;

@@ -19,6 +19,7 @@ mod rotation;
 mod secrets;
 mod services;
 mod site;
+mod site_topics;
 mod tokens;
 mod topics;
 mod traffic;

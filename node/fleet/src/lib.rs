@@ -40,6 +40,7 @@ pub mod repair;
 pub mod report;
 pub mod secret;
 pub mod site;
+pub mod site_topics;
 pub mod streams;
 pub mod switches;
 #[cfg(test)]

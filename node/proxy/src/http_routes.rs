@@ -33,8 +33,8 @@ use rand_chacha::rand_core::RngCore;
 use rt::Stream;
 use rt::net::{Accepted, BoxFuture};
 use service::class::Class;
-use service::spec::Traffic;
 use service::policy::Feature;
+use service::spec::Traffic;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -299,7 +299,11 @@ impl Client {
         http_headers::set_origin(head, host, &self.peer, self.certificate.is_some());
     }
 
-    fn route(&self, host: &str, path: &str) -> Result<(Destination, Class, Option<Feature>), Refusal> {
+    fn route(
+        &self,
+        host: &str,
+        path: &str,
+    ) -> Result<(Destination, Class, Option<Feature>), Refusal> {
         let host = host.trim_end_matches('.').to_ascii_lowercase();
         let path = http_headers::route_path(path).ok_or(BAD_PATH)?;
         let table = self.proxy.table();

@@ -2,8 +2,9 @@
 //! and keeps the primary's lease.
 //!
 //! Reading order: [`fleet::site`], the roles; [`run`], here; `peer`, requests to the other site;
-//! `primary`; `standby` with `catalog`, `leases` and `failover`; `chain`, a third site;
-//! [`witness`]; [`hook`]. [`state::site`] applies what arrives. `docs/sites.md` is the contract.
+//! `primary`; `standby` with `catalog`, `leases` and `failover`; `topics` with `rate`; `chain`, a
+//! third site; [`witness`]; [`hook`]. [`state::site`] applies what arrives. `docs/sites.md` is the
+//! contract.
 //!
 //! The task keeps nothing that it cannot read again. It starts anew whenever the role of the site
 //! or the leader changes. In a cluster that is not paired, it only waits for changes of the fleet.
@@ -15,12 +16,15 @@ pub mod hook;
 mod leases;
 mod peer;
 mod primary;
+mod rate;
 mod standby;
+mod topics;
 pub mod witness;
 
 use base::error::Error;
 use base::knobs::Knobs;
 use base::types::{Role, Term};
+use broker::ClusterBroker;
 use catalog::Catalog;
 use fleet::Fleet;
 use fleet::secret::Secret;
@@ -50,6 +54,7 @@ pub async fn run(
     knobs: Knobs,
     copy_bytes_per_s: Option<u64>,
     handle: Handle,
+    broker: Option<Arc<ClusterBroker>>,
     metrics: Metrics,
 ) {
     let mut fleets = handle.subscribe_fleet();
@@ -80,6 +85,8 @@ pub async fn run(
             handle: handle.clone(),
             batch_bytes_max: knobs.append_bytes_max,
             copy_bytes_per_s,
+            rate_used_until: Mutex::new(env.clock.now()),
+            broker: broker.clone(),
             fleet,
             site,
             term: inputs.term,
@@ -109,6 +116,7 @@ struct Inputs {
     epoch: u64,
     peer: SitePeer,
     witness: Option<SiteWitness>,
+    topics: Vec<String>,
     peer_key: Option<Secret>,
     /// The term in which this manager leads.
     term: Option<Term>,
@@ -123,6 +131,7 @@ impl Inputs {
             epoch: site.state.epoch,
             peer: site.peer.clone(),
             witness: site.witness.clone(),
+            topics: site.topics.patterns.clone(),
             peer_key: fleet.secrets.get(PEER_KEY_SECRET).cloned(),
             term: (status.role == Role::Leader).then_some(status.term),
         };
@@ -137,6 +146,10 @@ struct Context {
     handle: Handle,
     batch_bytes_max: u64,
     copy_bytes_per_s: Option<u64>,
+    /// What was read so far uses up that rate until this time.
+    rate_used_until: Mutex<Instant>,
+    /// None if this manager serves no topics.
+    broker: Option<Arc<ClusterBroker>>,
     /// The fleet at the start.
     fleet: Arc<Fleet>,
     /// Its site.
@@ -259,15 +272,16 @@ fn report(handle: &Handle, metrics: &Metrics) {
     let standby = site.as_deref().filter(|site| site.state.role.follows());
     let is_fenced = site.iter().any(|site| site.state.role == SiteRole::Fenced);
     let revision = handle.subscribe_status().borrow().revision.0;
-    let (seconds, revisions) = match standby.map(|site| (site.synced_ms, site.primary_revision)) {
-        Some((Some(synced_ms), newest)) => {
-            let lag_ms = handle.clock().wall_ms().saturating_sub(synced_ms);
-            (lag_ms as f64 / 1e3, newest.saturating_sub(revision))
-        }
-        Some((None, _)) => (-1.0, 0),
-        None if is_fenced => (-1.0, 0),
-        None => (0.0, 0),
-    };
+    let (seconds, revisions) =
+        match standby.map(|site| (site.all_synced_ms(), site.primary_revision)) {
+            Some((Some(synced_ms), newest)) => {
+                let lag_ms = handle.clock().wall_ms().saturating_sub(synced_ms);
+                (lag_ms as f64 / 1e3, newest.saturating_sub(revision))
+            }
+            Some((None, _)) => (-1.0, 0),
+            None if is_fenced => (-1.0, 0),
+            None => (0.0, 0),
+        };
     metrics.site_lag_seconds.set(seconds);
     metrics.site_lag_revisions.set(revisions as f64);
     let bytes = standby.map_or(0, |site| site.lag_bytes);

@@ -52,8 +52,7 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Default number of log lines.
 const TAIL_LINES: usize = 100;
 /// The paths of this server, for hints in errors.
-const ROUTES: &str =
-    "/health, /metrics, /v1/tasks, /v1/tasks/{id}/logs, /v1/images, /v1/usage, /v1/traffic and /v1/serving";
+const ROUTES: &str = "/health, /metrics, /v1/tasks, /v1/tasks/{id}/logs, /v1/images, /v1/usage, /v1/traffic and /v1/serving";
 
 type HttpResponse = Response<Full<Bytes>>;
 
