@@ -52,8 +52,9 @@ fn respond(mut client: TcpStream) -> io::Result<()> {
         return io::copy(&mut client.try_clone()?, &mut client).map(drop);
     }
     thread::sleep(WORK);
-    let look = std::env::var("LOOK").unwrap_or_default();
-    let body = json!({ "pid": std::process::id(), "look": look }).to_string();
+    let of = |name| std::env::var(name).unwrap_or_default();
+    let (pid, task) = (std::process::id(), of("SEAWORTHY_TASK"));
+    let body = json!({ "pid": pid, "task": task, "look": of("LOOK") }).to_string();
     let length = body.len();
     let is_broken = of("LOOK") == "bad" && request.starts_with(b"GET /work");
     let status = if is_broken { 500 } else { 200 };

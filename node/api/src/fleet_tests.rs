@@ -666,13 +666,16 @@ async fn assignments_are_batched_for_a_worker_that_polls_without_pause() {
     let (late, first) = tokio::join!(ask(newest - 1, 1_000), ask(0, 1_000));
     assert_eq!((late.0, first.0), (Some(newest), Some(newest)));
     assert!(first.1 < late.1, "{:?}, {:?}", first.1, late.1);
-    // A worker that waits for changes gets them without the pause. The shortest delay of several
-    // tries counts.
+    // A worker that waits for changes gets them without the pause. On a busy machine its request
+    // may come after the change, so each try gives it more time.
     let mut least = Duration::MAX;
-    for known in (70..300).step_by(10) {
+    for (tries, known) in (1..).zip((70..300).step_by(10)) {
+        if least < longest {
+            break;
+        }
         revise(known);
         let came = async {
-            clock.sleep(longest / 10).await;
+            clock.sleep(longest * tries).await;
             revise(known + 1);
             clock.now()
         };

@@ -71,6 +71,7 @@ fn standby(synced_ms: u64) -> Fleet {
     let keys = SiteChange::Progress {
         synced_ms: Some(100_000),
         primary_revision: 0,
+        lag_bytes: 0,
     };
     change(&mut fleet, keys).unwrap();
     let progress = progress(&fleet, synced_ms);
