@@ -32,6 +32,10 @@ const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::
 /// Time without an answer after which the next task is tried, too, as in Happy Eyeballs (RFC 8305).
 const NEXT_TASK_DELAY: Duration = Duration::from_millis(250);
 
+/// The machine, or this process, has too many open files. `io::ErrorKind` has no names for them.
+const ENFILE: i32 = 23;
+pub(crate) const EMFILE: i32 = 24;
+
 /// A connection to a task, counted there until this value is dropped.
 pub(crate) struct ConnectionGuard {
     pub(crate) shared: Arc<Shared>,
@@ -73,7 +77,7 @@ impl ConnectionGuard {
             false => pool.judge(&self.choice, outcome, now),
             true => pool.judge_again(task, outcome, now),
         };
-        let ejected = pool.outliers.observe(task, sample, now);
+        let ejected = pool.observe(task, sample, now);
         drop(pool);
         if let Some(reason) = ejected {
             self.shared.ejections.fetch_add(1, Ordering::Relaxed);
@@ -135,6 +139,7 @@ pub(crate) async fn forward(
         biased; // Data before the end of the idle time.
         ended = exchange(&place, (caller, &time), limits.idle_max, client, server, &call) => ended,
         () = time.passed(timeouts.response_ms.map(Duration::from_millis)) => {
+            call.timed_out();
             failed();
             place.record_timeout(caller);
             Err(io::ErrorKind::TimedOut.into())
@@ -272,13 +277,25 @@ fn attempt(
                 drop(pool);
                 return Some((place, server));
             }
-            Ok(Err(error)) => error.to_string(),
+            Ok(Err(error)) => {
+                if is_own_fault(&error) {
+                    place.judge(Outcome::Unknown);
+                }
+                error.to_string()
+            }
             Err(elapsed) => elapsed.to_string(),
         };
         tracing::debug!(%task, address, error, "trying the next task");
         place.judge(Outcome::Failure);
         None
     })
+}
+
+/// Whether a connect has failed because this machine lacks descriptors, ports or memory.
+pub(crate) fn is_own_fault(error: &io::Error) -> bool {
+    use io::ErrorKind::{AddrInUse, AddrNotAvailable, OutOfMemory};
+    matches!(error.kind(), AddrInUse | AddrNotAvailable | OutOfMemory)
+        || matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
 }
 
 /// Opens a connection to a task. This may take any time.

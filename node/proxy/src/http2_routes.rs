@@ -44,6 +44,12 @@ const STREAMS_MAX: u32 = 128;
 const WINDOW_BYTES: u32 = 1 << 20;
 /// Maximum size of the head of a request. Each stream can hold one.
 const HEAD_BYTES_MAX: u32 = 16 << 10;
+/// A healthy task resets streams, too: at its limit, after their deadline, or if they are invalid.
+const ORDINARY_RESETS: [Reason; 3] = [
+    Reason::REFUSED_STREAM,
+    Reason::CANCEL,
+    Reason::PROTOCOL_ERROR,
+];
 const GRPC_STATUS: &str = "grpc-status";
 /// The status after which clients of gRPC try again.
 const GRPC_UNAVAILABLE: &str = "14";
@@ -141,7 +147,8 @@ impl Relay {
         let (mut head, mut body) = request.into_parts();
         let has_body = !body.is_end_stream();
         let sending = async {
-            let (host, call) = self.client.admit(&head).await?;
+            let (host, mut call) = self.client.begin(&head)?;
+            self.client.admit(&mut call).await?;
             self.rewrite(&mut head, host)?;
             Ok((self.send(&call, &head, has_body).await?, call))
         };
@@ -277,7 +284,9 @@ async fn respond_with(
         Err(error) => {
             // With its reason the client knows whether it may send the request again.
             if let Some(reason) = reset_by_peer(&error) {
-                upstream.place.record(call.caller, Sample::NoResponse);
+                if !ORDINARY_RESETS.contains(&reason) {
+                    upstream.place.record(call.caller, Sample::NoResponse);
+                }
                 respond.send_reset(reason);
                 return Ok(());
             }

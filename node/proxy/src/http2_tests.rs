@@ -249,8 +249,8 @@ async fn http2_does_not_open_the_breaker_of_a_task_without_it() {
     }
 }
 
-/// A task that speaks HTTP/2 and resets each request, or that `hangs` with it.
-async fn failing_task(world: &World, hangs: bool) -> u16 {
+/// A task that speaks HTTP/2 and resets each request. Without a reason, it hangs.
+async fn failing_task(world: &World, reset: Option<Reason>) -> u16 {
     let mut listener = world.env.net.listen("127.0.0.1:0").await.unwrap();
     let port = port(&*listener);
     world.tasks.spawn(async move {
@@ -258,8 +258,8 @@ async fn failing_task(world: &World, hangs: bool) -> u16 {
         let mut connection = h2::server::handshake(stream).await.unwrap();
         let mut kept = Vec::new();
         while let Some(Ok((request, mut respond))) = connection.accept().await {
-            if !hangs {
-                respond.send_reset(Reason::INTERNAL_ERROR);
+            if let Some(reason) = reset {
+                respond.send_reset(reason);
             }
             kept.push((request, respond));
         }
@@ -268,18 +268,24 @@ async fn failing_task(world: &World, hangs: bool) -> u16 {
 }
 
 #[tokio::test]
-async fn a_task_that_fails_all_requests_opens_its_breaker() {
-    for (hangs, status) in [(false, None), (true, Some(504))] {
+async fn a_task_that_fails_all_requests_opens_its_breaker_but_not_with_ordinary_resets() {
+    for (reset, status, last) in [
+        (Some(Reason::INTERNAL_ERROR), None, Some(503)),
+        (None, Some(504), Some(503)),
+        (Some(Reason::REFUSED_STREAM), None, None),
+        (Some(Reason::CANCEL), None, None),
+        (Some(Reason::PROTOCOL_ERROR), None, None),
+    ] {
         let mut world = World::new().await;
         world.routes = vec![format!("shop:{}/api=80", world.port).parse().unwrap()];
         let mut limits = Traffic::default();
         limits.breaker.get_or_insert_default().open_ms = 600_000;
-        limits.timeouts.response_ms = hangs.then_some(20);
-        world.publish_with(&[failing_task(&world, hangs).await], limits);
+        limits.timeouts.response_ms = reset.is_none().then_some(20);
+        world.publish_with(&[failing_task(&world, reset).await], limits);
         world.call_as_service().await;
         let (mut client, driver) = h2::client::handshake(world.connect().await).await.unwrap();
         world.tasks.spawn(async move { drop(driver.await) });
-        for expected in [status, status, status, status, status, Some(503)] {
+        for expected in [status, status, status, status, status, last] {
             let (response, _) = client.send_request(request("/api"), true).unwrap();
             let got = response.await.map(|response| response.status().as_u16());
             assert_eq!(got.ok(), expected);

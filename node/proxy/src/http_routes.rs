@@ -42,7 +42,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Time for a client to send its handshake, its next head, or a body that is kept for retries.
+/// Time for a client to send its handshake, its next head, or a small body.
 pub(crate) const READ_MAX: Duration = Duration::from_secs(30);
 /// Time for a task to accept the next request on a connection.
 const REUSE_MAX: Duration = Duration::from_millis(100);
@@ -117,6 +117,13 @@ struct Upstream {
     _close: DropGuard,
 }
 
+/// The body of a request.
+enum Payload {
+    /// It has a known, small length, and has arrived.
+    Whole(Bytes),
+    Stream(Incoming),
+}
+
 /// A request that has its service. It is an error of its caller unless it was served.
 pub(crate) struct Call {
     pub(crate) shared: Arc<Shared>,
@@ -127,6 +134,7 @@ pub(crate) struct Call {
     pub(crate) measured: Measured,
     /// Whether a task has responded with a status below 500.
     pub(crate) is_served: bool,
+    class: Class,
     /// Its place within the limits of the service.
     admitted: Option<Admitted>,
 }
@@ -240,7 +248,10 @@ impl Client {
     async fn forward(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
         let near = hyper::upgrade::on(&mut request);
         let (mut head, body) = request.into_parts();
-        let (host, mut call) = self.admit(&head).await?;
+        let (host, mut call) = self.begin(&head)?;
+        // A client that holds a small body back must not hold a place in the bulkhead.
+        let body = self.read_if_small(body).await?;
+        self.admit(&mut call).await?;
         let admitted = call.admitted.take();
         let is_websocket = http_headers::remove_hop_by_hop(&mut head.headers);
         self.set_origin(&mut head, &host);
@@ -264,8 +275,18 @@ impl Client {
         Ok(response.map(|body| body.map_err(hold).boxed()))
     }
 
-    /// Finds the service of a request, and waits until its limits let the request in.
-    pub(crate) async fn admit(&self, head: &Parts) -> Result<(Authority, Call), Refusal> {
+    async fn read_if_small(&self, body: Incoming) -> Result<Payload, Refusal> {
+        let size = body.size_hint().exact();
+        if size.is_none_or(|size| size > BUFFER_BYTES_MAX as u64) {
+            return Ok(Payload::Stream(body));
+        }
+        let read = self.proxy.clock.timeout(READ_MAX, body.collect()).await;
+        let whole = read.ok().and_then(Result::ok).ok_or(BAD_BODY)?;
+        Ok(Payload::Whole(whole.to_bytes()))
+    }
+
+    /// Finds the service of a request.
+    pub(crate) fn begin(&self, head: &Parts) -> Result<(Authority, Call), Refusal> {
         let host = http_headers::authority(head).ok_or(BAD_HOST)?;
         let (destination, class, feature) = self.route(host.host(), head.uri.path())?;
         let shared = self.proxy.service(destination.0).ok_or(NO_ROUTE)?;
@@ -275,24 +296,31 @@ impl Client {
             SwitchedOff::Feature => FEATURE_OFF,
         })?;
         let traffic = *shared.pool().limits();
-        // Counts also if the client gives up, and this future is dropped.
-        let mut call = Call {
+        // Counts also if the client gives up, and this value is dropped.
+        let call = Call {
             shared,
             destination,
             caller: self.caller,
             traffic,
             measured,
             is_served: false,
+            class,
             admitted: None,
         };
+        Ok((host, call))
+    }
+
+    /// Waits until the limits of its service let a request in.
+    pub(crate) async fn admit(&self, call: &mut Call) -> Result<(), Refusal> {
         let (clock, limits) = (&self.proxy.clock, &self.proxy.limits);
-        let queue_max = limits.queue_max(&traffic.timeouts);
+        let queue_max = limits.queue_max(&call.traffic.timeouts);
+        let class = call.class;
         let entered = call.shared.admission.enter(clock, class, queue_max).await;
         call.admitted = Some(entered.map_err(|why| match why {
             Refused::Limit => LIMITED,
             Refused::Shed => SHED,
         })?);
-        Ok((host, call))
+        Ok(())
     }
 
     pub(crate) fn set_origin(&self, head: &mut Parts, host: &Authority) {
@@ -317,36 +345,38 @@ impl Client {
     }
 
     /// Sends a request until a task begins to respond. A request that a task may have received is
-    /// sent again only if it is idempotent and small.
+    /// sent again only if it is idempotent and small. If the task may still carry it out, it must
+    /// be safe, too: a late PUT would undo a later one.
     async fn send(
         &self,
         call: &Call,
         head: Parts,
-        body: Incoming,
+        body: Payload,
     ) -> Result<Response<Incoming>, Refusal> {
-        let is_small = body
-            .size_hint()
-            .exact()
-            .is_some_and(|size| size <= BUFFER_BYTES_MAX as u64);
+        let is_whole = matches!(body, Payload::Whole(_));
+        let is_safe = is_whole && head.method.is_safe();
         let time = Arc::new(ResponseTime::new(&self.proxy.clock));
-        let (mut unsent, copy) = if is_small && head.method.is_idempotent() {
-            let read = self.proxy.clock.timeout(READ_MAX, body.collect()).await;
-            let bytes = read.ok().and_then(Result::ok).ok_or(BAD_BODY)?.to_bytes();
-            (None, Some(Request::from_parts(head, bytes)))
-        } else {
-            let end = AskOnDrop(Arc::clone(&time));
-            let body = body.map_err(move |error| {
-                let _held = &end;
-                error
-            });
-            (Some(Request::from_parts(head, body.boxed())), None)
+        let (mut unsent, copy) = match body {
+            Payload::Whole(bytes) if head.method.is_idempotent() => {
+                (None, Some(Request::from_parts(head, bytes)))
+            }
+            Payload::Whole(bytes) => (Some(Request::from_parts(head, full(bytes))), None),
+            Payload::Stream(body) => {
+                let end = AskOnDrop(Arc::clone(&time));
+                let body = body.map_err(move |error| {
+                    let _held = &end;
+                    error
+                });
+                (Some(Request::from_parts(head, body.boxed())), None)
+            }
         };
         if let Some(retry) = call.traffic.retry {
             let budget = &mut call.shared.pool().request_budget;
             budget.earn_percent(retry.budget_percent);
         }
         let response_max = call.response_max();
-        let response_max = response_max.or(Some(self.proxy.limits.response_max));
+        let response_max = response_max.unwrap_or(self.proxy.limits.response_max);
+        let pause_max = response_max.max(self.proxy.limits.quiet_max);
         let (mut failed, mut tries) = (BTreeSet::new(), Tries::default());
         loop {
             let request = unsent.take().or_else(|| Some(copy.clone()?.map(full)));
@@ -355,12 +385,13 @@ impl Client {
                 Some(upstream) => upstream,
                 None => self.connect(call, failed.clone()).await?,
             };
-            if copy.is_some() {
+            if is_whole {
                 time.ask();
             }
             upstream.is_waiting.store(true, Ordering::Relaxed);
             call.measured.sent_to(upstream.place.choice.task);
-            let again = copy.as_ref().map(|_| Target::any(call.destination.1));
+            let may_leave = is_safe && tries.has_next(call.traffic.retry.as_ref());
+            let again = may_leave.then(|| Target::any(call.destination.1));
             let result = tokio::select! {
                 biased; // The response before the timeout.
                 result = upstream.sender.try_send_request(request) => Some(result),
@@ -369,7 +400,9 @@ impl Client {
                     self.retry(call, &mut tries, Failure::Connection).ok_or(FAILED)?;
                     continue;
                 }
-                () = connection::silent(&upstream.place, response_max) => None,
+                () = time.passed(Some(response_max)) => None,
+                // The client may be the silent one, so the task is not blamed.
+                () = stalled(&upstream.place, &time, pause_max) => return Err(BAD_BODY),
             };
             upstream.is_waiting.store(false, Ordering::Relaxed);
             let place = &upstream.place;
@@ -393,11 +426,8 @@ impl Client {
                     (Err(FAILED), failure.or(Some(Failure::Connection)))
                 }
                 None => {
-                    // While a body is being sent, the client may be the silent one.
-                    if time.is_asked() {
-                        place.record_timeout(call.caller);
-                    }
-                    (Err(SILENT), Some(Failure::Unavailable))
+                    place.record_timeout(call.caller);
+                    (Err(SILENT), is_safe.then_some(Failure::Unavailable))
                 }
             };
             let failure = failure.filter(|_| unsent.is_some() || copy.is_some());
@@ -520,6 +550,14 @@ async fn idle_upstream(
         if !is_waiting.load(Ordering::Relaxed) {
             return;
         }
+    }
+}
+
+/// Completes when the body of a request is incomplete, and nothing was forwarded for `longest`.
+async fn stalled(place: &ConnectionGuard, time: &ResponseTime, longest: Duration) {
+    connection::silent(place, Some(longest)).await;
+    if time.is_asked() {
+        std::future::pending::<()>().await;
     }
 }
 

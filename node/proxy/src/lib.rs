@@ -67,6 +67,8 @@ mod http2_tests;
 #[cfg(test)]
 mod http_tests;
 #[cfg(test)]
+mod probe_tests;
+#[cfg(test)]
 mod resilience_tests;
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@ use crate::callers::{Caller, Callers, Calls};
 use crate::measured::Measured;
 use crate::outcomes::{Outcomes, Summary};
 use crate::pool::{Listed, Pool, Target};
+use crate::probe::Verdict;
 use crate::table::{Frontend, Named, Service, Table};
 use crate::{connection, http_routes};
 use base::types::{ServiceId, TaskId};
@@ -43,9 +44,9 @@ pub struct Limits {
     /// A connection without a byte in either direction for this long is closed.
     pub idle_max: Duration,
     /// A client of HTTP/2 without a request for this long is asked to close its connection. Then
-    /// it has the same time to do so.
+    /// it has the same time to do so. An upload of HTTP/1 may pause for at least this long.
     pub quiet_max: Duration,
-    /// An HTTP request fails if nothing is sent for this long before the response begins.
+    /// An HTTP/1 request fails if no response begins for this long after its end.
     pub response_max: Duration,
     /// An idle connection to a task that was taken out is closed after this time: its machine may
     /// be lost, and then nothing else ends the connection.
@@ -88,6 +89,8 @@ pub(crate) struct Shared {
     callers: Mutex<Callers>,
     outcomes: Mutex<Outcomes>,
     pub(crate) admission: Arc<Admission>,
+    /// The probes that are under way, and some that have ended.
+    pub(crate) probes: Mutex<BTreeMap<TaskId, Verdict>>,
     /// Notified when the tasks have changed, or one of them works again.
     pub(crate) changed: watch::Sender<()>,
     /// Connections that were closed because no task could be reached.

@@ -88,6 +88,14 @@ impl Measured {
         true
     }
 
+    /// The time for the response has passed. That counts against the task, however short it is.
+    pub(crate) fn timed_out(&self) {
+        let attempt = self.progress().attempt.take();
+        if let Some((task, _)) = attempt {
+            self.shared.outcomes().attempt(task, true, None);
+        }
+    }
+
     /// Records the outcome for the caller, once. A connection that needs no response has none.
     pub(crate) fn end(&self, is_error: bool) {
         let mut progress = self.progress();

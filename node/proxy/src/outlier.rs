@@ -121,8 +121,15 @@ impl Outliers {
         }
     }
 
-    /// Records a call. Returns a reason if the task is ejected because of it.
-    pub fn observe(&mut self, task: TaskId, sample: Sample, now: Instant) -> Option<Reason> {
+    /// Records a call. Returns a reason if the task is ejected because of it. Other tasks for
+    /// which `is_stopped` holds count as ejected.
+    pub fn observe(
+        &mut self,
+        task: TaskId,
+        sample: Sample,
+        now: Instant,
+        is_stopped: impl Fn(TaskId) -> bool,
+    ) -> Option<Reason> {
         let rules = self.rules?;
         let record = self.tasks.get_mut(&task)?;
         if record.is_ejected(now) {
@@ -139,7 +146,9 @@ impl Outliers {
                 record.add_error(&rules, now).then_some(Reason::Errors)?
             }
         };
-        if self.ejected(now).count() >= self.ejected_max() {
+        let others = self.tasks.iter().filter(|(other, _)| **other != task);
+        let out = others.filter(|(other, one)| one.is_ejected(now) || is_stopped(**other));
+        if out.count() >= self.ejected_max() {
             return None;
         }
         self.tasks.get_mut(&task)?.eject(&rules, now);
@@ -212,7 +221,7 @@ mod tests {
             let number = |at: usize| words[at].parse::<u64>().unwrap();
             let mut observe = |sample, count| {
                 for _ in 0..count {
-                    outliers.observe(TaskId(number(0)), sample, now);
+                    outliers.observe(TaskId(number(0)), sample, now, |_| false);
                 }
             };
             match words[..] {
@@ -316,7 +325,7 @@ mod tests {
                     1..10 => Sample::ServerError,
                     _ => Sample::Served(Some(millis(ms * task))),
                 };
-                outliers.observe(TaskId(task), sample, now);
+                outliers.observe(TaskId(task), sample, now, |_| false);
                 let ejected = outliers.ejected(now).count() as u64;
                 prop_assert!(ejected * 100 <= count * u64::from(percent));
                 let later = now.plus(millis(rules.ejection_max_ms));

@@ -5,7 +5,7 @@
 //! are slow; the task with fewest connections; the one whose last turn was longest ago.
 
 use crate::breaker::{Breaker, Outcome, State};
-use crate::outlier::Outliers;
+use crate::outlier::{Outliers, Reason, Sample};
 use crate::retry::Budget;
 use crate::share::Share;
 use crate::table::{Backend, Service};
@@ -64,6 +64,8 @@ struct Member {
     answered_at: Instant,
     /// When its machine last failed to answer in time, unless it has answered since.
     silent_at: Option<Instant>,
+    /// When it last began a response.
+    responded_at: Instant,
     counts: Counts,
 }
 
@@ -200,9 +202,10 @@ impl Pool {
         let is_strict = self.limits.breaker.is_some();
         let rules = self.limits.breaker.unwrap_or(LAST_CHOICE);
         let turn = self.turn_of_current(target, tried);
-        let (mut best, mut nobody): (Option<(_, TaskId, String)>, _) = (None, Nobody::Wait);
+        let mut best: Option<(_, TaskId, String)> = None;
+        let (mut has_stopped, mut has_tried) = (false, false);
         for (task, member) in &self.members {
-            let Some(backend) = member.backend.as_ref().filter(|_| !tried.contains(task)) else {
+            let Some(backend) = member.backend.as_ref() else {
                 continue;
             };
             let Some(port) = target.real_port(backend) else {
@@ -210,7 +213,11 @@ impl Pool {
             };
             let is_allowed = member.breaker.allows(&rules, now);
             if is_strict && !is_allowed {
-                nobody = Nobody::Broken;
+                has_stopped = true;
+                continue;
+            }
+            if tried.contains(task) {
+                has_tried = true;
                 continue;
             }
             let is_turn = turn.is_none_or(|turn| turn == (backend.version == self.version));
@@ -228,7 +235,10 @@ impl Pool {
                 best = Some((order, *task, format!("{}:{port}", backend.host)));
             }
         }
-        let (_, task, address) = best.ok_or(nobody)?;
+        let (_, task, address) = best.ok_or(match has_stopped && !has_tried {
+            true => Nobody::Broken,
+            false => Nobody::Wait,
+        })?;
         self.turn += 1;
         let member = self.members.entry(task).or_default();
         member.chosen = self.turn;
@@ -317,6 +327,27 @@ impl Pool {
         member.map_or(Instant::default(), |member| member.answered_at)
     }
 
+    /// Records a call for [`Outliers`]. Returns a reason if the task is ejected because of it.
+    pub fn observe(&mut self, task: TaskId, sample: Sample, now: Instant) -> Option<Reason> {
+        if sample != Sample::NoResponse {
+            self.members.get_mut(&task)?.responded_at = now;
+        }
+        let is_stopped = |other| {
+            let member = self
+                .members
+                .get(&other)
+                .filter(|_| self.limits.breaker.is_some());
+            member.is_some_and(|one| one.breaker.closed_epoch().is_none())
+        };
+        self.outliers.observe(task, sample, now, is_stopped)
+    }
+
+    /// Whether [`Pool::observe`] has got a response of the task after `since`.
+    pub fn has_responded_since(&self, task: TaskId, since: Instant) -> bool {
+        let member = self.members.get(&task);
+        member.is_some_and(|member| member.responded_at > since)
+    }
+
     /// Whether `target` has a task that is neither silent nor stopped by its breaker.
     pub fn has_usable(&self, target: Target, now: Instant) -> bool {
         let rules = self.limits.breaker.unwrap_or(LAST_CHOICE);
@@ -349,11 +380,12 @@ impl Pool {
     }
 
     /// Whether calls from outside may open the breaker of this task. A stranger may know a request
-    /// that no task answers, so half of the tasks stay in service.
-    fn may_blame(&self, task: TaskId) -> bool {
+    /// that no task answers, so half of the tasks stay in service. Ejected ones are not.
+    fn may_blame(&self, task: TaskId, now: Instant) -> bool {
         let tasks = self.members.iter().filter(|(_, one)| one.backend.is_some());
         let others = tasks.clone().filter(|(other, _)| **other != task);
         let closed = others.filter(|(_, one)| one.breaker.closed_epoch().is_some());
+        let closed = closed.filter(|(other, _)| !self.outliers.is_ejected(**other, now));
         // Without a breaker, a failing task is only tried last.
         self.limits.breaker.is_none() || closed.count() * 2 >= tasks.count()
     }
@@ -362,7 +394,7 @@ impl Pool {
         let rules = self.limits.breaker.unwrap_or(LAST_CHOICE);
         let is_error = matches!(outcome, Outcome::Failure | Outcome::Doubtful);
         let outcome = match outcome {
-            Outcome::Doubtful if self.may_blame(task) => Outcome::Failure,
+            Outcome::Doubtful if self.may_blame(task, now) => Outcome::Failure,
             outcome => outcome,
         };
         let Some(member) = self.members.get_mut(&task) else {
@@ -566,6 +598,36 @@ mod tests {
         }
     }
 
+    #[test]
+    fn open_breakers_and_ejections_together_leave_half_of_the_tasks() {
+        let eject = |pool: &mut Pool, task| {
+            for at in [Instant::default(); 4].into_iter().chain([NOW]) {
+                pool.observe(TaskId(task), Sample::ServerError, at);
+            }
+        };
+        let blame = |pool: &mut Pool, task| {
+            for _ in 0..5 {
+                pool.judge_again(TaskId(task), Outcome::Doubtful, NOW);
+            }
+        };
+        let mut pool = protected(4);
+        blame(&mut pool, 1);
+        eject(&mut pool, 2);
+        blame(&mut pool, 3);
+        eject(&mut pool, 4);
+        let serves = [1, 2, 3, 4].map(|task| pool.may_reuse(TaskId(task), NOW));
+        assert_eq!(serves, [false, false, true, true]);
+    }
+
+    #[test]
+    fn a_retry_waits_for_its_last_task_if_the_breakers_of_the_others_are_open() {
+        let mut pool = protected(2);
+        fail(&mut pool, 5);
+        assert_eq!(next(&mut pool, &[2]), Err(Nobody::Wait));
+        fail(&mut pool, 5);
+        assert_eq!(next(&mut pool, &[2]), Err(Nobody::Broken));
+    }
+
     /// U-12.
     #[test]
     fn each_reset_lets_three_probes_through_once() {
@@ -587,8 +649,8 @@ mod tests {
         for _ in 0..40 {
             let task = TaskId(next(&mut pool, &[]).unwrap());
             let took = Duration::from_millis(if task.0 == 1 { 500 } else { 20 });
-            let sample = crate::outlier::Sample::Served(Some(took));
-            pool.outliers.observe(task, sample, NOW);
+            let sample = Sample::Served(Some(took));
+            pool.observe(task, sample, NOW);
             pool.closed(task, (0, 0));
             calls += &task.to_string();
         }

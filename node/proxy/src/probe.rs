@@ -2,18 +2,25 @@
 //!
 //! A machine without power or network ends no connection, so it looks like a slow task. But the
 //! machine of a slow task still answers a new connection: it accepts or refuses it. That is the
-//! probe. It sends no data.
+//! probe. It sends no data. All requests that wait for a task share its probe.
 
 use crate::connection::{self, ConnectionGuard};
-use crate::listener::Proxy;
-use crate::pool::Target;
+use crate::listener::{Proxy, Shared};
+use crate::pool::{Choice, Target};
 use std::future::pending;
+use std::io::ErrorKind::{ConnectionRefused, ConnectionReset};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Silence before the first probe. Also the time until a second probe, and then until the verdict.
 const PAUSE: Duration = Duration::from_millis(200);
-/// The pause doubles after each answered probe, up to this.
+/// The pause doubles after each probe, up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Becomes true if the machine is lost. It is closed when the probe has ended.
+pub(crate) type Verdict = watch::Receiver<bool>;
 
 /// Watches the machine of a task, and tells the pool if it is silent. Then it completes, if the
 /// request may be sent again to `retry`, and another task is there for it.
@@ -31,30 +38,64 @@ pub(crate) async fn machine_lost(proxy: &Proxy, place: &ConnectionGuard, retry: 
             since = answered;
             continue;
         }
-        let has_answered = Box::pin(answers(proxy, place)).await;
+        let mut verdict = join(proxy, shared, &place.choice);
+        let is_lost = verdict.wait_for(|is_lost| *is_lost).await.is_ok();
         (since, pause) = (clock.now(), PAUSE_MAX.min(2 * pause));
-        let mut pool = shared.pool();
-        if has_answered {
-            pool.answered(task, since);
-            continue;
-        }
-        pool.silent(task, since);
-        if retry.is_some_and(|target| pool.has_usable(target, since)) {
+        if is_lost && retry.is_some_and(|target| shared.pool().has_usable(target, since)) {
             return;
         }
     }
 }
 
-/// Whether the machine answers one of two probes. One lost packet must not be a verdict.
-async fn answers(proxy: &Proxy, place: &ConnectionGuard) -> bool {
-    let second = async {
-        proxy.clock.sleep(PAUSE).await;
-        connection::dial(proxy, &place.choice).await
+/// Begins to probe a task, unless that is under way. It goes on if its request ends.
+pub(crate) fn join(proxy: &Proxy, shared: &Arc<Shared>, choice: &Choice) -> Verdict {
+    let probes = shared.probes.lock();
+    let mut probes = probes.expect("no code panics while it holds this lock");
+    probes.retain(|_, verdict| verdict.has_changed().is_ok());
+    let begin = || {
+        let (sender, verdict) = watch::channel(false);
+        let (own, shared, choice) = (proxy.clone(), Arc::clone(shared), choice.clone());
+        proxy.tasks.spawn(async move {
+            sender.send_replace(is_lost(&own, &shared, &choice).await);
+        });
+        verdict
     };
-    tokio::select! {
+    probes.entry(choice.task).or_insert_with(begin).clone()
+}
+
+/// Sends up to two probes, because one lost packet must not be a verdict. Tells the pool.
+async fn is_lost(proxy: &Proxy, shared: &Shared, choice: &Choice) -> bool {
+    let (clock, task, is_unsent) = (&proxy.clock, choice.task, AtomicBool::new(false));
+    let answer = || async {
+        let Err(error) = connection::dial(proxy, choice).await else {
+            return;
+        };
+        // Other errors, such as "no route to host", do not come from that machine.
+        if !matches!(error.kind(), ConnectionRefused | ConnectionReset) {
+            is_unsent.fetch_or(connection::is_own_fault(&error), Ordering::Relaxed);
+            pending::<()>().await;
+        }
+    };
+    let second_at = clock.now().plus(PAUSE);
+    let second = async {
+        clock.sleep_until(second_at).await;
+        answer().await;
+    };
+    let has_answered = tokio::select! {
         biased; // An answer before the timeout.
-        _ = connection::dial(proxy, &place.choice) => true,
-        _ = second => true,
-        () = proxy.clock.sleep(2 * PAUSE) => false,
+        () = answer() => true,
+        () = second => true,
+        () = clock.sleep(2 * PAUSE) => false,
+    };
+    let mut pool = shared.pool();
+    if has_answered {
+        pool.answered(task, clock.now());
+        return false;
     }
+    // An overloaded task accepts no connections, but it responds on those that it has.
+    if is_unsent.load(Ordering::Relaxed) || pool.has_responded_since(task, second_at) {
+        return false;
+    }
+    pool.silent(task, clock.now());
+    true
 }

@@ -29,18 +29,20 @@ impl World {
             .await;
     }
 
-    fn counts(&self) -> ServiceCounts {
+    pub(crate) fn counts(&self) -> ServiceCounts {
         self.proxy.counts().remove(0)
     }
 
-    async fn until(&self, holds: impl Fn(&ServiceCounts) -> bool) {
+    pub(crate) async fn until(&self, holds: impl Fn(&ServiceCounts) -> bool) {
+        let until = self.env.clock.now().plus(WAIT_MAX);
         while !holds(&self.counts()) {
+            assert!(self.env.clock.now() < until, "{:?}", self.counts());
             self.env.clock.sleep(Duration::from_millis(5)).await;
         }
     }
 
     /// A task that sends `response` to each request, and the number of its requests.
-    async fn task_with(&self, response: &'static str) -> (u16, Arc<AtomicU32>) {
+    pub(crate) async fn task_with(&self, response: &'static str) -> (u16, Arc<AtomicU32>) {
         let mut listener = self.env.net.listen("127.0.0.1:0").await.unwrap();
         let (port, tasks) = (port(&*listener), self.tasks.clone());
         let count = Arc::new(AtomicU32::new(0));
@@ -137,9 +139,49 @@ async fn a_request_without_a_response_times_out_and_is_repeated_if_that_is_safe(
     assert_eq!((world.counts().timeouts, world.counts().retries), (3, 2));
     assert_eq!(world.status(&mut client, "POST /api", "\r\n").await, 504);
     assert_eq!((world.counts().timeouts, world.counts().retries), (4, 2));
-    let stalled = "content-length: 9\r\n\r\nhalf";
-    assert_eq!(world.status(&mut client, "POST /api", stalled).await, 504);
-    assert_eq!(world.counts().timeouts, 4, "the client was the silent one");
+    assert_eq!(world.status(&mut client, "PUT /api", "\r\n").await, 504);
+    assert_eq!((world.counts().timeouts, world.counts().retries), (5, 2));
+    let upload = format!("content-length: 70000\r\n\r\n{}", "a".repeat(70_000));
+    assert_eq!(world.status(&mut client, "POST /api", &upload).await, 504);
+    let (mut client, began) = (world.connect().await, world.env.clock.now());
+    let stalled = "content-length: 70000\r\n\r\nhalf";
+    assert_eq!(world.status(&mut client, "POST /api", stalled).await, 408);
+    assert!(world.env.clock.now().since(began) >= world.proxy.limits.quiet_max);
+    assert_eq!(world.counts().timeouts, 6, "the client was the silent one");
+}
+
+#[tokio::test]
+async fn a_request_whose_small_body_is_missing_holds_no_place() {
+    let world = world().await;
+    let limits = traffic(|traffic| (traffic.connections_max, traffic.waiting_max) = (1, 0));
+    world.publish_with(&[task(&world, false).await], limits);
+    let mut held = Vec::new();
+    for method in ["GET", "POST"] {
+        let mut client = world.connect().await;
+        let request = format!("{method} /api HTTP/1.1\r\nhost: shop\r\ncontent-length: 1\r\n\r\n");
+        client.write_all(request.as_bytes()).await.unwrap();
+        held.push(client);
+    }
+    let have_begun = |all: &ServiceCounts| all.callers.values().any(|calls| calls.total == 2);
+    world.until(have_begun).await;
+    let mut client = world.connect().await;
+    assert_eq!(world.status(&mut client, "GET /api", "\r\n").await, 200);
+}
+
+#[tokio::test]
+async fn a_task_that_hangs_behind_a_port_has_the_errors_that_a_ramp_reads() {
+    let world = World::new().await;
+    let hung = world.task_with("").await.0;
+    world.publish_with(
+        &[hung],
+        traffic(|traffic| traffic.timeouts.response_ms = Some(20)),
+    );
+    let mut client = world.connect().await;
+    client.write_all(b"x").await.unwrap();
+    assert_eq!(world.rest(client).await, "");
+    let (attempts, _) = world.outcomes().tasks[&TaskId(hung.into())];
+    assert_eq!((attempts.calls, attempts.bad), (1, 1));
+    assert_eq!(world.callers(), [(None, 1, 1)]);
 }
 
 /// N-F2, U-12.

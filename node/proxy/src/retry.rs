@@ -76,6 +76,12 @@ pub struct Tries {
 }
 
 impl Tries {
+    /// Whether another try would follow a [`Failure::Connection`] of the current one.
+    pub fn has_next(mut self, rules: Option<&Rules>) -> bool {
+        self.next(Failure::Connection, rules, &mut Budget::default(), 0)
+            .is_some()
+    }
+
     /// The pause before the next try; none if there must not be one. Only [`Failure::Unavailable`]
     /// needs the budget: the crash of a task must not cost the requests that it had.
     pub fn next(

@@ -267,6 +267,20 @@ mod tests {
     }
 
     #[test]
+    fn a_caller_has_the_class_of_its_service_or_else_that_of_its_local_task() {
+        let mut table = table(&[("web", ""), ("shop-pay", "")]);
+        table.services.get_mut(&ServiceId(1)).unwrap().policy.class = Class::Critical;
+        // Tasks keep the class with which they were started. Service 2 has no ports.
+        table.classes = [0, 1, 2].map(|id| (ServiceId(id), Class::Low)).into();
+        let classes = [0, 1, 2, 3].map(|id| table.class_of(Some(ServiceId(id))));
+        assert_eq!(
+            classes,
+            [Class::Normal, Class::Critical, Class::Low, Class::Normal]
+        );
+        assert_eq!(table.class_of(None), Class::Normal);
+    }
+
+    #[test]
     fn the_most_specific_route_wins() {
         let table = table(&[
             ("", "*/x=1"),
