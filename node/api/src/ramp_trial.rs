@@ -8,7 +8,7 @@ use scheduler::model::Task;
 use service::State;
 use service::slo::Tally;
 use service::spec::Update;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Fewer calls count as this many, so that the first error does not abort a ramp.
@@ -33,6 +33,10 @@ pub(super) struct Trial {
     pub(super) due: Instant,
     /// The last counters of each worker, by its name.
     last: BTreeMap<String, BTreeMap<Counter, Tally>>,
+    /// The calls of the sample that is being taken.
+    added: BTreeMap<TaskId, Tally>,
+    /// The tasks whose workers were silent in the last sample.
+    silent: BTreeSet<TaskId>,
     calls: Tally,
 }
 
@@ -74,7 +78,7 @@ impl Trial {
             let before = last.insert(counter, now).filter(is_continued);
             let before = before.unwrap_or_default();
             if !is_first {
-                self.calls += Tally {
+                *self.added.entry(task).or_default() += Tally {
                     calls: now.calls - before.calls,
                     bad: now.bad - before.bad,
                 };
@@ -82,8 +86,21 @@ impl Trial {
         }
     }
 
-    /// Called after each sample. None: the hold goes on. No step passes unless `has_most_workers`
-    /// were read at its beginning and at its end.
+    /// Ends a sample. It leaves out the calls to tasks whose worker was not read at its beginning
+    /// or at its end: the loss of a worker is not the fault of a version.
+    pub(super) fn count(&mut self, of: &Subject, is_read: impl Fn(&Task) -> bool) {
+        let tasks = of.tasks.iter().filter(|(_, task)| task.worker.is_some());
+        let silent = tasks.filter(|(_, task)| task.lost_ms.is_some() || !is_read(task));
+        let before = std::mem::replace(&mut self.silent, silent.map(|(id, _)| *id).collect());
+        for (task, calls) in std::mem::take(&mut self.added) {
+            if !before.contains(&task) && !self.silent.contains(&task) {
+                self.calls += calls;
+            }
+        }
+    }
+
+    /// Called after [`Trial::count`]. None: the hold goes on. No step passes unless
+    /// `has_most_workers` were read at its beginning and at its end.
     pub(super) fn judge(
         &mut self,
         of: &Subject,
@@ -94,7 +111,9 @@ impl Trial {
         let hold = Duration::from_millis(ramp.hold_ms);
         self.began = self.began.or(has_most_workers.then_some(now));
         let end = self.began.unwrap_or(now).plus(hold);
-        self.due = now.plus((hold / SAMPLES).min(PAUSE_MAX));
+        // A step that waits for calls may do so for days: it is sampled less and less often.
+        let watched = now.since(self.began.unwrap_or(now)).max(hold);
+        self.due = now.plus((watched / SAMPLES).min(PAUSE_MAX));
         if now < end {
             self.due = self.due.min(end);
         }
@@ -108,7 +127,9 @@ impl Trial {
             return verdict(false, reason);
         }
         let is_complete = now >= end && has_most_workers && calls >= u64::from(ramp.calls_min);
-        if is_complete && of.tasks.values().any(|task| task.is_available()) {
+        let is_seen =
+            |(id, task): (&TaskId, &&Task)| task.is_available() && !self.silent.contains(id);
+        if is_complete && of.tasks.iter().any(is_seen) {
             return verdict(true, format!("{bad} of {calls} calls failed"));
         }
         None
@@ -149,12 +170,15 @@ mod tests {
         task: Task,
         /// Failed connections to the task.
         refused: u64,
+        /// Whether the worker of the task, which is another one, cannot be read.
+        is_silent: bool,
     }
 
     impl Script {
         fn new() -> Self {
             let mut script = Script::default();
             script.task.state = State::Running;
+            script.task.worker = Some(base::types::WorkerId(2));
             script
         }
 
@@ -181,6 +205,7 @@ mod tests {
                 });
                 self.trial.add("w1", Some(&report), &of);
             }
+            self.trial.count(&of, |_| !self.is_silent);
             let now = Instant(Duration::from_secs(second));
             let verdict = self.trial.judge(&of, counts.is_some(), now)?;
             Some((verdict.has_passed, verdict.reason))
@@ -250,5 +275,34 @@ mod tests {
         script.sample(10, Some((1_030, 0)));
         let verdict = script.sample(60, Some((10, 1)));
         assert_eq!(verdict, ends(true, "1 of 40 calls failed"));
+    }
+
+    #[test]
+    fn calls_to_a_task_on_a_silent_worker_do_not_count() {
+        let mut script = Script::new();
+        script.sample(0, Some((0, 0)));
+        script.sample(10, Some((10, 0)));
+        (script.is_silent, script.refused) = (true, 5);
+        assert_eq!(script.sample(60, Some((12, 2))), None);
+        (script.is_silent, script.refused) = (false, 9);
+        let verdict = script.sample(70, Some((12, 2)));
+        assert_eq!(verdict, ends(true, "0 of 10 calls failed"));
+    }
+
+    #[test]
+    fn a_short_step_without_calls_is_sampled_less_and_less_often() {
+        let (mut trial, mut update) = (Trial::default(), Update::default());
+        update.ramp.get_or_insert_default().hold_ms = 1_200;
+        let of = Subject {
+            update: &update,
+            since_ms: 0,
+            tasks: BTreeMap::new(),
+        };
+        let pauses_ms = [0, 6, 600].map(|second| {
+            let now = Instant(Duration::from_secs(second));
+            trial.judge(&of, true, now);
+            trial.due.since(now).as_millis()
+        });
+        assert_eq!(pauses_ms, [200, 1_000, 10_000]);
     }
 }

@@ -5,13 +5,13 @@
 
 use super::Api;
 use super::ramp_trial::{Subject, Trial};
-use super::traffic::reports;
+use super::traffic::unordered_reports;
 use base::types::{Role, ServiceId, Term};
 use fleet::{Command, Fleet};
 use futures::StreamExt;
-use scheduler::model::Service;
+use scheduler::model::{Service, Task};
 use scheduler::ramp::{Hold, RampKind};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,21 +52,34 @@ async fn sample(api: &Api, fleet: &Fleet, trials: &mut Trials) {
         let service = &fleet.view.services[id];
         subjects.push((service, *hold, subject(fleet, service, *hold), trial));
     }
-    let (mut reports, mut asked, mut read) = (reports(api, fleet), 0, 0);
+    let mut reports = unordered_reports(api, fleet);
+    let (mut asked, mut read, mut last_error) = (0, BTreeSet::new(), None);
     while let Some((worker, report)) = reports.next().await {
         asked += 1;
-        let Ok(report) = report else { continue };
-        read += 1;
+        let Ok(report) = report.map_err(|error| last_error = Some(error)) else {
+            continue;
+        };
         for (service, _, of, trial) in &mut subjects {
             let own = report.services.iter().find(|one| one.service == service.id);
             trial.add(&worker, own, of);
         }
+        read.insert(worker);
+    }
+    let has_most_workers = 2 * read.len() > asked;
+    if let Some(error) = last_error.filter(|_| !has_most_workers) {
+        let read = read.len();
+        tracing::warn!(asked, read, %error, "ramps wait: too few workers report their calls");
     }
     // Tasks may have failed while the workers were asked.
     let newest = api.handle.fleet();
     for (service, hold, _, trial) in subjects {
         let of = subject(&newest, service, hold);
-        let Some(verdict) = trial.judge(&of, 2 * read > asked, api.clock.now()) else {
+        let is_read = |task: &Task| {
+            let worker = task.worker.and_then(|id| newest.view.workers.get(&id));
+            worker.is_some_and(|worker| read.contains(&worker.name))
+        };
+        trial.count(&of, is_read);
+        let Some(verdict) = trial.judge(&of, has_most_workers, api.clock.now()) else {
             continue;
         };
         let command = Command::RampVerdict {
@@ -116,7 +129,7 @@ pub(super) fn controls(fleet: &Fleet, service: &Service) -> Vec<String> {
     if let Some((ramp, percent)) = service.ramp().zip(service.current_percent()) {
         let (step, steps) = (service.rollout.canary + 1, ramp.steps_percent.len());
         lines.push(format!(
-            "the new version gets {percent} % of the calls: step {step} of {steps}"
+            "the new version gets {percent} % of the calls: step {step} of {steps}; `service update --ramp off` skips the steps"
         ));
     }
     if service.holds().next().is_some() {

@@ -131,6 +131,11 @@ pub(super) fn reports(api: &Api, fleet: &Fleet) -> impl Stream<Item = Report> + 
     stream::iter(requests(api, fleet)).buffered(ASKED_MAX)
 }
 
+/// As [`reports`], in any order: a silent worker does not delay those after it.
+pub(super) fn unordered_reports(api: &Api, fleet: &Fleet) -> impl Stream<Item = Report> + Unpin {
+    stream::iter(requests(api, fleet)).buffer_unordered(ASKED_MAX)
+}
+
 fn requests(api: &Api, fleet: &Fleet) -> Vec<impl Future<Output = Report>> {
     let workers = fleet.view.workers.values();
     let mut asking = Vec::new();

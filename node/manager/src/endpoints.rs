@@ -89,14 +89,22 @@ fn worker_hosts(fleet: &Fleet) -> BTreeSet<&str> {
         .collect()
 }
 
-/// The service with at most [`TASKS_MAX`] tasks, those that are the turn of `worker`.
+/// The service with at most [`TASKS_MAX`] tasks, those that are the turn of `worker`. If the
+/// service divides its calls, they include both kinds: a proxy divides only between what it knows.
 fn part(service: &ServiceEndpoints, worker: WorkerId) -> ServiceEndpoints {
-    let count = service.tasks.len();
-    if count <= TASKS_MAX {
+    if service.tasks.len() <= TASKS_MAX {
         return service.clone();
     }
-    let first = worker.0 as usize % count;
-    let tasks = service.tasks.iter().cycle().skip(first).take(TASKS_MAX);
+    let divides = service.traffic.current_percent.is_some();
+    let is_current = |task: &&Endpoint| divides && task.version == service.version;
+    let (current, others): (Vec<_>, Vec<_>) = service.tasks.iter().partition(is_current);
+    let room = TASKS_MAX - others.len().min(TASKS_MAX / 2);
+    let of_current = current.len().min(room);
+    let kinds = [(&others, TASKS_MAX - of_current), (&current, of_current)];
+    let tasks = kinds.into_iter().flat_map(|(tasks, count)| {
+        let first = worker.0 as usize % tasks.len().max(1);
+        tasks.iter().copied().cycle().skip(first).take(count)
+    });
     ServiceEndpoints {
         tasks: tasks.cloned().collect(),
         name: service.name.clone(),
@@ -273,5 +281,22 @@ mod tests {
         };
         assert_eq!(of(1).len(), TASKS_MAX);
         assert_ne!(of(1), of(500));
+    }
+
+    #[test]
+    fn each_worker_learns_both_versions_of_a_large_service_that_divides_its_calls() {
+        let fleet = fleet(440);
+        for (new, expected) in [(0, 0), (40, 40), (220, 128), (430, 246), (440, 256)] {
+            let mut web = of_service(&fleet, &fleet.view.services[&WEB]);
+            (web.version, web.traffic.current_percent) = (2, Some(10));
+            let newest = web.tasks.iter_mut().rev().take(new);
+            newest.for_each(|task| task.version = 2);
+            for worker in [10, 300].map(WorkerId) {
+                let tasks = part(&web, worker).tasks;
+                let distinct: BTreeSet<TaskId> = tasks.iter().map(|one| one.task).collect();
+                let current = tasks.iter().filter(|one| one.version == 2).count();
+                assert_eq!((distinct.len(), current), (TASKS_MAX, expected));
+            }
+        }
     }
 }

@@ -102,6 +102,8 @@ pub(crate) struct Client {
 #[derive(Default)]
 struct State {
     upstream: Option<Upstream>,
+    /// An idle connection to the other version, while the service divides its calls.
+    spare: Option<Upstream>,
     /// Both sides of a WebSocket.
     upgrade: Option<(OnUpgrade, OnUpgrade, Option<Admitted>)>,
 }
@@ -432,27 +434,28 @@ impl Client {
         Some(pause)
     }
 
-    /// The connection of the last request, if it can serve this one.
+    /// The connection of the last request, if it can serve this one. If it is the turn of the other
+    /// version, the connection that was last used for that one.
     async fn reuse(&self, shared: &Shared, destination: Destination) -> Option<Upstream> {
-        let mut last = self.state().upstream.take()?;
-        let (task, now) = (last.place.choice.task, self.proxy.clock.now());
-        if last.destination != destination || !shared.pool().may_reuse(task, now) {
-            return None;
+        let fits = |one: &Upstream| {
+            let (task, now) = (one.place.choice.task, self.proxy.clock.now());
+            one.destination == destination && shared.pool().may_reuse(task, now)
+        };
+        let divides = shared.pool().limits().current_percent.is_some();
+        self.state().spare.take_if(|one| !divides || !fits(one));
+        let mut next = self.state().upstream.take();
+        for _ in 0..2 {
+            let mut one = next.filter(fits)?;
+            let ready = self.proxy.clock.timeout(REUSE_MAX, one.sender.ready());
+            ready.await.ok()?.ok()?;
+            let task = one.place.choice.task;
+            if shared.pool().takes_turn(task, destination.1) {
+                shared.pool().budget.earn();
+                return Some(one);
+            }
+            next = self.state().spare.replace(one);
         }
-        self.proxy
-            .clock
-            .timeout(REUSE_MAX, last.sender.ready())
-            .await
-            .ok()?
-            .ok()?;
-        if !shared
-            .pool()
-            .takes_turn(last.place.choice.task, destination.1)
-        {
-            return None;
-        }
-        shared.pool().budget.earn();
-        Some(last)
+        None
     }
 
     /// Connects to a task. The stream counts its bytes there.

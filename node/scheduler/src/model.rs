@@ -475,19 +475,23 @@ impl Service {
         self.rollout = Rollout::started(Phase::Running, now_ms);
     }
 
-    /// Returns to the template of the rollback target, with the current number of copies. Does
-    /// nothing without a target.
+    /// Returns to the template of the rollback target, with the current number of copies, class,
+    /// feature and objective: an incident may depend on them. Does nothing without a target.
     pub fn roll_back(&mut self, now_ms: u64) {
         let Some(previous) = self.rollback_target() else {
             return;
         };
+        let (current, has_port) = (&self.current.spec, previous.spec.is_reachable());
         let revision = ServiceVersion {
             version: self.current.version + 1,
             template_version: previous.template_version,
             rolled_out: true,
             spec: Arc::new(Spec {
-                mode: self.current.spec.mode,
-                replicas: self.current.spec.replicas,
+                mode: current.mode,
+                replicas: current.replicas,
+                class: current.class,
+                feature: current.feature.clone().filter(|_| has_port),
+                slo: current.slo.filter(|_| has_port),
                 ..Spec::clone(&previous.spec)
             }),
         };

@@ -107,8 +107,11 @@ impl Service {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::Availability;
     use crate::testing::{SimulatedCluster, spec};
-    use base::types::ServiceId;
+    use base::types::{ServiceId, WorkerId};
+    use service::class::Class;
+    use service::slo::Slo;
 
     const WEB: ServiceId = ServiceId(1);
 
@@ -208,5 +211,82 @@ mod tests {
         world.revise(WEB, |spec| spec.command.push("3".to_owned()));
         world.run(30_000);
         assert_eq!(state(&world), ([2, 0], Some(10)));
+    }
+
+    /// The workers of the running tasks of a version, the oldest task first.
+    fn workers(world: &SimulatedCluster, version: u64) -> Vec<WorkerId> {
+        let running = world.view.tasks.values().filter(|task| task.is_available());
+        let right = running.filter(|task| task.version == version);
+        right.filter_map(|task| task.worker).collect()
+    }
+
+    #[test]
+    fn a_drain_goes_on_during_a_hold_and_after_a_pause() {
+        let mut world = ramping(3);
+        world.run(30_000);
+        let (old, new) = (workers(&world, 1), workers(&world, 2));
+        // The first slot has both versions.
+        let other = *old[1..].iter().find(|one| !new.contains(one)).unwrap();
+        world.worker(other).availability = Availability::Drain;
+        world.run(30_000);
+        assert!(!workers(&world, 1).contains(&other));
+        assert_eq!(state(&world), ([3, 1], Some(10)));
+
+        let mut world = ramping(1);
+        world.run(30_000);
+        let old = workers(&world, 1)[0];
+        assert_ne!(workers(&world, 2), [old]);
+        world.worker(old).availability = Availability::Drain;
+        web(&mut world).rollout.phase = Phase::Paused;
+        world.run(30_000);
+        assert_ne!(workers(&world, 1), [old]);
+        assert_eq!(state(&world), ([1, 0], Some(0)));
+    }
+
+    #[test]
+    fn an_old_task_stays_when_its_worker_is_back() {
+        let mut world = ramping(1);
+        world.run(30_000);
+        let old = workers(&world, 1)[0];
+        world.cut(old, false);
+        world.run(40_000);
+        assert_eq!(state(&world), ([0, 1], Some(10)));
+        world.cut(old, true);
+        world.run(30_000);
+        assert_eq!(state(&world), ([1, 1], Some(10)));
+    }
+
+    #[test]
+    fn the_fix_for_a_version_that_does_not_run_has_no_ramp() {
+        let mut world = SimulatedCluster::new(7, 3);
+        world.bad.insert((WEB, 1));
+        world.create(spec("web", 2));
+        while world.failed < 2 || state(&world).0[0] > 0 {
+            world.step(250);
+        }
+        world.revise(WEB, |spec| {
+            spec.update.ramp = Some(Ramp::default());
+            spec.command.push("2".to_owned());
+        });
+        world.converge(60_000);
+        assert_eq!(state(&world), ([0, 2], None));
+    }
+
+    #[test]
+    fn a_rollback_keeps_class_feature_and_objective() {
+        for had_port in [true, false] {
+            let mut spec = spec("web", 1);
+            spec.expose.extend(had_port.then_some(80));
+            let mut web = Service::new(WEB, spec.clone());
+            spec.command.push("2".to_owned());
+            (spec.expose, spec.class) = (vec![80], Class::Critical);
+            spec.feature = Some("shop".parse().unwrap());
+            spec.slo = Some(Slo::new("99".parse().unwrap()));
+            web.set_spec(spec, 0);
+            web.roll_back(0);
+            let spec = &web.current.spec;
+            assert_eq!(spec.class, Class::Critical);
+            assert_eq!([spec.feature.is_some(), spec.slo.is_some()], [had_port; 2]);
+        }
     }
 }

@@ -133,10 +133,17 @@ impl<'a> Round<'a> {
     }
 
     /// Handles a lost task whose worker is back: the task is stopped if a replacement runs or has
-    /// another version.
+    /// another version. A task on trial in a ramp is no replacement for one of the old version.
     fn on_worker_back(&mut self, task: &'a Task, slot: &[&'a Task]) {
         self.changes.push(Change::ClearLost { task: task.id });
-        let mut others = slot.iter().filter(|other| other.is_live());
+        let service = self.view.services.get(&task.service);
+        let ramping = service.filter(|one| one.ramp().is_some());
+        let on_trial = ramping
+            .filter(|one| one.spec_of(task.version).is_some())
+            .map(|one| one.current.template_version)
+            .filter(|version| *version != task.version);
+        let others = slot.iter().filter(|other| other.is_live());
+        let mut others = others.filter(|other| Some(other.version) != on_trial);
         if others.any(|other| other.is_available() || other.version != task.version) {
             self.set_desired(task, Desired::Stop);
         }
@@ -395,9 +402,14 @@ impl Budget {
             .iter()
             .filter(|slot| slot.available().is_some())
             .count() as i64;
-        let extra = wanted
-            .iter()
-            .map(|slot| slot.count_occupying().saturating_sub(1) as i64);
+        let extra = wanted.iter().map(|slot| {
+            // A ramp keeps both versions of a slot, perhaps for hours. Drains go on meanwhile.
+            let is_new = |task: &Task| task.version == service.current.template_version;
+            let is_paired =
+                service.ramp().is_some() && slot.live().any(is_new) && !slot.live().all(is_new);
+            let regular = 1 + usize::from(is_paired);
+            slot.count_occupying().saturating_sub(regular) as i64
+        });
         Budget {
             spare: available - (needed - policy.unavailable),
             yielding: available - (needed - policy.unavailable.max(1)),

@@ -313,6 +313,12 @@ impl<'a> Round<'a> {
         let right: Vec<&Task> = right
             .filter(|task| task.version == template_version)
             .collect();
+        let begins = right.is_empty() && service.rollout.canary == 0;
+        // Without an old task that runs, none could take a share, or the calls after an abort.
+        let is_down = || wanted.iter().all(|slot| slot.available().is_none());
+        if begins && is_down() && self.skip_ramp(service) {
+            return Vec::new();
+        }
         let proven = right
             .iter()
             .filter(|task| self.is_proven(service, task))
@@ -330,15 +336,13 @@ impl<'a> Round<'a> {
         let mut left: Vec<Slot<'a>> = left.cloned().collect();
         if left.is_empty() {
             let several = wanted.iter().any(|slot| slot.count_occupying() > 1);
-            if let Some(ramp) = service.ramp() {
+            if service.ramp().is_some() {
                 let mut tasks = wanted.iter().flat_map(|slot| &slot.tasks);
                 if tasks.any(|task| task.version != template_version) {
                     self.hold(service);
                 } else {
                     // No other version has run here, as on a promoted standby: nothing to divide.
-                    let mut rollout = service.rollout;
-                    rollout.canary = ramp.steps_percent.len() as u32;
-                    self.set_rollout(service, rollout);
+                    self.skip_ramp(service);
                 }
             } else if !several && service.rollout.is_moving() {
                 self.complete(service);
@@ -364,6 +368,20 @@ impl<'a> Round<'a> {
         left.sort_by_key(|slot| (slot.available().is_some(), slot.number));
         left.truncate(policy.step().min(most));
         left
+    }
+
+    /// Goes on as a rollout without a ramp. Returns whether there was one.
+    fn skip_ramp(&mut self, service: &Service) -> bool {
+        let Some(ramp) = service.ramp() else {
+            return false;
+        };
+        let rollout = Rollout {
+            canary: ramp.steps_percent.len() as u32,
+            canary_since_ms: None,
+            ..service.rollout
+        };
+        self.set_rollout(service, rollout);
+        true
     }
 
     fn complete(&mut self, service: &Service) {

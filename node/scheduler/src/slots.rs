@@ -323,7 +323,7 @@ fn global<'a>(
 
 /// The task that a slot with several live tasks keeps in the end: preferably of the right version,
 /// then on a worker that is not drained, then running, then the oldest. During rebalancing: the
-/// newest instead of the last two.
+/// newest instead of the last two. In a paused ramp, the old version is the right one.
 pub(super) fn preferred_task<'a>(
     view: &ClusterView,
     service: &Service,
@@ -331,7 +331,11 @@ pub(super) fn preferred_task<'a>(
 ) -> Option<&'a Task> {
     let paused = service.rollout.phase == Phase::Paused;
     slot.live().max_by_key(|task| {
-        let right = !paused && task.version == service.current.template_version;
+        let is_current = task.version == service.current.template_version;
+        let right = match paused {
+            true => !is_current && service.ramp().is_some(),
+            false => is_current,
+        };
         let stays = !is_drained(view, task);
         let id = task.id.0;
         match service.rebalancing {

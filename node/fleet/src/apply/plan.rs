@@ -359,7 +359,8 @@ impl Fleet {
             return;
         };
         let before = service.rollout;
-        if before == rollout {
+        // The scheduler changes no paused ramp: this was planned before the pause.
+        if before == rollout || before.phase == Phase::Paused && service.ramp().is_some() {
             return;
         }
         let name = service.current.spec.name.clone();

@@ -83,6 +83,10 @@ impl Fleet {
         self.check_ports(spec)?;
         let spec = spec.clone().replacing(&service.current.spec);
         if spec != *service.current.spec {
+            // A standby runs no ramps, and must accept what the primary has.
+            if spec.update.ramp.is_some() && !self.view.is_suspended {
+                check_ramp(service, &spec)?;
+            }
             self.set_spec(id, spec, "service.updated", at);
         }
         self.service_done(id)
@@ -361,6 +365,31 @@ impl Fleet {
         );
         refuse(Refusal::NotFound, message)
     }
+}
+
+/// Refuses an update whose ramp could not divide the calls.
+fn check_ramp(service: &Service, spec: &Spec) -> Result<(), Refused> {
+    let mut next = service.clone();
+    next.set_spec(spec.clone(), 0);
+    let Some(old) = next.ramp().and(next.previous.as_ref()) else {
+        return Ok(());
+    };
+    let (name, known) = (&spec.name, old.spec.port_targets());
+    let mut targets = spec.port_targets().into_iter();
+    if let Some(target) = targets.find(|target| !known.contains(target)) {
+        let message = format!(
+            "the old tasks of service {name} do not have the port {target}, so a ramp cannot divide its calls: make this update without `update.ramp` (`--ramp off`)"
+        );
+        return refuse(Refusal::Conflict, message);
+    }
+    let is_same_rollout = next.current.template_version == service.current.template_version;
+    if is_same_rollout && service.current.spec.update.ramp.is_none() {
+        let message = format!(
+            "the rollout of service {name} has begun without a ramp: add the ramp after its end, or with the next version"
+        );
+        return refuse(Refusal::Conflict, message);
+    }
+    Ok(())
 }
 
 fn check(spec: &Spec) -> Result<(), Refused> {

@@ -318,6 +318,7 @@ impl Fleet {
         if matches!(role, SiteRole::Standby | SiteRole::Follower) {
             let services: Vec<ServiceId> = self.view.services.keys().copied().collect();
             services.into_iter().for_each(|id| self.end_rollout(id, at));
+            self.end_restrictions();
         }
         if role.is_active() && self.view.is_suspended {
             // The other site has run the jobs that were due until now.

@@ -5,7 +5,7 @@ use super::{EntryContext, Refused, refuse};
 use crate::Fleet;
 use crate::command::CommandResult;
 use crate::records::Key;
-use crate::switches::SWITCHES_MAX;
+use crate::switches::{SWITCHES_MAX, Switches};
 use base::error::Refusal;
 use base::types::ServiceId;
 use scheduler::model::{Phase, Service};
@@ -125,6 +125,20 @@ impl Fleet {
         self.with_service(id, |service| service.admitted = share);
     }
 
+    /// For a site that stops serving: a later failback must not begin with the limits of an old
+    /// incident.
+    pub(super) fn end_restrictions(&mut self) {
+        let services = self.view.services.values();
+        let limited = services.filter(|service| service.admitted.is_some());
+        for id in Vec::from_iter(limited.map(|service| service.id)) {
+            self.with_service(id, |service| service.admitted = None);
+        }
+        if *self.switches != Switches::default() {
+            self.switches = Arc::default();
+            self.mark_dirty(Key::Switches);
+        }
+    }
+
     pub(super) fn set_degradation(
         &mut self,
         level: DegradationLevel,
@@ -134,9 +148,12 @@ impl Fleet {
         if before == level {
             return Ok(CommandResult::Nothing);
         }
-        let is_critical = |service: &Service| service.current.spec.class == Class::Critical;
+        let is_critical = |service: &Service| {
+            let spec = &service.current.spec;
+            spec.class == Class::Critical && spec.is_reachable() && !service.removing
+        };
         if level == DegradationLevel::Emergency && !self.view.services.values().any(is_critical) {
-            let message = "no service has the class critical, so this level would refuse all calls: first run `seaworthy service update NAME --class critical` for those that must go on";
+            let message = "no service with a port has the class critical, so this level would refuse all calls: first run `seaworthy service update NAME --class critical` for those that must go on";
             return refuse(Refusal::Conflict, message);
         }
         Arc::make_mut(&mut self.switches).level = level;

@@ -167,3 +167,20 @@ fn levels_and_switches_become_the_policy_of_a_service() {
     assert_eq!(test.admitted_percent(), None);
     test.refused(switch("A", false, false), "a-z");
 }
+
+#[test]
+fn a_ramp_that_could_not_divide_the_calls_is_refused() {
+    let (mut test, mut spec) = (TestFleet::with_workers(&["w1"]), web());
+    let put = |spec: &Spec| Command::ServicePut {
+        spec: spec.clone(),
+        condition: PutCondition::None,
+    };
+    test.put_web(spec.clone());
+    (spec.expose, spec.update.ramp) = (vec![81], Some(Default::default()));
+    test.refused(put(&spec), "do not have the port 81");
+    spec = web();
+    spec.command.push("2".to_owned());
+    test.apply_ok(put(&spec));
+    spec.update.ramp = Some(Default::default());
+    test.refused(put(&spec), "has begun without a ramp");
+}
