@@ -304,7 +304,11 @@ mod tests {
     fn the_plan_of_a_ramp_includes_all_its_holds() {
         let mut spec = Spec::new("web", &["sleep", "2"]);
         (spec.expose, spec.update.ramp) = (vec![80], Some(Default::default()));
-        let mut run = DryRun::new(&crate::fleet_tests::sample_fleet(), spec, 1_000).unwrap();
+        let mut fleet = crate::fleet_tests::sample_fleet();
+        let id = fleet.service("web").unwrap().id;
+        let old = &mut fleet.view.services.get_mut(&id).unwrap().current.spec;
+        std::sync::Arc::make_mut(old).expose = vec![80];
+        let mut run = DryRun::new(&fleet, spec, 1_000).unwrap();
         while run.step() {}
         let answer = &run.answer;
         assert_eq!((answer.complete, answer.starts, answer.stops), (true, 1, 1));
