@@ -401,6 +401,14 @@ fn check_spec(spec: &Spec, caller: &Caller<'_>) -> Result<(), Error> {
     if let Some(name) = &spec.container.registry_secret {
         caller.check(&Needed::Right(Right::SecretValues, name.as_bytes()))?;
     }
+    // An alias takes the calls of the whole stack to that host, and anybody can name a stack.
+    if let Some(stack) = &spec.stack
+        && !spec.container.aliases.is_empty()
+    {
+        let prefix = format!("{stack}-");
+        let services = Object::Named(Kind::Service, prefix.as_bytes());
+        caller.check(&Needed::Role(rights::Role::Operate, services))?;
+    }
     for mount in &spec.volumes {
         let volume = Object::Named(Kind::Volume, mount.volume.as_bytes());
         caller.check(&Needed::Role(rights::Role::Operate, volume))?;

@@ -354,6 +354,23 @@ async fn no_role_includes_rights_over_machines_and_people() {
 }
 
 #[tokio::test]
+async fn aliases_need_the_right_for_their_whole_stack() {
+    let world = TestServer::new().await;
+    load_sample_fleet(&world).await;
+    let key = set_up(&world, AuthMode::Required, &["operate:service/shop-admin-"]);
+    let headers = format!("content-type: application/json\r\nauthorization: Bearer {key}\r\n");
+    for (stack, expected) in [("shop", 403), ("shop-admin", 201)] {
+        let body = format!(
+            r#"{{"name":"shop-admin-x","image":"a","stack":"{stack}","container":{{"aliases":["db"]}}}}"#
+        );
+        let answer = world.request_with_headers("POST", "/v1/services", &headers, body.as_bytes());
+        let (status, text) = answer.await;
+        assert_eq!(status, expected, "{stack}: {text}");
+    }
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn containers_need_rights_for_what_they_get_from_their_worker() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;
