@@ -19,7 +19,7 @@
 //! `host_ports`. The proxy's process (`docs/decisions/proxy-process.md`): `control`, its protocol;
 //! in the worker `supervisor`, with `proxy_client`; in the process itself `proxy_process`, with
 //! `gateway`, `names` and `dns`, the servers for containers, and `relay` for UDP, with `sessions`,
-//! `datagrams` and `conntrack`.
+//! `resolver`, `datagrams` and `conntrack`.
 //!
 //! The simulator does not link this crate: it uses sockets and processes directly. Not supported:
 //! IPv6.
@@ -36,6 +36,7 @@ mod network;
 mod proxy_client;
 mod proxy_process;
 mod relay;
+mod resolver;
 mod rules;
 mod sessions;
 mod sockets;

@@ -59,7 +59,7 @@ struct State {
 struct Container {
     address: Ipv4Addr,
     /// Its reserved ports of the machine.
-    ports: Vec<Socket>,
+    ports: Vec<[Socket; 2]>,
     /// Set while the worker has the host ports of the attempt.
     host_ports: Option<Vec<HostPort>>,
     /// The attempt that has a namespace.

@@ -5,6 +5,7 @@
 
 use crate::datagrams::{self, BYTES_MAX, Client};
 use crate::gateway::{ERROR_PAUSE, lock};
+use crate::resolver::Resolver;
 use crate::sessions::{Balancer, Destination, Sessions};
 use crate::sockets::InUse;
 use base::types::TaskId;
@@ -17,7 +18,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::Interest;
-use tokio::net::{UdpSocket, lookup_host};
+use tokio::net::UdpSocket;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -41,8 +42,8 @@ pub(crate) struct Relay {
     proxy: Proxy,
     allows_loopback: bool,
     balancer: Mutex<Balancer>,
-    /// By the port of the relay and the address of the client.
-    sessions: Mutex<Sessions<(u16, SocketAddr), Session>>,
+    resolver: Resolver,
+    sessions: Mutex<Sessions<Session>>,
     queued_bytes: Arc<Semaphore>,
 }
 
@@ -93,6 +94,7 @@ impl Relay {
             proxy: proxy.clone(),
             allows_loopback,
             balancer: Mutex::default(),
+            resolver: Resolver::new(clock, tasks),
             sessions: Mutex::new(Sessions::new(len_max)),
             queued_bytes: Arc::new(Semaphore::new(QUEUED_BYTES_MAX)),
         })
@@ -148,7 +150,7 @@ impl Relay {
         sessions.put(key, session);
     }
 
-    /// None if no task has the port.
+    /// None if no task has the port, or the service does not admit the client.
     fn open(
         self: &Arc<Self>,
         front: &Arc<Frontend>,
@@ -157,21 +159,22 @@ impl Relay {
         to: Destination,
     ) -> Option<Session> {
         let (task, backend) = lock(&self.balancer).choose(table, to, self.clock.now())?;
-        let address = format!("{}:{}", backend.host, backend.ports.get(&to.port)?);
+        let (host, port) = (backend.host.clone(), *backend.ports.get(&to.port)?);
         let is_allowed = allowed_ips(backend.is_local, self.allows_loopback);
         let (queue, mut queued) = mpsc::channel(QUEUE_LEN_MAX);
         let (this, front) = (Arc::clone(self), Arc::clone(front));
         self.tasks.spawn_unfinished(async move {
             let running = async {
-                let connecting = this
+                let resolving = this
                     .clock
-                    .timeout(RESOLVE_MAX, connect(&address, is_allowed));
-                let server = connecting.await.map_err(io::Error::other)??;
+                    .timeout(RESOLVE_MAX, this.resolver.resolve(&host));
+                let found = resolving.await.map_err(io::Error::other)??;
+                let server = connect(found, port, is_allowed).await?;
                 this.exchange(&front, client, &server, &mut queued).await
             };
             if let Some(Err(error)) = front.stop.run_until_cancelled(running).await {
-                tracing::debug!(%task, address, %error, "a task takes no datagrams");
-                lock(&this.balancer).refused(task, this.clock.now());
+                tracing::debug!(%task, host, port, %error, "a task takes no datagrams");
+                lock(&this.balancer).refused(task, to.port, this.clock.now());
             }
         });
         Some(Session {
@@ -216,13 +219,12 @@ impl Relay {
     }
 }
 
-async fn connect(address: &str, is_allowed: IpFilter) -> io::Result<UdpSocket> {
-    let found = lookup_host(address)
-        .await?
-        .filter(|one| is_allowed(one.ip()));
+async fn connect(found: Vec<SocketAddr>, port: u16, is_allowed: IpFilter) -> io::Result<UdpSocket> {
+    let found = found.into_iter().filter(|one| is_allowed(one.ip()));
     // Nothing tells which address of a host answers, and containers have only IPv4.
     let server = found.min_by_key(SocketAddr::is_ipv6);
-    let server = server.ok_or_else(|| io::Error::other("a task must not have this address"))?;
+    let mut server = server.ok_or_else(|| io::Error::other("a task must not have this address"))?;
+    server.set_port(port);
     let any: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),

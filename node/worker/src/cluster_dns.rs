@@ -4,6 +4,7 @@
 //! covers that of the machine. Later mounts of the machine appear there, too.
 #![expect(clippy::disallowed_methods, reason = "on an I/O thread")]
 
+use super::exec_input::odd_variables;
 use super::network::Networking;
 use super::process::{PATH, ProcessExecutor, on_io_thread, temporary_error};
 use super::task_types::ExecutorError;
@@ -66,6 +67,33 @@ impl ProcessExecutor {
             format!(r#"PATH={PATH} mount -n --bind "$1" /etc/resolv.conf && shift && exec "$@""#);
         let own = [script, "sh".to_owned(), file.display().to_string()];
         let words = ENTER.split(' ').map(str::to_owned).chain(own);
-        words.chain(argv.iter().cloned()).collect()
+        let mut restore = odd_variables(&assignment.spec.env);
+        if !restore.is_empty() {
+            restore.splice(..0, ["/usr/bin/env", "--"].map(str::to_owned));
+        }
+        words.chain(restore).chain(argv.iter().cloned()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::assignment;
+    use service::Spec;
+
+    #[tokio::test]
+    async fn variables_that_the_shell_drops_are_set_after_it() {
+        let env = rt::real::env("test").unwrap();
+        let executor = ProcessExecutor::new(&env, "/none".into(), &Default::default());
+        let mut spec = Spec::new("web", &["web"]);
+        spec.cluster_dns = true;
+        for (name, end) in [
+            ("PLAIN", "resolv.conf web"),
+            ("a.b", "resolv.conf /usr/bin/env -- a.b=1 web"),
+        ] {
+            spec.env.insert(name.to_owned(), "1".to_owned());
+            let argv = executor.argv(&assignment(1, spec.clone()), &spec.command);
+            assert!(argv.join(" ").ends_with(end), "{argv:?}");
+        }
     }
 }

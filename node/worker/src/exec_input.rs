@@ -8,6 +8,7 @@ use api_types::exec::ExecInputWritten;
 use base::error::{Code, Error};
 use rt::processes::Command;
 use rustix::fs::{OFlags, fcntl_setfl};
+use std::collections::BTreeMap;
 use std::io::{self, PipeReader, PipeWriter, Write};
 use std::os::fd::AsRawFd;
 
@@ -43,13 +44,7 @@ impl Input {
             self.reader.as_raw_fd()
         );
         let shell = ["/bin/sh", "-c", r#"exec /usr/bin/env -- "$@" <"$0""#, &pipe];
-        // A shell drops variables such as `discovery.type`.
-        let is_plain = |name: &str| {
-            !name.starts_with(|first: char| first.is_ascii_digit())
-                && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-        };
-        let odd = command.env.iter().filter(|(name, _)| !is_plain(name));
-        let odd = odd.map(|(name, value)| format!("{name}={value}"));
+        let odd = odd_variables(&command.env);
         let front = Vec::from_iter(shell.map(str::to_owned).into_iter().chain(odd));
         command.argv.splice(..0, front);
     }
@@ -90,6 +85,17 @@ impl Input {
             closed: self.writer.is_none(),
         })
     }
+}
+
+/// The arguments with which `env` restores the variables that a shell drops, such as
+/// `discovery.type`.
+pub(super) fn odd_variables(env: &BTreeMap<String, String>) -> Vec<String> {
+    let is_plain = |name: &str| {
+        !name.starts_with(|first: char| first.is_ascii_digit())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+    };
+    let odd = env.iter().filter(|(name, _)| !is_plain(name));
+    odd.map(|(name, value)| format!("{name}={value}")).collect()
 }
 
 #[cfg(test)]

@@ -47,6 +47,11 @@ pub trait Executor: Send + Sync {
         Box::pin(async { Err("this worker has no container runtime".to_owned()) })
     }
 
+    /// Whether a program of the machine has this UDP port. Simulated machines have no UDP.
+    fn is_udp_port_taken(&self, _port: u16) -> bool {
+        false
+    }
+
     /// How its containers are connected.
     fn networking(&self) -> Networking {
         Networking::default()

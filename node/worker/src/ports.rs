@@ -188,7 +188,7 @@ impl TaskPorts {
             self.taken().insert(port, task);
             let is_free = match network {
                 Some(network) => network.reserve_port(task, port),
-                None => self.try_port(port).await.is_ok(),
+                None => !self.executor.is_udp_port_taken(port) && self.try_port(port).await.is_ok(),
             };
             if is_free {
                 return Ok(port);
@@ -199,6 +199,13 @@ impl TaskPorts {
             "no port from {first} to {last} is free for this task: give its worker more with --task-ports"
         )))
     }
+}
+
+/// For the executors of real machines.
+#[expect(clippy::disallowed_types, reason = "`rt` has no UDP")]
+pub(super) fn is_udp_port_taken(port: u16) -> bool {
+    let bound = std::net::UdpSocket::bind((std::net::Ipv4Addr::UNSPECIFIED, port));
+    bound.is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
 }
 
 #[cfg(test)]
@@ -212,6 +219,19 @@ mod tests {
     use rt::real;
     use service::Spec;
     use service::spec::Port;
+
+    #[tokio::test]
+    #[expect(clippy::disallowed_types, reason = "`rt` has no UDP")]
+    async fn a_port_that_is_taken_for_udp_is_not_free() {
+        let env = real::env("test").unwrap();
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let used = socket.local_addr().unwrap().port();
+        let executor =
+            crate::process::ProcessExecutor::new(&env, "/none".into(), &Default::default());
+        let host = "127.0.0.1".to_owned();
+        let ports = TaskPorts::new(env.net.clone(), Arc::new(executor), host, used..=used);
+        assert!(ports.choose_one(TaskId(1), None).await.is_err());
+    }
 
     #[tokio::test]
     async fn tasks_get_different_free_ports() {

@@ -508,6 +508,10 @@ impl Executor for ProcessExecutor {
         })
     }
 
+    fn is_udp_port_taken(&self, port: u16) -> bool {
+        super::ports::is_udp_port_taken(port)
+    }
+
     fn networking(&self) -> Networking {
         self.networking.clone()
     }

@@ -489,6 +489,10 @@ impl Executor for ContainerExecutor {
         }
     }
 
+    fn is_udp_port_taken(&self, port: u16) -> bool {
+        self.process.is_udp_port_taken(port)
+    }
+
     fn networking(&self) -> Networking {
         self.networking.clone()
     }
