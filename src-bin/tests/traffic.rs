@@ -340,7 +340,7 @@ fn without_managers_workers_tell_each_other_what_is_down_and_what_is_back() {
         let tasks = traffic["services"][0]["tasks"].as_array()?.iter();
         (tasks.filter(|task| task["reachable"] != "draining").count() == 1).then_some(())
     });
-    assert_eq!(responder(), Some(other));
+    assert_eq!(until(WAIT_TIMEOUT, "a response", responder), other);
     std::fs::remove_file(file).unwrap();
     until(WAIT_TIMEOUT, "a response of the task that is back", || {
         responder().filter(|task| *task == sick)
