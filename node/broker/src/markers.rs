@@ -3,6 +3,8 @@
 //! What is left to do follows from the coordinator's replicated state, and every step can be
 //! repeated. So a new leader continues where the previous one stopped.
 
+use crate::command::Op as Command;
+use crate::fences;
 use crate::local::lock;
 use crate::shared::{Led, Shared};
 use crate::transactions::propose;
@@ -12,6 +14,7 @@ use rt::{Instant, TaskGroup};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use stream::follow::Append;
 use stream::isolation::{End, Serial};
 use stream::transactions::{Op, Transaction};
 use stream::{ErrorCode, partition};
@@ -126,9 +129,9 @@ async fn end(
     });
     let (mut left, began) = (decided.partitions, shared.clock.now());
     while shared.leads(led.group) == Some(led.term) {
-        // These get their markers from the other site.
-        left.retain(|group| !shared.handle.fleet().is_copy(GroupId(*group)));
-        let failed = send_all(shared, left, &end).await.into_iter();
+        let mut failed = disown_in_copies(shared, &mut left).await;
+        failed.extend(send_all(shared, left, &end).await);
+        let failed = failed.into_iter();
         // The partitions of a deleted topic need no marker.
         let failed = failed.filter(|(_, code)| *code != ErrorCode::UnknownTopicOrPartition);
         left = failed.map(|(group, _)| group).collect();
@@ -152,6 +155,32 @@ async fn end(
         shared.clock.sleep(RETRY_PAUSE).await;
     }
     None
+}
+
+/// Takes the copies out of `groups`: they get their markers from the other site. If that is lost
+/// first, [`abort_orphans`] ends only transactions without a coordinator. Returns the failures.
+async fn disown_in_copies(shared: &Shared, groups: &mut Vec<u64>) -> Vec<(u64, ErrorCode)> {
+    let fleet = shared.handle.fleet();
+    let version = fleet.site.as_ref().map(|site| site.state.version);
+    let (copies, own): (Vec<u64>, _) = groups.iter().partition(|one| fleet.is_copy(GroupId(**one)));
+    *groups = own;
+    // No partition ends there, so it appends nothing.
+    let op = Command::Follow(Append {
+        from: -1,
+        ..Append::default()
+    });
+    let mut failed = Vec::new();
+    for group in copies {
+        let fence = version.map(fences::of_version);
+        let sent = shared.propose_fenced(GroupId(group), op.clone(), fence);
+        // It is late if the copying has begun, whose first command does the same.
+        let code = sent
+            .await
+            .err()
+            .filter(|code| *code != fences::refusal(&op));
+        failed.extend(code.map(|code| (group, code)));
+    }
+    failed
 }
 
 /// Executes a command in several partitions. Returns those in which it has failed.

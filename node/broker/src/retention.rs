@@ -128,8 +128,11 @@ fn expired(shared: &Shared, now_ms: i64) -> Vec<(GroupId, i64)> {
             continue;
         }
         let retention = retention_of(topic.id, &settings, fleet.backup.restored, now_ms);
-        // A copy begins where the primary site's partition does.
-        for group in topic.partitions.iter().filter(|one| !fleet.is_copy(**one)) {
+        // A copy begins where the primary site's partition does. A primary without its lease may
+        // have to export its records.
+        let has_refusal = shared.handle.not_primary().is_some();
+        let is_kept = |one| fleet.is_copy(one) || has_refusal && fleet.site_of(one).is_some();
+        for group in topic.partitions.iter().filter(|one| !is_kept(**one)) {
             let Ok(led) = shared.led(*group) else {
                 continue;
             };

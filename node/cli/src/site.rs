@@ -205,6 +205,10 @@ async fn pair(options: &Pair, global: &Global, context: &Context) -> Result<Comm
         Some(site) => site_topics::patterns(site),
         None => &options.topics,
     };
+    let standby_site = existing.and(standby.status.site.as_ref());
+    if let Some(site) = standby_site.filter(|_| !options.discard) {
+        site_topics::check_standby(&standby.remote, site, topics).await?;
+    }
     // Exact in JSON.
     let random = context.env.rngs.stream("site").next_u64() >> 11;
     // A new standby comes first: it is the one that may refuse. Later the primary does: it must

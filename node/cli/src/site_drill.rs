@@ -10,7 +10,7 @@ use super::context::{CommandOutput, Context, HostCommand};
 use super::exit::{Error, Exit};
 use super::remote::Remote;
 use super::spec_flags::to_millis;
-use super::table;
+use super::{site_topics, table};
 use api_types::Call;
 use api_types::operations::ShowSite;
 use api_types::site::{Promotion, SiteInfo, SiteRole};
@@ -138,8 +138,12 @@ async fn try_copy(
 ) -> Result<(), Error> {
     let site = read_standby(remote).await?;
     // Before the copy, which then has at least this.
-    (record.site, record.rpo_ms) = (site.name.clone(), site.lag_ms);
-    let problem = site.problem.or(site.witness_problem);
+    (record.site, record.rpo_ms) = (site.name.clone(), site_topics::lag_ms(&site));
+    let (of_topics, note) = (
+        site_topics::problems(&site).pop(),
+        site_topics::drill_note(&site),
+    );
+    let problem = site.problem.or(site.witness_problem).or(of_topics);
     record
         .checks
         .push(Check::new("standby", problem.map_or(Ok(()), Err)));
@@ -161,6 +165,7 @@ async fn try_copy(
     record.rto_ms = Some(wait_ms + takeover_ms);
     record.checks.extend(result.checks);
     record.notes = result.notes;
+    record.notes.extend(note);
     Ok(())
 }
 

@@ -66,9 +66,13 @@ pub(super) async fn write(
     }
     export.add_history(history_after).await?;
     export.add_objects().await?;
-    let mut records = 0;
+    let (mut records, mut gaps) = (0, 0_u64);
     if let Some(takeover) = &takeover {
-        records = site_topics::export(remote, takeover, &mut |line| export.add(line)).await?;
+        let mut add = |line: &Value| {
+            gaps += u64::from(line["type"] == "gap");
+            export.add(line)
+        };
+        records = site_topics::export(remote, takeover, &mut add).await?;
     }
     let Export { lines, changes, .. } = export;
     let mut text =
@@ -76,12 +80,15 @@ pub(super) async fn write(
     if takeover.is_some() {
         text += &format!("{records} records of topics may be lost, and are in the file, too\n");
     }
+    if gaps > 0 {
+        text += "retention or compaction may have removed lost records: see the lines `gap`\n";
+    }
     if history_after > after {
         text += &format!(
             "the history up to revision {history_after} was compacted: its deletions and overwritten values are missing\n"
         );
     }
-    let json = json!({ "export": path, "lost_revisions": revisions, "changes": changes, "records": records, "is_complete": history_after == after });
+    let json = json!({ "export": path, "lost_revisions": revisions, "changes": changes, "records": records, "is_complete": history_after == after && gaps == 0 });
     context
         .host(HostCommand::SavePrivate {
             path,

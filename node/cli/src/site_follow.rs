@@ -5,8 +5,9 @@ use super::args_site::Follow;
 use super::context::{CommandOutput, Context};
 use super::exit::Error;
 use super::site::Member;
-use super::table;
+use super::{site_topics, table};
 use api_types::site::SiteInfo;
+use fleet::site::FOLLOWER_USER_PREFIX;
 use serde_json::json;
 
 pub(super) async fn run(
@@ -35,10 +36,17 @@ pub(super) async fn run(
     });
     let request = serde_json::from_value(request).expect("the other fields are optional");
     follower.pair(&source, request).await?;
+    let before = follower.status.site.as_ref();
+    let before =
+        before.filter(|old| old.is_follower && old.peer.cluster_id != source.status.cluster_id);
+    let (old_key, not_copied) = (
+        before.map(old_key).unwrap_or_default(),
+        site_topics::not_copied(&[]),
+    );
     Ok(CommandOutput {
         json: json!({ "source": source_name, "follower": name }),
         text: format!(
-            "site {name} follows site {source_name}, and cannot take over\nsee the progress with `seaworthy site status --context {name}`\n"
+            "site {name} follows site {source_name}, and cannot take over\nnot copied: {not_copied}\n{old_key}see the progress with `seaworthy site status --context {name}`\n"
         ),
     })
 }
@@ -50,7 +58,17 @@ pub(super) fn removed(site: &SiteInfo) -> String {
         None => "its copy was not complete".to_owned(),
     };
     format!(
-        "site {} was a follower, and now accepts writes alone; {loss}\nnothing fences the sites of the pair: keep them off\n",
-        site.name
+        "site {} was a follower, and now accepts writes alone; {loss}\nnot copied: {}\nnothing fences the sites of the pair: keep them off\n{}",
+        site.name,
+        site_topics::not_copied(&[]),
+        old_key(site)
+    )
+}
+
+/// The source that `follower` leaves may be down, and its key there reads all secrets.
+fn old_key(follower: &SiteInfo) -> String {
+    let (name, source) = (&follower.name, &follower.peer.name);
+    format!(
+        "if site {source} has an API key of the user {FOLLOWER_USER_PREFIX}{name}, revoke it: see `seaworthy key ls --context {source}`\n"
     )
 }

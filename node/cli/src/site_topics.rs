@@ -5,7 +5,9 @@ use super::remote::Remote;
 use super::site::seconds;
 use super::table;
 use api_types::Call;
-use api_types::operations::{ReadSiteOffsets, ReadSiteRecords, ReadSiteTopics, ShowSite};
+use api_types::operations::{
+    ListTopics, ReadSiteOffsets, ReadSiteRecords, ReadSiteTopics, ShowSite,
+};
 use api_types::site::{Failover, SiteInfo};
 use api_types::site_topics::{
     SiteOffset, SiteOffsetsRequest, SitePartition, SiteRecords, SiteRecordsRequest, SiteTopic,
@@ -13,8 +15,10 @@ use api_types::site_topics::{
 };
 use api_types::text::to_text;
 use bytes::Bytes;
+use fleet::site_topics::matches;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 use stream::follow::{OffsetsPage, Records};
 use stream_log::batch::Header;
@@ -43,10 +47,52 @@ pub(super) fn patterns(site: &SiteInfo) -> &[String] {
     site.topics.as_ref().map_or(&[], |topics| &topics.patterns)
 }
 
+/// Refuses new patterns that the standby would refuse after the primary has accepted them. With
+/// different patterns, no topic is copied.
+pub(super) async fn check_standby(
+    standby: &Remote,
+    site: &SiteInfo,
+    wanted: &[String],
+) -> Result<(), Error> {
+    let followed = patterns(site);
+    if wanted.iter().all(|one| followed.contains(one)) {
+        return Ok(());
+    }
+    let (list, _) = standby.list(Call::<ListTopics>::new()).await?;
+    let mut names = list.topics.iter().map(|topic| &topic.name);
+    match names.find(|name| matches(wanted, name) && !matches(followed, name)) {
+        Some(topic) => Err(Error::local(
+            format!(
+                "site {} has a topic {topic}, which a standby loses",
+                site.name
+            ),
+            "add --discard to replace it",
+        )),
+        None => Ok(()),
+    }
+}
+
+/// The age of the copy with its topics, milliseconds.
+pub(super) fn lag_ms(site: &SiteInfo) -> Option<u64> {
+    let of_topics = site.topics.as_ref().and_then(|topics| {
+        let synced_ms = topics.copies.as_ref()?.synced_ms()?;
+        Some(topics.time_ms.saturating_sub(synced_ms))
+    });
+    site.lag_ms.max(of_topics)
+}
+
+/// What a drill does not prove of the followed topics.
+pub(super) fn drill_note(site: &SiteInfo) -> Option<String> {
+    let patterns = site.topics.as_ref()?.patterns.join(",");
+    Some(format!(
+        "the followed topics ({patterns}) are not checked against the primary: the copy only has to serve them"
+    ))
+}
+
 /// The rows of `site status`.
 pub(super) fn status(site: &SiteInfo) -> Vec<Row> {
     let Some(topics) = &site.topics else {
-        return Vec::new();
+        return Vec::from_iter(site.is_follower.then(|| ("not copied", not_copied(&[]))));
     };
     let mut rows = vec![("topics", topics.patterns.join(","))];
     for (name, copy) in topics.copies.iter().flat_map(|copies| &copies.topics) {
@@ -107,7 +153,11 @@ fn describe_loss(copies: &TopicCopies) -> Vec<String> {
         format!("{name}: {from} (number unknown, {lag} behind at the last contact), {since}")
     });
     let others = match copies.listed_ms {
-        Some(ms) => format!("topics that were created since {}", table::time(ms)),
+        // After a planned failover, no topic has a row until the first progress.
+        Some(ms) => format!(
+            "other followed topics: all changes since {}",
+            table::time(ms)
+        ),
         None => "all other topics: their list was not complete".to_owned(),
     };
     topics.chain([others]).collect()
@@ -137,9 +187,16 @@ pub(super) async fn export(
         let settings = &topic.settings;
         add(&json!({ "type": "topic", "name": name, "settings": settings, "offsets": offsets }))?;
         for (number, mut offset) in offsets.into_iter().enumerate() {
-            let mut partition = topic.partitions[number];
+            let (mut partition, mut gap_end) = (topic.partitions[number], 0);
             loop {
                 let mut records = read(remote, (name, number), &mut partition, offset).await?;
+                if let Some(gap) = gap(&records, offset.max(gap_end)) {
+                    add(&json!({
+                        "type": "gap", "topic": name, "partition": number,
+                        "offset": gap.start, "end_offset": gap.end,
+                    }))?;
+                    gap_end = gap.end;
+                }
                 offset = offset.max(records.start);
                 while let Ok(header) = Header::parse(&records.batches) {
                     let length = header.bytes.min(records.batches.len());
@@ -171,6 +228,12 @@ pub(super) async fn export(
         (has_more, after) = (page.last.is_some(), page.last);
     }
     Ok(count)
+}
+
+/// The offsets from `from` on in which retention or compaction may have removed records.
+fn gap(records: &Records, from: i64) -> Option<Range<i64>> {
+    let end = records.start.max(records.compaction.end);
+    (from < end).then_some(from..end)
 }
 
 /// For each partition of `topic`, the offset before which the new primary has its records.
@@ -326,6 +389,28 @@ mod tests {
         };
         assert_eq!(kept_offsets(Some(&copy), &topic(1)), [7, 0]);
         assert_eq!(kept_offsets(Some(&copy), &topic(2)), [0, 0]);
+    }
+
+    #[test]
+    fn the_export_says_which_lost_records_are_gone() {
+        let mut records = Records {
+            start: 500,
+            ..Records::default()
+        };
+        assert_eq!(gap(&records, 100), Some(100..500));
+        assert_eq!(gap(&records, 500), None);
+        records.compaction.end = 600;
+        assert_eq!(gap(&records, 500), Some(500..600));
+    }
+
+    #[test]
+    fn the_loss_covers_topics_without_progress() {
+        let copies = TopicCopies {
+            listed_ms: Some(0),
+            ..TopicCopies::default()
+        };
+        let lines = describe_loss(&copies);
+        assert!(lines[0].starts_with("other followed topics: all changes since"));
     }
 
     #[test]

@@ -109,6 +109,7 @@ impl Fleet {
     }
 
     fn execute(&mut self, command: &Command, at: EntryContext) -> Result<CommandResult, Refused> {
+        self.check_followed_topic(command)?;
         match command {
             Command::ServiceCreate { spec } => self.create_service(spec, at),
             Command::ServicePut { spec, condition } => self.put_service(spec, *condition, at),

@@ -213,7 +213,7 @@ impl Fleet {
             Key::Site => {
                 let site: Site = read(&key, value)?;
                 self.view.is_suspended = !site.state.role.is_active();
-                self.view.is_standby = site.state.role.follows();
+                self.view.is_standby = site.keeps_services_ready();
                 self.site = Some(Arc::new(site));
             }
             Key::Backup => self.backup = read(&key, value)?,

@@ -155,6 +155,9 @@ pub struct Site {
     /// Whether this is a third site, also while it is fenced. `peer` is then its source.
     #[serde(default)]
     pub is_follower: bool,
+    /// When a follower has last noted a response of its source, by the time of the log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_heard_ms: Option<u64>,
     /// Size of the keys and changes that this standby lacked at the last contact.
     #[serde(default)]
     pub lag_bytes: u64,
@@ -286,6 +289,12 @@ impl fmt::Display for SiteRole {
 }
 
 impl Site {
+    /// Whether it keeps services prepared or warm. Before its copy is complete, they may be those
+    /// of a lost or discarded history.
+    pub(crate) fn keeps_services_ready(&self) -> bool {
+        self.state.role.follows() && self.synced_ms.is_some()
+    }
+
     /// Why the role of this site allows no writes; none on the primary.
     pub fn refusal(&self) -> Option<String> {
         let (role, verb) = match self.state.role {

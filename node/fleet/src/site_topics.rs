@@ -122,7 +122,8 @@ pub fn check_patterns(patterns: &[String]) -> Result<(), String> {
     }
 }
 
-pub(crate) fn matches(patterns: &[String], name: &str) -> bool {
+/// Whether one of the patterns selects the topic `name`.
+pub fn matches(patterns: &[String], name: &str) -> bool {
     patterns.iter().any(|one| match one.strip_suffix('*') {
         Some(start) => name.starts_with(start),
         None => name == one,

@@ -307,7 +307,7 @@ pub trait Broker: Send + Sync {
 
 /// What a standby site reads of the followed topics. Each result has everything that was
 /// acknowledged before the call. With `fence`, the version of the role `yielding`, it is final:
-/// nothing changes it until this site is the primary again.
+/// nothing is added to it until this site is the primary again.
 pub trait SiteFeed: Send + Sync {
     /// Reads each partition from an offset on. The partitions are named by their Raft groups.
     fn records<'a>(

@@ -9,6 +9,9 @@ use api_types::site::SiteSource;
 use base::error::Error;
 use fleet::site::{Site, SiteChange, SiteRole, SiteState};
 
+/// Interval at which a follower notes that a source responds which it cannot follow, milliseconds.
+const CONTACT_INTERVAL_MS: u64 = 5_000;
+
 /// Refuses a source whose data may not be the primary's.
 pub(crate) fn check_source(own: &Site, state: SiteState, source: &SiteSource) -> Result<(), Error> {
     let SiteState { role, epoch, .. } = state;
@@ -26,11 +29,13 @@ pub(crate) fn check_source(own: &Site, state: SiteState, source: &SiteSource) ->
 }
 
 /// Commits a failover that the source knows, and this follower does not. Until then,
-/// [`check_source`] refuses everything.
+/// [`check_source`] refuses everything. Also commits the contact, for `site remove`.
 pub(crate) async fn observe(context: &Context, peer: &mut Peer<'_>) -> Result<(), Error> {
     let source = peer.call(Call::<ReadSiteState>::new()).await?;
     let (state, epoch) = (peer.check_pair(&source)?, context.site.state.epoch);
-    if state.failover.is_some_and(|one| one.epoch > epoch) {
+    let heard_ms = context.handle.site().and_then(|site| site.source_heard_ms);
+    let silence_ms = context.env.clock.wall_ms().abs_diff(heard_ms.unwrap_or(0));
+    if silence_ms >= CONTACT_INTERVAL_MS || state.failover.is_some_and(|one| one.epoch > epoch) {
         context.commit(SiteChange::Observe(state)).await?;
     }
     Ok(())

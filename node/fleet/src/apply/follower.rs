@@ -10,15 +10,14 @@ use crate::Fleet;
 use crate::site::{Pairing, REVISION_GAP, Site, SiteChange, SiteRole, SiteState};
 use base::error::Refusal;
 
-/// A follower with a complete copy leaves its pair only if the copy is this old, milliseconds.
-const REMOVAL_LAG_MS: u64 = 60_000;
+/// A follower leaves its pair only if its source has been silent for this time, milliseconds.
+const REMOVAL_SILENCE_MS: u64 = 60_000;
 
 /// Refuses a change that would make a follower a member of its pair, or the other way round.
 pub(super) fn check(site: &Site, change: &SiteChange, at: EntryContext) -> Result<(), Refused> {
     let (name, peer) = (&site.name, &site.peer.name);
-    let is_following = |synced_ms: u64| {
-        site.problem.is_none() || at.time_ms.saturating_sub(synced_ms) < REMOVAL_LAG_MS
-    };
+    let silence_ms = at.time_ms.saturating_sub(site.source_heard_ms.unwrap_or(0));
+    let has_contact = site.problem.is_none() || silence_ms < REMOVAL_SILENCE_MS;
     let message = match change {
         SiteChange::Pair(new) if new.pair == site.state.pair && !keeps_place(site, new) => {
             match site.is_follower {
@@ -30,12 +29,23 @@ pub(super) fn check(site: &Site, change: &SiteChange, at: EntryContext) -> Resul
         SiteChange::StartPromotion(_) | SiteChange::StartAutomaticPromotion => format!(
             "site {name} is a follower, and cannot take over: fail over to the standby of the pair"
         ),
-        SiteChange::Remove if site.synced_ms.is_some_and(is_following) => format!(
-            "site {name} has followed site {peer} within the last minute, and would be a second primary: remove it only if both sites of the pair are lost"
+        SiteChange::Remove if site.state.role == SiteRole::Fenced => format!(
+            "site {name} has changes that a failover has lost, and would be a second primary: run `site rejoin` first"
+        ),
+        SiteChange::Remove if has_contact => format!(
+            "site {name} has heard from site {peer} within the last minute, and would be a second primary: remove it only if both sites of the pair are lost"
         ),
         _ => return Ok(()),
     };
     refuse(Refusal::Conflict, message)
+}
+
+/// Each of these changes follows a response of the source.
+pub(super) fn note_contact(site: &mut Site, change: &SiteChange, at: EntryContext) {
+    use SiteChange::{Observe, Pair, Progress};
+    if site.is_follower && matches!(change, Pair(_) | Observe(_) | Progress { .. }) {
+        site.source_heard_ms = Some(at.time_ms);
+    }
 }
 
 /// Only a follower may get another peer: the two sites of a pair must watch each other.

@@ -46,6 +46,7 @@ impl Fleet {
         };
         let role = site.state.role;
         follower::check(&site, change, at)?;
+        follower::note_contact(&mut site, change, at);
         match change {
             SiteChange::Pair(pairing) if pairing.pair != site.state.pair => {
                 return self.pair(pairing, keys, at);
@@ -197,6 +198,7 @@ impl Fleet {
             },
             peer: pairing.peer.clone(),
             is_follower: pairing.is_follower,
+            source_heard_ms: pairing.is_follower.then_some(at.time_ms),
             lag_bytes: 0,
             lease_ms: pairing.lease_ms,
             witness: pairing.witness.clone(),
@@ -331,7 +333,7 @@ impl Fleet {
         self.view.is_suspended = site
             .as_ref()
             .is_some_and(|site| !site.state.role.is_active());
-        self.view.is_standby = site.iter().any(|site| site.state.role.follows());
+        self.view.is_standby = site.iter().any(Site::keeps_services_ready);
         self.site = site.map(Arc::new);
         self.mark_dirty(Key::Site);
     }
@@ -384,17 +386,21 @@ impl Fleet {
                 "the data key has changed meanwhile: try again",
             );
         }
+        let old = self.secrets.get(name);
+        // Warm tasks may still need the earlier ones.
+        let earlier = old.iter().flat_map(|old| old.versions.range(..version));
+        let versions = earlier.chain([(&version, data)]);
         let secret = Secret {
-            created_ms: self
-                .secrets
-                .get(name)
-                .map_or(at.time_ms, |old| old.created_ms),
+            created_ms: old.map_or(at.time_ms, |old| old.created_ms),
             updated_ms: at.time_ms,
-            versions: [(version, data.clone())].into(),
+            versions: versions
+                .map(|(number, one)| (*number, one.clone()))
+                .collect(),
         };
         self.secrets.insert(name.to_owned(), secret);
         self.view.secrets.insert(name.to_owned(), version);
         self.mark_dirty(Key::Secret(name.to_owned()));
+        self.drop_secret_versions();
         Ok(())
     }
 

@@ -7,13 +7,13 @@
 mod tests;
 
 use super::{EntryContext, Refused, refuse};
-use crate::Fleet;
 use crate::records::Key;
 use crate::site::{Pairing, Site, SiteRole};
 use crate::site_topics::{
     EPOCH_MARGIN, FollowedTopic, PRODUCER_MARGIN, SiteTopics, TopicChange, TopicCopies,
     TopicCounters, matches,
 };
+use crate::{Command, Fleet};
 use base::error::Refusal;
 use base::types::GroupId;
 use std::sync::Arc;
@@ -99,6 +99,28 @@ impl Fleet {
         }
     }
 
+    /// Only the primary changes a followed topic. A standby may remove its copy, to get a new one.
+    pub(super) fn check_followed_topic(&self, command: &Command) -> Result<(), Refused> {
+        let Some(site) = &self.site else {
+            return Ok(());
+        };
+        let role = site.state.role;
+        let name = match command {
+            Command::TopicRemove { name } if role != SiteRole::Standby => name,
+            Command::TopicCreate { name, .. }
+            | Command::TopicGrow { name, .. }
+            | Command::TopicSet { name, .. } => name,
+            _ => return Ok(()),
+        };
+        if role == SiteRole::Primary || !matches(&site.topics.patterns, name) {
+            return Ok(());
+        }
+        let site = &site.name;
+        let message =
+            format!("the sites share topic {name}, and {site} is {role}: change it on the primary");
+        refuse(Refusal::Invalid, message)
+    }
+
     /// Refuses a pairing in which a standby would lose topics by surprise. `followed` are the
     /// patterns whose topics are copies already.
     pub(super) fn check_topics(
@@ -106,6 +128,10 @@ impl Fleet {
         followed: &[String],
         pairing: &Pairing,
     ) -> Result<(), Refused> {
+        // It is fenced only for lost keys, so it could keep records that a failover has lost.
+        if pairing.is_follower && !pairing.topics.is_empty() {
+            return refuse(Refusal::Invalid, "a follower cannot follow topics");
+        }
         match self.newly_followed(followed, pairing).first() {
             Some(topic) if !pairing.discard => {
                 let message = format!(

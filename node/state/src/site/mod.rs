@@ -168,6 +168,17 @@ impl Batch<'_> {
                 let message = "a full copy is in progress: wait for it, or add --accept-loss";
                 Err(refuse(Refusal::Conflict, message))
             }
+            // Before the first one, a seed may have begun since the keys were read, and go back.
+            SiteChange::Progress {
+                synced_ms: Some(_),
+                primary_revision,
+                ..
+            } if is_copying || self.meta.revision < *primary_revision => {
+                match self.change_fleet(|fleet| fleet.site.as_ref()?.synced_ms)? {
+                    Some(_) => Ok(()),
+                    None => Err(refuse(Refusal::Conflict, "the copy is not complete")),
+                }
+            }
             SiteChange::EndPromotion { is_complete } => {
                 let promotion = self.change_fleet(|fleet| fleet.site.as_ref()?.promotion)?;
                 match *is_complete || promotion.is_some_and(|one| one.accept_loss) {

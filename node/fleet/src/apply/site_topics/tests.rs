@@ -169,6 +169,69 @@ fn a_takeover_keeps_its_offsets_and_a_rejoin_removes_the_followed_topics() {
     let state: SiteState = site(&new).state;
     change(&mut old, SiteChange::Observe(state)).unwrap();
     assert_eq!(names(&old), ["a", "b"], "the export needs them");
+    let name = "a".to_owned();
+    let remove = Command::TopicRemove { name };
+    assert!(old.apply(&remove, next(&old)).is_err());
     change(&mut old, SiteChange::Rejoin { epoch: 1 }).unwrap();
     assert_eq!(names(&old), ["b"]);
+    assert!(!old.view.is_standby, "its warm services may be lost ones");
+    assert!(standby(0).view.is_standby);
+}
+
+#[test]
+fn a_standby_may_remove_its_copy_but_not_change_it() {
+    let accepted = |is_primary, name: &str| {
+        let mut fleet = if is_primary {
+            with_topics(&[])
+        } else {
+            standby(0)
+        };
+        change(&mut fleet, pair(is_primary, &["a", "a2"], false)).unwrap();
+        let commands = [
+            json!({ "type": "topic_create", "name": name, "partitions": 1, "replicas": 1 }),
+            json!({ "type": "topic_grow", "name": name, "partitions": 2 }),
+            json!({ "type": "topic_set", "name": name }),
+            json!({ "type": "topic_remove", "name": name }),
+        ];
+        commands.map(|command| {
+            let command = serde_json::from_value(command).unwrap();
+            fleet.apply(&command, next(&fleet)).is_ok()
+        })
+    };
+    assert_eq!(accepted(false, "a"), [false, false, false, true]);
+    assert_eq!(accepted(false, "a2"), [false; 4]);
+    assert_eq!(accepted(false, "b"), [true; 4]);
+    assert_eq!(accepted(true, "a"), [true; 4]);
+}
+
+#[test]
+fn a_follower_gets_no_topics() {
+    let SiteChange::Pair(mut pairing) = pair(false, &["a"], false) else {
+        unreachable!("it is a pairing");
+    };
+    pairing.is_follower = true;
+    let refused = change(&mut with_topics(&[]), SiteChange::Pair(pairing));
+    assert_eq!(refused.unwrap_err(), "a follower cannot follow topics");
+}
+
+#[test]
+fn a_standby_keeps_the_versions_of_secrets_that_its_tasks_use() {
+    let mut fleet = standby(0);
+    let task = scheduler::model::Task {
+        secrets: [("db".to_owned(), 2)].into(),
+        ..Default::default()
+    };
+    fleet.view.tasks.insert(task.id, task);
+    // The last one is a new secret of the same name.
+    let kept = [1, 2, 3, 4, 1].map(|version| {
+        let data = json!({ "key": 0, "bytes": 1, "sealed": "AAAA" });
+        let put = SiteChange::PutSecret {
+            name: "db".to_owned(),
+            version,
+            data: serde_json::from_value(data).unwrap(),
+        };
+        change(&mut fleet, put).unwrap();
+        Vec::from_iter(fleet.secrets.get("db").unwrap().versions.keys().copied())
+    });
+    assert_eq!(kept, [vec![1], vec![2], vec![2, 3], vec![2, 4], vec![1]]);
 }

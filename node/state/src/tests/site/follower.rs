@@ -42,23 +42,38 @@ fn follower_never_takes_over_and_never_becomes_a_peer() {
     assert_eq!(follower.get("a", 0).unwrap().value, "1");
 }
 
+fn change_at(follower: &mut TestState, time_ms: u64, change: SiteChange) -> Option<Refusal> {
+    let op = Some(Op::Site(SiteCommand {
+        step: Some(change.into()),
+        ..SiteCommand::default()
+    }));
+    refusal(&follower.run(Command {
+        op,
+        time_ms,
+        ..Command::default()
+    }))
+}
+
 #[test]
 fn follower_leaves_only_a_minute_after_it_has_lost_its_source() {
-    let mut follower = follower_of(&synced_pair(None).1);
-    follower.site(SiteChange::Problem(Some("no response".to_owned())));
-    let refusals = [60_004, 60_005].map(|time_ms| {
-        let op = Some(Op::Site(SiteCommand {
-            step: Some(SiteChange::Remove.into()),
-            ..SiteCommand::default()
-        }));
-        refusal(&follower.run(Command {
-            op,
-            time_ms,
-            ..Command::default()
-        }))
-    });
-    assert_eq!(refusals, [Some(Refusal::Conflict), None]);
-    assert!(!Fleet::load(&follower.0).unwrap().is_sole_site);
+    let source = synced_pair(None).1;
+    let progress = SiteChange::Progress {
+        synced_ms: None,
+        primary_revision: 0,
+        lag_bytes: 0,
+    };
+    let contacts = [progress, SiteChange::Observe(source.site_state())];
+    let mut in_first_copy = TestState::new();
+    in_first_copy.site(pairing(8, true));
+    let followers = [in_first_copy, follower_of(&source)];
+    for (mut follower, contact) in followers.into_iter().zip(contacts) {
+        assert_eq!(change_at(&mut follower, 100_000, contact), None);
+        follower.site(SiteChange::Problem(Some("no response".to_owned())));
+        let refusals =
+            [159_999, 160_000].map(|ms| change_at(&mut follower, ms, SiteChange::Remove));
+        assert_eq!(refusals, [Some(Refusal::Conflict), None]);
+        assert!(!Fleet::load(&follower.0).unwrap().is_sole_site);
+    }
 }
 
 #[test]
@@ -73,6 +88,8 @@ fn only_a_follower_with_lost_changes_is_fenced() {
     behind.site(SiteChange::Observe(standby.site_state()));
     assert_eq!(ahead.site_state().role, SiteRole::Fenced);
     assert!(ahead.get("lost", 0).is_some());
+    let removed = change_at(&mut ahead, 1_000_000, SiteChange::Remove);
+    assert_eq!(removed, Some(Refusal::Conflict));
 
     ahead.site(SiteChange::Rejoin { epoch: 1 });
     for mut follower in [ahead, behind] {

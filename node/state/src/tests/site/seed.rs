@@ -75,3 +75,28 @@ fn primary_continues_a_seed_that_was_given_up() {
     while !standby.pull(&primary, 1_000) {}
     assert_eq!(standby.all_keys().unwrap(), primary.all_keys().unwrap());
 }
+
+#[test]
+fn progress_from_before_an_older_seed_is_refused() {
+    let mut primary = TestState::new().paired(true, None);
+    let mut standby = TestState::new().paired(false, None);
+    primary.op(Op::Put(put("a", "1")));
+    let pages = pages(&primary);
+    primary.op(Op::Put(put("a", "2")));
+    while !standby.pull(&primary, 1_000) {}
+    let progress = SiteChange::Progress {
+        synced_ms: Some(5),
+        primary_revision: 2,
+        lag_bytes: 0,
+    };
+    standby.site(SiteStep::StartSeed(1));
+    assert_eq!(standby.try_site(progress.clone()), Some(Refusal::Conflict));
+    for page in pages {
+        standby.site(SiteStep::Seed(page.into()));
+    }
+    (0..4).for_each(|_| standby.site(SiteStep::Continue(Nothing {})));
+    assert_eq!(standby.all_keys().unwrap().0, 1);
+    assert_eq!(standby.try_site(progress.clone()), Some(Refusal::Conflict));
+    while !standby.pull(&primary, 1_000) {}
+    standby.site(progress);
+}
