@@ -15,7 +15,8 @@ Examples:
   seaworthy cluster verify --topic orders
   seaworthy cluster verify --quick
 
-Writes go on meanwhile. Without --quick, each manager reads all its keys and records once. The exit
+Writes go on meanwhile. Without --quick, each manager reads all its keys and records once. One that
+finds its store damaged ends, and must be started again; no further store is read then. The exit
 code is 7 if copies differ, and also if one could not be compared.";
 
 pub(super) const REPAIR_HELP: &str = "\
@@ -35,7 +36,8 @@ Examples:
 
 The copy runs on this machine, cannot open connections, and is removed afterwards. Neither site
 changes. A check gets SEAWORTHY_ENDPOINTS and SEAWORTHY_API_KEY of the copy, and passes with exit
-code 0. The exit code of the drill is 7 if a check fails or a target is missed.";
+code 0. The exit code of the drill is 7 if a check fails or a target is missed. Checks are not
+isolated: they run as this user, with its files and network.";
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = VERIFY_HELP)]
@@ -83,7 +85,7 @@ pub struct Drill {
     /// Target for the loss
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = nonzero_duration)]
     pub max_rpo: Duration,
-    /// Directory for the copy; it needs twice the size of all data [env: TMPDIR] [default: /tmp]
+    /// Directory for the copy; needs three times the size of the data [env: TMPDIR] [default: /tmp]
     #[arg(long, value_name = "DIR")]
     pub temp_dir: Option<String>,
     #[command(flatten)]

@@ -18,12 +18,12 @@ use api_types::repair::{
     VerifyRequest,
 };
 use base::error::Code;
-use base::types::Index;
+use base::types::{Index, Role};
 use futures::StreamExt;
 use futures::future::join_all;
 use serde::Serialize;
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -132,9 +132,9 @@ impl Verifier<'_> {
         Ok(answer)
     }
 
-    async fn ask_states(&self, members: &Members<'_>, scan: bool) -> Answers<VerifyAnswer> {
+    async fn ask_states(&self, members: &Members<'_>) -> Answers<VerifyAnswer> {
         let request = VerifyRequest {
-            scan,
+            scan: false,
             partitions: false,
         };
         let mut pending = Vec::new();
@@ -151,17 +151,23 @@ impl Verifier<'_> {
     }
 
     async fn compare_state(&self, members: &Members<'_>) -> Comparison {
-        let ask = || self.ask_states(members, false);
+        let ask = || self.ask_states(members);
         let (mut found, _) = self.compare_hashes(ask, |one| &one.hashes).await;
         "state".clone_into(&mut found.name);
         if !self.is_quick {
-            for (name, scanned) in self.ask_states(members, true).await {
-                match scanned.map(|answer| answer.damage) {
-                    Ok(None) => {}
-                    Ok(Some(damage)) => drop(found.damaged.insert(name, damage)),
-                    Err(why) => drop(found.not_verified.insert(name, why)),
-                }
+            let request = VerifyRequest {
+                scan: true,
+                partitions: false,
+            };
+            let mut scans = Vec::new();
+            for (member, _) in members.iter().filter(|(_, failure)| failure.is_none()) {
+                let scan = async move {
+                    let answer = self.ask_state(member, request).await;
+                    answer.map(|one| one.damage).map_err(|error| error.message)
+                };
+                scans.push((member.name.as_str(), member.role, scan));
             }
+            found.scan_in_turn(scans).await;
         }
         found
     }
@@ -327,6 +333,39 @@ fn at_common_entry<T>(
 }
 
 impl Comparison {
+    /// Runs the scans of the managers' stores, which return the damage. A manager that finds some
+    /// ends, perhaps before it answers. So they run one at a time, the leader's last, and only
+    /// while all have passed.
+    async fn scan_in_turn(
+        &mut self,
+        mut scans: Vec<(
+            &str,
+            Role,
+            impl Future<Output = Result<Option<String>, String>>,
+        )>,
+    ) {
+        scans.sort_by_key(|(_, role, _)| *role == Role::Leader);
+        let mut scans = scans.into_iter();
+        while let Some((name, _, scan)) = scans.next() {
+            match scan.await {
+                Ok(None) => continue,
+                Ok(Some(damage)) => {
+                    let damage = format!("{damage}; this manager ends: start it again");
+                    self.damaged.insert(name.to_owned(), damage)
+                }
+                Err(why) => {
+                    let why =
+                        format!("{why}; if it has ended, its log says whether it found damage");
+                    self.not_verified.insert(name.to_owned(), why)
+                }
+            };
+            for (other, ..) in scans.by_ref() {
+                let why = format!("its store is scanned only after that of {name} has passed");
+                self.not_verified.entry(other.to_owned()).or_insert(why);
+            }
+        }
+    }
+
     /// Who differs or was not compared, and what to do.
     fn problems(&self) -> Vec<String> {
         let name = &self.name;
@@ -351,9 +390,11 @@ impl Comparison {
         groups.sort_by_key(|group| std::cmp::Reverse(group.len()));
         let (largest, others) = groups.split_first().filter(|(_, rest)| !rest.is_empty())?;
         let others = others.concat().join(", ");
-        let advice = match largest.len() * 2 > self.hashes.len() + self.not_verified.len() {
+        let names = self.hashes.keys().chain(self.damaged.keys());
+        let copies: BTreeSet<&String> = names.chain(self.not_verified.keys()).collect();
+        let advice = match largest.len() * 2 > copies.len() {
             true => format!(
-                "stop {others} (one at a time), keep the data directory as evidence, and start with an empty one"
+                "stop {others} (one at a time), keep the data directory as evidence, and start with an empty one; first check that no partition has its only replica there"
             ),
             false => "no majority agrees: remove nothing, and save each copy with `seaworthy backup create --node NAME`".to_owned(),
         };
@@ -419,6 +460,41 @@ mod tests {
         let answers: Answers<Vec<StateHash>> = copies.iter().enumerate().map(answer).collect();
         let (answer, exit) = report(&at_common_entry(&answers, |all| all, Index(8)), &[]);
         (answer.text, exit)
+    }
+
+    #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "tests build their runtime")]
+    async fn no_store_is_scanned_after_one_that_may_have_ended_its_manager() {
+        for second in [Ok(Some("damage".to_owned())), Err("no response".to_owned())] {
+            let scanned = &std::cell::RefCell::new(Vec::new());
+            let scan = |name, role, result| {
+                (name, role, async move {
+                    scanned.borrow_mut().push(name);
+                    result
+                })
+            };
+            let scans = vec![
+                scan("n0", Role::Leader, Ok(None)),
+                scan("n1", Role::Follower, Ok(None)),
+                scan("n2", Role::Follower, second),
+            ];
+            let mut found = Comparison::default();
+            found.scan_in_turn(scans).await;
+            assert_eq!(*scanned.borrow(), ["n1", "n2"]);
+            assert_eq!(found.problems().len(), 2);
+            assert!(found.not_verified["n0"].contains("after that of n2"));
+        }
+    }
+
+    #[test]
+    fn damaged_copies_count_against_a_majority() {
+        let map = |all: &[(&str, &str)]| all.iter().map(|&(a, b)| (a.into(), b.into())).collect();
+        let found = Comparison {
+            hashes: map(&[("n0", "a"), ("n1", "a"), ("n2", "b")]),
+            damaged: map(&[("n3", ""), ("n4", "")]),
+            ..Comparison::default()
+        };
+        assert!(found.difference().unwrap().contains("no majority agrees"));
     }
 
     /// N-F11.

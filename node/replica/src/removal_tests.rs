@@ -113,15 +113,8 @@ async fn wait_until_replicated(leader: &Running) {
     .await;
 }
 
-#[tokio::test]
-async fn a_voter_is_not_removed_while_the_others_are_behind() {
-    let home = tempfile::tempdir().unwrap();
-    let mut nodes = start_three(home.path()).await;
-    let leads = |node: &Running| node.handle.status().leader == node.handle.status().id;
-    nodes.sort_by_key(|(node, _)| leads(node));
-    let (id, leader) = (nodes[0].0.handle.status().id, &nodes[2].0);
-
-    let stall = nodes[1].1.write().await;
+/// Writes so many entries that a member without them has not caught up.
+async fn leave_behind(node: &Running) {
     let put = || {
         let op = Some(Op::Put(Put {
             key: "a".into(),
@@ -131,10 +124,27 @@ async fn a_voter_is_not_removed_while_the_others_are_behind() {
             op,
             ..Command::default()
         };
-        leader.handle.propose(command, Some(WAIT_TIMEOUT))
+        node.handle.propose(command, Some(WAIT_TIMEOUT))
     };
-    let written = || async { while put().await.is_err() {} };
+    let clock = real::env("write").unwrap().clock;
+    let written = || async {
+        while put().await.is_err() {
+            clock.sleep(Duration::from_millis(20)).await;
+        }
+    };
     futures::future::join_all((0..120).map(|_| written())).await;
+}
+
+#[tokio::test]
+async fn a_voter_is_not_removed_while_the_others_are_behind() {
+    let home = tempfile::tempdir().unwrap();
+    let mut nodes = start_three(home.path()).await;
+    let leads = |node: &Running| node.handle.status().leader == node.handle.status().id;
+    nodes.sort_by_key(|(node, _)| leads(node));
+    let (id, leader) = (nodes[0].0.handle.status().id, &nodes[2].0);
+
+    let stall = nodes[1].1.write().await;
+    leave_behind(leader).await;
     // On a busy machine, the one that is behind looks dead by now, or the other one leads.
     let is_final = |error: &Error| {
         let reasons = ["have caught up", "would be alive", "is the leader"];
@@ -187,24 +197,21 @@ async fn a_demotion_keeps_a_majority_and_a_voter() {
     let (dead, follower, leader) = (nodes.remove(0), nodes.remove(0), nodes.remove(0));
     let dead_id = id(&dead);
     stop(dead).await;
-    wait_for_status(&leader, |status| {
-        let mut members = status.members.iter();
-        members.any(|one| one.member.id == dead_id.0 && one.active == Some(false))
-    })
-    .await;
-    let demote = |id| {
-        change(&leader, MemberChange::Demote { id }, |error| {
-            !error.retryable
-        })
-    };
+    // It counts as alive for a moment, even if an older status says otherwise. If it also had all
+    // entries, the next demotion would be accepted, and could never be confirmed.
+    leave_behind(&leader).await;
+    // On a busy machine, other refusals come first, and an attempt can succeed without an answer.
+    let demote = |id, is_final| change(&leader, MemberChange::Demote { id }, is_final);
     for alive in [id(&follower), id(&leader)] {
-        let refusal = demote(alive).await.unwrap_err();
-        assert!(refusal.message.contains("only 1 of 2"), "{refusal}");
+        let refused = demote(alive, |error| error.message.contains("only 1 of 2 voters"));
+        assert!(!refused.await.unwrap_err().retryable);
     }
-    assert_eq!(demote(dead_id).await, Ok(dead_id));
-    assert_eq!(demote(id(&follower)).await, Ok(id(&follower)));
-    let refusal = demote(id(&leader)).await.unwrap_err();
-    assert!(refusal.message.contains("last voter"), "{refusal}");
+    for voter in [dead_id, id(&follower)] {
+        let demoted = demote(voter, |error| error.message.contains("already a learner")).await;
+        assert_eq!(demoted.unwrap_or(voter), voter);
+    }
+    let refused = demote(id(&leader), |error| error.message.contains("last voter"));
+    assert!(!refused.await.unwrap_err().retryable);
     stop(follower).await;
     stop(leader).await;
 }

@@ -10,6 +10,7 @@
 
 use base::types::NodeId;
 use fleet::repair::{Repair, RepairChange, RepairState};
+use fleet::streams::Partition;
 use state::MemberChange;
 
 /// What the leader knows about a member's contact.
@@ -35,6 +36,8 @@ pub(super) enum Replicas {
     Moving,
     /// A partition has no majority without it.
     Needed,
+    /// A partition has no majority without it while other brokers do not respond.
+    Stalled,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +47,8 @@ pub(super) struct Member {
     pub(super) is_voter: bool,
     /// A learner that becomes a voter by itself: it has joined with a token, or replaces a member.
     pub(super) is_joining: bool,
+    /// The voter as which this learner has lost its disk.
+    pub(super) replaces: Option<NodeId>,
     pub(super) contact: Contact,
 }
 
@@ -66,6 +71,26 @@ pub(super) enum Step {
     Record(RepairChange),
     Change(MemberChange),
     MoveReplicas(NodeId),
+}
+
+impl Replicas {
+    /// Whether one of the partitions that `failed` holds has no majority without it, and why.
+    pub(super) fn without_majority<'a>(
+        held: impl Iterator<Item = &'a Partition>,
+        failed: NodeId,
+        is_silent: impl Fn(NodeId) -> bool,
+    ) -> Option<Replicas> {
+        let mut found = None;
+        for partition in held {
+            if !partition.survives(|node| node == failed) {
+                return Some(Replicas::Needed);
+            }
+            if !partition.survives(|node| node == failed || is_silent(node)) {
+                found = Some(Replicas::Stalled);
+            }
+        }
+        found
+    }
 }
 
 impl Contact {
@@ -98,7 +123,7 @@ impl Situation {
             return Step::Wait(None);
         };
         if let Some(reason) = self.obstacle(failed) {
-            return blocked(failed, reason);
+            return blocked(failed, &reason);
         }
         if self.state.is_paused(self.now_ms) {
             return blocked(failed, "the pause after the last repair has not ended");
@@ -132,7 +157,7 @@ impl Situation {
             return Step::Wait(None);
         }
         match self.obstacle(failed) {
-            Some(reason) => blocked(failed, reason),
+            Some(reason) => blocked(failed, &reason),
             None if spare.contact == Contact::CaughtUp => {
                 Step::Change(MemberChange::Promote { id: spare.id })
             }
@@ -146,11 +171,11 @@ impl Situation {
             true => [spare, failed],
             false => [failed, spare],
         };
-        let keeps_quorum = |one: &&Member| {
+        let may_leave = |one: &&Member| {
             let rest = self.voters().filter(|other| other.id != one.id);
-            has_majority(rest)
+            has_majority(rest) && self.successor(one).is_none()
         };
-        match leaving.into_iter().find(keeps_quorum) {
+        match leaving.into_iter().find(may_leave) {
             Some(one) => Step::Change(MemberChange::Demote { id: one.id }),
             None => blocked(failed, "too few voters have caught up"),
         }
@@ -175,28 +200,47 @@ impl Situation {
         let is_next_due = self.voters().any(|one| one.contact == Contact::Down);
         match self.replicas {
             Replicas::None => Step::Change(MemberChange::Remove { id: failed.id }),
-            Replicas::Needed => complete(Some("records of topics would be lost with it")),
+            Replicas::Needed => complete(Some(&format!(
+                "start it, or run `seaworthy cluster members remove {}`; it keeps all its \
+                 replicas, because records of topics would be lost with it",
+                failed.name
+            ))),
             Replicas::Assigned => Step::MoveReplicas(failed.id),
-            Replicas::Moving if is_next_due => complete(Some("its replicas have not moved yet")),
+            Replicas::Moving | Replicas::Stalled if is_next_due => {
+                complete(Some("its replicas have not moved yet"))
+            }
+            Replicas::Stalled => blocked(failed, "another broker of its topics does not respond"),
             Replicas::Moving => blocked(failed, "its replicas of topics are still moving"),
         }
     }
 
     /// Why no spare may become a voter in the place of `failed` now.
-    fn obstacle(&self, failed: &Member) -> Option<&'static str> {
+    fn obstacle(&self, failed: &Member) -> Option<String> {
         let is_coming = |one: &Member| one.is_joining && one.contact.responds();
         if failed.contact != Contact::Down {
-            Some(UNCONFIRMED)
-        } else if self.hold.is_some() {
-            self.hold
+            Some(UNCONFIRMED.to_owned())
+        } else if let Some(hold) = self.hold {
+            Some(hold.to_owned())
         } else if self.members.iter().any(is_coming) {
-            Some("another manager is about to become a voter")
+            Some("another manager is about to become a voter".to_owned())
+        } else if let Some(Member { id, .. }) = self.successor(failed) {
+            // It may only be restarting, and may have records of topics.
+            Some(format!(
+                "it returned with an empty disk as member {id}, which does not respond; start \
+                 it, or run `seaworthy cluster members remove {id}`"
+            ))
         } else if !has_majority(self.voters()) {
             // With a majority and a spare that has caught up, the larger quorum is met, too.
-            Some("too few voters have caught up")
+            Some("too few voters have caught up".to_owned())
         } else {
             None
         }
+    }
+
+    /// The learner that replaces `voter`. While there is one, the voter cannot be demoted.
+    fn successor(&self, voter: &Member) -> Option<&Member> {
+        let mut members = self.members.iter();
+        members.find(|one| one.replaces == Some(voter.id))
     }
 
     fn member(&self, id: NodeId) -> Option<&Member> {
@@ -218,8 +262,12 @@ fn has_majority<'a>(voters: impl Iterator<Item = &'a Member> + Clone) -> bool {
 }
 
 fn blocked(failed: &Member, reason: &str) -> Step {
-    let text = format!("the repair of manager {} waits: {reason}", failed.name);
-    Step::Wait(Some(text))
+    Step::Wait(Some(waits(&failed.name, reason)))
+}
+
+/// The text of the event `repair.blocked`.
+pub(super) fn waits(failed: &str, reason: &str) -> String {
+    format!("the repair of manager {failed} waits: {reason}")
 }
 
 fn cancel(reason: &str) -> Step {

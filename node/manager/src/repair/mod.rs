@@ -8,7 +8,7 @@ mod decision;
 mod tests;
 
 use crate::leading_term;
-use base::error::Error;
+use base::error::{Code, Error};
 use base::types::{NodeId, Role, Term};
 use decision::{Contact, Member, Replicas, Situation, Step};
 use fleet::repair::{RepairChange, RepairState};
@@ -125,14 +125,7 @@ impl Repairer<'_> {
             return Ok(());
         };
         let command = match situation.decide() {
-            Step::Wait(reason) => {
-                let now = self.handle.clock().now();
-                if reason == situation.state.blocked || now < self.next_blocked {
-                    return Ok(());
-                }
-                self.next_blocked = now.plus(BLOCKED_PAUSE);
-                self.record(RepairChange::Blocked(reason))
-            }
+            Step::Wait(reason) => return self.record_blocked(reason, &situation.state).await,
             Step::Record(change) => self.record(change),
             Step::MoveReplicas(node) => Command::BrokerLeave {
                 node,
@@ -140,9 +133,32 @@ impl Repairer<'_> {
             },
             Step::Change(change) => {
                 tracing::info!(?change, "automatic repair changes a member");
-                return self.handle.change_members_in(self.term, change).await;
+                let changed = self.handle.change_members_in(self.term, change).await;
+                if let (Err(error), Some(repair)) = (&changed, &situation.state.current)
+                    && error.code == Code::Conflict
+                    && !error.retryable
+                {
+                    let reason = decision::waits(&repair.failed_name, &error.message);
+                    self.record_blocked(Some(reason), &situation.state).await?;
+                }
+                return changed;
             }
         };
+        self.handle.command(&command, None).await.map(drop)
+    }
+
+    /// Records why the repair waits, or that it does not, unless `state` says so already.
+    async fn record_blocked(
+        &mut self,
+        reason: Option<String>,
+        state: &RepairState,
+    ) -> Result<(), Error> {
+        let now = self.handle.clock().now();
+        if reason == state.blocked || now < self.next_blocked {
+            return Ok(());
+        }
+        self.next_blocked = now.plus(BLOCKED_PAUSE);
+        let command = self.record(RepairChange::Blocked(reason));
         self.handle.command(&command, None).await.map(drop)
     }
 
@@ -272,6 +288,7 @@ impl Repairer<'_> {
             name: one.member.name.clone(),
             is_voter,
             is_joining: !is_voter && (one.member.token != 0 || one.member.replaces != 0),
+            replaces: (one.member.replaces != 0).then_some(NodeId(one.member.replaces)),
             contact,
         }
     }
@@ -280,11 +297,11 @@ impl Repairer<'_> {
         let Some(failed) = fleet.repair.current.as_ref().map(|repair| repair.failed) else {
             return Replicas::None;
         };
-        let is_gone = |node: NodeId| node == failed || self.silence.contains_key(&node);
+        let is_silent = |node: NodeId| self.silence.contains_key(&node);
         let held = || fleet.streams.with_replica(failed);
         let broker = fleet.streams.brokers.get(&failed);
-        if held().any(|partition| !partition.survives(is_gone)) {
-            Replicas::Needed
+        if let Some(replicas) = Replicas::without_majority(held(), failed, is_silent) {
+            replicas
         } else if broker.is_some_and(|broker| !broker.is_leaving) {
             Replicas::Assigned
         } else if held().next().is_some() {

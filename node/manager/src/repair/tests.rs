@@ -3,6 +3,7 @@
 use super::decision::{Contact, Member, Replicas, Situation, Step};
 use base::types::NodeId;
 use fleet::repair::{RepairChange, RepairSettings, RepairState};
+use fleet::streams::Partition;
 use proptest::prelude::*;
 use state::MemberChange;
 use std::time::Duration;
@@ -23,6 +24,7 @@ fn cluster(voters: u64) -> Situation {
         name: format!("n{id}"),
         is_voter: id <= voters,
         is_joining: false,
+        replaces: None,
         contact: Contact::CaughtUp,
     };
     Situation {
@@ -142,6 +144,45 @@ fn a_manager_with_the_last_records_stays_a_learner() {
     let mut cluster = with_failed_voter();
     cluster.replicas = Replicas::Needed;
     cluster.expect(&["start 3 4", "promote 4", "demote 3", "lost with it", ""]);
+}
+
+#[test]
+fn the_silence_of_another_broker_only_delays_the_move() {
+    let found = |partitions: &[&[u64]], silent| {
+        let partition = |voters: &&[u64]| Partition {
+            voters: voters.iter().copied().map(NodeId).collect(),
+            ..Partition::default()
+        };
+        let held: Vec<Partition> = partitions.iter().map(partition).collect();
+        Replicas::without_majority(held.iter(), NodeId(3), |node| node == NodeId(silent))
+    };
+    assert_eq!(found(&[&[1, 2, 3]], 5), None);
+    assert_eq!(found(&[&[1, 2, 3], &[3]], 2), Some(Replicas::Needed));
+    let mut cluster = with_failed_voter();
+    cluster.replicas = found(&[&[1, 2, 3]], 2).unwrap();
+    cluster.expect(&["start 3 4", "promote 4", "demote 3", "does not respond"]);
+    cluster.replicas = Replicas::Assigned;
+    cluster.expect(&["move 3"]);
+}
+
+#[test]
+fn a_silent_successor_of_the_failed_voter_never_leaves_the_larger_quorum() {
+    for (done, first, last) in [
+        (0, &[][..], "start 3 4"),
+        (1, &[], "promote 4"),
+        (2, &["demote 4"], "promote 4"),
+    ] {
+        let mut cluster = with_failed_voter();
+        cluster.expect(&["start 3 4", "promote 4"][..done]);
+        let successor = cluster.get(5);
+        (successor.is_joining, successor.replaces) = (true, Some(NodeId(3)));
+        successor.contact = Contact::Silent;
+        cluster.expect(first);
+        cluster.expect(&["members remove 5`"]);
+        assert_eq!(cluster.count(), (2, 3));
+        cluster.members.pop();
+        cluster.expect(&[last]);
+    }
 }
 
 #[test]

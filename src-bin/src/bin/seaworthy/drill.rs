@@ -1,10 +1,10 @@
 //! `backup drill`: restores a backup to a temporary cluster of one manager on loopback, checks that
 //! it works, and reports recovery time and loss.
 
+use crate::drill_copy::{self, Home};
 use crate::restore::{env, print, restore};
 use crate::restore_topics;
 use crate::start::start;
-use base::config::Config;
 use base::knobs::Knobs;
 use base::types::Consistency;
 use cli::args::Output;
@@ -28,11 +28,10 @@ pub(crate) async fn run(
     let env = env()?;
     let began = env.clock.now();
     let local = |error: String| Error::local(error, "");
-    let home = temporary_home(&backup)?;
-    let mut config = Config::single_node(home.path());
-    config.listen.kafka = Some("127.0.0.1:0".to_owned());
+    let home = Home::create(&backup)?;
+    let config = home.config();
     let (created, partitions, replayed) = restore(&env, &config, &backup, false).await?;
-    let node = start(env.clone(), config, Knobs::default());
+    let node = start(drill_copy::isolated(&env), config, Knobs::default());
     let node = node.await.map_err(|error| local(error.to_string()))?;
     let mut check = check(&node.handle, &backup, &created).await;
     if check.is_ok() {
@@ -77,14 +76,6 @@ pub(crate) async fn run(
     loss.add_to(&mut json);
     print(output, &json, &text)?;
     Ok(if passed { Exit::Ok } else { Exit::CheckFailed })
-}
-
-/// A directory in the one that the operator chose: it needs space for all topics.
-pub(crate) fn temporary_home(backup: &FetchedBackup) -> Result<tempfile::TempDir, Error> {
-    let mut builder = tempfile::Builder::new();
-    let above = backup.snapshot.parent().expect("a file is in a directory");
-    let home = builder.prefix("seaworthy-drill-").tempdir_in(above);
-    home.map_err(|error| Error::local(format!("cannot create a directory: {error}"), ""))
 }
 
 /// Writes a key, counts the others, and opens the data key.

@@ -4,8 +4,8 @@
 //! Reading order: this file; [`server`], a manager and its signals; [`worker`], a worker and its
 //! signals; [`init`], process 1 of a container; [`dev`] with [`dev_workers`], a development
 //! cluster; [`start`], the start of a node; [`restore`] and [`drill`], new clusters from backups;
-//! [`site_drill`]; [`restart`]; [`witness`]; [`logs`]; [`wal`]. Every command that a scenario can
-//! run is in the crate `cli`.
+//! [`site_drill`] and [`drill_copy`]; [`restart`]; [`witness`]; [`logs`]; [`wal`]. Every command
+//! that a scenario can run is in the crate `cli`.
 #![expect(
     clippy::disallowed_methods,
     reason = "only the program uses the operating system directly: runtime, files, environment"
@@ -14,6 +14,7 @@
 mod dev;
 mod dev_workers;
 mod drill;
+mod drill_copy;
 mod init;
 mod logs;
 mod restart;
@@ -111,16 +112,35 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     code
 }
 
-/// Catches INT and TERM from now on. The future returns the exit code, as shells define it. A
-/// command that is dropped then removes its temporary files, such as a copy of all keys.
+/// Catches INT, TERM, HUP and QUIT from now on. The future returns the exit code, as shells define
+/// it. A command that is dropped then removes its temporary files, such as a copy of all keys.
 fn catch_interrupt() -> io::Result<impl Future<Output = u8>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let hangup = catch_unless_ignored(SignalKind::hangup())?;
+    let quit = catch_unless_ignored(SignalKind::quit())?;
     Ok(async move {
         tokio::select! {
             biased; // Any order: the command ends.
             _ = terminate.recv() => 128 + 15,
             _ = interrupt.recv() => 128 + 2,
+            () = hangup => 128 + 1,
+            () = quit => 128 + 3,
+        }
+    })
+}
+
+/// The future ends with the signal. One that is ignored, as HUP is by `nohup`, stays ignored.
+fn catch_unless_ignored(kind: SignalKind) -> io::Result<impl Future<Output = ()>> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
+    let is_ignored = mask.is_none_or(|mask| mask & (1 << (kind.as_raw_value() - 1)) != 0);
+    let caught = (!is_ignored).then(|| signal(kind)).transpose()?;
+    Ok(async move {
+        match caught {
+            Some(mut caught) => _ = caught.recv().await,
+            None => std::future::pending().await,
         }
     })
 }

@@ -4,23 +4,21 @@
 //! restore removes its pairing, its configuration has no hook and no remote storage, and its
 //! network opens no connections.
 
-use crate::drill::{WRITE_TIMEOUT, check, temporary_home};
+use crate::drill::{WRITE_TIMEOUT, check};
+use crate::drill_copy::{self, Home};
 use crate::restore::{env, restore};
 use crate::start::{Running, start};
-use base::config::Config;
 use base::knobs::Knobs;
 use cli::site_drill::{Check, CopyDrill, CopyResult};
 use cli::{Error, Exit};
 use fleet::Fleet;
 use handle::Handle;
 use identity::{ApiKey, Grants};
-use rt::net::{BoxFuture, Listener, NetDriver};
+use rt::Env;
 use rt::processes::{Command, KillWith};
-use rt::{Env, Net, Stream};
 use service::Desired;
 use service::spec::Mode;
 use std::collections::BTreeMap;
-use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -34,17 +32,12 @@ const OUTPUT_CHARS_MAX: usize = 200;
 
 pub(crate) async fn run(drill: CopyDrill) -> Result<Exit, Error> {
     let (env, backup) = (env()?, &drill.backup);
-    let home = temporary_home(backup)?;
-    let mut config = Config::single_node(home.path());
-    config.listen.kafka = Some("127.0.0.1:0".to_owned());
+    let home = Home::create(backup)?;
+    let config = home.config();
     let (created, partitions, _) = restore(&env, &config, backup, false).await?;
 
     let began = env.clock.now();
-    let isolated = Env {
-        net: Net::new(Isolated(env.net.clone())),
-        ..env.clone()
-    };
-    let node = start(isolated, config, Knobs::default()).await;
+    let node = start(drill_copy::isolated(&env), config, Knobs::default()).await;
     let node = node.map_err(|error| Error::local(error.to_string(), ""))?;
     let mut result = CopyResult::default();
     let writes = check(&node.handle, backup, &created).await;
@@ -74,21 +67,6 @@ pub(crate) async fn run(drill: CopyDrill) -> Result<Exit, Error> {
     result.checks.push(Check::new("copy removed", removed));
     drop(drill.result.try_send(result)); // The command may have been interrupted.
     Ok(Exit::Ok)
-}
-
-/// A network that accepts connections, and opens none.
-struct Isolated(Net);
-
-impl NetDriver for Isolated {
-    fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
-        let (net, address) = (self.0.clone(), address.to_owned());
-        Box::pin(async move { net.listen(&address).await })
-    }
-
-    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
-        let message = format!("the copy in a drill does not connect to {address}");
-        Box::pin(async { Err(io::Error::new(io::ErrorKind::PermissionDenied, message)) })
-    }
 }
 
 /// Waits until the scheduler has found one of the standby's workers for each task.
@@ -198,21 +176,4 @@ async fn variables(
     Ok(variables
         .map(|(name, value)| (name.to_owned(), value))
         .into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// N-F21.
-    #[tokio::test]
-    async fn the_copy_can_be_called_and_calls_nobody() {
-        let real = rt::real::env("test").unwrap().net;
-        let net = Net::new(Isolated(real.clone()));
-        let listener = net.listen("127.0.0.1:0").await.unwrap();
-        let address = listener.local_address();
-        assert!(real.connect(&address).await.is_ok());
-        assert!(net.connect(&address).await.is_err());
-        assert!(net.connect_if(&address, |_| true).await.is_err());
-    }
 }
