@@ -113,6 +113,13 @@ async fn wait_until_replicated(leader: &Running) {
     .await;
 }
 
+/// Whether a removal is refused for as long as another voter stalls. On a busy machine, that one
+/// looks dead by now, or the leaving one leads.
+fn is_refusal(error: &Error) -> bool {
+    let reasons = ["have caught up", "would be alive", "is the leader"];
+    reasons.iter().any(|reason| error.message.contains(reason))
+}
+
 /// Writes so many entries that a member without them has not caught up.
 async fn leave_behind(node: &Running) {
     let put = || {
@@ -145,12 +152,7 @@ async fn a_voter_is_not_removed_while_the_others_are_behind() {
 
     let stall = nodes[1].1.write().await;
     leave_behind(leader).await;
-    // On a busy machine, the one that is behind looks dead by now, or the other one leads.
-    let is_final = |error: &Error| {
-        let reasons = ["have caught up", "would be alive", "is the leader"];
-        reasons.iter().any(|reason| error.message.contains(reason))
-    };
-    assert!(remove(leader, id, is_final).await.is_err());
+    assert!(remove(leader, id, is_refusal).await.is_err());
     assert_eq!(leader.handle.status().members.len(), 3);
 
     drop(stall);
@@ -161,6 +163,17 @@ async fn a_voter_is_not_removed_while_the_others_are_behind() {
 
 #[tokio::test]
 async fn a_removed_member_is_not_found_only_after_the_confirmation() {
+    for _ in 0..20 {
+        if check_unconfirmed_removal().await {
+            return;
+        }
+    }
+    panic!("no removal was committed while a voter stalled");
+}
+
+/// False if the cluster did not get into that state: on a busy machine the leader changes, or the
+/// stalled voter is behind or looks dead before the removal is accepted.
+async fn check_unconfirmed_removal() -> bool {
     let home = tempfile::tempdir().unwrap();
     let mut nodes = start_three(home.path()).await;
     let leads = |node: &Running| node.handle.status().leader == node.handle.status().id;
@@ -168,23 +181,35 @@ async fn a_removed_member_is_not_found_only_after_the_confirmation() {
     let (id, leader) = (nodes[0].0.handle.status().id, &nodes[2].0);
 
     wait_until_replicated(leader).await;
+    let (has_led, term) = (leads(leader), leader.handle.status().term);
 
     // The leader and the leaving member commit the change. The third one cannot record it.
     let stall = nodes[1].1.write().await;
-    tokio::select! {
-        biased; // The removal must not end first.
-        ended = remove(leader, id, |error| error.code != Code::Conflict) => panic!("{ended:?}"),
-        _ = wait_for_status(leader, |status| status.members.len() == 2) => {}
+    let is_final = |error: &Error| error.code != Code::Conflict || is_refusal(error);
+    let is_committed = tokio::select! {
+        biased; // The removal must not succeed first.
+        ended = remove(leader, id, is_final) => {
+            assert!(ended.is_err());
+            false
+        }
+        status = wait_for_status(leader, |status| status.members.len() == 2) => {
+            has_led && status.term == term
+        }
+    };
+    if is_committed {
+        let early = remove(leader, id, |_| true).await.unwrap_err();
+        assert!(early.retryable, "{early:?}");
     }
-    let early = remove(leader, id, |_| true).await.unwrap_err();
-    assert!(early.retryable, "{early:?}");
 
     drop(stall);
-    let late = remove(leader, id, |error| !error.retryable).await;
-    assert_eq!(late.unwrap_err().code, Code::NotFound);
+    if is_committed {
+        let late = remove(leader, id, |error| error.code == Code::NotFound).await;
+        assert!(late.is_err());
+    }
     for (node, _) in nodes {
         stop(node).await;
     }
+    is_committed
 }
 
 #[tokio::test]

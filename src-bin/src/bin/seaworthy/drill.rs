@@ -1,7 +1,7 @@
 //! `backup drill`: restores a backup to a temporary cluster of one manager on loopback, checks that
 //! it works, and reports recovery time and loss.
 
-use crate::drill_copy::{self, Home};
+use crate::drill_copy::{self, CopyDir};
 use crate::restore::{env, print, restore};
 use crate::restore_topics;
 use crate::start::start;
@@ -28,7 +28,7 @@ pub(crate) async fn run(
     let env = env()?;
     let began = env.clock.now();
     let local = |error: String| Error::local(error, "");
-    let home = Home::create(&backup)?;
+    let home = CopyDir::create(&backup)?;
     let config = home.config();
     let (created, partitions, replayed) = restore(&env, &config, &backup, false).await?;
     let node = start(drill_copy::isolated(&env), config, Knobs::default());

@@ -20,12 +20,12 @@ const PEER_ADDRESS: &str = "127.0.0.1:1";
 const LOCK_FILE: &str = "seaworthy-drill.lock";
 
 /// A directory in that of the fetched backup, whose place the operator chose.
-pub(crate) struct Home {
+pub(crate) struct CopyDir {
     dir: TempDir,
     _lock: File,
 }
 
-impl Home {
+impl CopyDir {
     /// Also removes the copies of drills that were killed.
     pub(crate) fn create(backup: &FetchedBackup) -> Result<Self, Error> {
         let fetched = backup.snapshot.parent().expect("a file is in a directory");
@@ -43,7 +43,7 @@ impl Home {
         lock.write_all(b"locked\n")?;
         let mut builder = tempfile::Builder::new();
         let dir = builder.prefix("seaworthy-drill-").tempdir_in(fetched)?;
-        Ok(Home { dir, _lock: lock })
+        Ok(CopyDir { dir, _lock: lock })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -129,7 +129,7 @@ mod tests {
     async fn only_clients_can_call_the_copy_and_it_calls_nobody() {
         let (real, dir) = (rt::real::env("test").unwrap(), tempfile::tempdir().unwrap());
         let fetched = tempfile::tempdir_in(dir.path()).unwrap();
-        let listen = Home::create_in(fetched.path()).unwrap().config().listen;
+        let listen = CopyDir::create_in(fetched.path()).unwrap().config().listen;
         let net = isolated(&real).net;
         let listener = net.listen(&listen.http).await.unwrap();
         let address = listener.local_address();
@@ -148,9 +148,9 @@ mod tests {
             fs::create_dir(&dir).unwrap();
             dir
         });
-        let _running = Home::create_in(&dirs[0]).unwrap();
+        let _running = CopyDir::create_in(&dirs[0]).unwrap();
         fs::write(dirs[1].join(LOCK_FILE), "locked\n").unwrap();
-        let _new = Home::create_in(&dirs[3]).unwrap();
+        let _new = CopyDir::create_in(&dirs[3]).unwrap();
         assert_eq!(dirs.map(|dir| dir.exists()), [true, false, true, true]);
     }
 }

@@ -5,7 +5,7 @@
 //! network opens no connections.
 
 use crate::drill::{WRITE_TIMEOUT, check};
-use crate::drill_copy::{self, Home};
+use crate::drill_copy::{self, CopyDir};
 use crate::restore::{env, restore};
 use crate::start::{Running, start};
 use base::knobs::Knobs;
@@ -32,7 +32,7 @@ const OUTPUT_CHARS_MAX: usize = 200;
 
 pub(crate) async fn run(drill: CopyDrill) -> Result<Exit, Error> {
     let (env, backup) = (env()?, &drill.backup);
-    let home = Home::create(backup)?;
+    let home = CopyDir::create(backup)?;
     let config = home.config();
     let (created, partitions, _) = restore(&env, &config, backup, false).await?;
 
