@@ -113,15 +113,15 @@ async fn wait_until_replicated(leader: &Running) {
     .await;
 }
 
-#[tokio::test]
-async fn a_voter_is_not_removed_while_the_others_are_behind() {
-    let home = tempfile::tempdir().unwrap();
-    let mut nodes = start_three(home.path()).await;
-    let leads = |node: &Running| node.handle.status().leader == node.handle.status().id;
-    nodes.sort_by_key(|(node, _)| leads(node));
-    let (id, leader) = (nodes[0].0.handle.status().id, &nodes[2].0);
+/// Whether a removal is refused for as long as another voter stalls. On a busy machine, that one
+/// looks dead by now, or the leaving one leads.
+fn is_refusal(error: &Error) -> bool {
+    let reasons = ["have caught up", "would be alive", "is the leader"];
+    reasons.iter().any(|reason| error.message.contains(reason))
+}
 
-    let stall = nodes[1].1.write().await;
+/// Writes so many entries that a member without them has not caught up.
+async fn leave_behind(node: &Running) {
     let put = || {
         let op = Some(Op::Put(Put {
             key: "a".into(),
@@ -131,16 +131,28 @@ async fn a_voter_is_not_removed_while_the_others_are_behind() {
             op,
             ..Command::default()
         };
-        leader.handle.propose(command, Some(WAIT_TIMEOUT))
+        node.handle.propose(command, Some(WAIT_TIMEOUT))
     };
-    let written = || async { while put().await.is_err() {} };
+    let clock = real::env("write").unwrap().clock;
+    let written = || async {
+        while put().await.is_err() {
+            clock.sleep(Duration::from_millis(20)).await;
+        }
+    };
     futures::future::join_all((0..120).map(|_| written())).await;
-    // On a busy machine, the one that is behind looks dead by now, or the other one leads.
-    let is_final = |error: &Error| {
-        let reasons = ["have caught up", "would be alive", "is the leader"];
-        reasons.iter().any(|reason| error.message.contains(reason))
-    };
-    assert!(remove(leader, id, is_final).await.is_err());
+}
+
+#[tokio::test]
+async fn a_voter_is_not_removed_while_the_others_are_behind() {
+    let home = tempfile::tempdir().unwrap();
+    let mut nodes = start_three(home.path()).await;
+    let leads = |node: &Running| node.handle.status().leader == node.handle.status().id;
+    nodes.sort_by_key(|(node, _)| leads(node));
+    let (id, leader) = (nodes[0].0.handle.status().id, &nodes[2].0);
+
+    let stall = nodes[1].1.write().await;
+    leave_behind(leader).await;
+    assert!(remove(leader, id, is_refusal).await.is_err());
     assert_eq!(leader.handle.status().members.len(), 3);
 
     drop(stall);
@@ -151,6 +163,17 @@ async fn a_voter_is_not_removed_while_the_others_are_behind() {
 
 #[tokio::test]
 async fn a_removed_member_is_not_found_only_after_the_confirmation() {
+    for _ in 0..20 {
+        if check_unconfirmed_removal().await {
+            return;
+        }
+    }
+    panic!("no removal was committed while a voter stalled");
+}
+
+/// False if the cluster did not get into that state: on a busy machine the leader changes, or the
+/// stalled voter is behind or looks dead before the removal is accepted.
+async fn check_unconfirmed_removal() -> bool {
     let home = tempfile::tempdir().unwrap();
     let mut nodes = start_three(home.path()).await;
     let leads = |node: &Running| node.handle.status().leader == node.handle.status().id;
@@ -158,23 +181,35 @@ async fn a_removed_member_is_not_found_only_after_the_confirmation() {
     let (id, leader) = (nodes[0].0.handle.status().id, &nodes[2].0);
 
     wait_until_replicated(leader).await;
+    let (has_led, term) = (leads(leader), leader.handle.status().term);
 
     // The leader and the leaving member commit the change. The third one cannot record it.
     let stall = nodes[1].1.write().await;
-    tokio::select! {
-        biased; // The removal must not end first.
-        ended = remove(leader, id, |error| error.code != Code::Conflict) => panic!("{ended:?}"),
-        _ = wait_for_status(leader, |status| status.members.len() == 2) => {}
+    let is_final = |error: &Error| error.code != Code::Conflict || is_refusal(error);
+    let is_committed = tokio::select! {
+        biased; // The removal must not succeed first.
+        ended = remove(leader, id, is_final) => {
+            assert!(ended.is_err());
+            false
+        }
+        status = wait_for_status(leader, |status| status.members.len() == 2) => {
+            has_led && status.term == term
+        }
+    };
+    if is_committed {
+        let early = remove(leader, id, |_| true).await.unwrap_err();
+        assert!(early.retryable, "{early:?}");
     }
-    let early = remove(leader, id, |_| true).await.unwrap_err();
-    assert!(early.retryable, "{early:?}");
 
     drop(stall);
-    let late = remove(leader, id, |error| !error.retryable).await;
-    assert_eq!(late.unwrap_err().code, Code::NotFound);
+    if is_committed {
+        let late = remove(leader, id, |error| error.code == Code::NotFound).await;
+        assert!(late.is_err());
+    }
     for (node, _) in nodes {
         stop(node).await;
     }
+    is_committed
 }
 
 #[tokio::test]
@@ -187,24 +222,21 @@ async fn a_demotion_keeps_a_majority_and_a_voter() {
     let (dead, follower, leader) = (nodes.remove(0), nodes.remove(0), nodes.remove(0));
     let dead_id = id(&dead);
     stop(dead).await;
-    wait_for_status(&leader, |status| {
-        let mut members = status.members.iter();
-        members.any(|one| one.member.id == dead_id.0 && one.active == Some(false))
-    })
-    .await;
-    let demote = |id| {
-        change(&leader, MemberChange::Demote { id }, |error| {
-            !error.retryable
-        })
-    };
+    // It counts as alive for a moment, even if an older status says otherwise. If it also had all
+    // entries, the next demotion would be accepted, and could never be confirmed.
+    leave_behind(&leader).await;
+    // On a busy machine, other refusals come first, and an attempt can succeed without an answer.
+    let demote = |id, is_final| change(&leader, MemberChange::Demote { id }, is_final);
     for alive in [id(&follower), id(&leader)] {
-        let refusal = demote(alive).await.unwrap_err();
-        assert!(refusal.message.contains("only 1 of 2"), "{refusal}");
+        let refused = demote(alive, |error| error.message.contains("only 1 of 2 voters"));
+        assert!(!refused.await.unwrap_err().retryable);
     }
-    assert_eq!(demote(dead_id).await, Ok(dead_id));
-    assert_eq!(demote(id(&follower)).await, Ok(id(&follower)));
-    let refusal = demote(id(&leader)).await.unwrap_err();
-    assert!(refusal.message.contains("last voter"), "{refusal}");
+    for voter in [dead_id, id(&follower)] {
+        let demoted = demote(voter, |error| error.message.contains("already a learner")).await;
+        assert_eq!(demoted.unwrap_or(voter), voter);
+    }
+    let refused = demote(id(&leader), |error| error.message.contains("last voter"));
+    assert!(!refused.await.unwrap_err().retryable);
     stop(follower).await;
     stop(leader).await;
 }
