@@ -64,6 +64,11 @@ const FILES: &[(&str, &str)] = &[
     ),
     ("calls-rollout", include_str!("../files/calls-rollout.toml")),
     ("calls-canary", include_str!("../files/calls-canary.toml")),
+    ("calls-ramp", include_str!("../files/calls-ramp.toml")),
+    (
+        "calls-outliers",
+        include_str!("../files/calls-outliers.toml"),
+    ),
     (
         "calls-task-crash",
         include_str!("../files/calls-task-crash.toml"),
@@ -85,7 +90,12 @@ const FILES: &[(&str, &str)] = &[
         "cascade-no-breaker",
         include_str!("../files/cascade-no-breaker.toml"),
     ),
+    ("cascade-hang", include_str!("../files/cascade-hang.toml")),
     ("overload", include_str!("../files/overload.toml")),
+    (
+        "overload-shedding",
+        include_str!("../files/overload-shedding.toml"),
+    ),
     (
         "calls-many-faults",
         include_str!("../files/calls-many-faults.toml"),

@@ -76,6 +76,12 @@ pub enum Checker {
     TakenOut,
     /// Breakers keep requests from failing tasks.
     Breaker,
+    /// A call without a response fails in time, and counts for the breaker.
+    ResponseTimeout,
+    /// An overload by lower classes costs no critical call.
+    Shedding,
+    /// A task that fails its requests is ejected.
+    Outliers,
     /// A proxy keeps to the rate limit.
     RateLimit,
     /// A proxy keeps to the bulkhead.
@@ -224,6 +230,12 @@ const PATTERNS: &[(Checker, &str)] = &[
     (Checker::Reachable, "service_unreachable: "),
     (Checker::TakenOut, "T-13 (Requests"),
     (Checker::Breaker, "T-28 (Requests"),
+    (
+        Checker::ResponseTimeout,
+        "N-S3 (Requests that reached the hanging",
+    ),
+    (Checker::Shedding, "N-S4 (Critical calls"),
+    (Checker::Outliers, "N-F8 (Calls that failed"),
     (Checker::RateLimit, "N-S4 (Requests per second"),
     (Checker::Bulkhead, "N-S4 (Requests at the same time"),
     (Checker::Share, "T-30 (Share"),
@@ -306,6 +318,9 @@ impl Checker {
             Checker::Reachable => "reachable services",
             Checker::TakenOut => "taken out before the stop",
             Checker::Breaker => "breakers",
+            Checker::ResponseTimeout => "time-outs",
+            Checker::Shedding => "load shedding",
+            Checker::Outliers => "outlier removal",
             Checker::RateLimit => "rate limit",
             Checker::Bulkhead => "bulkhead",
             Checker::Share => "traffic share",

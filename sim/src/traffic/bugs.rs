@@ -9,6 +9,9 @@ use proxy::Table;
 pub enum TrafficBug {
     BreakerNeverOpens,
     BreakerStaysOpen,
+    NoResponseTimeout,
+    NoShedding,
+    NoEjection,
     /// The rate is twice as high.
     DoubleRate,
     /// Waiting requests count as places inside.
@@ -46,6 +49,9 @@ impl TrafficBug {
             match (self, &mut limits.breaker) {
                 (TrafficBug::BreakerNeverOpens, Some(breaker)) => breaker.failures = u32::MAX,
                 (TrafficBug::BreakerStaysOpen, Some(breaker)) => breaker.open_ms *= 1_000,
+                (TrafficBug::NoResponseTimeout, _) => limits.timeouts.response_ms = None,
+                (TrafficBug::NoShedding, _) => limits.shed = None,
+                (TrafficBug::NoEjection, _) => limits.outliers = None,
                 (TrafficBug::DoubleRate, _) => limits.rate_max *= 2,
                 (TrafficBug::QueueInside, _) if limits.connections_max > 0 => {
                     limits.connections_max += limits.waiting_max;
