@@ -384,12 +384,16 @@ fn pause(policy: &Restart, restarts: u32) -> Duration {
 
 /// Longest time for which two processes may run in one slot without faults (docs/orchestration.md,
 /// section 3): until the newer one is ready and has run for the monitor time, plus the grace period
-/// of the older one and a reserve for messages.
+/// of the older one and a reserve for messages. In a ramp, the older one stays for all steps.
 fn slot_overlap_max(specs: &BTreeMap<String, Arc<Spec>>, newer: &TaskProcess) -> Duration {
     // A service that was removed meanwhile had the default times.
     let default = Arc::new(Spec::new("", &[]));
     let spec = specs.get(&newer.service).unwrap_or(&default);
-    let allowed = Duration::from_millis(spec.update.monitor_ms + spec.stop_grace_ms);
+    // A step takes its hold, and the time for the samples at both of its ends.
+    let ramp_ms = spec.update.ramp.as_ref().map_or(0, |ramp| {
+        ramp.steps_percent.len() as u64 * (ramp.hold_ms + 10_000)
+    });
+    let allowed = Duration::from_millis(spec.update.monitor_ms + ramp_ms + spec.stop_grace_ms);
     newer.ready_after + allowed + MESSAGES_MAX
 }
 
