@@ -16,6 +16,8 @@ const SAMPLE_MIN: u64 = 20;
 /// Samples of a hold, and the longest pause between two.
 const SAMPLES: u32 = 6;
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// A worker that was not read for this long, and is not lost, is alive: its calls count.
+const UNREAD_MAX: Duration = Duration::from_secs(90);
 
 /// The counters of a proxy for one task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +39,8 @@ pub(super) struct Trial {
     added: BTreeMap<TaskId, Tally>,
     /// The tasks whose workers were silent in the last sample.
     silent: BTreeSet<TaskId>,
+    /// Those of them that are not lost, and about when their silence began.
+    unread: BTreeMap<TaskId, Instant>,
     calls: Tally,
 }
 
@@ -87,13 +91,20 @@ impl Trial {
     }
 
     /// Ends a sample. It leaves out the calls to tasks whose worker was not read at its beginning
-    /// or at its end: the loss of a worker is not the fault of a version.
+    /// or at its end: the loss of a worker is not the fault of a version. See [`UNREAD_MAX`].
     pub(super) fn count(&mut self, of: &Subject, is_read: impl Fn(&Task) -> bool) {
         let tasks = of.tasks.iter().filter(|(_, task)| task.worker.is_some());
         let silent = tasks.filter(|(_, task)| task.lost_ms.is_some() || !is_read(task));
         let before = std::mem::replace(&mut self.silent, silent.map(|(id, _)| *id).collect());
+        let is_alive = |id: &&TaskId| of.tasks[*id].lost_ms.is_none();
+        let since = |id: &TaskId| (*id, *self.unread.get(id).unwrap_or(&self.due));
+        let unread = self.silent.iter().filter(is_alive);
+        self.unread = unread.filter(|_| self.began.is_some()).map(since).collect();
         for (task, calls) in std::mem::take(&mut self.added) {
-            if !before.contains(&task) && !self.silent.contains(&task) {
+            let is_unread = |since: &Instant| self.due.since(*since) >= UNREAD_MAX;
+            if self.unread.get(&task).is_some_and(is_unread)
+                || !before.contains(&task) && !self.silent.contains(&task)
+            {
                 self.calls += calls;
             }
         }
@@ -287,6 +298,16 @@ mod tests {
         (script.is_silent, script.refused) = (false, 9);
         let verdict = script.sample(70, Some((12, 2)));
         assert_eq!(verdict, ends(true, "0 of 10 calls failed"));
+    }
+
+    #[test]
+    fn a_worker_that_stays_unread_does_not_hide_a_bad_version() {
+        let mut script = Script::new();
+        script.sample(0, Some((0, 0)));
+        script.is_silent = true;
+        let mut seconds = (10..200).step_by(10);
+        let ended = seconds.find_map(|at| Some((at, script.sample(at, Some((at, at)))?)));
+        assert_eq!(ended.map(|(at, one)| (at, one.0)), Some((100, false)));
     }
 
     #[test]

@@ -257,6 +257,18 @@ mod tests {
     }
 
     #[test]
+    fn the_loss_of_all_workers_does_not_end_a_ramp() {
+        let mut world = ramping(1);
+        world.run(30_000);
+        let all = Vec::from_iter(world.view.workers.keys().copied());
+        for is_connected in [false, true] {
+            all.iter().for_each(|one| world.cut(*one, is_connected));
+            world.run(40_000);
+        }
+        assert_eq!(state(&world), ([1, 1], Some(10)));
+    }
+
+    #[test]
     fn the_fix_for_a_version_that_does_not_run_has_no_ramp() {
         let mut world = SimulatedCluster::new(7, 3);
         world.bad.insert((WEB, 1));

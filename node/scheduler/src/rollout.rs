@@ -315,7 +315,13 @@ impl<'a> Round<'a> {
             .collect();
         let begins = right.is_empty() && service.rollout.canary == 0;
         // Without an old task that runs, none could take a share, or the calls after an abort.
-        let is_down = || wanted.iter().all(|slot| slot.available().is_none());
+        // A lost task may return with its worker.
+        let is_down = || {
+            let mut tasks = wanted.iter().flat_map(|slot| &slot.tasks);
+            service.rollout.canary_since_ms.is_none()
+                && wanted.iter().all(|slot| slot.available().is_none())
+                && !tasks.any(|task| task.desired == Desired::Run && task.lost_ms.is_some())
+        };
         if begins && is_down() && self.skip_ramp(service) {
             return Vec::new();
         }

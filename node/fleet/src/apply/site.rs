@@ -95,7 +95,10 @@ impl Fleet {
             }
             SiteChange::Rejoin { epoch } => rejoin(&mut site, *epoch)?,
             _ if !role.follows() => {
-                let message = format!("site {} is {role}, not a standby", site.name);
+                let mut message = format!("site {} is {role}, not a standby", site.name);
+                if role == SiteRole::Fenced {
+                    message += ": run `seaworthy site rejoin` first";
+                }
                 return refuse(Refusal::Conflict, message);
             }
             SiteChange::StartPromotion(promotion) => self.start_promotion(&mut site, *promotion)?,
@@ -320,7 +323,11 @@ impl Fleet {
         if matches!(role, SiteRole::Standby | SiteRole::Follower) {
             let services: Vec<ServiceId> = self.view.services.keys().copied().collect();
             services.into_iter().for_each(|id| self.end_rollout(id, at));
-            self.end_restrictions();
+            // After a cancelled failover, they are those that the operator has set for the next.
+            let before = self.site.as_ref().map(|site| site.state.role);
+            if before != Some(SiteRole::Promoting) {
+                self.end_restrictions();
+            }
         }
         if role.is_active() && self.view.is_suspended {
             // The other site has run the jobs that were due until now.

@@ -179,6 +179,19 @@ fn a_takeover_keeps_its_offsets_and_a_rejoin_removes_the_followed_topics() {
 }
 
 #[test]
+fn a_cancelled_failover_keeps_the_degradation_level() {
+    let mut fleet = standby(99_000);
+    let level = service::policy::DegradationLevel::Partial;
+    let set = Command::DegradationSet { level };
+    fleet.apply(&set, next(&fleet)).unwrap();
+    let switches = fleet.switches.clone();
+    change(&mut fleet, SiteChange::StartPromotion(Promotion::default())).unwrap();
+    change(&mut fleet, SiteChange::EndPromotion { is_complete: false }).unwrap();
+    assert_eq!(site(&fleet).state.role, crate::site::SiteRole::Standby);
+    assert_eq!(fleet.switches, switches);
+}
+
+#[test]
 fn a_standby_may_remove_its_copy_but_not_change_it() {
     let accepted = |is_primary, name: &str| {
         let mut fleet = if is_primary {
