@@ -115,6 +115,23 @@ mod tests {
         close(gaps.phi(Duration::from_micros(1_343_160)), 3.52);
     }
 
+    /// T-26: a day of heartbeats, each up to 30 % early or late.
+    #[test]
+    fn jitter_never_reaches_phi_eight_and_silence_reaches_sixteen() {
+        let mut gaps = Intervals::default();
+        for beat in 0..86_400 {
+            let gap = Duration::from_millis(700 + beat * 373 % 601);
+            assert!(beat < 10 || gaps.phi(gap) < 8.0, "beat {beat}");
+            gaps.add(gap);
+        }
+        // With a deviation of 30 %, phi 8 is 5.612 deviations late, and phi 16 is 8.222.
+        for ms in [700, 1_300].repeat(INTERVALS_MAX / 2) {
+            gaps.add(Duration::from_millis(ms));
+        }
+        close(gaps.phi(Duration::from_micros(2_683_600)), 8.0);
+        close(gaps.phi(Duration::from_micros(3_466_600)), 16.0);
+    }
+
     #[test]
     fn identical_intervals_give_finite_phi() {
         let mut gaps = Intervals::default();
