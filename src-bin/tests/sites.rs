@@ -618,7 +618,14 @@ fn standby_takes_over_topics_with_their_offsets_and_groups() {
     assert!(began.elapsed() >= Duration::from_millis(1_500));
     let copies = status["site"]["topics"]["copies"]["topics"].as_object();
     assert_eq!(Vec::from_iter(copies.unwrap().keys()), ["orders"]);
-    assert_eq!(produce(&west, "refused"), None);
+    let (path, body) = (
+        "/v1/topics/orders/records",
+        r#"{"records":[{"value":"no"}]}"#,
+    );
+    until(WAIT_TIMEOUT, "a refusal that names the primary", || {
+        let refused = ask::<Value>(west.http, "POST", path, body).unwrap_err();
+        refused.to_string().contains("is site east").then_some(())
+    });
 
     let last = until(WAIT_TIMEOUT, "a record", || produce(&east, "last"));
     operator.eventually("group reset-offsets billing --topic orders --to 1 --context east");

@@ -36,6 +36,10 @@ pub(super) async fn produce(
     body: ProduceRequest,
 ) -> Result<Reply<ProducedAnswer>, Error> {
     let broker = broker(&call)?;
+    // The broker refuses too, but its code names neither the primary nor that nothing was written.
+    if let Some(reason) = call.api.handle.site().and_then(|site| site.refusal()) {
+        return Err(Error::new(Code::ReadOnly, reason).hint("send the records there"));
+    }
     let topic = find_topic(&*broker, &call.required(&TOPIC))?;
     if body.records.is_empty() {
         return Err(invalid("`records` is empty: send at least one".to_owned()));

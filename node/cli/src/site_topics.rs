@@ -143,7 +143,10 @@ fn describe_loss(copies: &TopicCopies) -> Vec<String> {
         let offsets: Vec<String> = copy.offsets.iter().map(i64::to_string).collect();
         let from = match offsets.is_empty() {
             true => "records".to_owned(),
-            false => format!("records from the offsets {} on", offsets.join(",")),
+            false => format!(
+                "records from the offsets {} on, in the order of the partitions",
+                offsets.join(",")
+            ),
         };
         let since = match copy.synced_ms {
             Some(ms) => format!("and commits of groups, since {}", table::time(ms)),
