@@ -20,6 +20,9 @@ pub(super) async fn explain(options: &Explain, remote: &Remote) -> Result<Comman
     let call = Call::<ExplainService>::new().with(&SERVICE, options.name.clone());
     let (answer, json) = remote.call(call).await?;
     let mut text = format!("{}\n", answer.summary.join("\n"));
+    if !answer.roots.is_empty() {
+        text += super::traffic::ROOTS_CAVEAT;
+    }
     for one in &answer.tasks {
         let task = &one.task;
         if task.state.is_end() && !options.all && !one.is_latest(&answer) {

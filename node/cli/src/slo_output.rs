@@ -31,7 +31,12 @@ pub(super) fn of_service(
     let (rows, mut text): (Vec<_>, _) = (rows.collect(), String::new());
     if !rows.is_empty() {
         let heading = ["name", "task", "calls", "failed", "p50", "p95", "p99"];
-        text += &format!("\n{}", table::table(&heading, rows));
+        text += "\ncalls that reached each task (requests to routes, connections to ports):\n";
+        text += &table::table(&heading, rows);
+        let mut workers = answer.nodes.iter().flat_map(|one| &one.traffic);
+        if workers.any(|traffic| traffic.timeouts > 0) {
+            text += "note: time-outs have no latency, and FAILED can miss those below a second\n";
+        }
     }
     if answer.latency.is_some() {
         let [p50, p95, p99] = percentiles(answer.latency);
@@ -51,6 +56,14 @@ fn percentiles(of: Option<Percentiles>) -> [String; 3] {
     [of.p50_us, of.p95_us, of.p99_us].map(|us| format!("{} ms", millis(us)))
 }
 
+/// What is left of a budget, or how often it was spent.
+fn left(percent: f64) -> String {
+    match percent < 0.0 {
+        true => format!("none (spent {:.1}x)", 1.0 - percent / 100.0),
+        false => format!("{percent:.1} %"),
+    }
+}
+
 /// An empty line and a table; nothing without budgets.
 pub(super) fn budgets(budgets: &[ErrorBudget]) -> String {
     if budgets.is_empty() {
@@ -65,7 +78,7 @@ pub(super) fn budgets(budgets: &[ErrorBudget]) -> String {
             format!("{} of {}", span(one.covered_ms), span(one.slo.window_ms)),
             one.window.calls.to_string(),
             one.window.bad.to_string(),
-            format!("{:.1} %", one.left_percent),
+            left(one.left_percent),
         ];
         row.extend(one.burn_rates.map(|rate| format!("{rate:.1}")));
         row
@@ -82,4 +95,13 @@ pub(super) fn budgets(budgets: &[ErrorBudget]) -> String {
         "6h",
     ];
     format!("\n{}", table::table(&heading, rows))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_overspent_budget_is_not_negative() {
+        assert_eq!(super::left(75.0), "75.0 %");
+        assert_eq!(super::left(-93_650.0), "none (spent 937.5x)");
+    }
 }

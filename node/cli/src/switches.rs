@@ -63,6 +63,8 @@ pub(super) async fn degradation(
         let rows = degraded.into_iter();
         let rows = rows.map(|one| vec![one.service, format!("{} %", one.admitted_percent)]);
         text += &format!("\n{}", table::table(&["service", "calls let in"], rows));
+        text += "warning: calls from critical services to these are refused too; to keep one that \
+            they need: seaworthy service update NAME --class critical\n";
     }
     Ok(CommandOutput { json, text })
 }
@@ -75,7 +77,10 @@ pub(super) async fn feature(
 ) -> Result<Exit, Error> {
     let request = |switch: Switch, enabled| FeatureRequest {
         is_category: switch.category.is_some(),
-        name: switch.category.or(switch.name).unwrap_or_default(),
+        name: switch
+            .category
+            .or(switch.name.map(without_category))
+            .unwrap_or_default(),
         enabled,
     };
     let request = match verb {
@@ -90,6 +95,14 @@ pub(super) async fn feature(
     let text = features_text(&answer.switches, request.as_ref());
     context.print(output, &CommandOutput { json, text })?;
     Ok(Exit::Ok)
+}
+
+/// Accepts `CATEGORY/NAME`, as `--feature` does. A switch is known by the name alone.
+fn without_category(feature: String) -> String {
+    match feature.split_once('/') {
+        Some((_, name)) => name.to_owned(),
+        None => feature,
+    }
 }
 
 /// All features, or those that a request concerns.
@@ -113,6 +126,17 @@ fn features_text(switches: &SwitchesInfo, request: Option<&FeatureRequest>) -> S
         let names = switches.categories_off.join(", ");
         text += &format!("categories that are off: {names}\n");
     }
+    if request.is_some_and(|request| request.enabled && !request.is_category) {
+        for one in features.clone() {
+            let is_off = |category: &&String| switches.categories_off.contains(category);
+            if let Some(category) = one.category.as_ref().filter(is_off) {
+                text += &format!(
+                    "{} stays off while its category is: seaworthy feature enable --category {category}\n",
+                    one.name
+                );
+            }
+        }
+    }
     if let Some(request) = request.filter(|_| features.clone().all(|one| one.services.is_empty())) {
         let name = &request.name;
         text +=
@@ -124,7 +148,31 @@ fn features_text(switches: &SwitchesInfo, request: Option<&FeatureRequest>) -> S
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "#[tokio::test] builds a runtime")]
 mod tests {
+    use super::*;
     use crate::test_terminal::TestTerminal;
+
+    #[test]
+    fn an_enabled_feature_names_the_category_that_keeps_it_off() {
+        let switches = SwitchesInfo {
+            level: service::policy::DegradationLevel::Normal,
+            degraded: Vec::new(),
+            features: vec![FeatureInfo {
+                name: "recs".to_owned(),
+                category: Some("extra".to_owned()),
+                enabled: false,
+                services: vec!["web".to_owned()],
+            }],
+            categories_off: vec!["extra".to_owned()],
+        };
+        let request = FeatureRequest {
+            name: without_category("extra/recs".to_owned()),
+            is_category: false,
+            enabled: true,
+        };
+        let text = features_text(&switches, Some(&request));
+        assert!(text.contains("recs stays off while its category"), "{text}");
+        assert!(!features_text(&switches, None).contains("stays off"));
+    }
 
     /// N-F14.
     #[tokio::test]

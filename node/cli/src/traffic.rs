@@ -11,14 +11,38 @@ use api_types::traffic::{NodeTraffic, Reachable, ServiceCalls, TaskTraffic, Traf
 use base::types::TaskId;
 use std::collections::BTreeMap;
 
+/// Follows the roots of failing calls: a proxy does not look into connections.
+pub(super) const ROOTS_CAVEAT: &str = "note: calls to ports fail only by failed connections and \
+    time-outs (timeouts.response_ms), so the cause can be a service that a root calls\n";
+
 /// The connections to a task through all workers.
 #[derive(Default)]
 struct Row {
     sum: TaskTraffic,
-    /// Workers that send it no connections because of failures.
-    avoided_by: Vec<String>,
-    /// Whether one of them has ejected it as an outlier.
-    is_ejected: bool,
+    /// The workers, by the state that the task has in their proxies.
+    workers: BTreeMap<Reachable, Vec<String>>,
+}
+
+impl Row {
+    /// Each worker has its own breaker, so a task can have several states.
+    fn state(&self) -> String {
+        if self.workers.contains_key(&Reachable::Draining) {
+            return "draining".to_owned();
+        }
+        let states = [
+            (Reachable::No, "breaker open on"),
+            (Reachable::Probing, "breaker half-open on"),
+            (Reachable::Ejected, "outlier, avoided by"),
+        ];
+        let states = states.iter().filter_map(|(state, words)| {
+            Some(format!("{words} {}", self.workers.get(state)?.join(", ")))
+        });
+        let states: Vec<String> = states.collect();
+        match states.is_empty() {
+            true => "ok".to_owned(),
+            false => states.join("; "),
+        }
+    }
 }
 
 pub(super) async fn traffic(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {
@@ -46,6 +70,9 @@ pub(super) async fn calls(remote: &Remote) -> Result<CommandOutput, Error> {
     for (at, root) in answer.roots.iter().enumerate() {
         text += &format!("{}{root}\n", if at == 0 { "\n" } else { "" });
     }
+    if !answer.roots.is_empty() {
+        text += ROOTS_CAVEAT;
+    }
     for problem in &answer.problems {
         text += &format!("{problem}\n");
     }
@@ -70,15 +97,9 @@ fn calls_table(calls: &[ServiceCalls]) -> String {
 fn text(answer: &TrafficAnswer, places: &BTreeMap<TaskId, (String, String)>) -> String {
     let rows = rows(&answer.nodes);
     let rows = rows.into_iter().map(|(task, row)| {
-        let (sum, avoided_by) = (row.sum, row.avoided_by);
+        let (state, sum) = (row.state(), row.sum);
         let unknown = ("-".to_owned(), "-".to_owned());
         let (slot, node) = places.get(&task).cloned().unwrap_or(unknown);
-        let state = match (sum.reachable, avoided_by.is_empty()) {
-            (Reachable::Draining, _) => "draining".to_owned(),
-            (_, true) => "ok".to_owned(),
-            _ if row.is_ejected => format!("outlier, avoided by {}", avoided_by.join(", ")),
-            _ => format!("avoided by {}", avoided_by.join(", ")),
-        };
         let average = sum.connect_us / sum.connections.max(1);
         vec![
             slot,
@@ -98,7 +119,8 @@ fn text(answer: &TrafficAnswer, places: &BTreeMap<TaskId, (String, String)>) -> 
         "name", "task", "node", "open", "total", "errors", "in", "out", "connect", "longest",
         "state",
     ];
-    let mut text = table::table(&heading, rows);
+    let mut text = "connections to each task (one can carry many requests):\n".to_owned();
+    text += &table::table(&heading, rows);
     for one in &answer.nodes {
         text += &notes(one);
     }
@@ -125,11 +147,8 @@ fn rows(nodes: &[NodeTraffic]) -> BTreeMap<TaskId, Row> {
             row.sum.sent_bytes += task.sent_bytes;
             row.sum.connect_us += task.connect_us;
             row.sum.connect_max_us = row.sum.connect_max_us.max(task.connect_max_us);
-            row.sum.reachable = row.sum.reachable.max(task.reachable);
-            row.is_ejected |= task.reachable == Reachable::Ejected;
-            if !matches!(task.reachable, Reachable::Yes | Reachable::Draining) {
-                row.avoided_by.push(one.node.clone());
-            }
+            let workers = row.workers.entry(task.reachable).or_default();
+            workers.push(one.node.clone());
         }
     }
     rows
@@ -193,7 +212,10 @@ mod tests {
             error: None,
         };
         let answer = TrafficAnswer {
-            nodes: vec![node("w1", Reachable::Yes, 0), node("w2", Reachable::No, 5)],
+            nodes: vec![
+                node("w1", Reachable::Probing, 0),
+                node("w2", Reachable::No, 5),
+            ],
             calls: vec![ServiceCalls {
                 caller: None,
                 service: "web".to_owned(),
@@ -204,11 +226,13 @@ mod tests {
         };
         let places = BTreeMap::from([(TaskId(7), ("web.1".to_owned(), "w1".to_owned()))]);
         let text = text(&answer, &places);
-        let lines: Vec<&str> = text.lines().collect();
+        assert!(text.starts_with("connections to each task"), "{text}");
+        let lines: Vec<&str> = text.lines().skip(1).collect();
         let words: Vec<&str> = lines[1].split_whitespace().collect();
         assert_eq!(words[..5], ["web.1", "7", "w1", "0", "4"], "{text}");
         assert!(
-            lines[1].contains("1.5 ms") && lines[1].ends_with("avoided by w2"),
+            lines[1].contains("1.5 ms")
+                && lines[1].ends_with("breaker open on w2; breaker half-open on w1"),
             "{text}"
         );
         assert_eq!(lines[2], "w2: 5 connections were closed because of a limit");

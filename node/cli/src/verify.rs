@@ -423,7 +423,8 @@ fn report(state: &Comparison, partitions: &[Comparison]) -> (CommandOutput, Exit
             .count()
     };
     let (managers, index) = (state.hashes.len(), state.index.unwrap_or_default());
-    let summary = format!("{}; {managers} managers at entry {index}", state.result());
+    let managers = super::topic::count(u32::try_from(managers).unwrap_or(u32::MAX), "manager");
+    let summary = format!("{}; {managers} at entry {index}", state.result());
     let mut rows = vec![("state", summary)];
     if !partitions.is_empty() {
         let counts = ["equal", "different", "not verified"].map(|one| (count(one), one));

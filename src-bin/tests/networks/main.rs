@@ -196,7 +196,8 @@ fn calls_have_their_callers(one: &Machine) {
     assert_eq!(one.run(&app_gets("192.0.2.1:8080")), "shop-app-1");
     one.run(&inside("192.0.2.2", "wget -qO- http://my-db:99"));
     let pairs = |command: &str| {
-        let script = format!("{command} | sed -n '/^CALLER/,$p' | awk 'NR > 1 {{ print $1, $2 }}'");
+        let script =
+            format!("{command} | sed -n '/^CALLER/,/^$/p' | awk 'NR > 1 && NF {{ print $1, $2 }}'");
         one.run(&script).replace('\n', ", ")
     };
     assert_eq!(
