@@ -109,10 +109,9 @@ fn seaworthy(args: &[&str], endpoint: &str) -> bool {
     ran.status.success()
 }
 
-/// A base port for `dev`.
+/// A base port for `dev`, which takes ports up to 500 above it. Those of `free_ports` are higher.
 fn base() -> u16 {
-    let near = free_ports(1)[0].port();
-    near.clamp(10_000, 60_000)
+    10_000 + u16::try_from(std::process::id() % 90).unwrap()
 }
 
 fn dev(dir: &Path, base: u16) -> Program {
