@@ -2,7 +2,9 @@
 //! `storm`.
 
 use super::PARTS;
+use super::past_bugs::{self, PastBug};
 use super::plant::{self, Mutant};
+use super::results::Results;
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,18 +17,48 @@ const REPORT: &str = "    report.edges = crate::edges::count() - edges;\n";
 /// errors in a crate before those that it depends on compile.
 const ROUNDS_MAX: usize = 60;
 
-/// The built programs.
+/// The copy, and its unit tests.
 pub(super) struct Built {
-    /// The mutants to test, by number.
+    /// The mutants in the copy, by number.
     pub(super) mutants: BTreeMap<u32, Mutant>,
-    /// All mutants in the copy, by number. A function is identified by its first mutant.
-    pub(super) planted: BTreeMap<u32, Mutant>,
     /// The unit tests of each mutated crate.
     pub(super) tests: TestPrograms,
-    pub(super) storm: PathBuf,
     /// The command's folder.
     pub(super) dir: PathBuf,
+    /// The copy of the workspace.
+    pub(super) copy: PathBuf,
+    /// Hash of its code.
     pub(super) sources: u64,
+    /// Folder for results that belong to this code.
+    pub(super) results: PathBuf,
+}
+
+impl Built {
+    /// The number that identifies the function of `mutant`: that of its first mutant in the copy.
+    pub(super) fn function(&self, mutant: &Mutant) -> u32 {
+        let span = |one: &Mutant| one.function.as_ref().map(|function| function.span);
+        let mut all = self.mutants.iter();
+        all.find(|(_, one)| one.file == mutant.file && span(one) == span(mutant))
+            .map_or(0, |(number, _)| *number)
+    }
+
+    /// Builds the simulator.
+    pub(super) fn storm(&self) -> Result<PathBuf> {
+        println!("building the simulator");
+        let target = self.dir.join("target").join("sim");
+        let mut cargo = cargo(&self.copy);
+        cargo.args(["build", "--quiet", "--profile", "sim"]);
+        cargo.args(["--package", "seaworthy", "--bin", "storm"]);
+        cargo.arg("--target-dir").arg(&target);
+        let output = cargo.env("RUSTFLAGS", "--cfg madsim").output();
+        let output = output.context("starting cargo")?;
+        ensure!(
+            output.status.success(),
+            "the simulator with mutants does not compile: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(target.join("sim").join("storm"))
+    }
 }
 
 /// Programs with unit tests, by crate.
@@ -46,40 +78,54 @@ pub(super) fn cargo(dir: &Path) -> Command {
     cargo
 }
 
-/// Builds `count` of the drawn mutants, or as many as compile.
-pub(super) fn build(root: &Path, dir: &Path, drawn: Vec<Mutant>, count: usize) -> Result<Built> {
+/// Builds the unit tests of a copy with `bugs`, and with those of the drawn mutants that compile.
+pub(super) fn build(
+    root: &Path,
+    dir: &Path,
+    drawn: Vec<Mutant>,
+    bugs: &[PastBug],
+) -> Result<Built> {
     let copy = dir.join("tree");
     let files = files(root)?;
     copy_build_results(root, dir)?;
+    let len = drawn.len() as u32 + 1;
+    let rejected = Results::<()>::open(&dir.join("rejected.jsonl"))?;
     let mut mutants: BTreeMap<u32, Mutant> = (1..).zip(drawn).collect();
-    let len = mutants.len() as u32 + 1;
     for _ in 0..ROUNDS_MAX {
+        mutants.retain(|_, mutant| rejected.get(&mutant.name).is_none());
         let mut planted = files.clone();
         for number in insert_mutants(&mut planted, &mutants, len)? {
             mutants.remove(&number);
         }
+        for (number, bug) in past_bugs::numbered(bugs) {
+            for edit in &bug.edits {
+                change(&mut planted, &edit.file, |text| {
+                    Some(edit.apply(&text, number))
+                })?;
+            }
+        }
         write(&copy, &planted)?;
         match tests(&copy, dir)? {
             Ok(tests) => {
-                // The rest were spare.
-                let wanted = mutants.clone().into_iter().take(count).collect();
                 let sources = hash(&planted);
-                let storm = storm(&copy, dir)?;
-                let dir = dir.to_owned();
+                let results = dir.join(format!("{sources:016x}"));
+                std::fs::create_dir_all(&results)?;
                 return Ok(Built {
-                    mutants: wanted,
-                    planted: mutants,
+                    mutants,
                     tests,
-                    storm,
-                    dir,
+                    dir: dir.to_owned(),
+                    copy,
                     sources,
+                    results,
                 });
             }
             Err(errors) => {
                 let blamed = responsible_mutants(&planted, &errors);
                 ensure!(!blamed.is_empty(), "the copy does not compile: {errors:?}");
                 println!("{} mutants do not compile", blamed.len());
-                mutants.retain(|number, _| !blamed.contains(number));
+                for number in blamed {
+                    rejected.set(&mutants[&number].name, ())?;
+                }
             }
         }
     }
@@ -237,31 +283,6 @@ fn tests(copy: &Path, dir: &Path) -> Result<Result<TestPrograms, Errors>> {
     Ok(Err(errors))
 }
 
-fn storm(copy: &Path, dir: &Path) -> Result<PathBuf> {
-    let target = dir.join("target").join("sim");
-    let mut cargo = cargo(copy);
-    cargo.args([
-        "build",
-        "--quiet",
-        "--package",
-        "seaworthy",
-        "--bin",
-        "storm",
-        "--profile",
-        "sim",
-    ]);
-    cargo
-        .arg("--target-dir")
-        .arg(&target)
-        .env("RUSTFLAGS", "--cfg madsim");
-    let status = cargo.status().context("starting cargo")?;
-    ensure!(
-        status.success(),
-        "the simulator with mutants does not compile"
-    );
-    Ok(target.join("sim").join("storm"))
-}
-
 /// The mutants that caused the errors.
 fn responsible_mutants(files: &Files, errors: &Errors) -> BTreeSet<u32> {
     let of = |(file, line): &(String, usize)| {
@@ -271,9 +292,11 @@ fn responsible_mutants(files: &Files, errors: &Errors) -> BTreeSet<u32> {
     errors.iter().flat_map(of).collect()
 }
 
+/// A hash of the code and the scenarios. Documents change no result.
 fn hash(files: &Files) -> u64 {
     let mut hash = xxhash_rust::xxh3::Xxh3::new();
-    for (path, bytes) in files {
+    let is_input = |path: &str| !path.ends_with(".md") && path != past_bugs::FILE;
+    for (path, bytes) in files.iter().filter(|(path, _)| is_input(path)) {
         hash.update(path.as_bytes());
         hash.update(bytes);
     }

@@ -6,27 +6,32 @@
 //! unit tests that reach its function, and with simulated runs of scenarios that do ([`tester`]). A
 //! mutant that survives is equivalent, or shows that a check, a scenario or a test is missing.
 //!
+//! The copy also has the faults that reviews once found, behind the same switch ([`past_bugs`]).
+//!
 //! Mutated code may do anything: kill other processes, write or delete any file. So everything runs
 //! in a sandbox ([`sandbox`]): the repository and the whole file system are read-only except for
 //! the command's own folder, and no process outside is visible.
 #![expect(
     clippy::disallowed_macros,
     clippy::disallowed_methods,
-    reason = "a command starts programs and writes files in its own folder"
+    clippy::disallowed_types,
+    reason = "a command starts programs and threads, measures them, and writes files"
 )]
 
 mod build;
+pub mod past_bugs;
 pub mod plant;
+mod program;
+mod results;
+mod runs;
 mod sandbox;
-mod table;
+pub mod table;
 mod tester;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use plant::Mutant;
-use rand::seq::SliceRandom;
-use rand_chacha::ChaCha8Rng;
-use rand_core::SeedableRng;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The parts of the node, with their crates. Each of them depends on the crate `base`.
@@ -37,9 +42,12 @@ const PARTS: [(&str, &[&str]); 5] = [
     ("scheduler", &["scheduler"]),
     ("worker", &["worker"]),
 ];
-/// For each of the first number of mutants the second number is inserted, since some do not
-/// compile.
-const SPARE: (usize, usize) = (10, 14);
+/// So many mutants are inserted for each wanted one, since many do not compile.
+const INSERTED_PER_WANTED: usize = 2;
+/// The document with the tables.
+const DOCUMENT: &str = "docs/SIMULATION.md";
+/// The file in the command's folder with the last table.
+const TABLE: &str = "table.md";
 
 #[derive(Args)]
 pub(crate) struct MutantsArgs {
@@ -49,14 +57,20 @@ pub(crate) struct MutantsArgs {
     /// Seed of the random selection
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Maximum number of simulated runs per mutant
+    /// Maximum number of simulated runs per mutant; with 0, the simulator is not built
     #[arg(long, default_value_t = 200)]
     runs: u64,
+    /// Instead of mutants, put back the faults in sim/past-bugs.toml, and list which runs show them
+    #[arg(long)]
+    past_bugs: bool,
+    /// Also write the table into docs/SIMULATION.md
+    #[arg(long)]
+    write: bool,
     /// Folder for the copy, its builds and the results, outside of the repository; a second call
-    /// continues there
+    /// continues there, and tries the survivors with new tests
     #[arg(long, default_value_os_t = std::env::temp_dir().join("seaworthy-mutants"))]
     dir: PathBuf,
-    /// Parallel runs; 0 means one per core
+    /// Parallel tests and runs; 0 means one per core
     #[arg(long, default_value_t = 0)]
     jobs: usize,
 }
@@ -73,19 +87,59 @@ pub(crate) fn mutants(args: &MutantsArgs) -> Result<bool> {
         !dir.starts_with(&root),
         "--dir must be outside of the repository"
     );
-    if !sandbox::is_inside() {
-        return sandbox::enter(&root, &dir);
+    ensure!(
+        args.runs > 0 || !args.past_bugs,
+        "--past-bugs needs simulated runs: set --runs to 1 or more"
+    );
+    if sandbox::is_inside() {
+        let table = test(args, &root, &dir)?;
+        std::fs::write(dir.join(TABLE), &table)?;
+        print!("{table}");
+        return Ok(true);
     }
-    let all = list(&root)?;
-    println!("{} possible mutants", all.len());
-    let drawn = draw(all, args.count * SPARE.1 / SPARE.0, args.seed);
-    let built = build::build(&root, &dir, drawn, args.count)?;
-    println!("{} mutants compiled", built.mutants.len());
-    let findings = tester::test_all(&built, args.runs, crate::cli::parallel_runs(args.jobs))?;
-    let table = table::table(&built.mutants, &findings, args.seed);
-    std::fs::write(dir.join("table.md"), &table)?;
-    print!("{table}");
-    Ok(true)
+    let is_done = sandbox::enter(&root, &dir)?;
+    if is_done && args.write {
+        let name = if args.past_bugs {
+            "past bugs"
+        } else {
+            "mutants"
+        };
+        let document = std::fs::read_to_string(root.join(DOCUMENT))?;
+        let table = std::fs::read_to_string(dir.join(TABLE))?;
+        let document = table::replace(&document, name, &table)
+            .with_context(|| format!("{DOCUMENT} has no place for the table of {name}"))?;
+        std::fs::write(root.join(DOCUMENT), document)?;
+    }
+    Ok(is_done)
+}
+
+/// Builds the copy and tests it; returns the table.
+fn test(args: &MutantsArgs, root: &Path, dir: &Path) -> Result<String> {
+    let all = list(root)?;
+    let possible = all.len();
+    println!("{possible} possible mutants");
+    let drawn = draw(all, args.count * INSERTED_PER_WANTED, args.seed);
+    let bugs = past_bugs::read(root)?;
+    let built = build::build(root, dir, drawn, &bugs)?;
+    let jobs = crate::cli::parallel_runs(args.jobs);
+    if args.past_bugs {
+        return past_bugs::test_all(&bugs, &runs::Simulator::build(&built, jobs)?, args.runs);
+    }
+    let wanted = first_of_each_part(&built.mutants, args.count.div_ceil(PARTS.len()));
+    println!("{} mutants to test", wanted.len());
+    let results = tester::test_all(&built, &wanted, args.runs, jobs)?;
+    let document = std::fs::read_to_string(root.join(DOCUMENT))?;
+    let rows: Vec<_> = wanted.values().copied().zip(results).collect();
+    Ok(table::mutants(&rows, possible, args.seed, &document))
+}
+
+/// The first `share` of `mutants` in each part.
+fn first_of_each_part(mutants: &BTreeMap<u32, Mutant>, share: usize) -> BTreeMap<u32, &Mutant> {
+    let of_part = |part: &'static str| {
+        let own = mutants.iter().filter(move |(_, one)| one.part == part);
+        own.take(share).map(|(number, one)| (*number, one))
+    };
+    PARTS.iter().flat_map(|(part, _)| of_part(part)).collect()
 }
 
 /// All mutants that cargo-mutants lists for each part.
@@ -107,12 +161,31 @@ fn list(root: &Path) -> Result<Vec<Mutant>> {
         }
         all.extend(mutants);
     }
+    name_without_lines(&mut all);
     Ok(all)
 }
 
-/// Draws `count` of `all`, alternating between the parts.
+/// Replaces line and column in the names by a number among equal names. So a mutant keeps its name
+/// when other functions change.
+pub fn name_without_lines(mutants: &mut [Mutant]) {
+    let mut seen: BTreeMap<String, u32> = BTreeMap::new();
+    for mutant in mutants {
+        let change = mutant.name.split_once(": ").map_or("", |(_, rest)| rest);
+        let change = change.split_whitespace().collect::<Vec<_>>().join(" ");
+        let file = mutant.file.strip_prefix("node/").unwrap_or(&mutant.file);
+        let name = format!("{file}: {change}");
+        let count = seen.entry(name.clone()).or_default();
+        *count += 1;
+        mutant.name = match *count {
+            1 => name,
+            count => format!("{name} ({count})"),
+        };
+    }
+}
+
+/// Draws `count` of `all`, alternating between the parts. The order within a part depends only on
+/// names and seed, so a change of the sources changes the draw only a little.
 pub fn draw(all: Vec<Mutant>, count: usize, seed: u64) -> Vec<Mutant> {
-    let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut parts: Vec<Vec<Mutant>> = PARTS.iter().map(|_| Vec::new()).collect();
     for mutant in all {
         if let Some(place) = PARTS.iter().position(|(part, _)| *part == mutant.part) {
@@ -120,7 +193,9 @@ pub fn draw(all: Vec<Mutant>, count: usize, seed: u64) -> Vec<Mutant> {
         }
     }
     for part in &mut parts {
-        part.shuffle(&mut rng);
+        part.sort_by_cached_key(|one| {
+            xxhash_rust::xxh3::xxh3_64_with_seed(one.name.as_bytes(), seed)
+        });
     }
     let mut drawn = Vec::new();
     while drawn.len() < count && parts.iter().any(|part| !part.is_empty()) {

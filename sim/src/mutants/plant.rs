@@ -159,6 +159,14 @@ pub fn active(function: usize) -> u32 {{
     if !REACHED[function].load(Relaxed) && !REACHED[function].swap(true, Relaxed) {{
         tell(function);
     }}
+    chosen()
+}}
+
+pub fn is(number: u32) -> bool {{
+    chosen() == number
+}}
+
+fn chosen() -> u32 {{
     match ACTIVE.load(Relaxed) {{
         u32::MAX => {{
             let chosen = std::env::var("STORM_MUTANT").ok();
@@ -173,7 +181,7 @@ pub fn active(function: usize) -> u32 {{
 fn tell(function: usize) {{
     if let Some(path) = std::env::var_os("STORM_MUTANT_REACHED") {{
         let file = std::fs::OpenOptions::new().append(true).create(true).open(path);
-        file.and_then(|mut file| writeln!(file, "{{function}}")).ok();
+        file.and_then(|mut file| file.write_all(format!("{{function}}\n").as_bytes())).ok();
     }}
 }}
 

@@ -5,17 +5,18 @@ use std::path::Path;
 use std::process::Command;
 
 /// Set inside of the sandbox.
-const INSIDE: &str = "STORM_BEHIND_WALLS";
+const INSIDE: &str = "STORM_IN_SANDBOX";
 
 /// Makes everything read-only except `$2`, then runs the remaining arguments. `$1`, the repository,
-/// may be a mount of its own.
+/// may be a mount of its own. Temporary files are in memory: unit tests sync thousands of them.
 const SCRIPT: &str = r#"set -e
-mount --bind "$2" "$2"
+mount --rbind "$2" "$2"
 mount --bind "$1" "$1"
 mount -o remount,bind,ro "$1"
 mount -o remount,bind,ro /
 export TMPDIR="$2/tmp"
 mkdir -p "$TMPDIR"
+mount -t tmpfs tmpfs "$TMPDIR"
 shift 2
 exec "$@""#;
 

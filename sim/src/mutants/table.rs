@@ -1,50 +1,96 @@
-//! The result table for docs/SIMULATION.md.
+//! The table of mutants for docs/SIMULATION.md.
 
 use super::plant::Mutant;
-use super::tester::Finding;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::fmt;
 
-/// Mutants by part, what found them, and a line for each survivor.
-pub(super) fn table(
-    mutants: &BTreeMap<u32, Mutant>,
-    findings: &BTreeMap<u32, Finding>,
-    seed: u64,
-) -> String {
+/// What tests and runs did with a mutant.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Outcome {
+    /// Hash of the sources whose unit tests were tried.
+    pub sources: u64,
+    /// Unit tests that reach the mutant's function.
+    pub tests: usize,
+    pub failed_test: Option<String>,
+    /// The limit of the runs that were made.
+    pub runs_max: u64,
+    /// Runs that reached the mutant's function.
+    pub runs: usize,
+    /// Runs whose trace differs from the one without the mutant.
+    pub changed_traces: usize,
+    pub failed_run: Option<String>,
+}
+
+impl Outcome {
+    pub(super) fn is_found(&self) -> bool {
+        self.failed_test.is_some() || self.failed_run.is_some()
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.failed_test.as_ref().or(self.failed_run.as_ref()) {
+            Some(failure) => write!(f, "found: {failure}"),
+            None => write!(f, "survived {} tests and {} runs", self.tests, self.runs),
+        }
+    }
+}
+
+/// Mutants by part, what found them, and a row for each survivor. A survivor keeps the reason that
+/// its row has in `document`.
+pub fn mutants(rows: &[(&Mutant, Outcome)], possible: usize, seed: u64, document: &str) -> String {
     // Per part: drawn, found by unit tests, found by runs.
     let mut parts: BTreeMap<&str, [usize; 3]> = BTreeMap::new();
     let mut survivors = Vec::new();
-    for (number, mutant) in mutants {
+    for (mutant, outcome) in rows {
         let part = parts.entry(&mutant.part).or_default();
         part[0] += 1;
-        match findings.get(number) {
-            Some(Finding::Test(_)) => part[1] += 1,
-            Some(Finding::Run(_)) => part[2] += 1,
-            Some(Finding::Survived {
-                tests,
-                runs,
-                differ,
-            }) => {
-                survivors.push(format!(
-                    "| `{}` | {tests} | {runs} | {differ} | |\n",
-                    mutant.name
-                ));
-            }
-            None => {}
+        if outcome.failed_test.is_some() {
+            part[1] += 1;
+        } else if outcome.failed_run.is_some() {
+            part[2] += 1;
+        } else {
+            let name = format!("| `{}` |", mutant.name.replace('|', "\\|"));
+            let old = document.lines().find(|line| line.starts_with(&name));
+            let why = old.and_then(|line| line.strip_suffix(" |")?.rsplit_once(" | "));
+            survivors.push(format!(
+                "{name} {} | {} | {} | {} |\n",
+                outcome.tests,
+                outcome.runs,
+                outcome.changed_traces,
+                why.map_or("not explained yet", |(_, why)| why)
+            ));
         }
     }
+    survivors.sort();
     let total = parts.values().fold([0; 3], |sum, part| {
         std::array::from_fn(|place| sum[place] + part[place])
     });
     let mut text = format!(
-        "{} mutants, drawn by seed {seed}:\n\n\
-         | part | mutants | found by unit tests | found by runs | found |\n| --- | --- | --- | --- | --- |\n",
+        "{} of {possible} mutants, drawn by seed {seed}:\n\n\
+         | Part | Mutants | Found by unit tests | Found by runs | Found |\n\
+         | --- | --- | --- | --- | --- |\n",
         total[0]
     );
     for (name, [drawn, tests, runs]) in parts.into_iter().chain([("all", total)]) {
         let share = (tests + runs) * 100 / drawn.max(1);
         text += &format!("| {name} | {drawn} | {tests} | {runs} | {share} % |\n");
     }
-    text += "\nSurvivors. Tests and runs are those that reached the function; the next column counts runs whose trace changed.\n\n\
-             | mutant | tests | runs | changed traces | why |\n| --- | --- | --- | --- | --- |\n";
+    text += "\nThe survivors, with the tests and runs that reached their function, and the runs \
+             whose trace\nchanged:\n\n\
+             | Mutant | Tests | Runs | Changed | Why it survives |\n\
+             | --- | --- | --- | --- | --- |\n";
     text + &survivors.concat()
+}
+
+/// `document` with `table` between the two comments of `name`; none if it lacks them.
+pub fn replace(document: &str, name: &str, table: &str) -> Option<String> {
+    let (begin, end) = (
+        format!("<!-- generated: {name} -->\n"),
+        format!("<!-- end: {name} -->"),
+    );
+    let (before, rest) = document.split_once(&begin)?;
+    let (_, behind) = rest.split_once(&end)?;
+    Some(format!("{before}{begin}\n{table}\n{end}{behind}"))
 }

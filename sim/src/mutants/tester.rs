@@ -1,326 +1,221 @@
 //! Tests each mutant: first with the unit tests that reach its function, then with simulated runs.
-#![expect(
-    clippy::disallowed_types,
-    reason = "a command uses real time and real files"
-)]
 
 use super::build::Built;
 use super::plant::Mutant;
+use super::program::{End, for_each, wait, with_mutant};
+use super::results::Results;
+use super::runs::Simulator;
+use super::table::Outcome;
 use crate::report::Report;
-use crate::shrink::kind_of;
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Unit tests that take longer, or runs that give no new report for longer, hang.
-const HANG_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval at which a program is polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Memory limit of a program: a mutant may allocate without end.
-const MEMORY_KIB: u64 = 8 << 20;
+/// A unit test without a mutant may take so long.
+const TEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// With a mutant, a test hangs after so many times its usual duration, and a margin: that of the
+/// processor time, or that of the real time.
+const HANG_FACTOR: u32 = 4;
+const HANG_MARGIN_CPU: Duration = Duration::from_secs(5);
+const HANG_MARGIN: Duration = Duration::from_secs(45);
+/// Runs without a mutant, which show the scenarios that reach each function.
+const BASELINE_RUNS: u64 = 220;
 
-/// The result for a mutant.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Finding {
-    /// A unit test failed.
-    Test(String),
-    /// A run failed, in this way.
-    Run(String),
-    /// Nothing failed.
-    Survived {
-        /// Unit tests that reach the mutant's function.
-        tests: usize,
-        /// Runs that reached the mutant's function.
-        runs: usize,
-        /// Runs whose trace differs from the one without the mutant.
-        differ: usize,
-    },
+/// A unit test, and what it does without a mutant.
+#[derive(Clone, Serialize, Deserialize)]
+struct UnitTest {
+    of_crate: String,
+    name: String,
+    duration: Duration,
+    /// The functions with mutants that it reaches; none if it fails.
+    functions: BTreeSet<u32>,
 }
 
-/// Names of unit tests, by crate.
-type TestNames = BTreeMap<String, Vec<String>>;
-
-/// Results without a mutant.
-#[derive(Serialize, Deserialize)]
+/// What runs do without a mutant.
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Baseline {
-    /// Unit tests that reach each function.
-    tests: BTreeMap<u32, TestNames>,
     /// Scenarios whose runs reach each function.
     scenarios: BTreeMap<u32, BTreeSet<String>>,
     /// Trace hashes by scenario and seed.
     traces: BTreeMap<String, String>,
 }
 
-/// A stored result, so that a second call continues after the first.
-#[derive(Serialize, Deserialize)]
-struct StoredFinding {
-    number: u32,
-    finding: Finding,
-}
-
-/// Tests all mutants of `built`.
-pub(super) fn test_all(built: &Built, runs: u64, jobs: usize) -> Result<BTreeMap<u32, Finding>> {
-    let folder = built.dir.join(format!("{:016x}", built.sources));
-    std::fs::create_dir_all(&folder)?;
-    let tester = MutantTester {
-        built,
-        folder,
-        runs,
-        jobs,
-    };
-    let baseline = tester.baseline()?;
-    let findings_file = tester.folder.join("findings.jsonl");
-    let text = std::fs::read_to_string(&findings_file).unwrap_or_default();
-    let known = text
-        .lines()
-        .filter_map(|line| serde_json::from_str::<StoredFinding>(line).ok());
-    let mut findings: BTreeMap<u32, Finding> =
-        known.map(|noted| (noted.number, noted.finding)).collect();
-    let mut findings_file = std::fs::OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(findings_file)?;
-    for (number, mutant) in &built.mutants {
-        if findings.contains_key(number) {
-            continue;
-        }
-        let began = Instant::now();
-        let finding = tester.test_mutant(*number, mutant, &baseline)?;
-        let seconds = began.elapsed().as_secs();
-        println!("{number} {}: {finding:?} ({seconds} s)", mutant.name);
-        let noted = StoredFinding {
-            number: *number,
-            finding,
-        };
-        writeln!(findings_file, "{}", serde_json::to_string(&noted)?)?;
-        findings.insert(*number, noted.finding);
-    }
-    Ok(findings)
-}
-
-/// Programs and settings for the tests.
-struct MutantTester<'a> {
-    built: &'a Built,
-    /// Folder of the results.
-    folder: PathBuf,
-    /// Maximum number of runs per mutant.
+/// Tests the `wanted` mutants, and returns their outcomes in the same order. What an earlier call
+/// has found stays found. Its survivors get the unit tests again if the sources have changed, and
+/// the runs if `runs` is greater.
+pub(super) fn test_all(
+    built: &Built,
+    wanted: &BTreeMap<u32, &Mutant>,
     runs: u64,
-    /// Parallel runs.
     jobs: usize,
+) -> Result<Vec<Outcome>> {
+    let outcomes = Results::<Outcome>::open(&built.dir.join("mutants.jsonl"))?;
+    let outcome = |mutant: &Mutant| outcomes.get(&mutant.name).unwrap_or_default();
+    let survivors = |is_due: &dyn Fn(&Outcome) -> bool| -> Vec<(u32, &Mutant)> {
+        let all = wanted.iter().map(|(number, mutant)| (*number, *mutant));
+        all.filter(|(_, one)| !outcome(one).is_found() && is_due(&outcome(one)))
+            .collect()
+    };
+    let record = |number: u32, mutant: &Mutant, outcome: Outcome| {
+        let Mutant { name, span, .. } = mutant;
+        println!("{number} {name}, line {}: {outcome}", span.start.line);
+        outcomes.set(name, outcome)
+    };
+
+    let due = survivors(&|outcome| outcome.sources != built.sources);
+    if !due.is_empty() {
+        // Many tests mostly wait.
+        let threads = 2 * jobs;
+        let tests = unit_tests(built, threads)?;
+        for_each(due, threads, |(number, mutant)| {
+            let function = built.function(mutant);
+            let reaching = tests.iter().filter(|one| one.functions.contains(&function));
+            let outcome = Outcome {
+                sources: built.sources,
+                tests: reaching.clone().count(),
+                failed_test: first_failed(built, number, reaching)?,
+                ..outcome(mutant)
+            };
+            record(number, mutant, outcome)
+        })?;
+    }
+
+    let due = survivors(&|outcome| outcome.runs_max < runs);
+    if !due.is_empty() {
+        let simulator = Simulator::build(built, jobs)?;
+        let baseline = baseline(&simulator)?;
+        for (number, mutant) in due {
+            let mut outcome = outcome(mutant);
+            outcome.runs_max = runs;
+            let function = built.function(mutant);
+            if let Some(scenarios) = baseline.scenarios.get(&function) {
+                let scenarios: Vec<String> = scenarios.iter().cloned().collect();
+                let sweep = simulator.sweep(number, &scenarios, runs)?;
+                let reports = || sweep.reports.iter();
+                let reaches = |report: &&Report| functions(report).any(|one| one == function);
+                let differs = |report: &&Report| {
+                    let before = baseline.traces.get(&key(report));
+                    before.is_some_and(|hash| *hash != report.hash)
+                };
+                outcome.runs = reports().filter(reaches).count();
+                outcome.changed_traces = reports().filter(differs).count();
+                outcome.failed_run = sweep.failure;
+            }
+            record(number, mutant, outcome)?;
+        }
+    }
+    Ok(wanted.values().map(|mutant| outcome(mutant)).collect())
 }
 
-impl MutantTester<'_> {
-    /// Results without a mutant, from an earlier call if there was one.
-    fn baseline(&self) -> Result<Baseline> {
-        let file = self.folder.join("baseline.json");
-        if let Ok(text) = std::fs::read_to_string(&file) {
-            return Ok(serde_json::from_str(&text)?);
+/// Runs each unit test in its own process, without a mutant. The fastest comes first.
+fn unit_tests(built: &Built, threads: usize) -> Result<Vec<UnitTest>> {
+    println!("running each unit test without a mutant");
+    let known = Results::<UnitTest>::open(&built.results.join("tests.jsonl"))?;
+    let mut all = Vec::new();
+    for (of_crate, program) in &built.tests {
+        let mut list = Command::new(program);
+        let list = list.args(["--list", "--format", "terse"]).output()?;
+        for line in String::from_utf8(list.stdout)?.lines() {
+            let name = line.strip_suffix(": test");
+            all.extend(name.map(|name| (of_crate, name.to_owned(), format!("{of_crate}::{name}"))));
         }
-        println!("baseline without mutants: running each unit test, then simulated runs");
-        let mut baseline = Baseline {
-            tests: self.reached_by_tests()?,
-            scenarios: BTreeMap::new(),
-            traces: BTreeMap::new(),
+    }
+    let due = all.iter().enumerate();
+    let due = due.filter(|(_, (.., path))| known.get(path).is_none());
+    for_each(due.collect(), threads, |(place, (of_crate, name, path))| {
+        let file = built.results.join(format!("reached-{place}"));
+        std::fs::write(&file, "")?;
+        let mut command = unit_test(built, 0, of_crate, name, None);
+        command.env("STORM_MUTANT_REACHED", &file);
+        let began = Instant::now();
+        let end = wait(command, TEST_TIMEOUT, None)?;
+        let duration = began.elapsed();
+        let mut reached = std::fs::read_to_string(&file)?;
+        std::fs::remove_file(&file)?;
+        if end != End::Passed {
+            println!("{path} fails without a mutant: left out");
+            reached.clear();
+        }
+        let test = UnitTest {
+            of_crate: (*of_crate).clone(),
+            name: name.clone(),
+            duration,
+            functions: reached.lines().flat_map(str::parse).collect(),
         };
-        let reports = self.run_simulator(0, &[], 3 * self.runs, u64::MAX)?.reports;
-        let bad: BTreeSet<String> = reports
-            .iter()
-            .filter(|report| !report.failures.is_empty())
-            .map(|report| report.scenario.clone())
-            .collect();
-        for report in reports
-            .iter()
-            .filter(|report| !bad.contains(&report.scenario))
-        {
-            baseline.traces.insert(key(report), report.hash.clone());
-            for function in functions(report) {
-                let scenarios = baseline.scenarios.entry(function).or_default();
-                scenarios.insert(report.scenario.clone());
-            }
-        }
-        println!(
-            "{} runs; scenarios left out because they fail without a mutant: {bad:?}",
-            reports.len()
-        );
-        std::fs::write(file, serde_json::to_string(&baseline)?)?;
-        Ok(baseline)
-    }
-
-    /// The unit tests that reach each function; each test runs in its own process. Tests that fail
-    /// without a mutant are left out.
-    fn reached_by_tests(&self) -> Result<BTreeMap<u32, TestNames>> {
-        let mut reached: BTreeMap<u32, TestNames> = BTreeMap::new();
-        let file = self.folder.join("reached");
-        for (of_crate, program) in &self.built.tests {
-            let list = Command::new(program)
-                .args(["--list", "--format", "terse"])
-                .output()?;
-            let list = String::from_utf8(list.stdout)?;
-            for name in list.lines().filter_map(|line| line.strip_suffix(": test")) {
-                std::fs::remove_file(&file).ok();
-                let mut test = self.tests(0, of_crate, &[name.to_owned()]);
-                test.env("STORM_MUTANT_REACHED", &file);
-                if wait(test, None)? != Some(0) {
-                    println!("{of_crate}::{name} fails without a mutant: left out");
-                    continue;
-                }
-                let text = std::fs::read_to_string(&file).unwrap_or_default();
-                for function in text.lines().filter_map(|line| line.parse().ok()) {
-                    let names = reached.entry(function).or_default();
-                    let names = names.entry(of_crate.clone()).or_default();
-                    names.push(name.to_owned());
-                }
-            }
-        }
-        Ok(reached)
-    }
-
-    fn test_mutant(&self, number: u32, mutant: &Mutant, baseline: &Baseline) -> Result<Finding> {
-        let function = self.function(mutant);
-        let tests = baseline.tests.get(&function).cloned().unwrap_or_default();
-        for (of_crate, names) in &tests {
-            if wait(self.tests(number, of_crate, names), None)? != Some(0) {
-                return Ok(Finding::Test(format!(
-                    "{of_crate}: {}",
-                    self.first_failed()
-                )));
-            }
-        }
-        let tests = tests.values().map(Vec::len).sum();
-        let scenarios: Vec<String> = baseline
-            .scenarios
-            .get(&function)
-            .into_iter()
-            .flatten()
-            .cloned()
-            .collect();
-        if scenarios.is_empty() {
-            return Ok(Finding::Survived {
-                tests,
-                runs: 0,
-                differ: 0,
-            });
-        }
-        let swept = self.run_simulator(number, &scenarios, self.runs, 1)?;
-        if let Some(failure) = swept.failure() {
-            return Ok(Finding::Run(failure));
-        }
-        let reports = swept.reports.iter();
-        let reached = reports
-            .clone()
-            .filter(|report| functions(report).any(|one| one == function));
-        let differ = reports.filter(|report| {
-            let before = baseline.traces.get(&key(report));
-            before.is_some_and(|hash| *hash != report.hash)
-        });
-        Ok(Finding::Survived {
-            tests,
-            runs: reached.count(),
-            differ: differ.count(),
-        })
-    }
-
-    /// The number that identifies the function of `mutant`: that of its first mutant in the copy.
-    fn function(&self, mutant: &Mutant) -> u32 {
-        let place = |one: &Mutant| (one.file.clone(), one.function.as_ref().map(|one| one.span));
-        let own = place(mutant);
-        let mut all = self.built.planted.iter();
-        all.find(|(_, one)| place(one) == own)
-            .map_or(0, |(number, _)| *number)
-    }
-
-    /// The command that runs the unit tests `names` of a crate with a mutant.
-    fn tests(&self, number: u32, of_crate: &str, names: &[String]) -> Command {
-        let mut tests = limited(&self.built.tests[of_crate]);
-        tests.args(["--exact", "--test-threads", "2"]).args(names);
-        tests.current_dir(self.built.dir.join("tree/node").join(of_crate));
-        tests.env("STORM_MUTANT", number.to_string());
-        let output = std::fs::File::create(self.folder.join("output")).ok();
-        tests
-            .stdout(output.map_or(Stdio::null(), Stdio::from))
-            .stderr(Stdio::null());
-        tests
-    }
-
-    /// The first failed test in the last output.
-    fn first_failed(&self) -> String {
-        let text = std::fs::read(self.folder.join("output")).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
-        let failed = text.lines().find_map(|line| {
-            line.strip_prefix("test ")?
-                .strip_suffix(" ... FAILED")
-                .map(str::to_owned)
-        });
-        failed.unwrap_or_else(|| "the tests hang or abort".to_owned())
-    }
-
-    /// Simulated runs with a mutant, until `failures_max` have failed.
-    fn run_simulator(
-        &self,
-        number: u32,
-        scenarios: &[String],
-        runs: u64,
-        failures_max: u64,
-    ) -> Result<SweepResult> {
-        let file = self.folder.join("runs.jsonl");
-        std::fs::remove_file(&file).ok();
-        let mut storm = limited(&self.built.storm);
-        storm.args([
-            "run",
-            "--seeds",
-            &runs.to_string(),
-            "--jobs",
-            &self.jobs.to_string(),
-        ]);
-        storm
-            .args(["--failures-max", &failures_max.to_string(), "--json"])
-            .arg(&file);
-        for scenario in scenarios {
-            storm.args(["--scenario", scenario]);
-        }
-        storm
-            .env("STORM_MUTANT", number.to_string())
-            .env_remove("STORM_FIXED");
-        storm.stdout(Stdio::null()).stderr(Stdio::null());
-        let code = wait(storm, Some(&file))?;
-        let text = std::fs::read_to_string(&file).unwrap_or_default();
-        let reports: Vec<Report> = text
-            .lines()
-            .filter_map(|line| serde_json::from_str(line).ok())
-            .collect();
-        ensure!(
-            number > 0 || !reports.is_empty(),
-            "the simulator of the copy gave no reports"
-        );
-        Ok(SweepResult {
-            reports,
-            hung: code.is_none(),
-        })
-    }
+        known.set(path, test)
+    })?;
+    let paths = all.iter().map(|(.., path)| path);
+    let mut tests: Vec<UnitTest> = paths.filter_map(|path| known.get(path)).collect();
+    tests.sort_by_key(|test| test.duration);
+    Ok(tests)
 }
 
-/// Results of simulated runs with a mutant.
-struct SweepResult {
-    reports: Vec<Report>,
-    /// Whether the runs were killed because they hung.
-    hung: bool,
+/// The first of `tests` that hangs or fails with the mutant `number`. A failure counts only if it
+/// happens twice, so that a busy machine finds no mutants.
+fn first_failed<'a>(
+    built: &Built,
+    number: u32,
+    tests: impl Iterator<Item = &'a UnitTest>,
+) -> Result<Option<String>> {
+    for UnitTest {
+        of_crate,
+        name,
+        duration,
+        ..
+    } in tests
+    {
+        let usual = *duration * HANG_FACTOR;
+        let run = || {
+            let command = unit_test(built, number, of_crate, name, Some(usual + HANG_MARGIN_CPU));
+            wait(command, usual + HANG_MARGIN, None)
+        };
+        match run()? {
+            End::Killed => return Ok(Some(format!("{of_crate}::{name} hangs or aborts"))),
+            End::Failed if run()? != End::Passed => {
+                return Ok(Some(format!("{of_crate}::{name} fails")));
+            }
+            End::Failed | End::Passed => {}
+        }
+    }
+    Ok(None)
 }
 
-impl SweepResult {
-    /// Describes the first failed run, if there is one.
-    fn failure(&self) -> Option<String> {
-        let mut failures = self.reports.iter().flat_map(|report| {
-            let of_report = report.failures.first();
-            of_report.map(|failure| format!("{}: {}", report.scenario, kind_of(failure)))
-        });
-        failures
-            .next()
-            .or_else(|| self.hung.then(|| "runs hang".to_owned()))
+/// The command that runs one unit test with the mutant `number`.
+fn unit_test(
+    built: &Built,
+    number: u32,
+    of_crate: &str,
+    name: &str,
+    cpu_max: Option<Duration>,
+) -> Command {
+    let mut test = with_mutant(&built.tests[of_crate], number, cpu_max);
+    test.args(["--exact", name]);
+    // A failure needs no smaller example, and must not become an input of other tests.
+    test.env("PROPTEST_MAX_SHRINK_ITERS", "0");
+    test.env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1");
+    test.current_dir(built.copy.join("node").join(of_crate));
+    test
+}
+
+/// What runs do without a mutant, from an earlier call if there was one.
+fn baseline(simulator: &Simulator) -> Result<Baseline> {
+    let file = simulator.folder.join("baseline.json");
+    if let Ok(text) = std::fs::read_to_string(&file) {
+        return Ok(serde_json::from_str(&text)?);
     }
+    println!("making {BASELINE_RUNS} runs without a mutant");
+    let mut baseline = Baseline::default();
+    for report in simulator.run(0, &[format!("--seeds={BASELINE_RUNS}")])? {
+        baseline.traces.insert(key(&report), report.hash.clone());
+        for function in functions(&report) {
+            let scenarios = baseline.scenarios.entry(function).or_default();
+            scenarios.insert(report.scenario.clone());
+        }
+    }
+    std::fs::write(file, serde_json::to_string(&baseline)?)?;
+    Ok(baseline)
 }
 
 fn key(report: &Report) -> String {
@@ -331,48 +226,4 @@ fn key(report: &Report) -> String {
 fn functions(report: &Report) -> impl Iterator<Item = u32> + '_ {
     let probes = report.probes.keys();
     probes.filter_map(|probe| probe.strip_prefix("mutant ")?.parse().ok())
-}
-
-/// A command for `program` with limited memory.
-fn limited(program: &Path) -> Command {
-    let mut shell = Command::new("sh");
-    let script = format!("ulimit -v {MEMORY_KIB}; exec \"$0\" \"$@\"");
-    shell
-        .args(["-c", &script])
-        .arg(program)
-        .stdin(Stdio::null());
-    shell
-}
-
-/// Runs `command` and returns its exit code; none if it hangs, in which case it is killed with all
-/// its children. While the file `grows` grows, the command does not hang.
-fn wait(mut command: Command, grows: Option<&Path>) -> Result<Option<i32>> {
-    use std::os::unix::process::{CommandExt, ExitStatusExt};
-    let mut child = command
-        .process_group(0)
-        .spawn()
-        .context("starting a program")?;
-    let size = || {
-        grows
-            .and_then(|path| path.metadata().ok())
-            .map_or(0, |file| file.len())
-    };
-    let (mut since, mut last) = (Instant::now(), size());
-    loop {
-        if let Some(status) = child.try_wait()? {
-            return Ok(status
-                .code()
-                .or_else(|| status.signal().map(|signal| 128 + signal)));
-        }
-        if size() != last {
-            (since, last) = (Instant::now(), size());
-        }
-        if since.elapsed() > HANG_TIMEOUT {
-            let group = rustix::process::Pid::from_child(&child);
-            rustix::process::kill_process_group(group, rustix::process::Signal::KILL)?;
-            child.wait()?;
-            return Ok(None);
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
 }

@@ -1,8 +1,10 @@
 //! Mutants in source text: each is behind a switch, and a compiler error leads back to its mutant.
 
-use sim::mutants::draw;
 use sim::mutants::plant::{Function, Mutant, SourcePosition, Span, insert, responsible_mutants};
+use sim::mutants::table::{self, Outcome};
+use sim::mutants::{draw, name_without_lines, past_bugs};
 use std::collections::BTreeMap;
+use std::path::Path;
 
 const TEXT: &str = "\
 fn before() {}
@@ -98,4 +100,63 @@ fn draw_alternates_between_parts_and_depends_only_on_the_seed() {
     };
     assert_eq!(names(1), names(1));
     assert_ne!(names(1), names(2));
+
+    // A new mutant replaces at most one other.
+    let more = [vec![of("log", 40)], all.clone()].concat();
+    let drawn = draw(more, 10, 1);
+    let kept = drawn.iter().filter(|one| names(1).contains(&one.name));
+    assert!(kept.count() >= 9);
+}
+
+fn named(name: &str) -> Mutant {
+    Mutant {
+        name: name.to_owned(),
+        file: "node/wal/src/lib.rs".to_owned(),
+        ..mutant(span((1, 1), (1, 1)), span((1, 1), (1, 1)), "")
+    }
+}
+
+#[test]
+fn names_have_no_lines_and_differ() {
+    let mut mutants = [
+        named("node/wal/src/lib.rs:3:9: replace < with > in open"),
+        named("node/wal/src/lib.rs:7:9: replace < with > in open"),
+    ];
+    name_without_lines(&mut mutants);
+    let name = "wal/src/lib.rs: replace < with > in open";
+    assert_eq!(mutants.map(|one| one.name), [name, &format!("{name} (2)")]);
+}
+
+#[test]
+fn a_survivor_keeps_its_reason_when_the_table_is_written_again() {
+    let (found, survivor) = (named("found"), named("replace || with &&"));
+    let failed = Outcome {
+        failed_run: Some("a run".to_owned()),
+        ..Outcome::default()
+    };
+    let rows = [(&found, failed), (&survivor, Outcome::default())];
+    let write = |document: &str| {
+        let text = table::mutants(&rows, 9, 1, document);
+        table::replace(document, "mutants", &text).unwrap()
+    };
+    let first = write("before\n<!-- generated: mutants -->\nold\n<!-- end: mutants -->\nbehind\n");
+    assert!(first.contains("| all | 2 | 0 | 1 | 50 % |"), "{first}");
+    assert!(first.starts_with("before") && first.ends_with("behind\n") && !first.contains("old"));
+    let explained = first.replace("not explained yet", "both are never true");
+    assert_ne!(explained, first);
+    assert_eq!(write(&explained), explained);
+}
+
+#[test]
+fn past_bugs_fit_the_sources_and_the_scenarios() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    for bug in past_bugs::read(&root).unwrap() {
+        let finding = &bug.finding;
+        assert_eq!(bug.untried.is_some(), bug.edits.is_empty(), "{finding}");
+        assert_eq!(bug.untried.is_some(), bug.scenarios.is_empty(), "{finding}");
+        for name in &bug.scenarios {
+            let file = root.join(format!("scenarios/files/{name}.toml"));
+            assert!(file.is_file(), "{finding}: no scenario {name}");
+        }
+    }
 }

@@ -1,0 +1,89 @@
+//! Simulated runs with a mutant or a past bug.
+
+use super::build::Built;
+use super::program::{End, wait, with_mutant};
+use crate::report::Report;
+use crate::shrink::kind_of;
+use anyhow::{Result, ensure};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Runs hang if they give no report for so long. `storm` itself ends those that only compute.
+const HANG_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The simulator of the copy.
+pub(super) struct Simulator {
+    program: PathBuf,
+    /// Folder for results that belong to this build.
+    pub(super) folder: PathBuf,
+    /// Parallel runs.
+    jobs: usize,
+}
+
+/// Runs up to the first one that failed because of a mutant.
+pub(super) struct Sweep {
+    pub(super) reports: Vec<Report>,
+    /// Scenario, seed and kind of that failure.
+    pub(super) failure: Option<String>,
+}
+
+impl Simulator {
+    pub(super) fn build(built: &Built, jobs: usize) -> Result<Simulator> {
+        let (program, folder) = (built.storm()?, built.results.clone());
+        Ok(Simulator {
+            program,
+            folder,
+            jobs,
+        })
+    }
+
+    /// Up to `runs` runs of `scenarios` with the mutant `number`. A run that also fails without it
+    /// does not count.
+    pub(super) fn sweep(&self, number: u32, scenarios: &[String], runs: u64) -> Result<Sweep> {
+        let mut failures_max = 1;
+        loop {
+            let mut args = vec![
+                format!("--seeds={runs}"),
+                format!("--failures-max={failures_max}"),
+            ];
+            args.extend(scenarios.iter().map(|name| format!("--scenario={name}")));
+            let reports = self.run(number, &args)?;
+            let mut unrelated = 0;
+            let mut failure = None;
+            for report in reports.iter().filter(|one| !one.failures.is_empty()) {
+                let (scenario, seed) = (&report.scenario, report.seed);
+                let same = [format!("--scenario={scenario}"), format!("--seed={seed}")];
+                if self.run(0, &same)?[0].failures.is_empty() {
+                    let kind = kind_of(&report.failures[0]);
+                    failure = Some(format!("`{scenario}`, seed {seed}: {}", kind.trim()));
+                    break;
+                }
+                println!("{scenario} fails with seed {seed} without a mutant");
+                unrelated += 1;
+            }
+            if failure.is_some() || unrelated < failures_max {
+                return Ok(Sweep { reports, failure });
+            }
+            failures_max = unrelated + 1;
+        }
+    }
+
+    /// The reports of `storm run` with `args` and the mutant `number`; at least one.
+    pub(super) fn run(&self, number: u32, args: &[String]) -> Result<Vec<Report>> {
+        let file = self.folder.join("runs.jsonl");
+        std::fs::remove_file(&file).ok();
+        let mut storm = with_mutant(&self.program, number, None);
+        storm.args(["run", &format!("--jobs={}", self.jobs), "--json"]);
+        storm.arg(&file).args(args).env_remove("STORM_FIXED");
+        let end = wait(storm, HANG_TIMEOUT, Some(&file))?;
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let reports: Vec<Report> = text.lines().flat_map(serde_json::from_str).collect();
+        ensure!(
+            end != End::Killed && !reports.is_empty(),
+            "no result from `STORM_MUTANT={number} {} run {}`",
+            self.program.display(),
+            args.join(" ")
+        );
+        Ok(reports)
+    }
+}
