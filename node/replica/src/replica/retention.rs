@@ -68,6 +68,15 @@ pub(super) fn is_due(since: LogGrowth, knobs: &Knobs) -> bool {
     since.entries > 0 && (by_entries || by_bytes)
 }
 
+/// Whether a log of `log_bytes` may keep entries for followers that catch up.
+pub(super) fn may_hold_log((log_bytes, snapshot_bytes): (u64, u64), knobs: &Knobs) -> bool {
+    // The log of a large state is already longer than the state when a snapshot is due.
+    match is_large(snapshot_bytes, knobs) {
+        true => log_bytes <= snapshot_bytes * 2,
+        false => !is_large(log_bytes, knobs),
+    }
+}
+
 /// The last entry that `log` can remove when a snapshot at `index` is durable and those in
 /// `active_indexes` are being sent.
 pub(super) fn compactable_index(
@@ -207,14 +216,7 @@ impl Transfers {
         (log_bytes, snapshot_bytes): (u64, u64),
         knobs: &Knobs,
     ) -> Vec<Index> {
-        let log_bytes_max = knobs.snapshot_log_bytes * LOG_GROWTH_MAX;
-        // The log of a large state is already longer than the state when a snapshot is due.
-        let factor = if is_large(snapshot_bytes, knobs) {
-            2
-        } else {
-            1
-        };
-        if log_bytes > log_bytes_max.max(snapshot_bytes * factor) {
+        if !may_hold_log((log_bytes, snapshot_bytes), knobs) {
             return Vec::new();
         }
         let moving = |one: &&Transfer| now.since(one.moved_at) < timeout;

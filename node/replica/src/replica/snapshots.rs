@@ -12,7 +12,7 @@
 use super::io::{DiskReport, NotTaken};
 use super::retention::{
     LOG_GROWTH_MAX, LogGrowth, PendingInstalls, SnapshotClass, Transfers, classify_snapshot,
-    compactable_index, is_due, is_large, is_large_due,
+    compactable_index, is_due, is_large, is_large_due, may_hold_log,
 };
 use super::{Effect, Failure, Replica};
 use crate::raft::core::Progress;
@@ -203,6 +203,23 @@ impl<M: StateMachine> Replica<M> {
             active.push(newest);
         }
         active
+    }
+
+    /// The entries after which the log must go on: snapshots that are being sent, and for a large
+    /// state the last entries of the followers that respond. Its log is so long that the next
+    /// snapshot can come while a follower replays it, and would have to be sent, too.
+    fn held_indexes(&self, now: Instant) -> Vec<Index> {
+        let mut held = self.active_transfers(now);
+        let (log, snapshot_bytes) = (self.core.log(), self.snapshots.newest_bytes);
+        if self.snapshots.disk.is_some_and(|disk| !disk.is_short)
+            && is_large(snapshot_bytes, &self.knobs)
+            && may_hold_log((log.bytes(), snapshot_bytes), &self.knobs)
+        {
+            let active = self.progress(now).into_values().filter(|one| one.active);
+            let matched = active.map(|one| one.matched);
+            held.extend(matched.filter(|matched| *matched >= log.base().0));
+        }
+        held
     }
 
     /// Handles that the log on disk does not return the entry `first`, for example because of a bad
@@ -419,7 +436,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// The last entry that followers do not need if they have the snapshot at `index`.
     fn compactable(&self, index: Index, now: Instant) -> Index {
-        let held = self.active_transfers(now);
+        let held = self.held_indexes(now);
         let through = compactable_index(self.core.log(), index, &held, &self.knobs);
         through.max(self.snapshots.withheld.min(index))
     }

@@ -2,7 +2,7 @@
 
 use super::format::{describe, summary};
 use crate::raft::Log;
-use crate::replica::{Effect, Input, RemovedBefore, Replica, RequestId, Setup, Write};
+use crate::replica::{DiskReport, Effect, Input, RemovedBefore, Replica, RequestId, Setup, Write};
 use crate::state_machine::{Applied, Committed, StateMachine};
 use crate::text_map::{TextMap, TextMapView};
 use base::knobs::{Knobs, Profile};
@@ -87,6 +87,8 @@ pub(super) struct Cluster {
     now: Instant,
     last_request: u64,
     may_be_quiet: bool,
+    /// Added to the size of each snapshot.
+    state_bytes: u64,
     out: String,
 }
 
@@ -360,7 +362,8 @@ impl Cluster {
             Effect::Install(index) => node.tasks.push_back(Task::Install(index)),
             Effect::Freeze => node.tasks.push_back(Task::Freeze),
             Effect::WriteSnapshot { view, .. } => {
-                let meta = write(&view);
+                let mut meta = write(&view);
+                meta.bytes += self.state_bytes;
                 if node.disk.saved.is_none() {
                     node.disk.state = view.map().clone();
                 }
@@ -545,4 +548,27 @@ fn late_messages_from_and_to_a_deleted_replica_are_ignored() {
     let progress = cluster.nodes[&1].replica.raft().progress();
     assert_eq!(progress[&NodeId(3)].matched, Index(0));
     assert!(cluster.catches_up());
+}
+
+#[test]
+fn the_log_of_a_large_state_is_kept_for_a_follower_that_replays_it() {
+    let is_kept = |state_bytes, is_short, silence: &str| {
+        let mut cluster = Cluster {
+            state_bytes,
+            ..Cluster::default()
+        };
+        cluster.run_all(&["group 1 2 3", "idle 100"]);
+        let report = DiskReport {
+            is_short,
+            ..DiskReport::default()
+        };
+        cluster.step(1, Input::DiskChecked(report));
+        let behind = cluster.nodes.remove(&3).unwrap().replica.applied().0;
+        cluster.run_all(&["propose 1 a=1", silence, "snapshot 1", "settle"]);
+        cluster.nodes[&1].replica.raft().log().base().0 <= behind
+    };
+    assert!(is_kept(1 << 30, false, "idle 10"));
+    assert!(!is_kept(1 << 30, false, "idle 5000"), "it does not respond");
+    assert!(!is_kept(1 << 30, true, "idle 10"), "the disk is short");
+    assert!(!is_kept(0, false, "idle 10"), "a snapshot is cheap");
 }
