@@ -4,6 +4,7 @@ use super::apply::{Abort, Batch, CommandContext, refuse};
 use super::command::{Delete, DeleteDone, Done, Expect, KeyEvent, KeyValue, Put, PutDone, Refused};
 use super::read::{self, KeyRange};
 use super::record::{StoredEvent, StoredKey, decode, encode};
+use super::scans::SharedScans;
 use super::{VALUE_BYTES_MAX, keys};
 use base::error::Refusal;
 use base::view::{Error, View};
@@ -16,7 +17,7 @@ pub(super) struct CurrentRecord {
     pub(super) current: StoredKey,
 }
 
-impl Batch<'_> {
+impl<'a> Batch<'a> {
     pub(super) fn put_command(
         &mut self,
         context: &mut CommandContext,
@@ -35,7 +36,8 @@ impl Batch<'_> {
     ) -> Result<Done, Abort> {
         check_delete(del)?;
         self.check_expect(&del.key, del.expect)?;
-        Ok(Done::Delete(self.delete(context, del)?))
+        let scans = SharedScans::default();
+        Ok(Done::Delete(self.delete(context, &scans, del)?))
     }
 
     pub(super) fn current_record(&self, key: &[u8]) -> Result<Option<CurrentRecord>, Error> {
@@ -130,9 +132,10 @@ impl Batch<'_> {
     pub(super) fn delete(
         &mut self,
         context: &mut CommandContext,
+        scans: &SharedScans<'a>,
         delete: &Delete,
     ) -> Result<DeleteDone, Abort> {
-        let (keys, more) = self.keys_to_remove(context, delete)?;
+        let (keys, more) = self.keys_to_remove(context, scans, delete)?;
         let mut done = DeleteDone {
             more,
             ..DeleteDone::default()
@@ -158,6 +161,7 @@ impl Batch<'_> {
     fn keys_to_remove(
         &self,
         context: &mut CommandContext,
+        scans: &SharedScans<'a>,
         del: &Delete,
     ) -> Result<(Vec<Bytes>, bool), Abort> {
         let span = KeyRange::new(&del.key, &del.range_end);
@@ -167,7 +171,8 @@ impl Batch<'_> {
         }
         let (start, end) = span.bounds();
         let mut keys = Vec::new();
-        for record in self.over.scan(&start, &end) {
+        let view = scans.view(&self.over);
+        for record in view.scan(&start, &end) {
             let (key, raw) = record?;
             if del.limit > 0 && keys.len() as u64 >= del.limit {
                 return Ok((keys, true));

@@ -42,6 +42,7 @@ mod memory;
 mod read;
 mod record;
 mod restart;
+mod scans;
 mod select;
 mod session;
 pub mod site;

@@ -12,6 +12,7 @@ use super::command::{
 use super::kv::{check_delete, check_put, check_span, invalid};
 use super::read::{self, KeyRange, ReadError, TXN_READ_BUDGET};
 use super::record::{StoredKey, decode};
+use super::scans::SharedScans;
 use super::select;
 use base::error::Refusal;
 use base::view::View;
@@ -64,7 +65,7 @@ fn one<'t, T: 't>(item: T) -> Box<dyn Iterator<Item = T> + 't> {
 /// comparisons held.
 type Choices = Vec<bool>;
 
-impl Batch<'_> {
+impl<'a> Batch<'a> {
     pub(super) fn txn_command(
         &mut self,
         context: &mut CommandContext,
@@ -72,11 +73,14 @@ impl Batch<'_> {
     ) -> Result<Done, Abort> {
         check_txn(txn, 1)?;
         let mut choices = Choices::new();
-        self.choose(context, txn, &mut choices)?;
+        let ranges = txn.ranges().filter(|(.., end)| !end.is_empty());
+        let ranges = ranges.map(|(_, key, end)| KeyRange::new(key, &Bytes::copy_from_slice(end)));
+        let scans = SharedScans::new(ranges.map(|range| range.bounds()).collect());
+        self.choose(context, &scans, txn, &mut choices)?;
         // The number of changes and the size of the outcome are only known afterwards.
         let (keys, used) = (self.meta.keys, context.used);
         self.over.begin();
-        let done = self.execute_txn(context, txn, &mut choices.into_iter());
+        let done = self.execute_txn(context, &scans, txn, &mut choices.into_iter());
         if let Err(Abort::Refused(_)) = &done {
             self.over.roll_back();
             self.meta.keys = keys;
@@ -94,19 +98,20 @@ impl Batch<'_> {
     fn choose(
         &self,
         context: &mut CommandContext,
+        scans: &SharedScans<'a>,
         txn: &Txn,
         choices: &mut Choices,
     ) -> Result<(), Abort> {
         let mut succeeded = true;
         for compare in &txn.compare {
-            succeeded &= self.compare(context, compare)?;
+            succeeded &= self.compare(context, scans, compare)?;
         }
         choices.push(succeeded);
         for op in branch(txn, succeeded) {
             match &op.step {
                 Some(TxnStep::Put(put)) => self.check_put_state(context, put)?,
                 Some(TxnStep::Get(get)) => self.check_revision(get.revision)?,
-                Some(TxnStep::Txn(txn)) => self.choose(context, txn, choices)?,
+                Some(TxnStep::Txn(txn)) => self.choose(context, scans, txn, choices)?,
                 Some(TxnStep::Delete(_)) | None => {}
             }
         }
@@ -117,6 +122,7 @@ impl Batch<'_> {
     fn execute_txn(
         &mut self,
         context: &mut CommandContext,
+        scans: &SharedScans<'a>,
         txn: &Txn,
         choices: &mut std::vec::IntoIter<bool>,
     ) -> Result<TxnDone, Abort> {
@@ -125,9 +131,11 @@ impl Batch<'_> {
         for op in branch(txn, succeeded) {
             let done = match &op.step {
                 Some(TxnStep::Put(put)) => Step::Put(self.put(context, put)?),
-                Some(TxnStep::Delete(delete)) => Step::Delete(self.delete(context, delete)?),
-                Some(TxnStep::Get(get)) => Step::Get(self.get(context, get)?),
-                Some(TxnStep::Txn(txn)) => Step::Txn(self.execute_txn(context, txn, choices)?),
+                Some(TxnStep::Delete(delete)) => Step::Delete(self.delete(context, scans, delete)?),
+                Some(TxnStep::Get(get)) => Step::Get(self.get(context, scans, get)?),
+                Some(TxnStep::Txn(txn)) => {
+                    Step::Txn(self.execute_txn(context, scans, txn, choices)?)
+                }
                 None => unreachable!("`check_txn` rejects empty steps"),
             };
             results.push(StepDone { step: Some(done) });
@@ -136,9 +144,15 @@ impl Batch<'_> {
     }
 
     /// Reads inside a transaction.
-    fn get(&self, context: &mut CommandContext, get: &Get) -> Result<GetDone, Abort> {
+    fn get(
+        &self,
+        context: &mut CommandContext,
+        scans: &SharedScans<'a>,
+        get: &Get,
+    ) -> Result<GetDone, Abort> {
         let budget = &mut context.used.read_budget;
-        let done = read::lookup(&self.over, get, budget).map_err(|error| match error {
+        let view = scans.view(&self.over);
+        let done = read::lookup(&view, get, budget).map_err(|error| match error {
             ReadError::State(error) => Abort::Error(error),
             other => refuse(Refusal::TooLarge, other.to_string()),
         })?;
@@ -165,7 +179,12 @@ impl Batch<'_> {
     }
 
     /// Whether a comparison holds for its key, or for all keys of its range.
-    fn compare(&self, context: &mut CommandContext, compare: &Compare) -> Result<bool, Abort> {
+    fn compare(
+        &self,
+        context: &mut CommandContext,
+        scans: &SharedScans<'a>,
+        compare: &Compare,
+    ) -> Result<bool, Abort> {
         let (Ok(target), Ok(relation)) = (
             Target::try_from(compare.target),
             Relation::try_from(compare.relation),
@@ -184,7 +203,8 @@ impl Batch<'_> {
         }
         let (start, end) = span.bounds();
         let mut is_empty = true;
-        for record in self.over.scan(&start, &end) {
+        let view = scans.view(&self.over);
+        for record in view.scan(&start, &end) {
             let (_, raw) = record?;
             context.used.charge_read(raw.len())?;
             is_empty = false;

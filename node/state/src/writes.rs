@@ -186,6 +186,24 @@ impl<'a> Overlay<'a> {
         self.write(key, new);
     }
 
+    /// The state before the batch.
+    pub(super) fn base(&self) -> &'a dyn View {
+        self.base
+    }
+
+    /// Whether the batch has replaced or deleted a record.
+    pub(super) fn is_written(&self, key: &[u8]) -> bool {
+        self.writes.0.contains_key(key)
+    }
+
+    /// Changes a scan of the base by the writes of the batch. `start` must be before `end`.
+    pub(super) fn with_writes<'s>(&'s self, base: Scan<'s>, start: &[u8], end: &[u8]) -> Scan<'s> {
+        let bounds = (Bound::Included(start), Bound::Excluded(end));
+        let written = self.writes.0.range::<[u8], _>(bounds);
+        let written = written.map(|(key, value)| (key.clone(), value.clone()));
+        overlay(base, written)
+    }
+
     pub(super) fn into_writes(self) -> Writes {
         self.writes
     }
@@ -203,9 +221,6 @@ impl View for Overlay<'_> {
         if end <= start {
             return Box::new(std::iter::empty());
         }
-        let bounds = (Bound::Included(start), Bound::Excluded(end));
-        let written = self.writes.0.range::<[u8], _>(bounds);
-        let written = written.map(|(key, value)| (key.clone(), value.clone()));
-        overlay(self.base.scan(start, end), written)
+        self.with_writes(self.base.scan(start, end), start, end)
     }
 }

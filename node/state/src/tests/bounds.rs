@@ -380,3 +380,62 @@ fn a_truncated_count_can_be_continued() {
     let rest = super::super::read::lookup(&m.0, &rest, &mut reach()).unwrap();
     assert_eq!((rest.count, rest.more, rest.kvs.len()), (20, false, 0));
 }
+
+/// Counts the scans whose range has a key. In a store, each could pass many deleted keys there.
+struct CountedScans<'m> {
+    memory: &'m Memory,
+    key: Bytes,
+    count: std::cell::Cell<usize>,
+}
+
+impl base::view::View for CountedScans<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.memory.get(key)
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8]) -> base::view::Scan<'_> {
+        let passes = start <= &self.key[..] && &self.key[..] < end;
+        self.count.set(self.count.get() + usize::from(passes));
+        self.memory.scan(start, end)
+    }
+}
+
+#[test]
+fn the_ranges_of_a_transaction_pass_each_deleted_key_once() {
+    let mut m = TestState::new();
+    fill(&mut m, 20, 0);
+    let get = |first: u64| {
+        TxnStep::Get(Get {
+            key: format!("k/{first:07}").into(),
+            range_end: format!("l{first}").into(),
+            ..Get::default()
+        })
+    };
+    let mut steps = vec![get(10), get(15), get(0), get(25)];
+    steps.extend([TxnStep::Delete(range(3)), get(1)]);
+    steps.extend([TxnStep::Put(put("l", "v")), get(5)]);
+    let command = Command {
+        op: Some(txn(steps)),
+        ..Command::default()
+    };
+    let view = CountedScans {
+        memory: &m.0,
+        key: crate::keys::current(b"k/deleted"),
+        count: 0.into(),
+    };
+    let entry = Entry {
+        index: Index(applied(&m.0).unwrap().unwrap().index + 1),
+        term: Term(1),
+        payload: command.encode_to_vec().into(),
+    };
+    let outcome = Batch::new(&view).unwrap().apply(&entry).unwrap();
+    let Some(Done::Txn(done)) = outcome.done else {
+        panic!("{outcome:?}");
+    };
+    let counts = done.results.iter().filter_map(|one| match &one.step {
+        Some(Step::Get(get)) => Some(get.count),
+        _ => None,
+    });
+    assert_eq!(counts.collect::<Vec<_>>(), [10, 5, 20, 0, 17, 16]);
+    assert_eq!(view.count.get(), 1);
+}
