@@ -408,7 +408,14 @@ impl Fleet {
         let by_clock = seconds.saturating_add(restores.saturating_mul(EPOCH_MARGIN));
         let epochs = self.streams.partitions.values().map(|one| one.epoch);
         let known = epochs.fold(self.streams.counters.epochs, i32::max);
-        let epoch = known.max(by_clock).saturating_add(EPOCH_MARGIN);
+        // The epochs of a restored cluster begin at the clock, and elections raise them more
+        // slowly than it goes. Another margin would be above a later restore of an older backup.
+        // But a failover between sites skips epochs, and a clock can be wrong.
+        let now = seconds.saturating_add(EPOCH_MARGIN);
+        let epoch = match restores > 0 && self.site.is_none() && known < now {
+            true => now,
+            false => known.max(by_clock).saturating_add(EPOCH_MARGIN),
+        };
         let counters = &mut self.streams.counters;
         counters.epochs = epoch;
         counters.rebalance = None;
@@ -457,5 +464,29 @@ mod tests {
         let groups: Vec<GroupId> = (2..102).map(GroupId).collect();
         fleet.confirm_removed(NodeId(1), &groups);
         create(&mut fleet, "a").unwrap();
+    }
+
+    #[test]
+    fn epochs_rise_if_the_first_backup_is_restored_after_a_later_one() {
+        let restored = |fleet: &Fleet, minutes: u64| {
+            let time_ms = 1_800_000_000_000 + minutes * 60_000;
+            let at = EntryContext {
+                time_ms,
+                ..EntryContext::default()
+            };
+            let mut fleet = fleet.clone();
+            fleet.restart_streams(NodeId(1), at);
+            fleet.backup.former.insert(base::types::ClusterId(time_ms));
+            fleet
+        };
+        let backup = Fleet::default();
+        let first = restored(&backup, 10);
+        let second = restored(&first, 20);
+        let third = restored(&second, 30);
+        let again = restored(&backup, 40);
+        let clock_went_back = restored(&again, 0);
+        let all = [first, second, third, again, clock_went_back];
+        let epochs = all.map(|fleet| fleet.streams.counters.epochs);
+        assert!(epochs.is_sorted_by(|a, b| a + 600 <= *b), "{epochs:?}");
     }
 }
