@@ -76,7 +76,8 @@ async fn remove_member(
 }
 
 /// Moves the replicas of topics away from a manager. A removed one no longer answers, so the last
-/// replicas of a partition would be lost with it.
+/// replicas of a partition would be lost with it. Also waits until it has stopped its replicas of
+/// deleted topics: its removal frees their names, also if it still acknowledges records for them.
 async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> {
     let handle = handle_for(call);
     let deadline = handle.deadline(call.timeout());
@@ -108,8 +109,9 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
             unreachable_since = now;
         }
         let lost = topics(&fleet.streams, true);
+        let deleted = deleted_topics(&fleet.streams, id);
         // No replica moves while the removal would be refused.
-        if !is_leaving && (responds || lost.is_empty()) {
+        if !is_leaving && (responds || lost.is_empty() && deleted.is_empty()) {
             let leave = Command::BrokerLeave {
                 node: id,
                 is_leaving: true,
@@ -121,12 +123,14 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         // A manager cancels its leaving when it starts, and then gets new partitions again.
         let broker = fleet.streams.brokers.get(&id);
         let stays = broker.is_some_and(|broker| !broker.is_leaving);
-        if !stays && fleet.streams.with_replica(id).next().is_none() {
+        let is_empty = fleet.streams.with_replica(id).next().is_none();
+        if !stays && is_empty && deleted_topics(&fleet.streams, id).is_empty() {
             return Ok(());
         }
         is_leaving &= !stays;
         let is_late = !is_leaving && now.plus(MOVE_CHECK_PAUSE) >= deadline;
-        if !lost.is_empty() && (is_late || now.since(unreachable_since) >= UNREACHABLE_MAX) {
+        let is_lost = is_late || now.since(unreachable_since) >= UNREACHABLE_MAX;
+        if !lost.is_empty() && is_lost {
             let message = format!(
                 "manager {id} does not respond, and records of {lost} would be lost with it"
             );
@@ -134,7 +138,18 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
                 "start it again, or remove these topics; `--lose-records` gives the records up";
             return Err(Error::new(Code::Conflict, message).hint(hint));
         }
-        if now.plus(MOVE_CHECK_PAUSE) >= deadline {
+        let is_over = now.plus(MOVE_CHECK_PAUSE) >= deadline;
+        if !deleted.is_empty() && (is_lost || is_over && is_empty) {
+            let message = format!(
+                "manager {id} has not confirmed the removal of {deleted}: if it still runs, it can acknowledge records that a new topic of that name never gets"
+            );
+            let hint = "bring it back; or make sure that it is stopped, and add `--lose-records`";
+            return Err(Error {
+                retryable: !is_lost,
+                ..Error::new(Code::Conflict, message).hint(hint)
+            });
+        }
+        if is_over {
             break;
         }
         handle.clock().sleep(MOVE_CHECK_PAUSE).await;
@@ -149,6 +164,14 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         retryable: true,
         ..error
     })
+}
+
+/// The deleted topics for which a manager could still acknowledge records.
+fn deleted_topics(streams: &Streams, id: NodeId) -> String {
+    let broker = streams.brokers.get(&id);
+    let replicas = broker.into_iter().flat_map(|broker| &broker.removing);
+    let names: BTreeSet<&str> = replicas.map(|one| one.topic.as_str()).collect();
+    names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
 pub(super) async fn promote(call: ApiRequest) -> Result<Reply<MemberAnswer>, Error> {

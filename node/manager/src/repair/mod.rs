@@ -306,6 +306,8 @@ impl Repairer<'_> {
             Replicas::Assigned
         } else if held().next().is_some() {
             Replicas::Moving
+        } else if broker.is_some_and(|broker| !broker.removing.is_empty()) {
+            Replicas::Deleted
         } else {
             Replicas::None
         }

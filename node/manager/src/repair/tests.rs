@@ -161,6 +161,8 @@ fn the_silence_of_another_broker_only_delays_the_move() {
     let mut cluster = with_failed_voter();
     cluster.replicas = found(&[&[1, 2, 3]], 2).unwrap();
     cluster.expect(&["start 3 4", "promote 4", "demote 3", "does not respond"]);
+    cluster.replicas = Replicas::Deleted;
+    cluster.expect(&["--lose-records`"]);
     cluster.replicas = Replicas::Assigned;
     cluster.expect(&["move 3"]);
 }
