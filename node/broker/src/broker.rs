@@ -112,6 +112,7 @@ impl ClusterBroker {
             changes: Arc::new(changes),
             is_full: AtomicBool::new(false),
             is_at_quota: AtomicBool::new(false),
+            store_users: Mutex::default(),
             is_reserve_near: AtomicBool::new(false),
         });
         let incarnation = env.rngs.stream("broker").next_u64();

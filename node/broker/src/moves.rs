@@ -113,7 +113,11 @@ async fn move_on(
         return Ok(()); // This node may not have applied the changes of the previous leader yet.
     }
     let status = shared.groups.status(group).await?;
-    let step = next_step(&status, partition, brokers, me);
+    let mut step = next_step(&status, partition, brokers, me);
+    let local = lock(&shared.locals).get(&group).cloned();
+    if local.is_some_and(|local| !lock(&local.state).partition.remote.segments().is_empty()) {
+        step = keep_readable(step, &status, &lock(&shared.store_users));
+    }
     tracing::debug!(%group, ?step, "moving a replica");
     let (kind, node) = match step {
         Step::Add(node) => (ConfChangeType::AddLearnerNode, node),
@@ -136,6 +140,19 @@ async fn move_on(
     change.set_change_type(kind);
     change.node_id = node.0;
     shared.groups.change(group, change).await
+}
+
+/// Limits a step for a partition with remote records. A single manager may have written them to a
+/// directory of its own. So the second replica must be on one of the `store_users`.
+fn keep_readable(step: Step, status: &GroupStatus, store_users: &BTreeSet<NodeId>) -> Step {
+    match step {
+        Step::Add(node) | Step::Promote(node)
+            if status.voters.len() == 1 && !store_users.contains(&node) =>
+        {
+            Step::Wait
+        }
+        step => step,
+    }
 }
 
 /// The next step from the members in `status`, on their leader `me`, towards the replicas of the
@@ -352,5 +369,17 @@ mod tests {
         assert_eq!(steps, [Step::Wait]);
         let (steps, _) = run(nodes([1]), &nodes([1, 2, 3]), &nodes([2]));
         assert_eq!(steps, [Step::Add(NodeId(2)), Step::Wait]);
+    }
+
+    #[test]
+    fn the_only_replica_with_remote_records_is_copied_only_to_a_user_of_its_store() {
+        let (other, users) = (NodeId(3), [ME, NodeId(2)].into());
+        let limit = |step, voters: &[NodeId]| keep_readable(step, &group(voters, &[], &[]), &users);
+        assert_eq!(limit(Step::Add(other), &[ME]), Step::Wait);
+        assert_eq!(limit(Step::Promote(other), &[ME]), Step::Wait);
+        assert_eq!(limit(Step::Remove(other), &[ME]), Step::Remove(other));
+        assert_eq!(limit(Step::Add(NodeId(2)), &[ME]), Step::Add(NodeId(2)));
+        // A store that is down does not delay the repair of a partition.
+        assert_eq!(limit(Step::Add(other), &nodes([1, 2])), Step::Add(other));
     }
 }

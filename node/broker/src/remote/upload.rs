@@ -129,7 +129,8 @@ impl Uploader {
             None => Ok(()),
             Some(node) => Err(format!(
                 "the manager with id {node} has not written to this storage; all managers need \
-                 the same `storage.remote`; if it has that, restart it"
+                 the same `storage.remote`; if it has that, restart it; until then, the only \
+                 replica of a partition with remote records is not copied to it"
             )),
         }
     }
@@ -139,6 +140,7 @@ impl Uploader {
         if self.check_brokers(&self.managers).is_err() {
             let listed = self.list_managers().await?;
             self.managers.extend(listed);
+            lock(&self.store.shared.store_users).clone_from(&self.managers);
             self.check_brokers(&self.managers)?;
         }
         let uploaded = self.upload(led).await;
