@@ -48,6 +48,9 @@ pub struct StoredPartition {
     pub objects: u32,
     /// Length of all of them.
     pub bytes: u64,
+    /// Whether it may have transactions that a restore aborts in other partitions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_later_commits: bool,
 }
 
 fn object_name(backup: &str, group: GroupId, number: u32) -> String {

@@ -20,6 +20,10 @@ const READ_BYTES_MAX: usize = 1 << 20;
 /// A leader begins no compaction for this time after a backup has read from it. The backup would
 /// have to copy the partition again.
 const COMPACTION_PAUSE: Duration = Duration::from_secs(60);
+/// After its own checkpoint, the coordinator writes no markers of later decisions for this time,
+/// and the second one for each partition of the cluster. The backup takes the other checkpoints.
+const MARKERS_PAUSE: Duration = Duration::from_secs(1);
+const MARKERS_PAUSE_PER_PARTITION: Duration = Duration::from_millis(2);
 
 impl LocalPartition {
     pub(crate) fn is_read_by_backup(&self, now: Instant) -> bool {
@@ -34,7 +38,13 @@ impl ClusterBroker {
     ) -> Result<Checkpoint, ErrorCode> {
         let led = self.find_for_backup(place)?;
         self.confirm(&led, ErrorCode::NotLeaderOrFollower).await?;
+        let partitions = self.shared.handle.fleet().streams.partitions.len();
         let state = lock(&led.local.state);
+        if place.topic == OFFSETS {
+            let more = MARKERS_PAUSE_PER_PARTITION * u32::try_from(partitions).unwrap_or(0);
+            let until = self.shared.clock.now().plus(MARKERS_PAUSE + more);
+            self.markers.pause(&state.transactions, until);
+        }
         Ok(Checkpoint::new(
             led.group.0,
             &state.partition,

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use stream::follow::Append;
 use stream::isolation::{End, Serial};
-use stream::transactions::{Op, Transaction};
+use stream::transactions::{Op, Transaction, Transactions};
 use stream::{ErrorCode, partition};
 use tokio::sync::{Notify, watch};
 
@@ -40,9 +40,41 @@ pub(crate) struct Markers {
     /// The transactions that a task is ending.
     ending: Mutex<BTreeSet<Serial>>,
     warned: Mutex<Option<Instant>>,
+    /// Locked after the state of the coordinator.
+    pause: Mutex<Pause>,
+}
+
+/// Delays markers while a backup takes the checkpoints of the partitions.
+#[derive(Default)]
+struct Pause {
+    until: Instant,
+    /// The transactions that were decided before it. They end as usual, so pauses in a row delay no
+    /// decision twice.
+    decided: BTreeSet<u64>,
 }
 
 impl Markers {
+    /// Delays the markers of the transactions that are decided after `transactions`.
+    pub(crate) fn pause(&self, transactions: &Transactions, until: Instant) {
+        let open = transactions.open.values();
+        let decided = open.filter(|one| one.is_committed.is_some());
+        let decided = decided.map(|one| one.number).collect();
+        *lock(&self.pause) = Pause { until, decided };
+    }
+
+    fn is_paused(&self, number: u64, now: Instant) -> bool {
+        let pause = lock(&self.pause);
+        now < pause.until && !pause.decided.contains(&number)
+    }
+
+    /// The time until the next look at the transactions, unless one is decided.
+    fn next_check(&self, now: Instant) -> Duration {
+        match lock(&self.pause).until {
+            until if now < until => until.since(now).min(CHECK_INTERVAL),
+            _ => CHECK_INTERVAL,
+        }
+    }
+
     /// Limits the warnings about transactions that wait.
     pub(crate) fn may_warn(&self, now: Instant) -> bool {
         let mut warned = lock(&self.warned);
@@ -60,9 +92,10 @@ pub(crate) async fn run(shared: Arc<Shared>, markers: Arc<Markers>, tasks: TaskG
     let mut first_seen: BTreeMap<Serial, Instant> = BTreeMap::new();
     let mut next_orphans = shared.clock.now();
     loop {
+        let interval = markers.next_check(shared.clock.now());
         shared
             .clock
-            .timeout(CHECK_INTERVAL, markers.decided.notified())
+            .timeout(interval, markers.decided.notified())
             .await
             .ok();
         let fleet = shared.handle.fleet();
@@ -91,7 +124,11 @@ pub(crate) async fn run(shared: Arc<Shared>, markers: Arc<Markers>, tasks: TaskG
             first_seen.insert(serial, since);
             let is_late =
                 is_standby || now.since(since) >= Duration::from_millis(open.timeout_ms.into());
-            if (is_late || open.is_committed.is_some()) && lock(&markers.ending).insert(serial) {
+            let is_due = is_late || open.is_committed.is_some();
+            if is_due
+                && !markers.is_paused(open.number, now)
+                && lock(&markers.ending).insert(serial)
+            {
                 let (shared, markers) = (Arc::clone(&shared), Arc::clone(&markers));
                 let (led, id) = (led.clone(), id.clone());
                 tasks.spawn(async move {
@@ -231,5 +268,27 @@ pub(crate) async fn abort_orphans(shared: &Shared) {
                 break;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_delays_only_later_decisions() {
+        let at = |ms| Instant(Duration::from_millis(ms));
+        let (markers, mut transactions) = (Markers::default(), Transactions::default());
+        for (number, is_committed) in [(1, Some(true)), (2, None)] {
+            let mut open = Transaction::default();
+            (open.number, open.is_committed) = (number, is_committed);
+            transactions.open.insert(number.to_string(), open);
+        }
+        markers.pause(&transactions, at(1_200));
+        let paused = |ms| [1, 2, 3].map(|number| markers.is_paused(number, at(ms)));
+        assert_eq!(paused(1_199), [false, true, true]);
+        assert_eq!(paused(1_200), [false; 3]);
+        assert_eq!(markers.next_check(at(1_000)), Duration::from_millis(200));
+        assert_eq!(markers.next_check(at(1_200)), CHECK_INTERVAL);
     }
 }

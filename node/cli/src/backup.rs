@@ -293,6 +293,7 @@ async fn create(
             left_out.join(", ")
         );
     }
+    text += &backup_topics::transactions_warning(&manifest);
     if taken.partitions.is_none() {
         text += "not in the backup: topics, because this manager runs an older version\n";
     }

@@ -25,6 +25,7 @@ pub(super) fn verified(
         json["damaged"] = json!(damaged.join("; "));
         damaged.join("\n") + "\n"
     };
+    text += &backup_topics::transactions_warning(manifest);
     let damaged_parts: Vec<String> = log.damaged.iter().map(ToString::to_string).collect();
     for why in &damaged_parts {
         text += &format!("archived log: {why}\n");

@@ -25,6 +25,8 @@ use stream::compaction::Compaction;
 
 /// Checkpoints that are requested at the same time.
 const CHECKPOINTS_MAX: usize = 32;
+/// How often all checkpoints are taken if transactions commit between them.
+const ROUNDS_MAX: u32 = 3;
 /// Partitions that are copied at the same time. Each has an object in memory.
 const COPIES_MAX: usize = 3;
 /// Timeout of a request, at least: long enough for the election of another leader.
@@ -99,6 +101,34 @@ async fn copy_all(
     sources: &[Source<'_>],
     backup: (&Storage, &str),
 ) -> Result<Vec<StoredPartition>, Error> {
+    // The coordinator delays markers for a moment. That can be too short, or it can change.
+    let mut rounds = 1;
+    let (mut taken, coordinator) = loop {
+        let taken = take_checkpoints(sources).await?;
+        let first = taken
+            .first()
+            .filter(|(one, _)| one.partition.topic == OFFSETS);
+        let coordinator = first.map(|(_, one)| one.clone()).unwrap_or_default();
+        let mut checkpoints = taken.iter().map(|(_, one)| one);
+        if rounds == ROUNDS_MAX || !checkpoints.any(|one| one.has_later_commits(&coordinator)) {
+            break (taken, coordinator);
+        }
+        rounds += 1;
+    };
+    // Compacted partitions first: their checkpoints expire.
+    taken.sort_by_key(|(_, checkpoint)| checkpoint.partition.compaction.end == 0);
+    let mut copying = Vec::new();
+    for (source, checkpoint) in taken {
+        copying.push(source.copy(checkpoint, &coordinator, backup));
+    }
+    let copying = futures::stream::iter(copying).buffer_unordered(COPIES_MAX);
+    let stored: Vec<Option<StoredPartition>> = copying.try_collect().await?;
+    Ok(stored.into_iter().flatten().collect())
+}
+
+async fn take_checkpoints<'s, 'a>(
+    sources: &'s [Source<'a>],
+) -> Result<Vec<(&'s Source<'a>, Checkpoint)>, Error> {
     // First the committed offsets and transactions: the partitions then have all their records.
     let mut taken = Vec::new();
     for is_offsets in [true, false] {
@@ -113,15 +143,7 @@ async fn copy_all(
             taken.extend(checkpoint.map(|checkpoint| (source, checkpoint)));
         }
     }
-    // Compacted partitions first: their checkpoints expire.
-    taken.sort_by_key(|(_, checkpoint)| checkpoint.partition.compaction.end == 0);
-    let mut copying = Vec::new();
-    for (source, checkpoint) in taken {
-        copying.push(source.copy(checkpoint, backup));
-    }
-    let copying = futures::stream::iter(copying).buffer_unordered(COPIES_MAX);
-    let stored: Vec<Option<StoredPartition>> = copying.try_collect().await?;
-    Ok(stored.into_iter().flatten().collect())
+    Ok(taken)
 }
 
 /// A partition in the cluster. Its methods return none if its topic was removed.
@@ -160,6 +182,7 @@ impl Source<'_> {
     async fn copy(
         &self,
         mut checkpoint: Checkpoint,
+        coordinator: &Checkpoint,
         backup: (&Storage, &str),
     ) -> Result<Option<StoredPartition>, Error> {
         let place = (&*self.partition.topic, self.partition.partition);
@@ -196,7 +219,9 @@ impl Source<'_> {
                 self.pause(&mut retries, &why).await?;
             }
         }
-        writer.finish().await.map(Some).map_err(local)
+        let mut stored = writer.finish().await.map_err(local)?;
+        stored.has_later_commits = checkpoint.has_later_commits(coordinator);
+        Ok(Some(stored))
     }
 
     async fn pause(&self, retries: &mut u32, why: &str) -> Result<(), Error> {
@@ -266,6 +291,21 @@ pub(super) async fn verify(storage: &Storage, manifest: &Manifest) -> Result<Vec
 fn names(partitions: &[StoredPartition]) -> BTreeSet<&str> {
     let names = partitions.iter().map(|one| &*one.topic);
     names.filter(|name| *name != OFFSETS).collect()
+}
+
+/// A line that names the topics whose transactions a restore may have in part; empty if none.
+pub(super) fn transactions_warning(manifest: &Manifest) -> String {
+    let all = manifest.topics.iter().flat_map(|topics| &topics.partitions);
+    let later = all.filter(|one| one.has_later_commits);
+    let names: BTreeSet<&str> = later.map(|one| &*one.topic).collect();
+    if names.is_empty() {
+        return String::new();
+    }
+    format!(
+        "WARNING: transactions that wrote to {} during the backup may be in it only in part; \
+         to avoid that, stop their producers and create another one\n",
+        Vec::from_iter(names).join(", ")
+    )
 }
 
 /// The number of topics in a backup, and their size.

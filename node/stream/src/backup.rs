@@ -25,6 +25,12 @@ pub struct Checkpoint {
     /// Transactions that are committed, but may lack markers. In the same partition.
     #[prost(message, repeated, tag = "5")]
     pub committed: Vec<Serial>,
+    /// No transaction with a greater number had begun. In the same partition.
+    #[prost(uint64, tag = "6")]
+    pub last_number: u64,
+    /// The numbers of the transactions without a decision. In the same partition.
+    #[prost(uint64, repeated, tag = "7")]
+    pub undecided: Vec<u64>,
 }
 
 /// How far a replica was compacted while records were read from it.
@@ -45,6 +51,7 @@ impl Checkpoint {
         transactions: &Transactions,
     ) -> Checkpoint {
         let open = transactions.open.values();
+        let undecided = open.clone().filter(|one| one.is_committed.is_none());
         let committed = open.filter(|one| one.is_committed == Some(true));
         let serials = committed.map(|one| Serial {
             coordinator: group,
@@ -56,6 +63,8 @@ impl Checkpoint {
             progress: progress.clone(),
             offsets,
             committed: serials.collect(),
+            last_number: transactions.last_number,
+            undecided: undecided.map(|one| one.number).collect(),
         }
     }
 
@@ -77,6 +86,19 @@ impl Checkpoint {
         // Otherwise the backup may have a record, but not its tombstone or marker.
         let has_tombstones = read.wanted.tombstones_end <= done_end;
         has_no_aborted && has_all_keys && has_tombstones
+    }
+
+    /// Whether the partition may have the commit of a transaction that was decided after the
+    /// checkpoint of the `coordinator`. A restore would abort it in other partitions, and lack its
+    /// offsets.
+    pub fn has_later_commits(&self, coordinator: &Checkpoint) -> bool {
+        let serial = |number| Serial {
+            coordinator: coordinator.group,
+            number,
+        };
+        let undecided = coordinator.undecided.iter().copied().map(serial);
+        let transactions = &self.partition.transactions;
+        transactions.may_have_committed(&undecided.collect(), serial(coordinator.last_number))
     }
 
     /// Gives up the records before `offset`, because retention has removed them.
@@ -262,5 +284,25 @@ mod tests {
         };
         assert!(fits(40, 40, 0) && fits(100, 100, 40));
         assert!(!fits(39, 40, 0) && !fits(40, 101, 0) && !fits(100, 100, 41));
+    }
+
+    #[test]
+    fn a_commit_after_the_checkpoint_of_the_coordinator_is_noticed() {
+        let mut state = Transactions::default();
+        let mut open = Transaction::default();
+        (open.number, state.last_number) = (3, 5);
+        state.open.insert("t".to_owned(), open);
+        let (empty, offsets) = (Checkpoint::default(), SavedOffsets::default());
+        let coordinator = Checkpoint::new(1, &empty.partition, &empty.progress, offsets, &state);
+        let is_later = |number, commit| {
+            let (mut partition, mut end) = (Partition::default(), End::default());
+            (end.serial.coordinator, end.serial.number, end.commit) = (1, number, commit);
+            run(&mut partition, Op::End(end), None);
+            checkpoint(partition).has_later_commits(&coordinator)
+        };
+        assert!(!is_later(2, true) && !is_later(5, true) && !is_later(3, false));
+        assert!(is_later(3, true) && is_later(6, true));
+        assert!(is_later(7, false), "its producer may have committed 6");
+        assert!(!empty.has_later_commits(&empty));
     }
 }

@@ -8,7 +8,7 @@ use crate::ErrorCode;
 use crate::partition::BatchInfo;
 use crate::transactions::ProducerEpoch;
 use prost::Message;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// Producers whose last transaction is remembered.
@@ -103,6 +103,16 @@ impl PartitionTransactions {
 
     pub fn open(&self) -> impl Iterator<Item = Begin> {
         self.open.values().map(|one| one.begin)
+    }
+
+    /// Whether one of `serials`, or a transaction after `last`, may have committed here. Only the
+    /// last end of each producer is known, so a later abort counts, too.
+    pub(crate) fn may_have_committed(&self, serials: &BTreeSet<Serial>, last: Serial) -> bool {
+        let counts = |end: &End| end.serial > last || end.commit && serials.contains(&end.serial);
+        let is_forgotten = serials
+            .first()
+            .is_some_and(|first| *first <= self.forgotten);
+        is_forgotten || self.ended.values().any(counts)
     }
 
     /// The aborted transactions that overlap `offsets`, by their first offsets.
