@@ -6,6 +6,7 @@
 //!    left them in memory only, and the next sync would not report that.
 //! 3. Both are synced.
 //! 4. The anchor is written.
+//! 5. Trimmed segments are removed. The claim that trims them may have been in memory only.
 //!
 //! A crash at any point leaves a log that opens with the same contents.
 
@@ -14,7 +15,7 @@ use super::disk::{Dir, FileHandle};
 use super::record::{self, Genesis, HardState, Record, SnapshotMark};
 use super::retention::{Effect, Retention};
 use super::scan::{BatchLocation, Position, Scan, scan};
-use super::sector::SECTOR;
+use super::sector::{SECTOR, Sector, classify};
 use super::segment::{self, Prepared, Segment, TEMPORARY_SUFFIX};
 use super::tail::{SkippedEntry, Tail};
 use super::{Damage, DamagedLog, Error, Options, RecoveryStatus, Wal};
@@ -174,7 +175,7 @@ fn repair(dir: Dir, options: Options, found: &Scan, live: Retention) -> io::Resu
     let first = anchor.claim().first_segment;
     let segments = open_segments(&dir, found)?;
     let next = segments.back().map_or(first, |one| one.number + 1);
-    remove_leftovers(&dir, found, first)?;
+    remove_unfinished(&dir)?;
     let prepared = open_prepared(&dir, found, next, options.segment_bytes)?;
     dir.sync()?;
     let mut wal = Wal {
@@ -200,11 +201,12 @@ fn repair(dir: Dir, options: Options, found: &Scan, live: Retention) -> io::Resu
     // Twice, so that both slots are new and valid, whatever they were before.
     wal.write_anchor()?;
     wal.write_anchor()?;
+    remove_trimmed(&wal.dir, found, first)?;
     Ok(wal)
 }
 
 /// Overwrites the sectors in `to_clear` with zeros, writes unproven batches again, and syncs both.
-fn repair_files(dir: &Dir, found: &Scan) -> io::Result<()> {
+pub(super) fn repair_files(dir: &Dir, found: &Scan) -> io::Result<()> {
     let mut files: BTreeMap<u64, FileHandle> = BTreeMap::new();
     let mut to_clear = found.to_clear.clone();
     to_clear.sort_unstable();
@@ -222,9 +224,24 @@ fn repair_files(dir: &Dir, found: &Scan) -> io::Result<()> {
         bytes.resize(one.count as usize * SECTOR, 0);
         let file = handle(dir, &mut files, one.place)?;
         file.read_at(&mut bytes, one.place.offset())?;
+        // After a failed sync, the kernel may drop a page and read the old one from the disk.
+        if !is_batch(&bytes, one) {
+            return Err(io::Error::other(format!(
+                "batch {} changed while the log was opened: start again",
+                one.batch
+            )));
+        }
         file.write_at(&bytes, one.place.offset())?;
     }
     files.values().try_for_each(FileHandle::sync)
+}
+
+/// Whether all sectors in `bytes` belong to `batch`.
+fn is_batch(bytes: &[u8], batch: &BatchLocation) -> bool {
+    let expected = (batch.place.segment, batch.batch);
+    bytes.chunks_exact(SECTOR).all(|sector| {
+        matches!(classify(sector), Sector::Valid(header, _) if (header.segment, header.batch) == expected)
+    })
 }
 
 /// The open file of the segment of `place`.
@@ -258,11 +275,19 @@ fn open_segments(dir: &Dir, found: &Scan) -> io::Result<VecDeque<Segment>> {
     found.segments.iter().map(open).collect()
 }
 
-/// Removes files of trimmed segments and unfinished files.
-fn remove_leftovers(dir: &Dir, found: &Scan, first: u64) -> io::Result<()> {
-    for number in found.files.iter().filter(|number| **number < first) {
+/// Removes the files of segments before `first`.
+fn remove_trimmed(dir: &Dir, found: &Scan, first: u64) -> io::Result<()> {
+    let trimmed = &found.files[..found.files.partition_point(|number| *number < first)];
+    for number in trimmed {
         dir.remove(&segment::name(*number))?;
     }
+    match trimmed {
+        [] => Ok(()),
+        _ => dir.sync(),
+    }
+}
+
+fn remove_unfinished(dir: &Dir) -> io::Result<()> {
     for name in dir
         .names()?
         .iter()

@@ -281,6 +281,8 @@ impl Wal {
         let keep = self.segments.partition_point(|one| one.number < first);
         let gone: Vec<Segment> = self.segments.drain(..keep).collect();
         self.retention.segments_removed(first);
+        // Twice: the other slot still requires these segments, and counts if this one is damaged.
+        self.write_anchor()?;
         self.write_anchor()?;
         let mut recycled = 0;
         let segments = gone.len();

@@ -149,11 +149,63 @@ fn a_lost_anchor_is_damage_and_one_bad_slot_is_not() {
         bytes[slot * SECTOR + 20] ^= 1;
         image.insert("anchor".to_owned(), bytes);
         restore(&damaged_dir, &image);
-        // The older claim may require a segment that was trimmed since, but it never hides a loss.
-        if let Ok(recovered) = open_or_damage(&damaged_dir) {
-            assert_eq!(recovered.verdict, RecoveryStatus::Clean);
-        }
+        let recovered = open_or_damage(&damaged_dir).unwrap();
+        assert_eq!(recovered.verdict, RecoveryStatus::Clean);
     }
+}
+
+/// A log whose last change was the removal of its first segment.
+fn trimmed_log(path: &Path) {
+    let (mut wal, _) = open(path);
+    for index in 1..=12 {
+        wal.append_and_sync(&[entries(1, index, 1, 1, 1500)])
+            .unwrap();
+    }
+    wal.append_and_sync(&[mark(1, 12, 1)]).unwrap();
+    wal.release(GroupId(1), Index(12));
+    wal.trim().unwrap();
+    assert!(!path.join(segment::name(1)).exists());
+}
+
+#[test]
+fn one_bad_slot_of_the_anchor_is_no_damage_after_a_trim() {
+    let dir = temp_dir();
+    trimmed_log(dir.path());
+    let good = image(dir.path());
+    for slot in 0..2 {
+        let mut image = good.clone();
+        image.get_mut("anchor").unwrap()[slot * SECTOR + 20] ^= 1;
+        restore(dir.path(), &image);
+        open_or_damage(dir.path()).unwrap();
+    }
+}
+
+#[test]
+fn the_anchor_is_written_before_trimmed_segments_are_removed() {
+    let dir = temp_dir();
+    trimmed_log(dir.path());
+    let anchor = || fs::read(dir.path().join("anchor")).unwrap();
+    let before = anchor();
+    // Opening ends at the removal of this one.
+    fs::create_dir(dir.path().join(segment::name(1))).unwrap();
+    assert!(Wal::open(dir.path(), options()).is_err());
+    assert_ne!(anchor(), before);
+}
+
+#[test]
+fn a_batch_that_vanishes_after_the_scan_is_not_called_synced() {
+    let dir = temp_dir();
+    let (mut wal, _) = open(dir.path());
+    wal.append_and_sync(&[genesis(1)]).unwrap();
+    let on_disk = image(dir.path());
+    wal.append(&[hard_state(1, 9, 0)]).unwrap();
+    drop(wal);
+    let files = disk::Dir::open(dir.path()).unwrap();
+    let found = scan::scan(&files, &mut |_, _| Ok(())).unwrap();
+    let name = segment::name(1);
+    fs::write(dir.path().join(&name), &on_disk[&name]).unwrap();
+    let error = recover::repair_files(&files, &found).unwrap_err();
+    assert!(error.to_string().contains("batch 2 changed"), "{error}");
 }
 
 #[test]
