@@ -56,6 +56,7 @@ use fjall::{Database, KeyspaceCreateOptions};
 use layers::{Layers, RecordSink};
 use merges::{Filters, Limit};
 use state::Writes;
+use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -131,7 +132,7 @@ impl Error {
 
     fn io(what: &'static str, error: &std::io::Error) -> Self {
         let why = error.to_string();
-        match is_shortage(error) || error.kind() == std::io::ErrorKind::StorageFull {
+        match is_shortage(error) || error.kind() == StorageFull {
             true => Error::Shortage { what, why },
             false => Error::Failed { what, why },
         }
@@ -225,7 +226,7 @@ impl Store {
         }
         // If the disk is full, fjall first removes what an unfinished merge has left.
         let is_counted = match marker::write(&path, starts + 1) {
-            Err(error) if error.kind() == std::io::ErrorKind::StorageFull => false,
+            Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => false,
             written => written.map(|()| true).map_err(failed)?,
         };
         let opened = Self::open_and_check(&path, starts, is_counted, knobs);

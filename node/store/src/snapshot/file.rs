@@ -208,7 +208,14 @@ impl<'p> Reader<'p> {
         let magic = reader.read_bytes(format::MAGIC.len() as u64)?;
         let (name, version) = magic.split_at(format::MAGIC.len() - 1);
         if format::MAGIC.starts_with(name) && format::NEWER.contains(&version[0]) {
-            return Err(reader.other_format("the snapshot", u32::from(version[0]), 1));
+            let newer = reader.other_format("the snapshot", u32::from(version[0]), 1);
+            // The checksum in the trailer includes the version that was written.
+            reader.checksum.reset();
+            reader.checksum.update(&format::MAGIC);
+            return Err(match read_blocks(reader, |_| Ok(())) {
+                Ok(_) => Error::invalid(path, "its version number is damaged"),
+                Err(_) => newer,
+            });
         }
         if magic != format::MAGIC {
             return Err(reader.invalid("it does not start with the magic number of version 1"));
@@ -279,9 +286,16 @@ impl<'p> Reader<'p> {
 /// Reads and verifies a whole file, and passes each block's payload to `each`.
 fn for_each_block(
     path: &Path,
+    each: impl FnMut(Vec<u8>) -> Result<(), Error>,
+) -> Result<Meta, Error> {
+    read_blocks(Reader::open(path)?, each)
+}
+
+/// Reads and verifies everything after the magic number.
+fn read_blocks(
+    mut reader: Reader<'_>,
     mut each: impl FnMut(Vec<u8>) -> Result<(), Error>,
 ) -> Result<Meta, Error> {
-    let mut reader = Reader::open(path)?;
     let header = reader.header()?;
     let mut sum = StateTotals::default();
     let mut last_key = Vec::new();

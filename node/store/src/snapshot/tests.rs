@@ -213,9 +213,36 @@ fn a_transfer_of_a_newer_format_is_removed() {
     let mut receiver = Receiver::open(to.path(), offer).unwrap();
     let mut bytes = fs::read(&path).unwrap();
     bytes[format::MAGIC.len() - 1] = 2;
+    bytes[format::MAGIC.len()..].fill(0);
     receiver.append(0, &bytes).unwrap();
     assert!(matches!(receiver.finish(), Err(Error::OtherFormat { .. })));
     assert_eq!(Receiver::open(to.path(), offer).unwrap().offset(), 0);
+}
+
+#[test]
+fn a_flipped_bit_in_the_version_is_damage() {
+    let (_dir, path, _) = state_and_snapshot(10);
+    let mut bytes = fs::read(&path).unwrap();
+    for bit in 0..8 {
+        bytes[format::MAGIC.len() - 1] = 1 ^ (1 << bit);
+        fs::write(&path, &bytes).unwrap();
+        assert!(read_meta(&path).unwrap_err().is_file_damaged(), "{bit}");
+    }
+}
+
+#[test]
+fn a_transfer_starts_again_after_a_bad_sector_but_not_after_a_shortage() {
+    use rustix::io::Errno;
+    let (_from, path, _) = state_and_snapshot(10);
+    let offer = offer(&path).unwrap();
+    for (errno, offset) in [(Errno::IO, 0), (Errno::MFILE, offer.bytes)] {
+        let to = tempfile::tempdir().unwrap();
+        let mut receiver = Receiver::open(to.path(), offer).unwrap();
+        receiver.append(0, &fs::read(&path).unwrap()).unwrap();
+        let finished = receiver.finish_with(|part| Err(Error::io("read", part)(errno.into())));
+        assert!(finished.is_err());
+        assert_eq!(Receiver::open(to.path(), offer).unwrap().offset(), offset);
+    }
 }
 
 #[test]

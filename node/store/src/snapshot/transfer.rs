@@ -173,13 +173,20 @@ impl Receiver {
     /// version number looks the same. It also includes a file whose sync failed: the next sync
     /// would report no error, although data is missing on the disk.
     pub fn finish(self) -> Result<(Meta, PathBuf), Error> {
+        self.finish_with(verify)
+    }
+
+    pub(super) fn finish_with(
+        self,
+        verify: impl FnOnce(&Path) -> Result<Meta, Error>,
+    ) -> Result<(Meta, PathBuf), Error> {
         if let Err(error) = self.file.sync_all() {
             remove(&self.path)?;
             return Err(Error::io("sync", &self.path)(error));
         }
         let checked = verify(&self.path).and_then(|meta| self.check(meta));
         let meta = match checked {
-            Err(error @ (Error::Invalid { .. } | Error::OtherFormat { .. })) => {
+            Err(error) if error.is_file_damaged() || matches!(error, Error::OtherFormat { .. }) => {
                 remove(&self.path)?;
                 return Err(error);
             }
