@@ -4,7 +4,14 @@
 //! All functions block: they run on I/O threads. Only one process at a time uses a directory;
 //! damaged data is moved aside for inspection, never removed.
 
+#[cfg(test)]
+pub(crate) mod faults;
+mod quarantine;
+
+pub(super) use quarantine::rename_foreign_snapshots;
+
 use super::Shared;
+use base::disk_error::is_unreadable;
 pub(super) use base::files::sync_dir;
 use base::format_version::refusal;
 use base::types::{ClusterId, GroupId, Incarnation, Index, NodeId};
@@ -30,6 +37,35 @@ pub(crate) struct Dirs {
     pub(super) identity: PathBuf,
     /// The data directory itself.
     pub(crate) root: PathBuf,
+    #[cfg(test)]
+    pub(crate) faults: faults::Faults,
+}
+
+/// One change of the directory while a member's data is given up. Tests interrupt each of them.
+#[derive(Clone, Copy, Debug)]
+enum Step<'a> {
+    CreateDir(&'a Path),
+    Rename(&'a Path, &'a Path),
+    SyncDir(&'a Path),
+    /// Replaces a JSON file, durably.
+    Replace(&'a Path, &'a [u8]),
+}
+
+impl Step<'_> {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "runs on an I/O thread, inside the data directory"
+    )]
+    fn run(self) -> std::io::Result<()> {
+        match self {
+            Step::CreateDir(dir) => std::fs::create_dir_all(dir),
+            Step::Rename(from, to) => std::fs::rename(from, to),
+            Step::SyncDir(dir) => sync_dir(dir),
+            Step::Replace(file, bytes) => {
+                base::files::replace(file, &file.with_extension("json.new"), bytes)
+            }
+        }
+    }
 }
 
 impl Dirs {
@@ -44,7 +80,24 @@ impl Dirs {
             old_groups_log_owner: root.join("groups/member"),
             identity: root.join("identity.json"),
             root: root.to_owned(),
+            #[cfg(test)]
+            faults: faults::Faults::default(),
         }
+    }
+
+    /// Runs `steps` in order, up to the first error.
+    fn run(&self, steps: &[Step<'_>]) -> std::io::Result<()> {
+        #[cfg(test)]
+        let run = |step| self.faults.run(step);
+        #[cfg(not(test))]
+        let run = Step::run;
+        steps.iter().copied().try_for_each(run)
+    }
+
+    /// An empty directory that says that the log of `incarnation` must never be used again.
+    fn unusable_log_marker(&self, incarnation: Incarnation) -> PathBuf {
+        self.root
+            .join(format!("{UNUSABLE_LOG_PREFIX}{incarnation}"))
     }
 
     /// The directory of `group`, which is not the control group.
@@ -89,6 +142,13 @@ pub(super) fn lock_dir(root: &Path) -> Result<DirLock, String> {
     let shown = root.display();
     let io = |error: std::io::Error| format!("the data directory {shown} cannot be used: {error}");
     create_dir_durably(root).map_err(io)?;
+    // An earlier start may have ended between the creation and its sync. A parent that this user
+    // cannot sync is not one in which the node has created the directory.
+    if let Some(parent) = root.parent().filter(|parent| parent.is_dir())
+        && let Err(error) = sync_dir(parent)
+    {
+        tracing::debug!(dir = %shown, %error, "cannot sync the parent of the data directory");
+    }
     if let Err(error) = base::permissions::restrict_to_owner(root, is_own_file) {
         tracing::warn!(dir = %shown, %error, "other users on this machine may be able to read the data directory: set its mode to 0700");
     }
@@ -105,34 +165,6 @@ pub(super) fn lock_dir(root: &Path) -> Result<DirLock, String> {
         )),
         Err(std::fs::TryLockError::Error(error)) => Err(io(error)),
     }
-}
-
-/// Moves an unusable log, and the snapshots and the store that belong to it, aside for inspection.
-/// Can be repeated after a crash: the log is moved last.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "runs on the log's I/O thread, inside the data directory"
-)]
-fn quarantine(dirs: &Dirs, incarnation: Incarnation) -> Result<(), String> {
-    let describe_error = |error: std::io::Error| format!("moving damaged data aside: {error}");
-    let aside = dirs.root.join(format!("{QUARANTINE_PREFIX}{incarnation}"));
-    std::fs::create_dir_all(&aside).map_err(describe_error)?;
-    for part in [
-        &dirs.groups,
-        &dirs.groups_log_owner,
-        &dirs.snapshots,
-        &dirs.store,
-        &dirs.wal,
-    ] {
-        let to = aside.join(part.file_name().expect("the parts have names"));
-        if part.exists() && !to.exists() {
-            std::fs::rename(part, to).map_err(describe_error)?;
-        }
-    }
-    Store::destroy(&dirs.store).map_err(|error| error.to_string())?;
-    std::fs::create_dir_all(&dirs.snapshots).map_err(describe_error)?;
-    sync_dir(&aside).map_err(describe_error)?;
-    sync_dir(&dirs.root).map_err(describe_error)
 }
 
 /// Removes the files of `group`, whose removal is durable in the log. Can be repeated.
@@ -152,6 +184,8 @@ pub(crate) fn remove_group_files(dirs: &Dirs, group: GroupId) -> Result<(), Stri
 
 /// Prefix of the directories that hold damaged data.
 const QUARANTINE_PREFIX: &str = "damaged-";
+/// Prefix of the markers of logs that have lost acknowledged entries.
+const UNUSABLE_LOG_PREFIX: &str = "unusable-log-";
 
 /// Whether a name in a data directory is the node's own. Other files in the directory must stay as
 /// they are.
@@ -172,6 +206,7 @@ fn is_own_file(name: &str) -> bool {
     let keys = [secrets::keyfile::NAME, identity::credentials_file::NAME];
     parts.contains(&name)
         || name.starts_with(QUARANTINE_PREFIX)
+        || name.starts_with(UNUSABLE_LOG_PREFIX)
         || keys.iter().any(|key| name.starts_with(key))
         || is_file_system_entry(name)
 }
@@ -269,6 +304,13 @@ impl IdentityFile {
             ..IdentityFile::fresh(name, genesis.incarnation)
         }
     }
+
+    /// The incarnation in this file, if the node has never run as a member with it.
+    pub(super) fn unused_incarnation(&self) -> Option<Incarnation> {
+        let is_joining = self.lost.is_some() && self.unusable_log != Some(self.incarnation);
+        let is_known = self.incarnation.0 != 0;
+        (is_known && (!self.was_member || is_joining)).then_some(self.incarnation)
+    }
 }
 
 /// Why a member's data cannot be used.
@@ -341,14 +383,17 @@ pub(super) fn abandon_member_data(
         member: loss.member,
         lost: Some(reason.clone()),
         unusable_log: before.as_ref().and_then(|file| file.unusable_log),
+        feature_level: before.as_ref().map_or(0, |file| file.feature_level),
         ..IdentityFile::fresh(name, incarnation)
     };
     if before.as_ref() != Some(&file) {
         write_identity_file(dirs, &file)?;
     }
-    if loss.has_log {
-        quarantine(dirs, incarnation)?;
-    }
+    let moved = match loss.has_log {
+        true => quarantine::begin(dirs, incarnation),
+        false => quarantine::finish(dirs, incarnation),
+    };
+    moved.map_err(|error| format!("moving damaged data aside: {error}"))?;
     Ok(reason)
 }
 
@@ -382,12 +427,14 @@ pub(super) fn find_lost_entries(
 
 /// Records that the log of `me` must never be used again, although it looks intact. If the record
 /// cannot be written, moves the log aside: a member without a log does not vote either.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "runs on an I/O thread, inside the data directory"
-)]
 pub(super) fn mark_log_unusable(dirs: &Dirs, me: &Identity, reason: &str) -> Result<(), String> {
     let incarnation = me.incarnation;
+    // A second record, in case the identity file is damaged, or `level::record` overwrites it.
+    let marker = dirs.unusable_log_marker(incarnation);
+    if let Err(error) = dirs.run(&[Step::CreateDir(&marker), Step::SyncDir(&dirs.root)]) {
+        tracing::warn!(marker = %marker.display(), %error, "cannot create the marker of an unusable log");
+    }
+    let before = read_identity_file(dirs).ok().flatten();
     let file = IdentityFile {
         was_member: true,
         member: Some(MemberRef {
@@ -396,15 +443,45 @@ pub(super) fn mark_log_unusable(dirs: &Dirs, me: &Identity, reason: &str) -> Res
         }),
         lost: Some(reason.to_owned()),
         unusable_log: Some(incarnation),
+        feature_level: before.map_or(0, |file| file.feature_level),
         ..IdentityFile::fresh(&me.name, incarnation)
     };
     write_identity_file(dirs, &file).or_else(|error| {
         let aside = dirs
             .root
             .join(format!("{QUARANTINE_PREFIX}log-{incarnation}"));
-        let moved = std::fs::rename(&dirs.wal, aside).and_then(|()| sync_dir(&dirs.root));
+        let moved = dirs.run(&[Step::Rename(&dirs.wal, &aside), Step::SyncDir(&dirs.root)]);
         moved.map_err(|other| format!("{error}; moving the log aside: {other}"))
     })
+}
+
+/// Whether [`mark_log_unusable`] was called for the log of `incarnation`.
+pub(super) fn is_log_unusable(
+    dirs: &Dirs,
+    file: Option<&IdentityFile>,
+    incarnation: Incarnation,
+) -> Result<bool, String> {
+    let marker = dirs.unusable_log_marker(incarnation);
+    let is_marked = marker.try_exists();
+    let is_marked = is_marked.map_err(|error| format!("reading {}: {error}", marker.display()))?;
+    Ok(is_marked || file.is_some_and(|file| file.unusable_log == Some(incarnation)))
+}
+
+/// What precedes and follows the 16 digits of the checksum at the end of `identity.json`.
+const CHECKSUM_FIELD: (&str, &str) = (",\n  \"checksum\": \"", "\"\n}");
+
+/// The text of `identity.json`: `fields`, and their checksum as the last field.
+fn with_checksum(fields: &str) -> String {
+    let (before, after) = CHECKSUM_FIELD;
+    let checksum = xxhash_rust::xxh3::xxh3_64(fields.as_bytes());
+    format!("{fields}{before}{checksum:016x}{after}")
+}
+
+/// False for a file without a checksum, as earlier versions write it.
+fn has_wrong_checksum(bytes: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(bytes);
+    let parts = text.rsplit_once(CHECKSUM_FIELD.0);
+    parts.is_some_and(|(fields, _)| with_checksum(fields) != text.trim_end())
 }
 
 /// The field of `identity.json` that is read first.
@@ -421,21 +498,26 @@ struct FormatField {
     reason = "runs on the log's I/O thread, inside the data directory"
 )]
 pub(super) fn read_identity_file(dirs: &Dirs) -> Result<Option<IdentityFile>, String> {
+    let damaged = |why: &dyn std::fmt::Display| IdentityFile {
+        was_member: true,
+        lost: Some(format!(
+            "there is no log, and identity.json cannot be read: {why}"
+        )),
+        ..IdentityFile::fresh("", Incarnation(0))
+    };
     let bytes = match std::fs::read(&dirs.identity) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if is_unreadable(&error) => return Ok(Some(damaged(&error))),
         Err(error) => return Err(format!("reading {}: {error}", dirs.identity.display())),
     };
+    if has_wrong_checksum(&bytes) {
+        return Ok(Some(damaged(&"its checksum does not match")));
+    }
     if let Ok(FormatField { format }) = serde_json::from_slice(&bytes) {
         check_format(dirs, format)?;
     }
-    let file = serde_json::from_slice(&bytes).unwrap_or_else(|error| IdentityFile {
-        was_member: true,
-        lost: Some(format!(
-            "there is no log, and identity.json cannot be read: {error}"
-        )),
-        ..IdentityFile::fresh("", Incarnation(0))
-    });
+    let file = serde_json::from_slice(&bytes).unwrap_or_else(|error| damaged(&error));
     Ok(Some(file))
 }
 
@@ -445,7 +527,7 @@ pub(super) fn read_identity_file(dirs: &Dirs) -> Result<Option<IdentityFile>, St
     clippy::disallowed_methods,
     reason = "runs on the log's I/O thread, inside the data directory"
 )]
-fn entry_names(dir: &Path) -> Result<Vec<String>, String> {
+pub(super) fn entry_names(dir: &Path) -> Result<Vec<String>, String> {
     let describe_error = |error: std::io::Error| format!("reading {}: {error}", dir.display());
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,
@@ -466,9 +548,10 @@ fn entry_names(dir: &Path) -> Result<Vec<String>, String> {
 pub(super) fn write_identity_file(dirs: &Dirs, identity_file: &IdentityFile) -> Result<(), String> {
     let describe_error =
         |error: std::io::Error| format!("writing {}: {error}", dirs.identity.display());
-    let bytes = serde_json::to_vec_pretty(identity_file).expect("the identity file is plain data");
-    let temporary = dirs.identity.with_extension("json.new");
-    base::files::replace(&dirs.identity, &temporary, &bytes).map_err(describe_error)
+    let json = serde_json::to_string_pretty(identity_file).expect("the file is plain data");
+    let text = with_checksum(json.strip_suffix("\n}").expect("it is an object"));
+    dirs.run(&[Step::Replace(&dirs.identity, text.as_bytes())])
+        .map_err(describe_error)
 }
 
 /// Creates a directory and its missing parents, and makes each name durable: if a power loss

@@ -19,7 +19,9 @@ pub use replay::{Replayed, RestoreEnd};
 pub use unfinished::{GROUP_POSITION, RECOVERY_FILE, Unfinished};
 
 use crate::bootstrap::ClusterIdentity;
-use crate::datadir::{DirLock, Dirs, find_member_traces, lock_dir, read_identity_file};
+use crate::datadir::{
+    DirLock, Dirs, entry_names, find_member_traces, lock_dir, read_identity_file,
+};
 use base::config::Config;
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, ClusterId, ClusterOrigin, Incarnation, Index, NodeId, Term};
@@ -142,7 +144,9 @@ fn claim(dirs: &Dirs) -> Result<DirLock, String> {
     let file = read_identity_file(dirs)?;
     let shown = dirs.root.display();
     let advice = format!("move it away first, for example: mv {shown} {shown}.old");
-    if dirs.wal.exists() || dirs.groups.exists() || file.is_some() {
+    // Empty ones may be mount points.
+    let logs = [entry_names(&dirs.wal)?, entry_names(&dirs.groups)?];
+    if logs.iter().any(|names| !names.is_empty()) || file.is_some() {
         return Err(format!("the data directory {shown} is in use: {advice}"));
     }
     match find_member_traces(dirs, None)? {

@@ -15,7 +15,8 @@ use super::Shared;
 use super::bootstrap::{ClusterIdentity, find_cluster};
 use super::datadir::{
     DataLoss, Dirs, FORMAT, IdentityFile, abandon_member_data, check_format, find_lost_entries,
-    find_member_traces, read_identity_file, sync_dir, write_identity_file,
+    find_member_traces, is_log_unusable, read_identity_file, rename_foreign_snapshots, sync_dir,
+    write_identity_file,
 };
 use crate::host::groups_log;
 use crate::raft::Log;
@@ -285,11 +286,10 @@ fn open(
     check_owner(dirs, name, noted)?;
     let opened = Wal::open_with_tail(&dirs.wal, options, CONTROL_GROUP, tail_bytes);
     sync_dir(&dirs.root).map_err(|error| format!("syncing {}: {error}", dirs.root.display()))?;
-    let unusable_log = file.as_ref().and_then(|file| file.unusable_log);
     let loss = match opened {
         Ok((wal, recovered)) => match checked_genesis(dirs, &recovered)? {
-            Some(genesis) if unusable_log != Some(genesis.incarnation) => {
-                if file.is_none() {
+            Some(genesis) if !is_log_unusable(dirs, file.as_ref(), genesis.incarnation)? => {
+                if noted.is_none_or(str::is_empty) {
                     check_owner(dirs, name, recorded_name(&genesis).as_deref())?;
                 }
                 // A bootstrap that was interrupted left a log, but this file was not updated.
@@ -306,8 +306,9 @@ fn open(
             Some(genesis) => Some(DataLoss {
                 reason: file
                     .as_ref()
+                    .filter(|file| file.unusable_log == Some(genesis.incarnation))
                     .and_then(|file| file.lost.clone())
-                    .unwrap_or_default(),
+                    .unwrap_or_else(|| "the log lacks entries that it had acknowledged".to_owned()),
                 member: Some((&genesis).into()),
                 has_log: true,
             }),
@@ -323,9 +324,8 @@ fn open(
     // Keep an incarnation under which the directory has never belonged to a member: a leader that
     // is about to admit this node identifies it by that.
     let kept = file
-        .filter(|file| !file.was_member || file.lost.is_some())
-        .map(|file| file.incarnation)
-        .filter(|incarnation| incarnation.0 != 0 && loss.as_ref().is_none_or(|loss| !loss.has_log));
+        .and_then(|file| file.unused_incarnation())
+        .filter(|_| loss.as_ref().is_none_or(|loss| !loss.has_log));
     let incarnation = kept.unwrap_or(fresh_incarnation);
     let lost = match loss {
         Some(loss) if alone => return Err(format!("{}; {NO_OTHER_MEMBER}", loss.reason)),
@@ -487,6 +487,9 @@ pub(crate) fn recover(
     let to_text = |error: base::view::Error| error.to_string();
     let position = state::applied(&store).map_err(to_text)?.unwrap_or_default();
     let meta = state::meta(&store).map_err(to_text)?;
+    // The identity file lacks the level if it was damaged.
+    let level = meta.as_ref().map_or(1, |meta| meta.level());
+    crate::level::record(&dirs.store, level).map_err(|error| error.to_string())?;
     let members = match &meta {
         Some(_) => state::members(&store).map_err(to_text)?,
         None => founding.members.clone(),
@@ -636,40 +639,14 @@ fn load_snapshot(
 }
 
 /// Limits that every founding member writes identically. Operators change them through the log.
+///
+/// These numbers must never change: a member that rebuilds its state from the whole log would get
+/// another state than the others. So they are not the defaults of the knobs.
 fn shared_limits() -> Limits {
-    let knobs = base::knobs::Knobs::default();
     Limits {
-        sessions_max: knobs.sessions_max,
-        history_revisions: knobs.history_revisions,
+        sessions_max: 10_000,
+        history_revisions: 100_000,
     }
-}
-
-/// Renames snapshots of other clusters, so that they are neither loaded, sent nor counted. A
-/// snapshot of another format is an error.
-fn rename_foreign_snapshots(
-    dirs: &Dirs,
-    genesis: &wal::Genesis,
-    journal: &rt::Journal,
-) -> Result<(), String> {
-    let own = genesis.cluster_id;
-    for file in snapshot::list(&dirs.snapshots).map_err(|error| error.to_string())? {
-        let other = match file.meta {
-            Ok(meta) => meta.cluster_id,
-            // An error before anything is changed: after a downgrade the node's own data would look
-            // damaged.
-            Err(error @ snapshot::Error::OtherFormat { .. }) => return Err(error.to_string()),
-            Err(_) => continue,
-        };
-        if other != own {
-            let aside = snapshot::mark_unrelated(&file.path).map_err(|error| error.to_string())?;
-            let (path, aside) = (file.path.display(), aside.display());
-            let detail = format!(
-                "the snapshot {path} belongs to cluster {other}, this node to {own}: it is not used and was renamed to {aside}"
-            );
-            journal.record(Event::Refused { detail });
-        }
-    }
-    Ok(())
 }
 
 /// Checks whether an opened store belongs to this log, which ends at `last`.

@@ -406,7 +406,7 @@ impl ControlState {
 
 /// The change of `entry`, with the configuration after it and the record of the member that it adds
 /// or removes.
-fn conf_entry(entry: &Entry, conf: ConfState) -> Result<ConfEntry, store::Error> {
+pub(crate) fn conf_entry(entry: &Entry, conf: ConfState) -> Result<ConfEntry, store::Error> {
     let change = <ConfChange as Message>::decode(entry.data.clone());
     let change = change.map_err(|error| store::Error::Failed {
         what: "apply an entry to",

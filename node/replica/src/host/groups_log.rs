@@ -361,6 +361,17 @@ fn open(
     })
 }
 
+/// The groups that the member `me` would find in its log.
+#[cfg(test)]
+pub(crate) fn open_as(
+    dirs: &Dirs,
+    me: Identity,
+    earlier: &BTreeMap<GroupId, GroupLog>,
+) -> Result<BTreeMap<GroupId, GroupLog>, NotOpened> {
+    let (dirs, options) = (dirs.clone(), wal::Options::new(16 << 10));
+    open(&LogLocation { dirs, options, me }, earlier).map(|opened| opened.groups)
+}
+
 /// The records of a group from another log.
 fn copy(group: GroupId, log: &GroupLog) -> Vec<Record> {
     let mut records = Vec::new();

@@ -10,7 +10,7 @@
 
 use super::replay::{Replay, RestoreEnd, change_conf, time_of};
 use super::{NewCluster, RECOVERY_FILE, Unfinished, begin, check_level, claim, give_to_owner};
-use crate::datadir::{DirLock, Dirs, lock_dir};
+use crate::datadir::{DirLock, Dirs, is_log_unusable, lock_dir};
 use crate::host::log_writer::from_wal;
 use crate::startup::{MemberData, RecoveredData, recover, wal_options};
 use base::knobs::Knobs;
@@ -245,6 +245,11 @@ pub fn compare(
     knobs: &Knobs,
     journal: &rt::Journal,
 ) -> Result<RecoverySource, String> {
+    // No manager runs that could verify a large store later. A damaged one is rebuilt now.
+    let knobs = &Knobs {
+        store_verify_first_bytes: u64::MAX,
+        ..knobs.clone()
+    };
     let mut opened = Vec::new();
     let mut unusable = Vec::new();
     for dir in dirs {
@@ -265,10 +270,6 @@ pub fn compare(
         // Also if it is not the best: a log that has lost entries does not count for a majority.
         match recover(&Dirs::new(&one.candidate.dir), knobs, one.data, journal) {
             Ok(data) => {
-                // This start of the store ends without a verification, but not because of the
-                // store.
-                let excused = data.store.excuse_start();
-                excused.map_err(|error| error.to_string())?;
                 best.get_or_insert(data);
                 candidates.push(one.candidate);
             }
@@ -327,8 +328,7 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
     };
     let genesis = crate::startup::checked_genesis(&dirs, &recovered)?
         .ok_or("its log is empty: it has never belonged to a member")?;
-    let unusable = identity.as_ref().and_then(|file| file.unusable_log);
-    if unusable == Some(genesis.incarnation) {
+    if is_log_unusable(&dirs, identity.as_ref(), genesis.incarnation)? {
         return Err("its log lacks entries that it had acknowledged".to_owned());
     }
     let group = recovered.groups.get(&CONTROL_GROUP);

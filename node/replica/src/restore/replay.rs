@@ -1,11 +1,12 @@
 //! Applies entries of another cluster's log to a restored state: of a data directory, or of an
 //! archive after a backup.
 
+use crate::control::control_state::conf_entry;
 use base::types::{Index, Term};
 use prost::Message;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType};
+use state::Batch;
 use state::command::Command;
-use state::{Batch, ConfEntry};
 use store::Store;
 
 /// Entries of one write to the store.
@@ -122,7 +123,7 @@ pub(super) fn change_conf(conf: &mut ConfState, entry: &Entry) -> Result<(), Str
     Ok(())
 }
 
-fn apply(batch: &mut Batch<'_>, entry: &Entry, conf: &ConfState) -> Result<(), base::view::Error> {
+fn apply(batch: &mut Batch<'_>, entry: &Entry, conf: &ConfState) -> Result<(), store::Error> {
     let (index, term) = (Index(entry.index), Term(entry.term));
     if entry.get_entry_type() == EntryType::EntryNormal {
         let payload = entry.data.clone();
@@ -131,15 +132,51 @@ fn apply(batch: &mut Batch<'_>, entry: &Entry, conf: &ConfState) -> Result<(), b
             term,
             payload,
         };
-        return batch.apply(&entry).map(drop);
+        batch.apply(&entry)?;
+    } else {
+        // The members are replaced anyway, but a removal also decides which tokens admit a manager.
+        batch.apply_conf(&conf_entry(entry, conf.clone())?)?;
     }
-    // The members are replaced anyway.
-    let change = ConfEntry {
-        index,
-        term,
-        conf: conf.clone(),
-        add: None,
-        remove: None,
-    };
-    batch.apply_conf(&change).map(drop)
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use base::knobs::Knobs;
+    use base::types::ClusterId;
+    use state::command::{Limits, Member};
+
+    #[test]
+    fn a_removed_manager_stays_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::create(dir.path(), &Knobs::default()).unwrap();
+        let member = |id| Member {
+            id,
+            name: format!("n{id}"),
+            ..Member::default()
+        };
+        let genesis = state::genesis(&state::Genesis {
+            cluster_id: ClusterId(7),
+            members: vec![member(1), member(2)],
+            limits: Limits::default(),
+            position: (Index(1), Term(1)),
+        });
+        store.write(genesis).unwrap();
+        let removal = ConfChange {
+            change_type: ConfChangeType::RemoveNode as i32,
+            node_id: 2,
+            ..ConfChange::default()
+        };
+        let entry = Entry {
+            entry_type: EntryType::EntryConfChange as i32,
+            index: 2,
+            term: 1,
+            data: removal.encode_to_vec().into(),
+            ..Entry::default()
+        };
+        let mut replay = Replay::new(&store, 1, RestoreEnd::default()).unwrap();
+        replay.apply([entry].iter()).unwrap();
+        assert_eq!(state::members(&store).unwrap(), [member(1)]);
+    }
 }

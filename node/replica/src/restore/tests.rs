@@ -369,3 +369,54 @@ async fn restored_files_belong_to_the_owner_of_the_directory() {
     }
     stop(old).await;
 }
+
+/// The largest table of the store below `dir`.
+fn largest_table(dir: &Path) -> Option<PathBuf> {
+    let paths = std::fs::read_dir(dir).unwrap();
+    let tables = paths.filter_map(|entry| match entry.unwrap().path() {
+        path if path.is_dir() => largest_table(&path),
+        path => dir.ends_with("tables").then_some(path),
+    });
+    tables.max_by_key(|path| path.metadata().unwrap().len())
+}
+
+#[tokio::test]
+async fn recovery_rebuilds_a_large_store_that_is_damaged() {
+    let (old_home, home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let old = leader(old_home.path()).await;
+    for key in 0..20 {
+        put(&old.handle, &format!("{key:02}{}", "k".repeat(1_000))).await;
+    }
+    stop(old).await;
+    let dirs = Dirs::new(&old_home.path().join("n1"));
+    let table = largest_table(&dirs.store).unwrap();
+    let mut bytes = std::fs::read(&table).unwrap();
+    let at = bytes.len() / 3;
+    bytes[at] ^= 1;
+    std::fs::write(&table, bytes).unwrap();
+    let knobs = Knobs {
+        store_verify_first_bytes: 0,
+        ..Knobs::default()
+    };
+    let store = store::Store::open(&dirs.store, &knobs).unwrap();
+    assert!(store.verification().unwrap().run().is_err());
+    drop(store);
+
+    let journal = real::env("test").unwrap().journal;
+    let source = compare(&[dirs.root], &knobs, &journal).unwrap();
+    let config = Config::single_node(home.path());
+    let unfinished = source.begin(new(&config, &knobs)).unwrap();
+    assert_eq!(unfinished.finish().unwrap().keys, 20);
+}
+
+#[test]
+fn empty_mount_points_are_no_use_of_a_directory() {
+    let home = tempfile::tempdir().unwrap();
+    let dirs = Dirs::new(home.path());
+    for part in [&dirs.wal, &dirs.groups, &dirs.snapshots, &dirs.store] {
+        std::fs::create_dir_all(part.join("lost+found")).unwrap();
+    }
+    assert!(super::claim(&dirs).is_ok());
+    std::fs::create_dir(&dirs.groups_log).unwrap();
+    assert!(super::claim(&dirs).is_err());
+}

@@ -9,6 +9,7 @@ use crate::datadir::{
 use crate::startup::{BOOTSTRAP_POSITION, persist_identity};
 use base::types::{GroupId, Incarnation, Index, NodeId, Term};
 use fleet::streams::Streams;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use store::Store;
 use wal::{HardState, Record, SnapshotMark, Wal};
@@ -63,9 +64,13 @@ impl Unfinished {
         }
         // The snapshots last: until then, no manager takes the directory for a new one.
         for dir in [&dirs.groups, &dirs.snapshots] {
-            if dir.exists() {
-                std::fs::remove_dir_all(dir).map_err(describe_error)?;
+            match std::fs::remove_dir_all(dir) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                // A mount point. It is empty now.
+                Err(error) if error.kind() == ErrorKind::ResourceBusy => sync_dir(dir),
+                removed => removed,
             }
+            .map_err(describe_error)?;
         }
         sync_dir(&dirs.root).map_err(describe_error)?;
         give_to_owner(&dirs.root)

@@ -4,6 +4,8 @@
     reason = "damages data directories on purpose"
 )]
 
+mod interrupted;
+
 use super::*;
 use crate::datadir::{lock_dir, mark_log_unusable};
 use base::knobs::Knobs;
@@ -638,6 +640,7 @@ fn a_snapshot_of_a_newer_version_stops_the_start_and_changes_nothing() {
     let path = dir.dirs.snapshots.join(snapshot::file_name(42, 2));
     let mut bytes = fs::read(&path).unwrap();
     bytes[7] = 2;
+    bytes[8..].fill(0);
     fs::write(&path, bytes).unwrap();
     let old = dir.dirs.store.join("db-7");
     fs::create_dir_all(&old).unwrap();

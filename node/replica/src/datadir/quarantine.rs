@@ -1,0 +1,113 @@
+//! Moves data that must not be used aside, for inspection.
+//!
+//! The log of a member goes first. Until that is durable nothing else is moved, so a log that can
+//! be read again at the next start still has all that belongs to it. Afterwards the directory can
+//! only join as a new member, and each start moves what is left.
+//!
+//! `groups-member` stays. If somebody moves only the log back, it shows that the log of the other
+//! groups is missing.
+
+use super::{Dirs, QUARANTINE_PREFIX, Step, entry_names};
+use base::types::Incarnation;
+use rt::Event;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use store::snapshot;
+
+/// Moves the log aside, and then all that belongs to it. `incarnation` is the new one of the
+/// directory.
+pub(super) fn begin(dirs: &Dirs, incarnation: Incarnation) -> io::Result<()> {
+    let aside = aside_in(&dirs.root, incarnation);
+    create_aside(dirs, &dirs.root, &aside)?;
+    move_part(dirs, &dirs.wal, incarnation)?;
+    finish(dirs, incarnation)
+}
+
+/// Moves what [`begin`] has left in a directory without a log. Does nothing if it was not called
+/// with `incarnation`.
+pub(super) fn finish(dirs: &Dirs, incarnation: Incarnation) -> io::Result<()> {
+    if !aside_in(&dirs.root, incarnation).try_exists()? {
+        return Ok(());
+    }
+    for part in [&dirs.groups, &dirs.snapshots, &dirs.store] {
+        move_part(dirs, part, incarnation)?;
+    }
+    dirs.run(&[Step::CreateDir(&dirs.snapshots), Step::SyncDir(&dirs.root)])
+}
+
+fn aside_in(dir: &Path, incarnation: Incarnation) -> PathBuf {
+    dir.join(format!("{QUARANTINE_PREFIX}{incarnation}"))
+}
+
+/// Creates `aside` in `dir`, durably. Removes the empty ones that failed attempts have left.
+fn create_aside(dirs: &Dirs, dir: &Path, aside: &Path) -> io::Result<()> {
+    dirs.run(&[Step::CreateDir(aside), Step::SyncDir(dir)])?;
+    for name in entry_names(dir).map_err(io::Error::other)? {
+        let other = dir.join(&name);
+        if name.starts_with(QUARANTINE_PREFIX) && other != aside {
+            drop(std::fs::remove_dir(other)); // It fails unless the directory is empty.
+        }
+    }
+    Ok(())
+}
+
+/// Moves one part of the data directory aside, durably, unless that is done.
+fn move_part(dirs: &Dirs, part: &Path, incarnation: Incarnation) -> io::Result<()> {
+    let aside = aside_in(&dirs.root, incarnation);
+    let to = aside.join(part.file_name().expect("the parts have names"));
+    if !part.try_exists()? || to.try_exists()? {
+        return Ok(());
+    }
+    let of_a_volume = [ErrorKind::ResourceBusy, ErrorKind::CrossesDevices];
+    match dirs.run(&[Step::Rename(part, &to)]) {
+        Ok(()) => dirs.run(&[Step::SyncDir(&aside), Step::SyncDir(&dirs.root)]),
+        Err(error) if of_a_volume.contains(&error.kind()) => move_contents(dirs, part, incarnation),
+        Err(error) => Err(error),
+    }
+}
+
+/// Moves the contents of a mount point into a directory on the same volume.
+fn move_contents(dirs: &Dirs, volume: &Path, incarnation: Incarnation) -> io::Result<()> {
+    let mut names = entry_names(volume).map_err(io::Error::other)?;
+    names.retain(|name| !name.starts_with(QUARANTINE_PREFIX));
+    let aside = aside_in(volume, incarnation);
+    create_aside(dirs, volume, &aside)?;
+    // Backwards, so that the anchor of a log goes before its segments: without it they are damage.
+    // With it, some of them could look like a whole log.
+    for name in names.iter().rev() {
+        dirs.run(&[
+            Step::Rename(&volume.join(name), &aside.join(name)),
+            Step::SyncDir(&aside),
+            Step::SyncDir(volume),
+        ])?;
+    }
+    Ok(())
+}
+
+/// Renames snapshots of other clusters, so that they are neither loaded, sent nor counted. A
+/// snapshot of another format is an error.
+pub(crate) fn rename_foreign_snapshots(
+    dirs: &Dirs,
+    genesis: &wal::Genesis,
+    journal: &rt::Journal,
+) -> Result<(), String> {
+    let own = genesis.cluster_id;
+    for file in snapshot::list(&dirs.snapshots).map_err(|error| error.to_string())? {
+        let other = match file.meta {
+            Ok(meta) => meta.cluster_id,
+            // An error before anything is changed: after a downgrade the node's own data would look
+            // damaged.
+            Err(error @ snapshot::Error::OtherFormat { .. }) => return Err(error.to_string()),
+            Err(_) => continue,
+        };
+        if other != own {
+            let aside = snapshot::mark_unrelated(&file.path).map_err(|error| error.to_string())?;
+            let (path, aside) = (file.path.display(), aside.display());
+            let detail = format!(
+                "the snapshot {path} belongs to cluster {other}, this node to {own}: it is not used and was renamed to {aside}"
+            );
+            journal.record(Event::Refused { detail });
+        }
+    }
+    Ok(())
+}

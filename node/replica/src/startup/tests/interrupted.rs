@@ -1,0 +1,220 @@
+//! A member gives up its data, with a fault at each step; and damage to the identity file.
+
+use super::*;
+use crate::datadir::entry_names;
+use crate::datadir::faults::Fault;
+use crate::host::groups_log::{NotOpened, open_as};
+
+const FAULTS: [Fault; 4] = [
+    Fault::Error,
+    Fault::LateError,
+    Fault::Kill,
+    Fault::PowerLoss,
+];
+
+fn me(incarnation: Incarnation) -> Identity {
+    Identity {
+        cluster_id: CLUSTER,
+        id: NodeId(1),
+        incarnation,
+        name: "n1".to_owned(),
+    }
+}
+
+/// The log of a partition in which the member has voted.
+fn partitions() -> BTreeMap<GroupId, GroupLog> {
+    let log = GroupLog {
+        hard_state: Some(wal::HardState {
+            term: Term(4),
+            vote: NodeId(2),
+            commit: Index(0),
+        }),
+        ..GroupLog::default()
+    };
+    BTreeMap::from([(GroupId(5), log)])
+}
+
+/// Files besides the logs.
+const FILES: [&str; 3] = ["groups/5/state", "snapshots/file", "store/db-1/file"];
+
+/// A member with something in each part of its directory.
+fn full_member(has_volumes: bool) -> TestDir {
+    // The tests make the effects of a power loss themselves, and would mostly wait for syncs.
+    let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    let dir = dir.unwrap();
+    let (dirs, starts) = (Dirs::new(dir.path()), 1);
+    let dir = TestDir { dir, dirs, starts };
+    dir.become_member(Incarnation(1), 1, false);
+    open_as(&dir.dirs, me(Incarnation(1)), &partitions()).unwrap();
+    for file in FILES.map(|file| dir.dirs.root.join(file)) {
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, "").unwrap();
+    }
+    if has_volumes {
+        for part in ["wal", "groups", "snapshots", "store"] {
+            dir.dirs.faults.mount(dir.dirs.root.join(part));
+        }
+    }
+    dir
+}
+
+/// Calls `check` with each step and fault, until it says that there is no such step.
+fn for_each_fault(steps_min: usize, check: impl Fn(usize, Fault) -> bool) {
+    for fault in FAULTS {
+        let steps = (0..).take_while(|step| check(*step, fault)).count();
+        assert!(steps >= steps_min, "{steps} steps");
+    }
+}
+
+/// Damages the log, or undoes that. Does nothing if its segment is gone.
+fn flip_log(dirs: &Dirs) {
+    let segment = dirs.wal.join("00000000000000000001.wal");
+    if let Ok(mut bytes) = fs::read(&segment) {
+        bytes[100] ^= 1;
+        fs::write(&segment, bytes).unwrap();
+    }
+}
+
+fn files_in_place(dirs: &Dirs) -> usize {
+    let exists = |file: &&&str| dirs.root.join(file).exists();
+    FILES.iter().filter(exists).count()
+}
+
+/// The next start must find the whole member, or nothing of it.
+fn check_quarantine(has_volumes: bool, step: usize, fault: Fault) -> bool {
+    let case = format!("{fault:?} at step {step}");
+    let mut dir = full_member(has_volumes);
+    flip_log(&dir.dirs);
+    dir.dirs.faults.plan(step, fault);
+    drop(dir.start());
+    let is_reached = dir.dirs.faults.end();
+    // The disk can read the log again.
+    flip_log(&dir.dirs);
+    let none = BTreeMap::new();
+    match dir.start().unwrap() {
+        OpenedDir::Existing(known) => {
+            let groups = open_as(&dir.dirs, me(known.genesis.incarnation), &none);
+            assert_eq!(groups.unwrap(), partitions(), "{case}");
+            assert_eq!(files_in_place(&dir.dirs), FILES.len(), "{case}");
+        }
+        OpenedDir::New { incarnation, lost } => {
+            assert!(incarnation != Incarnation(1) && lost.is_some(), "{case}");
+            assert_eq!(files_in_place(&dir.dirs), 0, "{case}");
+            assert_eq!(dir.start_without_data().0, incarnation, "{case}");
+            dir.become_member(incarnation, 4, true);
+            assert_eq!(dir.start_as_member(), incarnation, "{case}");
+            let groups = open_as(&dir.dirs, me(incarnation), &none);
+            assert_eq!(groups.unwrap(), none, "{case}");
+        }
+    }
+    is_reached
+}
+
+#[test]
+fn an_interrupted_quarantine_leaves_all_of_a_member_or_nothing() {
+    for_each_fault(15, |step, fault| check_quarantine(false, step, fault));
+}
+
+#[test]
+fn an_interrupted_quarantine_of_volumes_leaves_all_of_a_member_or_nothing() {
+    for_each_fault(30, |step, fault| check_quarantine(true, step, fault));
+}
+
+#[test]
+fn a_member_whose_log_is_moved_back_misses_the_log_of_its_partitions() {
+    let mut dir = full_member(false);
+    flip_log(&dir.dirs);
+    let (incarnation, _) = dir.start_without_data();
+    let aside = dir.dirs.root.join(format!("damaged-{incarnation}/wal"));
+    fs::rename(aside, &dir.dirs.wal).unwrap();
+    flip_log(&dir.dirs);
+    let old = me(dir.start_as_member());
+    let groups = open_as(&dir.dirs, old, &BTreeMap::new());
+    assert!(matches!(groups, Err(NotOpened::Lost(_))));
+}
+
+#[test]
+fn failed_quarantines_leave_one_directory() {
+    let mut dir = full_member(false);
+    flip_log(&dir.dirs);
+    for _ in 0..3 {
+        // The rename of the log.
+        dir.dirs.faults.plan(3, Fault::Error);
+        assert!(dir.start().is_err());
+    }
+    let mut names = entry_names(&dir.dirs.root).unwrap();
+    names.retain(|name| name.starts_with("damaged-"));
+    assert_eq!(names.len(), 1);
+}
+
+#[test]
+fn a_member_with_an_unusable_log_never_returns_under_its_incarnation() {
+    for removes_log in [false, true] {
+        for_each_fault(18, |step, fault| {
+            let case = format!("{fault:?} at step {step}");
+            let mut dir = full_member(false);
+            dir.dirs.faults.plan(step, fault);
+            let marked = mark_log_unusable(&dir.dirs, &me(Incarnation(1)), "it lost entry 9");
+            if marked.is_ok() {
+                drop(dir.start());
+            }
+            let is_reached = dir.dirs.faults.end();
+            if removes_log && dir.dirs.wal.exists() {
+                dir.remove("wal");
+            }
+            match dir.start().unwrap() {
+                // The process ended before it could record anything.
+                OpenedDir::Existing(_) => assert!(step == 0 && marked.is_err(), "{case}"),
+                OpenedDir::New { incarnation, lost } => {
+                    assert!(incarnation != Incarnation(1) && lost.is_some(), "{case}");
+                    dir.become_member(incarnation, 4, true);
+                    assert_eq!(dir.start_as_member(), incarnation, "{case}");
+                }
+            }
+            is_reached
+        });
+    }
+}
+
+/// Makes reads of the identity file fail with EIO: nothing is mapped at address zero.
+fn make_identity_unreadable(dir: &TestDir) {
+    dir.remove("identity.json");
+    std::os::unix::fs::symlink("/proc/self/mem", &dir.dirs.identity).unwrap();
+}
+
+#[test]
+fn damage_to_the_identity_file_does_not_stop_a_member() {
+    let mut dir = full_member(false);
+    let (note, good) = (dir.note(), fs::read(&dir.dirs.identity).unwrap());
+    for bit in 0..good.len() * 8 {
+        let mut bytes = good.clone();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        fs::write(&dir.dirs.identity, bytes).unwrap();
+        let read = dir.note();
+        assert!(read == note || read.name.is_empty(), "bit {bit}: {read:?}");
+    }
+    make_identity_unreadable(&dir);
+    let error = dir.start_as("n2", false).err().unwrap();
+    assert!(error.contains("belongs to a node called 'n1'"), "{error}");
+    assert_eq!(dir.start_as_member(), Incarnation(1));
+    assert_eq!(dir.note(), note);
+}
+
+#[test]
+fn an_unusable_log_stays_so_without_the_identity_file() {
+    let mut dir = full_member(false);
+    mark_log_unusable(&dir.dirs, &me(Incarnation(1)), "it lost entry 9").unwrap();
+    make_identity_unreadable(&dir);
+    let (incarnation, lost) = dir.start_without_data();
+    assert_ne!(incarnation, Incarnation(1));
+    assert!(lost.contains("lacks entries"), "{lost}");
+}
+
+#[test]
+fn the_feature_level_outlives_the_data() {
+    let mut dir = full_member(false);
+    crate::level::record(&dir.dirs.store, 2).unwrap();
+    mark_log_unusable(&dir.dirs, &me(Incarnation(1)), "it lost entry 9").unwrap();
+    dir.start_without_data();
+    assert_eq!(dir.note().feature_level, 2);
+}
