@@ -213,6 +213,34 @@ async fn several_reports_about_one_damaged_state_do_not_delay_its_repair() {
 }
 
 #[tokio::test]
+async fn more_groups_than_a_node_fetches_at_a_time_all_get_their_state() {
+    let groups = Vec::from_iter((1..=7).map(GroupId));
+    let home = tempfile::tempdir().unwrap();
+    let nodes = start_three(home.path()).await;
+    for group in &groups {
+        open(&nodes[0], *group).await;
+        open(&nodes[1], *group).await;
+    }
+    for group in &groups {
+        propose(&nodes, *group, "a=1").await;
+        open(&nodes[2], *group).await;
+    }
+    for group in &groups {
+        wait_for_state(&nodes[2], *group, WAIT_TIMEOUT).await;
+    }
+    for group in &groups {
+        let reported = nodes[2].groups.report_damage(*group, "a test".to_owned());
+        reported.await.unwrap();
+    }
+    for group in &groups {
+        wait_for_state(&nodes[2], *group, WAIT_TIMEOUT).await;
+    }
+    for node in nodes {
+        stop(node).await;
+    }
+}
+
+#[tokio::test]
 async fn a_member_without_state_ends_its_pause_when_the_shared_memory_is_full() {
     // If a leader sends the large entry again, its own group ends its pause and frees the memory.
     for _ in 0..4 {

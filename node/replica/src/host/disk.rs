@@ -286,6 +286,13 @@ impl Host {
         low + low / 2 + *self.shared.reserved_bytes.borrow()
     }
 
+    /// Whether the log of the other groups must not grow for followers that are behind.
+    pub(super) fn is_short_for_groups(&self) -> bool {
+        let least = (self.shared.knobs.disk_low_bytes).saturating_mul(LONG_LOG_FACTOR);
+        let reserved = *self.shared.reserved_bytes.borrow();
+        (self.disk.free).is_some_and(|free| free.saturating_sub(reserved) < least)
+    }
+
     /// Disk space for a copy of entries that hold back a log, bytes. The trim frees more than that.
     pub(super) fn space_for_trim(&self) -> u64 {
         let least = self.shared.knobs.disk_low_bytes / 2;

@@ -8,7 +8,7 @@ use super::groups_log::{GroupsLog, NotOpened, OpenedLog};
 use super::hosted_group::GroupEvent;
 use super::inputs::LoopInput;
 use super::log_writer::{LogTrimmed, LogWriter, Persisted, WriteResult};
-use super::snapshot_files::SnapshotFiles;
+use super::snapshot_files::{Owner, SnapshotFiles};
 use crate::control::control_state::{ControlState, StoreThreads};
 use crate::control::{Control, PendingRequest};
 use crate::datadir::Dirs;
@@ -46,6 +46,8 @@ const RESULTS_LEN_MAX: usize = 64;
 pub(crate) enum TaskResult {
     /// A result for a group.
     Group(GroupId, GroupResult),
+    /// A result for one replica, and not for a later one of the same group.
+    Replica(Owner, GroupResult),
     /// The running batch of this group's applier has ended. Not for the control group.
     BatchEnded(GroupId),
     /// The log of this group removed segments, or failed to.
@@ -376,6 +378,11 @@ impl EventLoop {
             }
             TaskResult::Group(group, result) => {
                 self.groups.deliver(host, group, GroupEvent::Result(result));
+            }
+            TaskResult::Replica(owner, result) => {
+                if let Some(group) = owner.running_group() {
+                    self.on_result(TaskResult::Group(group, result));
+                }
             }
             TaskResult::BatchEnded(group) => {
                 self.groups.deliver(host, group, GroupEvent::BatchEnded);

@@ -5,6 +5,7 @@
 use super::Host;
 use super::applier::{Applier, ApplyTask, Batch};
 use super::backlog::Backlog;
+use super::snapshot_fetch::Offer;
 use super::snapshot_files::{FetchResult, SnapshotFiles, TakenSnapshot};
 use crate::replica::{Effect, Input, NotTaken, Notice, Replica};
 use crate::state_machine::StateMachine;
@@ -95,7 +96,15 @@ impl<M: StateMachine> Group<M> {
                 from,
                 file,
                 message,
-            } => self.files.fetch(host, self.id, from, file, message),
+            } => {
+                let offer = Offer::new(host, self.id, from, file, message);
+                self.files.fetch(host, self.id, offer);
+            }
+            Effect::UpdateOffer {
+                from,
+                file,
+                message,
+            } => (self.files).update_offer(Offer::new(host, self.id, from, file, message)),
             Effect::RemoveSnapshots { keep, newest, held } => {
                 self.files.remove_old(host, self.id, keep, (newest, held));
             }

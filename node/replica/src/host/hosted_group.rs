@@ -368,6 +368,8 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         if let Some(reason) = yield_reason {
             self.step(host, Input::YieldLeadership { reason });
         }
+        let is_short = host.is_short_for_groups();
+        self.group.replica.set_disk_short(is_short);
         self.step(host, Input::CheckSnapshots);
         self.check_members(host.now());
     }
@@ -442,6 +444,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         };
         tracing::error!(%group, %reason, "this node's replica of the group has failed; {advice}");
         self.group.applier.stop();
+        self.group.files.cancel_install();
         self.fail_all(&failed_error(group, &reason));
         self.failure = Some(reason);
         self.roles.send_modify(|roles| _ = roles.remove(&group));

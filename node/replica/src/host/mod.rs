@@ -3,12 +3,13 @@
 //! Reading order: [`Host`], here; `event_loop`; `inputs`, the order of its inputs; `log_writer`;
 //! `group`, a replica with its `applier` and `snapshot_files`; `group_set` with `hosted_group` and
 //! `restore`, the groups besides the control group; `groups_log`, their log; `node_heartbeats`,
-//! which lets them be quiet; `backlog` and `disk`, the limits.
+//! which lets them be quiet; `backlog`, `fetch_queue` and `disk`, the limits.
 
 pub(crate) mod applier;
 pub(crate) mod backlog;
 mod disk;
 pub(crate) mod event_loop;
+mod fetch_queue;
 pub(crate) mod group;
 pub(crate) mod group_set;
 pub(crate) mod groups_log;
@@ -17,6 +18,7 @@ pub(crate) mod inputs;
 pub(crate) mod log_writer;
 mod node_heartbeats;
 pub(crate) mod restore;
+mod snapshot_fetch;
 mod snapshot_files;
 mod snapshot_transfer;
 
@@ -25,6 +27,7 @@ use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, GroupId, Index, NodeId};
 use disk::DiskState;
 use event_loop::TaskResult;
+use fetch_queue::FetchQueue;
 use group::GroupResult;
 use groups_log::{GroupsLog, NotOpened};
 use handle::{LogEntries, Reply};
@@ -65,6 +68,8 @@ pub(crate) struct Host {
     /// I/O thread for short jobs that must not wait for whole files: chunks, free space, the
     /// identity file.
     pub(crate) files_thread: IoThread,
+    /// Groups that wait until they may fetch a snapshot.
+    fetch_queue: FetchQueue,
     /// Results of tasks that the host or a group has started.
     pub(crate) results: mpsc::Sender<TaskResult>,
     /// Why this node's log must not be used again; none if it can be.
@@ -92,6 +97,7 @@ impl Host {
             snapshot_thread: shared.env.io_threads.open("snapshot"),
             groups_snapshot_thread: shared.env.io_threads.open("groups snapshot"),
             files_thread: shared.env.io_threads.open("files"),
+            fetch_queue: FetchQueue::default(),
             results,
             lost_entries: None,
             end: None,

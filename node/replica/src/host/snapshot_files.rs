@@ -3,23 +3,22 @@
 use super::Host;
 use super::event_loop::TaskResult;
 use super::group::{Group, GroupResult};
-use super::snapshot_transfer::{
-    FileErrorReporter, ReceiveTarget, TransferProgress, open_source, receive,
-};
+use super::snapshot_fetch::{Fetch, Offer};
+use super::snapshot_transfer::{FileErrorReporter, TransferProgress, open_source};
 use crate::replica::Input;
 use crate::state_machine::{SnapshotTarget, StateMachine};
 use base::error::Error;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::Message;
-use rt::Instant;
+use rt::{Clock, Instant};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use store::snapshot;
 use store::snapshot::SnapshotInfo;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot, watch};
 use transport::SnapshotSource;
-use transport::wire::{SnapshotFile, SnapshotRequest};
+use transport::wire::SnapshotRequest;
 
 /// Time for which the status reports that a snapshot could not be written or fetched.
 const ERROR_REPORT_TIME: Duration = Duration::from_secs(30);
@@ -35,15 +34,61 @@ pub(crate) struct TakenSnapshot {
 /// Result of a fetch.
 pub(crate) struct FetchResult {
     /// The message that offered the snapshot; Raft gets it after the file has arrived.
-    message: Message,
+    pub(super) message: Message,
     /// The file, or why it could not be fetched.
-    result: Result<PathBuf, String>,
+    pub(super) result: Result<PathBuf, String>,
+}
+
+/// The replica that has started a task. Its group may be removed or closed meanwhile, and opened
+/// again with another replica.
+#[derive(Clone)]
+pub(crate) struct Owner {
+    group: GroupId,
+    /// See [`SnapshotFiles::is_installing`].
+    is_installing: watch::Receiver<bool>,
+    results: mpsc::Sender<TaskResult>,
+}
+
+impl Owner {
+    /// The group of the replica; none if the replica has ended.
+    pub(super) fn running_group(&self) -> Option<GroupId> {
+        self.is_installing.has_changed().ok().map(|_| self.group)
+    }
+
+    /// Passes a result to the replica.
+    pub(super) async fn report(&mut self, result: GroupResult) {
+        self.is_installing.mark_unchanged();
+        let result = TaskResult::Replica(self.clone(), result);
+        // The event loop may have ended.
+        drop(self.results.send(result).await);
+    }
+
+    /// Waits for the end of the installation that follows the last report. Raft may ignore the
+    /// snapshot, so it must begin within `timeout`.
+    pub(super) async fn installed(&mut self, clock: &Clock, timeout: Duration) {
+        let is_installing = &mut self.is_installing;
+        clock.timeout(timeout, is_installing.changed()).await.ok();
+        is_installing.wait_for(|is_on| !is_on).await.ok();
+    }
+
+    /// Runs `work`, and cancels it when the replica ends.
+    async fn while_running(mut self, work: impl Future<Output = ()>) {
+        tokio::select! {
+            biased; // A replica that has ended touches no more files.
+            _ = self.is_installing.wait_for(|_| false) => {}
+            () = work => {}
+        }
+    }
 }
 
 pub(crate) struct SnapshotFiles {
     dir: PathBuf,
     /// Fetched files that can be installed.
     fetched: BTreeMap<Index, PathBuf>,
+    /// The newest offer for the fetch that waits or runs.
+    offers: Option<watch::Sender<Offer>>,
+    /// True while a snapshot is being installed. Closed when the replica ends.
+    is_installing: watch::Sender<bool>,
     /// Files that are being read for followers.
     sending: BTreeMap<NodeId, TransferProgress>,
     /// Number of started and of completed replacements of the state by a snapshot of the leader.
@@ -63,12 +108,22 @@ impl SnapshotFiles {
         SnapshotFiles {
             dir,
             fetched: BTreeMap::new(),
+            offers: None,
+            is_installing: watch::Sender::new(false),
             sending: BTreeMap::new(),
             replaced: (0, 0),
             taken_from: 0,
             is_state_damaged: false,
             is_state_lost: false,
             last_error: None,
+        }
+    }
+
+    fn owner(&self, group: GroupId, results: &mpsc::Sender<TaskResult>) -> Owner {
+        Owner {
+            group,
+            is_installing: self.is_installing.subscribe(),
+            results: results.clone(),
         }
     }
 
@@ -126,20 +181,28 @@ impl SnapshotFiles {
     pub(super) fn start_install(&mut self, index: Index) -> Option<PathBuf> {
         let file = self.fetched.get(&index).cloned()?;
         self.replaced.0 += 1;
+        self.is_installing.send_replace(true);
         Some(file)
     }
 
     /// The snapshot at `index` has replaced the state.
     pub(super) fn installed(&mut self, index: Index) {
         self.replaced.1 += 1;
+        (self.is_installing).send_replace(self.replaced.0 > self.replaced.1);
         self.is_state_lost = false;
         self.fetched.retain(|at, _| *at > index);
+    }
+
+    /// The replica has failed. Other groups must not wait for its installation.
+    pub(super) fn cancel_install(&self) {
+        self.is_installing.send_replace(false);
     }
 
     /// The state is lost. A snapshot that was to be installed is fetched again.
     pub(super) fn lose_state(&mut self) {
         self.replaced.0 += 1;
         self.replaced.1 = self.replaced.0;
+        self.cancel_install();
         self.fetched.clear();
         self.is_state_damaged = false;
         self.is_state_lost = true;
@@ -176,12 +239,11 @@ impl SnapshotFiles {
             snapshot::remove_old(&target.dir, keep, info.index, &held)?;
             Ok::<_, snapshot::Error>(TakenSnapshot { info, meta })
         });
-        let results = host.results.clone();
+        let mut owner = self.owner(group, &host.results);
         host.shared.tasks.spawn(async move {
             // A closed I/O thread, or an ended event loop: the node is stopping.
             if let Ok(result) = job.await {
-                let taken = GroupResult::SnapshotTaken(result);
-                drop(results.send(TaskResult::Group(group, taken)).await);
+                owner.report(GroupResult::SnapshotTaken(result)).await;
             }
         });
     }
@@ -218,49 +280,30 @@ impl SnapshotFiles {
                 }
                 Err(_) => None,
             });
-        let results = host.results.clone();
+        let mut owner = self.owner(group, &host.results);
         host.shared.tasks.spawn(async move {
             if let Ok(found) = job.await {
                 let verified = GroupResult::SnapshotVerified(index, found);
-                drop(results.send(TaskResult::Group(group, verified)).await);
+                owner.report(verified).await;
             }
         });
     }
 
-    /// Fetches the snapshot file that `message` offers.
-    pub(super) fn fetch(
-        &self,
-        host: &Host,
-        group: GroupId,
-        from: NodeId,
-        file: SnapshotFile,
-        message: Message,
-    ) {
-        let target = ReceiveTarget {
-            dir: self.dir.clone(),
-            spare: match group {
-                CONTROL_GROUP => host.free_bytes_min(),
-                // The records are written a second time when the snapshot is installed.
-                _ => host.control_reserve() + file.size,
-            },
-            io_thread: host.snapshot_thread_of(group).clone(),
-            short_thread: host.files_thread.clone(),
-        };
-        let (transport, results) = (host.shared.transport.clone(), host.results.clone());
-        let meta = message.get_snapshot().get_metadata();
-        let offer = snapshot::Offer {
-            index: Index(meta.index),
-            term: Term(meta.term),
-            bytes: file.size,
-            checksum: file.checksum,
-        };
-        let whose = (host.identity.cluster_id, group);
-        host.shared.tasks.spawn(async move {
-            let result = receive(transport, target, from, whose, offer).await;
-            let fetched = GroupResult::SnapshotFetched(FetchResult { message, result });
-            // The event loop may have ended.
-            drop(results.send(TaskResult::Group(group, fetched)).await);
-        });
+    /// Fetches the snapshot file of an offer.
+    pub(super) fn fetch(&mut self, host: &Host, group: GroupId, offer: Offer) {
+        let offers = self.offers.insert(watch::Sender::new(offer)).subscribe();
+        let owner = self.owner(group, &host.results);
+        let fetch = Fetch::new(host, group, self.dir.clone(), offers).run(owner.clone());
+        host.shared.tasks.spawn(owner.while_running(fetch));
+    }
+
+    /// Replaces the offer of a fetch that still waits, unless `offer` is from an earlier leader.
+    pub(super) fn update_offer(&self, offer: Offer) {
+        let is_current =
+            |offers: &&watch::Sender<Offer>| offers.borrow().message.term <= offer.message.term;
+        if let Some(offers) = self.offers.as_ref().filter(is_current) {
+            offers.send_replace(offer);
+        }
     }
 
     /// Handles the result of a fetch.
@@ -270,6 +313,7 @@ impl SnapshotFiles {
         now: Instant,
     ) -> Input<M> {
         let is_here = result.is_ok();
+        self.offers = None;
         match result {
             Ok(path) => {
                 let index = Index(message.get_snapshot().get_metadata().index);
@@ -363,6 +407,29 @@ impl<M: StateMachine> Group<M> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    #[test]
+    fn the_tasks_and_results_of_a_replica_end_with_it() {
+        let (group, (results, mut received)) = (GroupId(5), mpsc::channel(1));
+        let files = SnapshotFiles::new(PathBuf::new());
+        let mut owner = files.owner(group, &results);
+        let mut task = pin!(owner.clone().while_running(async {
+            let result = GroupResult::SnapshotVerified(Index(1), None);
+            owner.report(result).await;
+            std::future::pending().await
+        }));
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(task.as_mut().poll(&mut context).is_pending());
+        let Ok(TaskResult::Replica(sender, _)) = received.try_recv() else {
+            panic!("no result for the replica");
+        };
+        assert_eq!(sender.running_group(), Some(group));
+        drop(files);
+        assert!(task.as_mut().poll(&mut context).is_ready());
+        assert_eq!(sender.running_group(), None);
+    }
 
     #[test]
     fn a_file_that_cannot_be_opened_now_is_not_taken_for_a_damaged_one() {

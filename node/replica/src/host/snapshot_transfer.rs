@@ -3,15 +3,18 @@
 use super::event_loop::TaskResult;
 use super::group::GroupResult;
 use base::error::{Code, Error};
-use base::types::{ClusterId, GroupId, Index, NodeId};
+use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId};
 use bytes::Bytes;
 use rt::{Clock, Instant, IoThread};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use store::snapshot;
 use tokio::sync::mpsc;
 use transport::wire::{SnapshotFile, SnapshotRequest};
 use transport::{ReadPiece, SnapshotSource};
+
+/// The free disk space is checked again after so many bytes of a transfer.
+const SPACE_CHECK_BYTES: u64 = 4 << 20;
 
 /// Time of the last progress of a transfer, and whether the whole file was read. Set by the task
 /// that reads the file.
@@ -120,13 +123,10 @@ pub(super) async fn receive(
         io_thread,
         short_thread,
     } = place;
+    let checked_dir = dir.clone();
     let open = short_thread.run(move || {
         let receiver = snapshot::Receiver::open(&dir, offer)?;
-        match snapshot::check_free_space(&dir, offer.bytes - receiver.offset(), spare) {
-            Ok(()) => Ok(receiver),
-            // An incomplete file is useless on a disk that is nearly full.
-            Err(error) => receiver.abort().and(Err(error)),
-        }
+        check_space(receiver, &dir, spare)
     });
     let receiver = open.await.map_err(|closed| closed.to_string())?;
     let receiver = receiver.map_err(|error| error.to_string())?;
@@ -145,12 +145,15 @@ pub(super) async fn receive(
     };
     let transfer = transport.fetch_snapshot(from, request, file, move |at, bytes| {
         let sink = std::sync::Arc::clone(&sink);
+        // Other groups write meanwhile, and the reserve of the control group must remain.
+        let checked_dir = (group != CONTROL_GROUP).then(|| checked_dir.clone());
         let job = short_thread.run(move || {
-            let mut receiver = sink.lock().expect("one job at a time holds the receiver");
-            let receiver = receiver
-                .as_mut()
-                .expect("the receiver ends after the last chunk");
-            receiver.append(at, &bytes).map_err(std::io::Error::other)
+            let mut sink = sink.lock().expect("one job at a time holds the receiver");
+            let receiver = sink.take().expect("a transfer ends after an error");
+            let check = checked_dir.as_deref().map(|dir| (dir, spare));
+            let appended = append(receiver, at, &bytes, check);
+            *sink = Some(appended.map_err(std::io::Error::other)?);
+            Ok(())
         });
         Box::pin(async move { job.await.map_err(std::io::Error::other)? })
     });
@@ -168,4 +171,54 @@ pub(super) async fn receive(
         }
     });
     finish.await.map_err(|closed| closed.to_string())?
+}
+
+/// Gives up a transfer unless `spare` bytes would be free in `dir` after it.
+fn check_space(
+    receiver: snapshot::Receiver,
+    dir: &Path,
+    spare: u64,
+) -> Result<snapshot::Receiver, snapshot::Error> {
+    match snapshot::check_free_space(dir, receiver.offer().bytes - receiver.offset(), spare) {
+        Ok(()) => Ok(receiver),
+        // An incomplete file is useless on a disk that is nearly full.
+        Err(error) => receiver.abort().and(Err(error)),
+    }
+}
+
+/// Appends a chunk. With `check`, calls [`check_space`] now and then.
+fn append(
+    mut receiver: snapshot::Receiver,
+    at: u64,
+    chunk: &[u8],
+    check: Option<(&Path, u64)>,
+) -> Result<snapshot::Receiver, snapshot::Error> {
+    receiver.append(at, chunk)?;
+    match check.filter(|_| at / SPACE_CHECK_BYTES < receiver.offset() / SPACE_CHECK_BYTES) {
+        Some((dir, spare)) => check_space(receiver, dir, spare),
+        None => Ok(receiver),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use base::types::Term;
+
+    #[test]
+    fn a_transfer_ends_when_the_space_for_its_rest_is_gone() {
+        let dir = tempfile::tempdir().unwrap();
+        let offer = snapshot::Offer {
+            index: Index(5),
+            term: Term(1),
+            bytes: 2 * SPACE_CHECK_BYTES,
+            checksum: 0,
+        };
+        let receiver = snapshot::Receiver::open(dir.path(), offer).unwrap();
+        let chunk = vec![0; usize::try_from(SPACE_CHECK_BYTES).unwrap()];
+        let error = append(receiver, 0, &chunk, Some((dir.path(), u64::MAX))).unwrap_err();
+        assert!(matches!(error, snapshot::Error::LowSpace { .. }), "{error}");
+        let again = snapshot::Receiver::open(dir.path(), offer).unwrap();
+        assert_eq!(again.offset(), 0, "the part is removed");
+    }
 }

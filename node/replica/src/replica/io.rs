@@ -163,6 +163,12 @@ pub enum Effect<M: StateMachine> {
         file: SnapshotFile,
         message: Message,
     },
+    /// If the fetch still waits for its turn, fetch the file of this later offer instead.
+    UpdateOffer {
+        from: NodeId,
+        file: SnapshotFile,
+        message: Message,
+    },
     /// Remove snapshot files except the newest `keep`, those at `held`, and those after `newest`.
     RemoveSnapshots {
         keep: usize,

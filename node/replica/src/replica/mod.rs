@@ -14,9 +14,10 @@
 //!
 //! Reading order: [`Input`] and [`Effect`] in `io`; `ready`, which has the order in which entries
 //! become durable, are sent, applied and answered; `proposals` and `reads`, the requests in
-//! progress; `snapshots` with `retention`; `leader_transfer`; `quiet`. The scripts in `scripts`
-//! show all of it by example.
+//! progress; `snapshots` with `retention` and `catch_up`; `leader_transfer`; `quiet`. The scripts
+//! in `scripts` show all of it by example.
 
+mod catch_up;
 mod io;
 mod leader_transfer;
 mod proposals;
@@ -27,6 +28,8 @@ mod rejoin;
 mod retention;
 #[cfg(test)]
 mod scripts;
+#[cfg(test)]
+mod snapshot_tests;
 mod snapshots;
 
 pub use io::{Answer, DiskReport, Effect, Failure, Input, NotTaken, Notice, RequestId, Write};
@@ -37,6 +40,7 @@ use crate::raft::{Core, Log};
 use crate::state_machine::StateMachine;
 use base::knobs::{Knobs, Profile};
 use base::types::{GroupId, Index, NodeId, Role, Term};
+use catch_up::CatchUps;
 use leader_transfer::TransferAttempts;
 use proposals::Proposals;
 use quiet::Quiet;
@@ -96,6 +100,7 @@ pub struct Replica<M: StateMachine> {
     proposals: Proposals,
     reads: Reads,
     snapshots: Snapshots,
+    catch_ups: CatchUps,
     /// What becomes binding or is sent when a write is durable.
     unsynced: VecDeque<Unsynced>,
     /// First entries of the ranges that are being read from the disk for followers.
@@ -145,6 +150,7 @@ impl<M: StateMachine> Replica<M> {
             proposals: Proposals::new(setup.nonce),
             reads: Reads::new(setup.nonce),
             snapshots: Snapshots::new(core.commit()),
+            catch_ups: CatchUps::default(),
             core,
             unsynced: VecDeque::new(),
             reading: BTreeSet::new(),

@@ -132,5 +132,6 @@ impl<M: StateMachine> Replica<M> {
             && self.unsynced.is_empty()
             && self.core.has_state()
             && !self.must_remove_snapshot()
+            && !self.must_trim_later()
     }
 }

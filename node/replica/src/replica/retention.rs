@@ -4,7 +4,8 @@
 //! A follower that has fetched a snapshot continues with the entry after it. If every new snapshot
 //! removed the log before it, a slow transfer in a busy cluster would start again and again. So the
 //! log keeps a margin below each snapshot, and everything after a snapshot that is being sent, as
-//! long as the transfer makes progress and the log does not exceed its bound.
+//! long as the transfer makes progress and the log does not exceed its bound. `catch_up` keeps it
+//! after the transfer.
 //!
 //! The state of the control group is *large* if it exceeds that bound. Then the log may become as
 //! long as the state, so that snapshots cost fewer bytes than the log. Only one snapshot is kept:
@@ -68,13 +69,19 @@ pub(super) fn is_due(since: LogGrowth, knobs: &Knobs) -> bool {
     since.entries > 0 && (by_entries || by_bytes)
 }
 
-/// Whether a log of `log_bytes` may keep entries for followers that catch up.
+/// Whether a log of `log_bytes` may keep entries for followers that get a snapshot.
 pub(super) fn may_hold_log((log_bytes, snapshot_bytes): (u64, u64), knobs: &Knobs) -> bool {
+    let log_bytes_max = knobs.snapshot_log_bytes * LOG_GROWTH_MAX;
     // The log of a large state is already longer than the state when a snapshot is due.
-    match is_large(snapshot_bytes, knobs) {
-        true => log_bytes <= snapshot_bytes * 2,
-        false => !is_large(log_bytes, knobs),
+    let factor = if is_large(snapshot_bytes, knobs) {
+        2
+    } else {
+        1
+    };
+    if log_bytes > log_bytes_max.max(snapshot_bytes * factor) {
+        return false;
     }
+    true
 }
 
 /// The last entry that `log` can remove when a snapshot at `index` is durable and those in

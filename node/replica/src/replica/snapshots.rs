@@ -12,7 +12,7 @@
 use super::io::{DiskReport, NotTaken};
 use super::retention::{
     LOG_GROWTH_MAX, LogGrowth, PendingInstalls, SnapshotClass, Transfers, classify_snapshot,
-    compactable_index, is_due, is_large, is_large_due, may_hold_log,
+    compactable_index, is_due, is_large, is_large_due,
 };
 use super::{Effect, Failure, Replica};
 use crate::raft::core::Progress;
@@ -29,6 +29,9 @@ use transport::wire::SnapshotFile;
 /// Pause after a snapshot could not be taken: the disk is full, or there is no memory or file
 /// descriptor left.
 const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// Interval of the check whether followers still need saved entries.
+const HELD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Entries after the newest snapshot do not hold back the log if they have at most this fraction of
 /// a segment: one in so many. The log moves a quarter of a segment, and needs some bytes for each
@@ -56,6 +59,8 @@ pub(super) struct Snapshots {
     withheld: Index,
     /// Last entry that the log on disk does not have to keep.
     released: Index,
+    /// When to check whether followers still need saved entries; none if they hold none.
+    check_held_at: Option<Instant>,
     /// When the newest snapshot was offered to followers.
     published_at: Instant,
     /// No automatic snapshot is taken before this time.
@@ -93,6 +98,7 @@ impl Snapshots {
             marked: commit_at_start,
             withheld: Index(0),
             released: Index(0),
+            check_held_at: None,
             published_at: Instant::default(),
             paused_until: Instant::default(),
             taking: false,
@@ -141,6 +147,7 @@ impl<M: StateMachine> Replica<M> {
     /// verified.
     pub(super) fn on_disk_checked(&mut self, report: DiskReport, now: Instant) {
         self.snapshots.disk = Some(report);
+        self.set_disk_short(report.is_short);
         // A read-only node may apply no more entries.
         if report.is_short && self.is_large_due().is_some() {
             self.take_snapshot_if_due(now);
@@ -205,20 +212,11 @@ impl<M: StateMachine> Replica<M> {
         active
     }
 
-    /// The entries after which the log must go on: snapshots that are being sent, and for a large
-    /// state the last entries of the followers that respond. Its log is so long that the next
-    /// snapshot can come while a follower replays it, and would have to be sent, too.
+    /// The entries after which followers need the log.
     fn held_indexes(&self, now: Instant) -> Vec<Index> {
         let mut held = self.active_transfers(now);
-        let (log, snapshot_bytes) = (self.core.log(), self.snapshots.newest_bytes);
-        if self.snapshots.disk.is_some_and(|disk| !disk.is_short)
-            && is_large(snapshot_bytes, &self.knobs)
-            && may_hold_log((log.bytes(), snapshot_bytes), &self.knobs)
-        {
-            let active = self.progress(now).into_values().filter(|one| one.active);
-            let matched = active.map(|one| one.matched);
-            held.extend(matched.filter(|matched| *matched >= log.base().0));
-        }
+        held.extend(self.catch_up_indexes(self.snapshots.newest_bytes, now));
+        held.extend(self.follower_indexes(self.snapshots.newest_bytes, now));
         held
     }
 
@@ -314,7 +312,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Removes saved entries that were kept for followers. Those that respond keep what they need,
-    /// unless the node's log exceeds its bound with `log_bytes`.
+    /// unless the node's log exceeds its bound with `log_bytes` and they have had no snapshot.
     fn release_margin(&mut self, log_bytes: u64, now: Instant) {
         let saved = self.durable.unwrap_or_default();
         let Ok(term) = self.core.log().term(saved.0) else {
@@ -324,6 +322,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         let mut needed = self.active_transfers(now);
+        needed.extend(self.catch_up_indexes(self.snapshots.newest_bytes, now));
         if self.leads() && log_bytes <= self.knobs.snapshot_log_bytes * LOG_GROWTH_MAX {
             let active = self.progress(now).into_values().filter(|one| one.active);
             needed.extend(active.map(|one| one.matched));
@@ -381,9 +380,37 @@ impl<M: StateMachine> Replica<M> {
     fn trim_to_saved(&mut self, (saved, term): (Index, Term), now: Instant) {
         self.mark_snapshot(saved, term);
         self.trim_log(saved, now);
+        let is_held = self.core.log().base().0 < self.below_margin(saved);
+        self.snapshots.check_held_at = is_held.then(|| now.plus(HELD_CHECK_INTERVAL));
         let newest = self.snapshots.newest;
         if newest.0 > 0 && newest < self.core.log().base().0 {
             self.withdraw_snapshot(now);
+        }
+    }
+
+    /// The last entry that the log could remove at `index` if no follower were behind.
+    fn below_margin(&self, index: Index) -> Index {
+        compactable_index(self.core.log(), index, &[], &self.knobs)
+    }
+
+    /// Whether the log has saved entries only because of a follower.
+    pub(super) fn must_trim_later(&self) -> bool {
+        self.snapshots.check_held_at.is_some()
+    }
+
+    /// Removes those entries when no follower needs them any more. There may be no further save.
+    fn trim_held(&mut self, now: Instant) {
+        if self.snapshots.check_held_at.is_none_or(|at| now < at) {
+            return;
+        }
+        let saved = self.durable.unwrap_or_default();
+        let term = self.core.log().term(saved.0).ok();
+        let Some(term) = term.filter(|_| self.core.has_state()) else {
+            return self.snapshots.check_held_at = None;
+        };
+        match self.snapshots.taking || self.compactable(saved, now) < self.below_margin(saved) {
+            true => self.snapshots.check_held_at = Some(now.plus(HELD_CHECK_INTERVAL)),
+            false => self.trim_to_saved((saved, Term(term)), now),
         }
     }
 
@@ -508,11 +535,18 @@ impl<M: StateMachine> Replica<M> {
         if is_known || self.snapshots.fetched.contains(&index) {
             return self.core.step(message);
         }
-        if self.snapshots.fetching.is_none()
-            && let Ok(file) = SnapshotFile::from_data(&message.get_snapshot().data)
-        {
+        let Ok(file) = SnapshotFile::from_data(&message.get_snapshot().data) else {
+            return;
+        };
+        if self.snapshots.fetching.is_none() {
             self.snapshots.fetching = Some(index);
             self.effects.push(Effect::FetchSnapshot {
+                from,
+                file,
+                message,
+            });
+        } else {
+            self.effects.push(Effect::UpdateOffer {
                 from,
                 file,
                 message,
@@ -616,12 +650,15 @@ impl<M: StateMachine> Replica<M> {
     /// Gives up transfers without progress, so that Raft sends the snapshot again; takes a snapshot
     /// if a follower needs entries that the log no longer has.
     pub(super) fn check_snapshots(&mut self, now: Instant) {
+        let members = self.progress(now);
+        self.track_catch_ups(&members, now);
+        self.trim_held(now);
         self.remove_unused_snapshot(now);
         if !self.leads() {
             return self.snapshots.transfers.clear();
         }
         let first = self.core.log().base().0;
-        for (id, progress) in self.progress(now) {
+        for (id, progress) in members {
             let transfers = &mut self.snapshots.transfers;
             if let Some(offered) = progress.snapshot {
                 if transfers.idle_for(id, offered, now) >= self.knobs.snapshot_timeout {

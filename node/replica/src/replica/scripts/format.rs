@@ -29,6 +29,7 @@ pub(super) fn describe(id: u64, effect: &Effect<TextMap>) -> String {
             let index = message.get_snapshot().get_metadata().index;
             format!("fetches the snapshot at {index} from n{from}")
         }
+        Effect::UpdateOffer { from, .. } => format!("gets another offer from n{from}"),
         Effect::RemoveSnapshots { keep, newest, .. } => {
             format!("removes snapshots before {newest}, except {keep}")
         }
