@@ -224,10 +224,11 @@ impl<'a> Batch<'a> {
         self.over.bytes() + self.result_bytes
     }
 
-    /// Whether the batch's transactions have used the read budget of one transaction. The batch
-    /// should end then, because the state is locked while it is applied.
+    /// Whether the batch has read as much as one transaction may. The batch should end then,
+    /// because the state is locked while it is applied. This includes reads that the budget of an
+    /// entry does not count: where a batch ends changes no outcome.
     pub fn is_read_budget_used(&self) -> bool {
-        self.read_budget.is_exhausted()
+        self.read_budget.is_exhausted() || self.over.read_bytes() >= TXN_READ_BUDGET.bytes
     }
 
     pub fn applied_index(&self) -> Index {
@@ -255,12 +256,17 @@ impl<'a> Batch<'a> {
         self.over.hash().wrapping_add(meta)
     }
 
-    /// All writes of the batch, including meta and position.
-    pub fn finish(mut self) -> Writes {
-        let applied = Applied {
+    /// Position and hash after the last entry.
+    pub fn position(&self) -> Applied {
+        Applied {
             state_hash: self.state_hash(),
             ..self.applied
-        };
+        }
+    }
+
+    /// All writes of the batch, including meta and position.
+    pub fn finish(mut self) -> Writes {
+        let applied = self.position();
         let meta = record::encode(&self.meta);
         self.replace_special(&keys::META, self.meta_before.clone(), meta);
         let applied = record::encode(&applied);
@@ -397,6 +403,9 @@ impl<'a> Batch<'a> {
             self.meta.revision = context.revision;
         }
         self.result_bytes += context.used.result_bytes;
+        if let Done::Fleet(done) = &done {
+            self.result_bytes += done.json.len();
+        }
         self.read_budget.charge(context.used.read_budget);
         Ok(self.outcome(&context, done))
     }

@@ -62,10 +62,8 @@ impl Batch<'_> {
             return Ok(());
         }
         // Without the value, which was not requested.
-        let current = kv.map(|kv| KeyValue {
-            value: Bytes::new(),
-            ..kv
-        });
+        let mut current = kv;
+        current.iter_mut().for_each(read::drop_value);
         Err(Abort::Refused(Box::new(Refused {
             reason: Refusal::Precondition.into(),
             message: "the key does not match the condition".to_owned(),
@@ -172,6 +170,7 @@ impl Batch<'_> {
             if del.limit > 0 && keys.len() as u64 >= del.limit {
                 return Ok((keys, true));
             }
+            self.over.count_read(raw.len());
             let answered = if del.prev { raw.len() } else { 0 };
             let fits = context.used.change(raw.len());
             match fits.and_then(|()| context.used.add_result(answered)) {

@@ -267,7 +267,7 @@ impl<'r> GetBuilder<'r> {
         let Some(selection) = self.selection else {
             if self.count_only && self.done.more {
                 self.done.kvs.push(KeyValue {
-                    key: self.last_counted,
+                    key: Bytes::copy_from_slice(&self.last_counted),
                     ..KeyValue::default()
                 });
             }
@@ -283,10 +283,11 @@ impl<'r> GetBuilder<'r> {
         let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
         if kvs.len() > limit {
             kvs.truncate(limit);
+            kvs.shrink_to_fit();
             self.done.more = true;
         }
-        if self.keys_only {
-            kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
+        if self.keys_only && selection.needs_values() {
+            kvs.iter_mut().for_each(drop_value);
         }
         Ok(self.done)
     }
@@ -325,7 +326,7 @@ impl<'r> GetBuilder<'r> {
             return false;
         }
         if self.keys_only {
-            kv.value = Bytes::new();
+            drop_value(&mut kv);
         }
         self.bytes += kv.key.len() + kv.value.len();
         self.done.kvs.push(kv);
@@ -343,13 +344,20 @@ impl<'r> GetBuilder<'r> {
             return true;
         }
         if self.keys_only && !selection.needs_values() {
-            kv.value = Bytes::new();
+            drop_value(&mut kv);
         }
         self.bytes += kv.key.len() + kv.value.len();
         self.done.kvs.push(kv);
         self.is_incomplete = self.bytes > SELECTED_BYTES_MAX;
         !self.is_incomplete
     }
+}
+
+/// Removes the value of a decoded record, and frees it. The key is copied, because it is a slice of
+/// the same buffer.
+pub(super) fn drop_value(kv: &mut KeyValue) {
+    kv.key = Bytes::copy_from_slice(&kv.key);
+    kv.value = Bytes::new();
 }
 
 /// Reads keys at the latest or a past revision. `range_max` limits the number of records. Also

@@ -5,12 +5,16 @@
 
 use base::view::{Error, Scan, View, Write, overlay};
 use bytes::Bytes;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// Records up to this length, including their key, are hashed in one call, bytes.
 const HASH_WHOLE_LEN_MAX: usize = 256;
+
+/// What a read costs besides its record, bytes: the search, and its place in an outcome.
+const READ_OVERHEAD_BYTES: usize = 1 << 10;
 
 /// Final values of the records that a batch changes; `None` deletes a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,6 +82,8 @@ pub(super) struct Overlay<'a> {
     hash: u64,
     /// Bytes of all keys and values written so far, including those that were overwritten.
     bytes: usize,
+    /// Cost of all reads of single records so far, bytes.
+    read_bytes: Cell<usize>,
     /// Data to roll back the writes since [`Overlay::begin`].
     undo: Option<Savepoint>,
 }
@@ -98,12 +104,31 @@ impl<'a> Overlay<'a> {
             writes: Writes::default(),
             hash,
             bytes: 0,
+            read_bytes: Cell::new(0),
             undo: None,
         }
     }
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub(super) fn read_bytes(&self) -> usize {
+        self.read_bytes.get()
+    }
+
+    /// Counts the read of a record of `bytes`. [`View::get`] does that itself.
+    pub(super) fn count_read(&self, bytes: usize) {
+        let cost = READ_OVERHEAD_BYTES + bytes;
+        self.read_bytes.set(self.read_bytes.get() + cost);
+    }
+
+    /// Reads a record without counting it, so that assertions do not change the size of batches.
+    fn peek(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        match self.writes.0.get(key) {
+            Some(written) => Ok(written.clone()),
+            None => self.base.get(key),
+        }
     }
 
     /// Starts a transaction that can be rolled back.
@@ -150,7 +175,7 @@ impl<'a> Overlay<'a> {
     /// Adds a record that does not exist yet. Returns its hash share.
     pub(super) fn add(&mut self, key: Bytes, value: Bytes) -> u64 {
         debug_assert!(
-            self.get(&key).map_or(true, |found| found.is_none()),
+            self.peek(&key).map_or(true, |found| found.is_none()),
             "the record must be new"
         );
         let share = record_hash(&key, &value);
@@ -162,7 +187,7 @@ impl<'a> Overlay<'a> {
     /// Deletes a record whose hash share is known, without reading it.
     pub(super) fn remove_unread(&mut self, key: Bytes, share: u64) {
         debug_assert!(
-            self.get(&key).map_or(true, |found| found
+            self.peek(&key).map_or(true, |found| found
                 .is_some_and(|value| record_hash(&key, &value) == share)),
             "the hash share must match the record"
         );
@@ -174,7 +199,8 @@ impl<'a> Overlay<'a> {
     pub(super) fn replace(&mut self, key: Bytes, old: Option<&[u8]>, new: Option<Bytes>) {
         // Ignore read errors here; the next ordinary read reports them.
         debug_assert!(
-            self.get(&key).map_or(true, |found| found.as_deref() == old),
+            self.peek(&key)
+                .map_or(true, |found| found.as_deref() == old),
             "`old` must be the current value"
         );
         if let Some(old) = old {
@@ -193,10 +219,9 @@ impl<'a> Overlay<'a> {
 
 impl View for Overlay<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        match self.writes.0.get(key) {
-            Some(written) => Ok(written.clone()),
-            None => self.base.get(key),
-        }
+        let found = self.peek(key)?;
+        self.count_read(found.as_ref().map_or(0, Bytes::len));
+        Ok(found)
     }
 
     fn scan(&self, start: &[u8], end: &[u8]) -> Scan<'_> {

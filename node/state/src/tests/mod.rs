@@ -6,6 +6,7 @@ mod etcd;
 #[path = "fleet/mod.rs"]
 mod fleet_tests;
 mod levels;
+mod memory_use;
 mod model;
 mod site;
 mod spec_levels;
