@@ -156,13 +156,15 @@ fn send_reply(
     to.send(answer).ok();
 }
 
+/// Receivers of the responses to sent requests, by request number.
+type Receivers = BTreeMap<u64, oneshot::Sender<Result<PeerResponse, Error>>>;
+
 /// Runs the requests on one connection.
 struct RpcStream<'a> {
     shared: &'a Shared,
     id: NodeId,
     connection: Connection,
-    /// Receivers of the responses to sent requests, by request number.
-    sent: BTreeMap<u64, oneshot::Sender<Result<PeerResponse, Error>>>,
+    sent: Receivers,
     /// Number of the next request.
     next: u64,
     /// When the peer last sent something, or when the first unanswered request was sent.
@@ -244,7 +246,24 @@ impl<'a> RpcStream<'a> {
             }
             self.push(call, now);
         }
-        self.connection.writer.flush(|| self.shared.idle()).await
+        self.flush().await
+    }
+
+    /// Sends the buffered requests, and delivers responses meanwhile. The peer reads nothing while
+    /// it writes, so both ends would wait for each other if this one did the same.
+    async fn flush(&mut self) -> Result<(), frame::Error> {
+        let (shared, Connection { reader, writer }) = (self.shared, &mut self.connection);
+        let mut flushed = std::pin::pin!(writer.flush(|| shared.idle()));
+        loop {
+            let frame = tokio::select! {
+                biased; // Most writes are complete at once.
+                result = &mut flushed => return result,
+                frame = reader.next() => frame?,
+            };
+            let frame = frame.ok_or(std::io::Error::from(std::io::ErrorKind::UnexpectedEof))?;
+            self.last_received = shared.env.clock.now();
+            deliver(&mut self.sent, frame)?;
+        }
     }
 
     /// Buffers a claimed request.
@@ -268,13 +287,18 @@ impl<'a> RpcStream<'a> {
     /// Handles a response or an acknowledgement.
     fn take(&mut self, frame: frame::Frame) -> Result<(), frame::Error> {
         self.last_received = self.shared.env.clock.now();
-        if frame.kind == Kind::Ack {
-            return Ok(());
-        }
-        let reply: ForwardReply = frame.open(Kind::ForwardReply, "a response")?;
-        if let Some(asker) = self.sent.remove(&reply.id) {
-            send_reply(asker, reply.open());
-        }
-        Ok(())
+        deliver(&mut self.sent, frame)
     }
+}
+
+/// Passes a response to its receiver. Ignores an acknowledgement.
+fn deliver(sent: &mut Receivers, frame: frame::Frame) -> Result<(), frame::Error> {
+    if frame.kind == Kind::Ack {
+        return Ok(());
+    }
+    let reply: ForwardReply = frame.open(Kind::ForwardReply, "a response")?;
+    if let Some(asker) = sent.remove(&reply.id) {
+        send_reply(asker, reply.open());
+    }
+    Ok(())
 }

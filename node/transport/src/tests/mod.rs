@@ -63,6 +63,15 @@ fn knobs() -> Knobs {
     }
 }
 
+/// For tests in which no connection may time out.
+fn patient_knobs() -> Knobs {
+    Knobs {
+        connect_timeout: SOON,
+        peer_idle_timeout: SOON * 2,
+        ..knobs()
+    }
+}
+
 fn address(id: u64) -> String {
     format!("node{id}:1")
 }

@@ -6,6 +6,7 @@
 
 use super::*;
 use state::MemberChange;
+use state::command::{Done, FleetDone, Op, Put};
 
 /// Responds to each request with its sequence number, in reverse order.
 async fn answer_backwards(two: &mut Node, count: usize) {
@@ -38,6 +39,40 @@ async fn requests_share_a_connection_and_get_their_own_responses() {
         2,
         "one connection for Raft messages, one for requests"
     );
+}
+
+#[tokio::test]
+async fn large_requests_and_large_responses_pass_each_other() {
+    let net = TestNet::default();
+    let one = start(&net, 1, patient_knobs(), 64).await;
+    let mut two = start(&net, 2, patient_knobs(), 64).await;
+    one.call(2);
+    // Four times what the network holds in one direction.
+    let large = Bytes::from(vec![0; 256 << 10]);
+    let put = Put {
+        value: large.clone(),
+        ..Put::default()
+    };
+    let request = PeerRequest::Propose(Command {
+        op: Some(Op::Put(put)),
+        ..Command::default()
+    });
+    let response = Ok(PeerResponse::Outcome(Outcome {
+        done: Some(Done::Fleet(FleetDone { json: large })),
+        ..Outcome::default()
+    }));
+    let deadline = one.deadline(60_000);
+    let ask = |_| one.transport.forward(NodeId(2), request.clone(), deadline);
+    let asked: Vec<_> = (0..8).map(ask).collect();
+    for _ in &asked {
+        let Inbound::Forward { reply, .. } = two.next().await else {
+            panic!("not a request");
+        };
+        assert!(reply.send(response.clone()).is_ok());
+    }
+    for asked in asked {
+        assert!(asked.await == response);
+    }
 }
 
 #[tokio::test]
