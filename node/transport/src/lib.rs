@@ -56,7 +56,7 @@ use crate::wire::{
 use base::error::Error;
 use base::feature_level::Release;
 use base::knobs::Knobs;
-use base::types::{GroupId, Incarnation, NodeId};
+use base::types::{CONTROL_GROUP, GroupId, Incarnation, NODE_GROUP, NodeId};
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use rt::clock::Sleep;
@@ -179,7 +179,9 @@ struct Shared {
 /// A peer and the queues of its tasks.
 struct Peer {
     address: PeerAddress,
-    /// Raft messages to the peer.
+    /// Raft messages of the control group to the peer, and heartbeats of the node.
+    control_messages: mpsc::Sender<(GroupId, Message)>,
+    /// Raft messages of all other groups.
     messages: mpsc::Sender<(GroupId, Message)>,
     /// Requests to the peer.
     requests: mpsc::Sender<rpc::PendingRequest>,
@@ -329,9 +331,13 @@ impl Transport {
     pub fn send(&self, to: NodeId, group: GroupId, messages: Vec<Message>) {
         let peers = self.shared.peers();
         let taken = peers.get(&to).is_some_and(|peer| {
+            let queue = match group {
+                CONTROL_GROUP | NODE_GROUP => &peer.control_messages,
+                _ => &peer.messages,
+            };
             messages
                 .into_iter()
-                .all(|message| peer.messages.try_send((group, message)).is_ok())
+                .all(|message| queue.try_send((group, message)).is_ok())
         });
         if !taken {
             self.shared.reports.unreachable(to);
@@ -409,15 +415,18 @@ fn learn_peer(shared: &Arc<Shared>, hello: &Hello) {
 
 /// Starts the two tasks of a peer.
 fn start_peer(shared: &Arc<Shared>, id: NodeId, address: PeerAddress) -> Peer {
+    let (control_messages, control_queue) = mpsc::channel(shared.knobs.peer_queue_len_max);
     let (messages, queue) = mpsc::channel(shared.knobs.peer_queue_len_max);
     let (calls, requests) = mpsc::channel(shared.knobs.peer_queue_len_max);
     let stop = CancellationToken::new();
     let world = Arc::clone(shared);
-    shared.spawn(&stop, peer::run(world, id, address.clone(), queue));
+    let queues = [control_queue, queue];
+    shared.spawn(&stop, peer::run(world, id, address.clone(), queues));
     let world = Arc::clone(shared);
     shared.spawn(&stop, rpc::run(world, id, address.clone(), requests));
     Peer {
         address,
+        control_messages,
         messages,
         requests: calls,
         stop,

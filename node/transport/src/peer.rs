@@ -6,6 +6,9 @@
 //! leader. The peer sends an acknowledgement now and then. If nothing comes back for
 //! `Knobs::peer_idle_timeout` after something was sent, the connection is closed, because a peer
 //! that lost power does not close it.
+//!
+//! The control group has a queue of its own, so that the backlog of partitions neither delays its
+//! messages nor makes them be dropped. The messages of a group all pass the same queue.
 
 use super::dial::{self, Connection, Pauses};
 use super::{PeerAddress, Shared};
@@ -23,8 +26,11 @@ use tokio::sync::mpsc;
 /// Messages that wait for the connection.
 type Queue = mpsc::Receiver<(GroupId, Message)>;
 
+/// The queue of the control group, and that of all other groups.
+type Queues = [Queue; 2];
+
 /// Keeps a connection to `id` open until the task ends.
-pub(super) async fn run(shared: Arc<Shared>, id: NodeId, address: PeerAddress, mut queue: Queue) {
+pub(super) async fn run(shared: Arc<Shared>, id: NodeId, address: PeerAddress, mut queues: Queues) {
     let mut pauses = Pauses::new(&shared, &format!("transport.raft.{id}"));
     let mut complaint = String::new();
     loop {
@@ -34,7 +40,7 @@ pub(super) async fn run(shared: Arc<Shared>, id: NodeId, address: PeerAddress, m
                 let at = shared.address_book.found(id);
                 journal(&shared, id, true, format!("connected to {at}"));
                 let since = shared.env.clock.now();
-                let error = send_messages(&shared, id, connection, &mut queue).await;
+                let error = send_messages(&shared, id, connection, &mut queues).await;
                 shared.address_book.disconnected(id);
                 // A connection that is closed right after the handshake is no success: another node
                 // may be using this node's id.
@@ -46,7 +52,7 @@ pub(super) async fn run(shared: Arc<Shared>, id: NodeId, address: PeerAddress, m
             }
             Err(error) => {
                 report_refusal(&shared, id, &error, &mut complaint);
-                if drop_queued(&mut queue) {
+                if drop_queued(&mut queues) {
                     shared.reports.unreachable(id);
                 }
             }
@@ -75,10 +81,12 @@ fn report_refusal(shared: &Shared, id: NodeId, error: &dial::Error, last: &mut S
 
 /// Drops messages that would be outdated when the connection is open. Returns true if there were
 /// any.
-fn drop_queued(queue: &mut Queue) -> bool {
+fn drop_queued(queues: &mut Queues) -> bool {
     let mut any = false;
-    while queue.try_recv().is_ok() {
-        any = true;
+    for queue in queues {
+        while queue.try_recv().is_ok() {
+            any = true;
+        }
     }
     any
 }
@@ -101,29 +109,37 @@ async fn send_messages(
     shared: &Shared,
     id: NodeId,
     mut connection: Connection,
-    queue: &mut Queue,
+    queues: &mut Queues,
 ) -> Ended {
-    let mut batch = Vec::new();
+    let mut outgoing = queues.each_mut().map(|queue| Outgoing {
+        queue,
+        batch: Vec::new(),
+        appends: VecDeque::new(),
+    });
     // Set while something was sent and no acknowledgement has arrived.
     let mut silence = Deadline::new(&shared.env.clock);
     let turn = shared.knobs.batch_len_max;
     loop {
-        tokio::select! {
+        let [control, others] = &mut outgoing;
+        let taken = tokio::select! {
             biased; // Acknowledgements first, else a busy queue could starve them.
             heard = connection.reader.next() => match check_ack(heard) {
-                Ok(()) => silence.clear(),
+                Ok(()) => {
+                    silence.clear();
+                    continue;
+                }
                 Err(ended) => return ended,
             },
             () = silence.passed() => return Ended::Silent,
-            taken = queue.recv_many(&mut batch, turn) => {
-                if taken == 0 {
-                    return Ended::Closed;
-                }
-                silence.set_once(shared.knobs.peer_idle_timeout);
-                if let Err(error) = write(shared, id, &mut connection, &mut batch, queue).await {
-                    return error.into();
-                }
-            }
+            taken = control.queue.recv_many(&mut control.batch, turn) => taken,
+            taken = others.queue.recv_many(&mut others.batch, turn) => taken,
+        };
+        if taken == 0 {
+            return Ended::Closed;
+        }
+        silence.set_once(shared.knobs.peer_idle_timeout);
+        if let Err(error) = write(shared, id, &mut connection, &mut outgoing).await {
+            return error.into();
         }
     }
 }
@@ -134,42 +150,58 @@ fn check_ack(heard: Result<Option<frame::Frame>, frame::Error>) -> Result<(), En
     Ok(frame.open::<()>(Kind::Ack, "an acknowledgement")?)
 }
 
-/// Writes a batch in one write, or in several if it is very large. Messages that are queued
-/// meanwhile are sent too.
-async fn write(
-    shared: &Shared,
-    id: NodeId,
-    connection: &mut Connection,
-    batch: &mut Vec<(GroupId, Message)>,
-    queue: &mut Queue,
-) -> Result<(), frame::Error> {
-    let part = usize::try_from(shared.knobs.append_bytes_max).unwrap_or(usize::MAX);
-    // Appends keep their order: a follower rejects an append that does not follow its last entry.
-    let mut appends = VecDeque::new();
-    loop {
+/// The messages of one queue that are being written.
+struct Outgoing<'q> {
+    queue: &'q mut Queue,
+    /// Taken from the queue.
+    batch: Vec<(GroupId, Message)>,
+    /// Appends keep their order: a follower rejects an append that does not follow its last entry.
+    appends: VecDeque<(GroupId, Message)>,
+}
+
+impl Outgoing<'_> {
+    /// Buffers all new messages besides appends, and then the next part of the appends.
+    fn buffer(&mut self, shared: &Shared, id: NodeId, connection: &mut Connection) {
+        let (batch, appends) = (&mut self.batch, &mut self.appends);
+        if batch.is_empty() {
+            let room = (shared.knobs.peer_queue_len_max).saturating_sub(appends.len());
+            batch.extend(std::iter::from_fn(|| self.queue.try_recv().ok()).take(room));
+        }
+        let part = usize::try_from(shared.knobs.append_bytes_max).unwrap_or(usize::MAX);
+        let end = connection.writer.buffered_len().saturating_add(part);
         for one in batch.drain(..) {
             let has_entries = !one.1.entries.is_empty();
             let is_append = one.1.get_msg_type() == MessageType::MsgAppend;
             if is_append && (has_entries || !appends.is_empty()) {
-                drop_superseded(&mut appends, &one);
+                drop_superseded(appends, &one);
                 appends.push_back(one);
             } else {
                 push(shared, id, connection, &one);
             }
         }
-        while connection.writer.buffered_len() < part
+        while connection.writer.buffered_len() < end
             && let Some(one) = appends.pop_front()
         {
             push(shared, id, connection, &one);
         }
-        connection.writer.flush(|| shared.idle()).await?;
-        if appends.is_empty() {
-            return Ok(());
+    }
+}
+
+/// Writes the batches in one write, or in several if they are very large. Messages that are queued
+/// meanwhile are sent too. Each queue has a part of each write.
+async fn write(
+    shared: &Shared,
+    id: NodeId,
+    connection: &mut Connection,
+    outgoing: &mut [Outgoing<'_>; 2],
+) -> Result<(), frame::Error> {
+    loop {
+        for one in &mut *outgoing {
+            one.buffer(shared, id, connection);
         }
-        while appends.len() + batch.len() < shared.knobs.peer_queue_len_max
-            && let Ok(one) = queue.try_recv()
-        {
-            batch.push(one);
+        connection.writer.flush(|| shared.idle()).await?;
+        if outgoing.iter().all(|one| one.appends.is_empty()) {
+            return Ok(());
         }
     }
 }

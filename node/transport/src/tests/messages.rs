@@ -20,7 +20,7 @@ async fn messages_arrive_once_and_in_order() {
 #[tokio::test]
 async fn groups_stay_apart() {
     let (_net, one, mut two) = pair().await;
-    for group in [GroupId(0), GroupId(7), GroupId(0)] {
+    for group in [GroupId(5), GroupId(7), GroupId(5)] {
         one.transport
             .send(NodeId(2), group, vec![heartbeat(group.0 + 1)]);
     }
@@ -37,7 +37,7 @@ async fn groups_stay_apart() {
             seen.push(group.0);
         }
     }
-    assert_eq!(seen, [0, 7, 0]);
+    assert_eq!(seen, [5, 7, 5]);
 }
 
 #[tokio::test]
@@ -109,6 +109,48 @@ async fn heartbeats_do_not_wait_for_a_long_backlog() {
     assert!(place.is_some_and(|place| place < 4), "{order:?}");
     let appends: Vec<u64> = order.into_iter().filter(|index| *index != 0).collect();
     assert_eq!(appends, (2..10).collect::<Vec<_>>());
+}
+
+/// Sends an append of `late` while `busy` has a long backlog and a full queue. Returns the number
+/// of appends that arrive before it.
+async fn appends_ahead(busy: GroupId, late: GroupId) -> usize {
+    let net = TestNet::default();
+    let small = Knobs {
+        peer_queue_len_max: 32,
+        append_bytes_max: 64 << 10,
+        ..patient_knobs()
+    };
+    let one = start(&net, 1, small, 64).await;
+    let mut two = start(&net, 2, patient_knobs(), 1).await;
+    one.call(2);
+    one.up().await;
+    let send = |group, indexes: std::ops::Range<u64>| {
+        let appends = indexes.map(|index| Message {
+            term: 100,
+            ..append(index, 64 << 10)
+        });
+        one.transport.send(NodeId(2), group, appends.collect());
+    };
+    send(busy, 1..33);
+    two.next().await;
+    send(busy, 33..70);
+    send(late, 1..2);
+    let mut ahead = 0;
+    loop {
+        match two.next().await {
+            Inbound::Raft { group, .. } if group == late => return ahead,
+            Inbound::Raft { messages, .. } => ahead += messages.len(),
+            _ => {}
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_control_group_and_the_others_do_not_wait_for_each_other() {
+    for (busy, late) in [(GroupId(7), GROUP), (GROUP, GroupId(7))] {
+        let ahead = appends_ahead(busy, late).await;
+        assert!(ahead < 10, "{late:?} waits for {ahead} appends");
+    }
 }
 
 #[tokio::test]
