@@ -109,9 +109,11 @@ pub struct Applied<M: StateMachine> {
     /// Entries that did not fit into the batch.
     pub rest: Vec<Committed>,
     /// Why no entry was applied, or why the snapshot was not installed: disk space, memory or file
-    /// descriptors ran out. The host ignores all other fields except `rest`, and tries the same
-    /// task again after a pause.
+    /// descriptors ran out. The host ignores all other fields except `rest` and `unanswered`, and
+    /// tries the same task again after a pause.
     pub shortage: Option<String>,
+    /// The question that must be asked again after a shortage.
+    pub unanswered: Option<M::Question>,
     /// The snapshot that was installed.
     pub installed: Option<snapshot::Meta>,
     /// The state for a snapshot, if requested.
@@ -132,6 +134,7 @@ impl<M: StateMachine> Default for Applied<M> {
             entries: Vec::new(),
             rest: Vec::new(),
             shortage: None,
+            unanswered: None,
             installed: None,
             view: None,
             changes: M::Changes::default(),

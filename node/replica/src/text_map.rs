@@ -30,6 +30,8 @@ pub(crate) struct TextMap {
     hash: u64,
     /// Batches and snapshots that are refused because the disk is full.
     shortages: u32,
+    /// True if the next task that only reads the map has a shortage.
+    is_unreadable: bool,
     /// True if the map is the state that was saved before a start.
     is_saved: bool,
 }
@@ -57,6 +59,18 @@ impl TextMap {
     /// The next `tasks` that change the map are refused because the disk is full.
     pub(crate) fn lack_space(&mut self, tasks: u32) {
         self.shortages = tasks;
+    }
+
+    /// The next task that only reads the map lacks a file descriptor.
+    pub(crate) fn fail_next_read(&mut self) {
+        self.is_unreadable = true;
+    }
+
+    fn failed_read(&mut self) -> Option<Applied<Self>> {
+        std::mem::take(&mut self.is_unreadable).then(|| Applied {
+            shortage: Some("too many open files".to_owned()),
+            ..Applied::default()
+        })
     }
 
     /// This map as the state that was saved before a start.
@@ -178,6 +192,7 @@ impl StateMachine for TextMap {
             conf: meta.conf.clone(),
             hash: meta.state_hash,
             shortages: 0,
+            is_unreadable: false,
             is_saved: false,
         };
         Ok(Applied {
@@ -187,6 +202,9 @@ impl StateMachine for TextMap {
     }
 
     fn freeze(&mut self) -> Result<Applied<Self>, String> {
+        if let Some(applied) = self.failed_read() {
+            return Ok(applied);
+        }
         Ok(Applied {
             view: Some(TextMapView(self.clone())),
             ..self.result()
@@ -194,7 +212,13 @@ impl StateMachine for TextMap {
     }
 
     fn answer(&mut self, (): ()) -> Result<Applied<Self>, String> {
-        Ok(self.result())
+        Ok(match self.failed_read() {
+            Some(applied) => Applied {
+                unanswered: Some(()),
+                ..applied
+            },
+            None => self.result(),
+        })
     }
 
     fn write(view: &TextMapView, to: &SnapshotTarget) -> Result<SnapshotInfo, snapshot::Error> {

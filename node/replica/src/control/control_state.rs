@@ -4,6 +4,7 @@ use crate::level;
 use crate::state_machine::{Applied, AppliedEntry, Committed, SnapshotTarget, StateMachine};
 use base::knobs::Knobs;
 use base::types::{Index, LeaseId, NodeId, Revision, Term};
+use base::view::View;
 use bytes::Bytes;
 use fleet::Fleet;
 use prost::Message;
@@ -51,6 +52,7 @@ pub(crate) struct Changes {
 }
 
 /// Questions that are answered in the order of the log.
+#[derive(Clone, Copy)]
 pub(crate) enum Question {
     /// All leases: this node has become the leader.
     Leases,
@@ -165,6 +167,17 @@ impl ControlState {
         drop((flushed, merged));
     }
 
+    /// The result of a task that can be repeated. A shortage is no error.
+    fn or_retry(
+        &self,
+        result: Result<Applied<Self>, store::Error>,
+    ) -> Result<Applied<Self>, String> {
+        match result {
+            Err(error) if error.is_shortage() => Ok(shortage(&error)),
+            other => other.map_err(|error| self.describe(&error)),
+        }
+    }
+
     /// The words for an error, which ends the node. The next start must not use a damaged store.
     fn describe(&self, error: &store::Error) -> String {
         if error.is_damage()
@@ -184,14 +197,17 @@ impl StateMachine for ControlState {
     type View = StoreView;
 
     fn apply(&mut self, entries: Vec<Committed>) -> Result<Applied<Self>, String> {
-        let applied = self.apply_entries(entries);
+        let applied = self.apply_entries(&entries);
         self.start_flush();
-        applied.map_err(|error| self.describe(&error))
+        self.with_rest(applied, entries)
     }
 
     fn install(&mut self, file: &Path) -> Result<Applied<Self>, String> {
         // First, because the old store is what the right version continues with.
-        let meta = snapshot::read_meta(file).map_err(|error| error.to_string())?;
+        let meta = match snapshot::read_meta(file) {
+            Err(error) if error.is_shortage() => return Ok(shortage(&error)),
+            other => other.map_err(|error| error.to_string())?,
+        };
         level::check_state(meta.feature_level, self.knobs.feature_level_max)
             .map_err(|error| error.to_string())?;
         // The old store must close its files before a new one is created in its directory.
@@ -199,12 +215,7 @@ impl StateMachine for ControlState {
         self.fleet = None;
         let (store, meta) = match self.load(file) {
             Ok(loaded) => loaded,
-            Err(error) if error.is_shortage() => {
-                return Ok(Applied {
-                    shortage: Some(error.to_string()),
-                    ..Applied::default()
-                });
-            }
+            Err(error) if error.is_shortage() => return Ok(shortage(&error)),
             Err(error) => return Err(error.to_string()),
         };
         self.store = Some(store);
@@ -212,24 +223,30 @@ impl StateMachine for ControlState {
             installed: Some(meta),
             ..Applied::default()
         };
-        let fleet = self.fleet();
-        applied.changes.fleet = Some(fleet.map_err(|error| self.describe(&error))?);
-        let finished = self.finish(true, applied).and_then(|applied| {
+        let finished = self.fleet().and_then(|fleet| {
+            applied.changes.fleet = Some(fleet);
+            let applied = self.finish(true, applied)?;
             level::record(&self.dir, applied.changes.feature_level)?;
             Ok(applied)
         });
-        finished.map_err(|error| self.describe(&error))
+        if finished.as_ref().is_err_and(store::Error::is_shortage) {
+            // Nobody may read a state that the replica does not know of.
+            (self.store, self.fleet) = (None, None);
+        }
+        self.or_retry(finished)
     }
 
     fn freeze(&mut self) -> Result<Applied<Self>, String> {
         let frozen = self.freeze_store();
         self.start_flush();
-        frozen.map_err(|error| self.describe(&error))
+        self.or_retry(frozen)
     }
 
     fn answer(&mut self, question: Question) -> Result<Applied<Self>, String> {
         let answered = self.find_answer(question);
-        answered.map_err(|error| self.describe(&error))
+        let mut applied = self.or_retry(answered)?;
+        applied.unanswered = applied.shortage.is_some().then_some(question);
+        Ok(applied)
     }
 
     fn write(view: &StoreView, target: &SnapshotTarget) -> Result<SnapshotInfo, snapshot::Error> {
@@ -252,25 +269,42 @@ impl ControlState {
         Ok((store, meta))
     }
 
-    fn apply_entries(&mut self, entries: Vec<Committed>) -> Result<Applied<Self>, store::Error> {
-        let mut applied = Applied::<Self>::default();
+    /// Adds the entries that were not applied: all of them after a shortage.
+    fn with_rest(
+        &self,
+        result: Result<Applied<Self>, store::Error>,
+        mut entries: Vec<Committed>,
+    ) -> Result<Applied<Self>, String> {
+        let mut applied = self.or_retry(result)?;
+        applied.rest = entries.split_off(applied.entries.len());
+        Ok(applied)
+    }
+
+    fn apply_entries(&mut self, entries: &[Committed]) -> Result<Applied<Self>, store::Error> {
         let fleet = self.fleet()?;
+        let applied = self.write_batch(self.store_or_error()?, &fleet, entries)?;
+        self.fleet = Some(applied.changes.fleet.clone().unwrap_or(fleet));
+        Ok(applied)
+    }
+
+    /// Applies the first entries to the store, which is read through `view`. After a shortage
+    /// nothing has changed, so all reads must come before the write.
+    fn write_batch(
+        &self,
+        view: &dyn View,
+        fleet: &Arc<Fleet>,
+        entries: &[Committed],
+    ) -> Result<Applied<Self>, store::Error> {
+        let mut applied = Applied::<Self>::default();
         let store = self.store_or_error()?;
-        match store.make_room() {
-            Err(store::Error::Shortage { why, .. }) => {
-                applied.rest = entries;
-                applied.shortage = Some(why);
-                return Ok(applied);
-            }
-            other => other?,
-        }
-        let mut batch = Batch::new(store)?
-            .with_fleet(Arc::clone(&fleet))
+        store.make_room()?;
+        let mut batch = Batch::new(view)?
+            .with_fleet(Arc::clone(fleet))
             .with_level_max(self.knobs.feature_level_max);
         let level = batch.meta().level();
         let mut touched = Vec::new();
         let (mut members_changed, mut conf_changed) = (false, false);
-        let mut entries = entries.into_iter();
+        let mut entries = entries.iter();
         while batch.held_bytes() < BATCH_BYTES_MAX && !batch.is_read_budget_used() {
             let Some(Committed { entry, conf }) = entries.next() else {
                 break;
@@ -279,7 +313,7 @@ impl ControlState {
             let (index, term) = (Index(entry.index), Term(entry.term));
             let outcome = match &conf {
                 Some(conf) => {
-                    batch.apply_conf(&conf_entry(&entry, conf.clone())?)?;
+                    batch.apply_conf(&conf_entry(entry, conf.clone())?)?;
                     conf_changed = true;
                     None
                 }
@@ -297,35 +331,39 @@ impl ControlState {
             applied.entries.push(AppliedEntry {
                 index,
                 term,
-                context: entry.context,
+                context: entry.context.clone(),
                 outcome,
                 entry_hash,
                 state_hash: batch.state_hash(),
                 revision: batch.revision(),
-                conf,
+                conf: conf.clone(),
             });
         }
-        applied.rest = entries.collect();
+        for id in touched {
+            let alive = state::lease(batch.view(), id)?.map(time_left);
+            applied.changes.leases.push(LeaseChange { id, alive });
+        }
+        if conf_changed || members_changed {
+            applied.changes.members = Some(state::members(batch.view())?);
+        }
+        self.add_meta(batch.meta(), &mut applied.changes)?;
+        add_position(batch.position(), &mut applied);
         let changed = batch.changed_fleet();
         if batch.meta().level() != level {
             level::record(&self.dir, batch.meta().level())?;
         }
         let writes = batch.finish();
         store.write(writes)?;
-        for id in touched {
-            let alive = state::lease(store, id)?.map(time_left);
-            applied.changes.leases.push(LeaseChange { id, alive });
-        }
         if let Some(changed) = changed {
             // After a crash this node accepts connections before it has applied the log again. It
             // must not do that by settings that are days old.
-            if changed.has_other_access(&fleet) {
+            if changed.has_other_access(fleet) {
                 Self::seal(store)?;
             }
-            self.fleet = Some(Arc::clone(&changed));
             applied.changes.fleet = Some(changed);
         }
-        self.finish(conf_changed || members_changed, applied)
+        (applied.durable, applied.changes.store_bytes) = (store.durable(), store.disk_bytes());
+        Ok(applied)
     }
 
     /// Returns a view for a snapshot, and has the store written to the disk up to the same entry.
@@ -346,8 +384,8 @@ impl ControlState {
     fn seal(store: &Store) -> Result<(), store::Error> {
         match store.seal() {
             // The log keeps the entries that the store needs.
-            Ok(()) | Err(store::Error::Shortage { .. }) => Ok(()),
-            Err(error) => Err(error),
+            Err(error) if error.is_shortage() => Ok(()),
+            other => other,
         }
     }
 
@@ -381,26 +419,43 @@ impl ControlState {
     ) -> Result<Applied<Self>, store::Error> {
         let store = self.store_or_error()?;
         applied.durable = store.durable();
-        let changes = &mut applied.changes;
-        changes.store_bytes = store.disk_bytes();
+        applied.changes.store_bytes = store.disk_bytes();
         if let Some(meta) = state::meta(store)? {
-            changes.revision = Revision(meta.revision);
-            changes.compacted = Revision(meta.compacted);
-            changes.has_compacted_history = meta.sweep_revision <= meta.compacted;
-            changes.key_count = meta.keys;
-            changes.is_passive = Some(meta.is_passive());
-            changes.next_member_id = meta.next_node_id;
-            (changes.feature_level, changes.conf_index) = (meta.level(), meta.conf_index);
-            level::check_state(meta.level(), self.knobs.feature_level_max)?;
+            self.add_meta(&meta, &mut applied.changes)?;
         }
         if let Some(position) = state::applied(store)? {
-            applied.position = (Index(position.index), Term(position.term));
-            applied.state_hash = position.state_hash;
+            add_position(position, &mut applied);
         }
         if members {
-            changes.members = Some(state::members(store)?);
+            applied.changes.members = Some(state::members(store)?);
         }
         Ok(applied)
+    }
+
+    /// Adds the global data of the state. Fails if this version does not read its feature level.
+    fn add_meta(&self, meta: &state::Meta, changes: &mut Changes) -> Result<(), store::Error> {
+        changes.revision = Revision(meta.revision);
+        changes.compacted = Revision(meta.compacted);
+        changes.has_compacted_history = meta.sweep_revision <= meta.compacted;
+        changes.key_count = meta.keys;
+        changes.is_passive = Some(meta.is_passive());
+        changes.next_member_id = meta.next_node_id;
+        (changes.feature_level, changes.conf_index) = (meta.level(), meta.conf_index);
+        level::check_state(meta.level(), self.knobs.feature_level_max)?;
+        Ok(())
+    }
+}
+
+fn add_position(position: state::Applied, applied: &mut Applied<ControlState>) {
+    applied.position = (Index(position.index), Term(position.term));
+    applied.state_hash = position.state_hash;
+}
+
+/// The result of a task that must be repeated.
+fn shortage(error: &dyn std::error::Error) -> Applied<ControlState> {
+    Applied {
+        shortage: Some(error.to_string()),
+        ..Applied::default()
     }
 }
 
@@ -461,6 +516,8 @@ fn all_leases(store: &Store) -> Result<Vec<LeaseChange>, store::Error> {
 
 #[cfg(test)]
 mod tests {
+    mod shortage;
+
     use super::*;
     use base::types::{ClusterId, GroupId};
     use fleet::access::AuthMode;

@@ -56,8 +56,8 @@ pub(crate) struct Applier<M: StateMachine> {
     bytes: u64,
     /// Maximum number of tasks in one batch.
     batch_max: usize,
-    /// The snapshot that is being installed.
-    installing: Option<PathBuf>,
+    /// The running task, if it installs or takes a snapshot. It is repeated after a shortage.
+    snapshot_task: Option<ApplyTask<M>>,
     /// The batch that is being applied.
     running: Option<RunningBatch<M>>,
     /// True while somebody else waits for the batch: see [`Applier::take_running`].
@@ -83,7 +83,7 @@ impl<M: StateMachine> Applier<M> {
             queue: VecDeque::new(),
             bytes: 0,
             batch_max: knobs.batch_len_max.max(1) * 4,
-            installing: None,
+            snapshot_task: None,
             running: None,
             is_taken: false,
             paused_until: None,
@@ -135,8 +135,9 @@ impl<M: StateMachine> Applier<M> {
             return;
         }
         let tasks = self.take_batch();
-        self.installing = match tasks.first() {
-            Some(ApplyTask::Install(file)) => Some(file.clone()),
+        self.snapshot_task = match tasks.first() {
+            Some(ApplyTask::Install(file)) => Some(ApplyTask::Install(file.clone())),
+            Some(ApplyTask::Freeze) => Some(ApplyTask::Freeze),
             _ => None,
         };
         let (machine, clock) = (Arc::clone(&self.machine), self.clock.clone());
@@ -177,10 +178,13 @@ impl<M: StateMachine> Applier<M> {
         match &mut result {
             Ok((applied, _)) => {
                 self.pause_after(applied.shortage.as_deref());
-                if let Some(file) = self.installing.take()
+                if let Some(task) = self.snapshot_task.take()
                     && applied.shortage.is_some()
                 {
-                    self.queue.push_front(ApplyTask::Install(file));
+                    self.queue.push_front(task);
+                }
+                if let Some(question) = applied.unanswered.take() {
+                    self.queue.push_front(ApplyTask::Answer(question));
                 }
                 for entry in applied.rest.drain(..).rev() {
                     let task = ApplyTask::Entry(entry);
@@ -297,6 +301,26 @@ mod tests {
         let (applied, _) = applier.ended().await.unwrap();
         assert_eq!((applied.entries.len(), applied.position.0), (3, Index(4)));
         assert!(applier.is_idle());
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn a_task_that_only_reads_is_repeated_after_a_shortage() {
+        let env = real::env("n1").unwrap();
+        for (task, has_view) in [(ApplyTask::Freeze, true), (ApplyTask::Answer(()), false)] {
+            let mut map = TextMap::new(ClusterId(7), (Index(1), Term(1)), ConfState::default());
+            map.fail_next_read();
+            let mut applier = applier(&env, map);
+            applier.push(task);
+            applier.push(entry(2));
+            applier.start();
+            assert!(applier.ended().await.unwrap().0.shortage.is_some());
+            env.clock.sleep(SHORTAGE_PAUSE).await;
+            applier.start();
+            let (applied, _) = applier.ended().await.unwrap();
+            assert_eq!(applied.position.0, Index(1));
+            assert_eq!(applied.view.is_some(), has_view);
+        }
     }
 
     #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
