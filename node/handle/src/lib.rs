@@ -643,16 +643,6 @@ impl Handle {
             .await
     }
 
-    /// Requests a graceful shutdown: transfer leadership, finish pending work, flush. Returns as
-    /// soon as the request is queued.
-    pub async fn stop(&self, reason: &str) {
-        let request = Request::Stop {
-            reason: reason.to_owned(),
-        };
-        // If the replica has ended, the node has already stopped.
-        drop(self.requests.send(request).await);
-    }
-
     /// Deadline after `timeout`, or after the default timeout.
     pub fn deadline(&self, timeout: Option<Duration>) -> Instant {
         self.clock.now().plus(timeout.unwrap_or(self.timeout))

@@ -1,9 +1,11 @@
-//! A restart that a client requests: the node stops gracefully, and its program starts it again.
+//! A graceful shutdown, and a restart that a client requests: the node stops gracefully, and its
+//! program starts it again.
 
-use super::Handle;
+use super::{Handle, Request};
 use base::error::{Code, Error};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::watch;
 
 /// Whether the program can restart the node, and whether that was requested.
 #[derive(Clone, Default)]
@@ -13,9 +15,27 @@ pub(crate) struct Restart(Arc<Flags>);
 struct Flags {
     is_possible: AtomicBool,
     is_requested: AtomicBool,
+    /// The reason, once a shutdown was requested.
+    stop: watch::Sender<Option<String>>,
 }
 
 impl Handle {
+    /// Requests a graceful shutdown: transfer leadership, finish pending work, flush. Returns as
+    /// soon as the request is queued.
+    pub async fn stop(&self, reason: &str) {
+        self.restart.0.stop.send_replace(Some(reason.to_owned()));
+        let request = Request::Stop {
+            reason: reason.to_owned(),
+        };
+        // If the replica has ended, the node has already stopped.
+        drop(self.requests.send(request).await);
+    }
+
+    /// The reason of [`Handle::stop`], for a replica that takes no requests at the moment.
+    pub fn subscribe_stop(&self) -> watch::Receiver<Option<String>> {
+        self.restart.0.stop.subscribe()
+    }
+
     /// Called by a program that starts the node again when it has ended and
     /// [`Handle::is_restart_requested`].
     pub fn allow_restart(&self) {

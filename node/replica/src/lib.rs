@@ -135,6 +135,8 @@ struct Shared {
     live_peers: watch::Sender<BTreeSet<NodeId>>,
     /// Publishes the free disk space that the control group needs for copies of its state, bytes.
     reserved_bytes: watch::Sender<u64>,
+    /// The reason, once a shutdown was requested.
+    stop: watch::Receiver<Option<String>>,
 }
 
 impl Shared {
@@ -270,6 +272,7 @@ pub fn prepare(setup: Setup) -> Prepared {
         roles: Arc::new(roles),
         live_peers,
         reserved_bytes,
+        stop: handle.subscribe_stop(),
     };
     let replica = Unstarted {
         shared,

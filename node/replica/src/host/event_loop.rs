@@ -223,7 +223,10 @@ impl EventLoop {
                     control.on_request(host, request);
                 }
             }
-            LoopInput::GroupRequest(request) => self.groups.on_request(host, request),
+            LoopInput::GroupRequest(request) => {
+                self.groups.on_request(host, request);
+                self.drain_requests();
+            }
             LoopInput::Inbound(inbound) => {
                 inbound.into_iter().for_each(|one| self.handle_inbound(one));
             }

@@ -15,6 +15,7 @@ use crate::groups::GroupRequest;
 use base::error::{Code, Error};
 use base::types::CONTROL_GROUP;
 use handle::Request;
+use tokio::sync::watch;
 use transport::Inbound;
 use transport::wire::PeerRequest;
 
@@ -53,6 +54,7 @@ impl EventLoop {
         let backlog = self.control.group.backlog();
         let open = backlog.accepts_commands(&self.host.shared.knobs);
         let takes_groups = !self.host.groups_log.is_opening();
+        let awaits_stop = !open && !self.control.is_stopping();
         let (mut requests, mut inbound) = (Vec::new(), Vec::new());
         tokio::select! {
             // Ticks first, or a busy node would miss its heartbeats; then results, which complete
@@ -60,6 +62,9 @@ impl EventLoop {
             biased;
             () = &mut self.tick => LoopInput::Tick,
             () = self.commit_due.passed() => LoopInput::CommitDue,
+            Some(stop) = stop_request(&mut self.host.shared.stop), if awaits_stop => {
+                LoopInput::Requests(vec![stop])
+            }
             written = self.host.writer.ended() => LoopInput::Written(written),
             written = self.host.groups_log.ended() => LoopInput::GroupsWritten(written),
             applied = self.control.group.applier.ended() => LoopInput::Applied(applied),
@@ -73,6 +78,21 @@ impl EventLoop {
             count = self.requests.recv_many(&mut requests, batch_len_max), if open => {
                 if count == 0 { LoopInput::HandlesDropped } else { LoopInput::Requests(requests) }
             }
+        }
+    }
+
+    /// Handles the requests that wait behind one for another group. Otherwise producers that keep
+    /// the loop busy would starve the clients of the control group.
+    pub(super) fn drain_requests(&mut self) {
+        let knobs = &self.host.shared.knobs;
+        if !self.control.group.backlog().accepts_commands(knobs) {
+            return;
+        }
+        for _ in 0..knobs.batch_len_max {
+            let Ok(request) = self.requests.try_recv() else {
+                return;
+            };
+            self.control.on_request(&mut self.host, request);
         }
     }
 
@@ -150,5 +170,63 @@ impl EventLoop {
             other => other,
         };
         self.control.on_inbound(host, inbound);
+    }
+}
+
+/// Waits until a shutdown is requested, without reading the queue of requests.
+async fn stop_request(stop: &mut watch::Receiver<Option<String>>) -> Option<Request> {
+    let reason = stop.wait_for(Option::is_some).await.ok()?.clone()?;
+    Some(Request::Stop { reason })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{Running, start};
+    use base::config::Config;
+    use base::knobs::Knobs;
+    use base::types::Role;
+    use futures::future::{join, join_all};
+    use std::time::Duration;
+
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// A single manager that leads, and ends as soon as it takes a request to stop.
+    async fn leader(env: &rt::Env, home: &std::path::Path, knobs: Knobs) -> Running {
+        let knobs = Knobs {
+            stop_timeout: Duration::ZERO,
+            ..knobs
+        };
+        let node = start(env.clone(), Config::single_node(home), knobs);
+        let node = node.await.unwrap();
+        let mut status = node.handle.subscribe_status();
+        let leads = status.wait_for(|status| status.role == Role::Leader);
+        env.clock.timeout(TIMEOUT, leads).await.unwrap().unwrap();
+        node
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn a_node_that_takes_no_requests_can_be_stopped() {
+        let (env, home) = (rt::real::env("n1").unwrap(), tempfile::tempdir().unwrap());
+        let always_behind = Knobs {
+            apply_backlog_max: 0,
+            ..Knobs::default()
+        };
+        let node = leader(&env, home.path(), always_behind).await;
+        node.handle.stop("test").await;
+        let ended = env.clock.timeout(TIMEOUT, node.ended()).await;
+        assert_eq!(ended.unwrap().reason, "test");
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn a_request_does_not_wait_for_all_requests_of_other_groups() {
+        let (env, home) = (rt::real::env("n1").unwrap(), tempfile::tempdir().unwrap());
+        let node = leader(&env, home.path(), Knobs::default()).await;
+        // The runtime has one thread, so all are queued before the event loop takes the first.
+        let others = join_all((0..20).map(|_| node.groups.running()));
+        let (answers, ()) = join(others, node.handle.stop("test")).await;
+        assert_eq!(answers.iter().flatten().count(), 1);
+        node.ended().await;
     }
 }
