@@ -34,7 +34,7 @@ pub(crate) fn txn_command(request: &TxnRequest, limits: &Limits) -> Result<Txn, 
 struct Size {
     /// Comparisons and steps.
     items: usize,
-    /// Those of them with a `range_end`.
+    /// Those of them with a `range_end` or a revision.
     ranges: usize,
 }
 
@@ -47,7 +47,8 @@ impl Size {
         for op in txn.success.iter().chain(&txn.failure) {
             match &op.request {
                 Some(Operation::Range(get)) => {
-                    self.ranges += usize::from(!get.range_end.is_empty())
+                    // No budget counts the value that a read of one key at a revision finds.
+                    self.ranges += usize::from(!get.range_end.is_empty() || get.revision > 0)
                 }
                 Some(Operation::DeleteRange(delete)) => {
                     self.ranges += usize::from(!delete.range_end.is_empty());
