@@ -56,11 +56,6 @@ impl TextMap {
         }
     }
 
-    /// The next `tasks` that change the map are refused because the disk is full.
-    pub(crate) fn lack_space(&mut self, tasks: u32) {
-        self.shortages = tasks;
-    }
-
     /// The next task that only reads the map lacks a file descriptor.
     pub(crate) fn fail_next_read(&mut self) {
         self.is_unreadable = true;
@@ -71,6 +66,11 @@ impl TextMap {
             shortage: Some("too many open files".to_owned()),
             ..Applied::default()
         })
+    }
+
+    /// The next `tasks` that change the map are refused because the disk is full.
+    pub(crate) fn lack_space(&mut self, tasks: u32) {
+        self.shortages = tasks;
     }
 
     /// This map as the state that was saved before a start.

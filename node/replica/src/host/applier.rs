@@ -56,8 +56,10 @@ pub(crate) struct Applier<M: StateMachine> {
     bytes: u64,
     /// Maximum number of tasks in one batch.
     batch_max: usize,
-    /// The running task, if it installs or takes a snapshot. It is repeated after a shortage.
-    snapshot_task: Option<ApplyTask<M>>,
+    /// The snapshot that is being installed.
+    installing: Option<PathBuf>,
+    /// True if the last task that was started returns a view.
+    is_freezing: bool,
     /// The batch that is being applied.
     running: Option<RunningBatch<M>>,
     /// True while somebody else waits for the batch: see [`Applier::take_running`].
@@ -83,7 +85,8 @@ impl<M: StateMachine> Applier<M> {
             queue: VecDeque::new(),
             bytes: 0,
             batch_max: knobs.batch_len_max.max(1) * 4,
-            snapshot_task: None,
+            installing: None,
+            is_freezing: false,
             running: None,
             is_taken: false,
             paused_until: None,
@@ -135,9 +138,9 @@ impl<M: StateMachine> Applier<M> {
             return;
         }
         let tasks = self.take_batch();
-        self.snapshot_task = match tasks.first() {
-            Some(ApplyTask::Install(file)) => Some(ApplyTask::Install(file.clone())),
-            Some(ApplyTask::Freeze) => Some(ApplyTask::Freeze),
+        self.is_freezing = matches!(tasks.first(), Some(ApplyTask::Freeze));
+        self.installing = match tasks.first() {
+            Some(ApplyTask::Install(file)) => Some(file.clone()),
             _ => None,
         };
         let (machine, clock) = (Arc::clone(&self.machine), self.clock.clone());
@@ -178,10 +181,13 @@ impl<M: StateMachine> Applier<M> {
         match &mut result {
             Ok((applied, _)) => {
                 self.pause_after(applied.shortage.as_deref());
-                if let Some(task) = self.snapshot_task.take()
+                if let Some(file) = self.installing.take()
                     && applied.shortage.is_some()
                 {
-                    self.queue.push_front(task);
+                    self.queue.push_front(ApplyTask::Install(file));
+                }
+                if self.is_freezing && applied.shortage.is_some() {
+                    self.queue.push_front(ApplyTask::Freeze);
                 }
                 if let Some(question) = applied.unanswered.take() {
                     self.queue.push_front(ApplyTask::Answer(question));
