@@ -1,6 +1,8 @@
 //! Tests of whole nodes with several groups, over real sockets and disks.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
+mod install;
+
 use crate::BOOTSTRAP_POSITION;
 use crate::cluster_tests::{WAIT_TIMEOUT, founder, free, start_with, stop, wait_for_status};
 use crate::testing::Running;

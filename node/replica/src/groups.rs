@@ -105,6 +105,8 @@ pub(crate) struct Opening {
     pub(crate) stored: StoredGroup,
     /// I/O thread of the state machines.
     pub(crate) io_thread: IoThread,
+    /// I/O thread that installs their snapshots.
+    pub(crate) install_thread: IoThread,
 }
 
 /// A group that is restored, but does not run yet.
@@ -248,6 +250,7 @@ impl Groups {
             identity,
             stored,
             io_thread,
+            install_thread,
         } = self.ask(ask).await?;
         let filled = Arc::clone(&machine);
         let job = io_thread.run(move || restore(&filled, stored, &founders));
@@ -286,8 +289,9 @@ impl Groups {
         if let Some(removed) = removed {
             replica.set_removed_before(removed);
         }
+        let threads = (io_thread, install_thread);
         let starting = StartingGroup {
-            group: Box::new(TypedGroup::new(group, replica, machine, io_thread, &shared)),
+            group: Box::new(TypedGroup::new(group, replica, machine, threads, &shared)),
             snapshots: restored.snapshots,
             is_new: restored.is_new,
         };

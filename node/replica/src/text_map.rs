@@ -1,6 +1,7 @@
 //! A small state machine for tests: a map of text in memory.
 //!
 //! The command `KEY=VALUE` sets a key, and `KEY=` removes it. The outcome is the previous value.
+#![expect(clippy::disallowed_types, reason = "a test holds up an I/O thread")]
 
 use crate::state_machine::{
     Applied, AppliedEntry, Committed, NotLoaded, Position, SnapshotTarget, StateMachine,
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use raft::eraftpb::ConfState;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Barrier};
 use store::snapshot;
 use store::snapshot::{Description, SnapshotInfo};
 
@@ -32,6 +33,16 @@ pub(crate) struct TextMap {
     shortages: u32,
     /// True if the map is the state that was saved before a start.
     is_saved: bool,
+    install_pause: Option<Pause>,
+}
+
+#[derive(Clone, Debug)]
+struct Pause(Arc<Barrier>);
+
+impl PartialEq for Pause {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
 }
 
 /// The map at one moment.
@@ -57,6 +68,13 @@ impl TextMap {
     /// The next `tasks` that change the map are refused because the disk is full.
     pub(crate) fn lack_space(&mut self, tasks: u32) {
         self.shortages = tasks;
+    }
+
+    /// The next installation waits twice at the barrier: to show that it has begun, and to go on.
+    pub(crate) fn pause_install(&mut self) -> Arc<Barrier> {
+        let barrier = Arc::new(Barrier::new(2));
+        self.install_pause = Some(Pause(Arc::clone(&barrier)));
+        barrier
     }
 
     /// This map as the state that was saved before a start.
@@ -166,6 +184,10 @@ impl StateMachine for TextMap {
                 ..Applied::default()
             });
         }
+        if let Some(Pause(barrier)) = self.install_pause.take() {
+            barrier.wait();
+            barrier.wait();
+        }
         let mut records = Records::new();
         let meta = snapshot::read_records(file, |key, value| {
             records.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
@@ -179,6 +201,7 @@ impl StateMachine for TextMap {
             hash: meta.state_hash,
             shortages: 0,
             is_saved: false,
+            install_pause: None,
         };
         Ok(Applied {
             installed: Some(meta),

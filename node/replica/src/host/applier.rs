@@ -9,7 +9,7 @@ use rt::net::BoxFuture;
 use rt::{Clock, Instant, IoThread};
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 /// Pause before a retry after the state machine lacked disk space.
@@ -49,6 +49,10 @@ pub(crate) struct Applier<M: StateMachine> {
     /// At most one job on the I/O thread locks it at a time.
     machine: Arc<Mutex<M>>,
     io_thread: IoThread,
+    /// I/O thread that installs snapshots.
+    install_thread: IoThread,
+    /// The job that installs a snapshot has a clone.
+    install_job: Arc<()>,
     /// Measures durations.
     clock: Clock,
     queue: VecDeque<ApplyTask<M>>,
@@ -78,6 +82,8 @@ impl<M: StateMachine> Applier<M> {
     ) -> Self {
         Applier {
             machine,
+            install_thread: io_thread.clone(),
+            install_job: Arc::default(),
             io_thread,
             clock,
             queue: VecDeque::new(),
@@ -89,6 +95,25 @@ impl<M: StateMachine> Applier<M> {
             paused_until: None,
             failed: false,
         }
+    }
+
+    /// Installs snapshots on another thread. That takes minutes for a large state, and other groups
+    /// need the first thread meanwhile.
+    pub(super) fn installing_on(self, install_thread: IoThread) -> Self {
+        Applier {
+            install_thread,
+            ..self
+        }
+    }
+
+    /// Whether the queued tasks wait for the installation of a snapshot.
+    pub(super) fn is_installing(&self) -> bool {
+        self.installing.is_some() || matches!(self.queue.front(), Some(ApplyTask::Install(_)))
+    }
+
+    /// After the applier is dropped, this is alive until no installation writes files any more.
+    pub(super) fn install_job(&self) -> Weak<()> {
+        Arc::downgrade(&self.install_job)
     }
 
     /// The state is lost: nothing may follow before [`Applier::restart`].
@@ -140,9 +165,14 @@ impl<M: StateMachine> Applier<M> {
             _ => None,
         };
         let (machine, clock) = (Arc::clone(&self.machine), self.clock.clone());
-        let job = self.io_thread.run(move || {
+        let (io_thread, install_job) = match self.installing {
+            Some(_) => (&self.install_thread, Some(Arc::clone(&self.install_job))),
+            None => (&self.io_thread, None),
+        };
+        let job = io_thread.run(move || {
             let start = clock.now();
             let applied = apply_batch(&mut *lock(&machine), tasks);
+            drop(install_job);
             applied.map(|applied| (applied, clock.now().since(start)))
         });
         self.running = Some(Box::pin(async move {
@@ -174,10 +204,11 @@ impl<M: StateMachine> Applier<M> {
     pub(crate) fn end(&mut self, mut result: Result<Batch<M>, String>) -> Result<Batch<M>, String> {
         self.running = None;
         self.is_taken = false;
+        let installing = self.installing.take();
         match &mut result {
             Ok((applied, _)) => {
                 self.pause_after(applied.shortage.as_deref());
-                if let Some(file) = self.installing.take()
+                if let Some(file) = installing
                     && applied.shortage.is_some()
                 {
                     self.queue.push_front(ApplyTask::Install(file));
@@ -326,5 +357,23 @@ mod tests {
         assert_eq!(applied.installed.map(|meta| meta.index), Some(Index(5)));
         applier.start();
         assert_eq!(applier.ended().await.unwrap().0.position.0, Index(6));
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn an_installation_is_known_until_it_ends_also_without_its_applier() {
+        let env = real::env("n1").unwrap();
+        let (map, thread) = (TextMap::default(), env.io_threads.open("install"));
+        let mut applier = applier(&env, map).installing_on(thread.clone());
+        let (resume, paused) = std::sync::mpsc::sync_channel::<()>(1);
+        drop(thread.run(move || paused.recv()));
+        applier.push(ApplyTask::Install(PathBuf::new()));
+        applier.start();
+        let job = applier.install_job();
+        drop(applier);
+        assert_eq!(job.strong_count(), 1);
+        drop(resume);
+        thread.run(|| ()).await.unwrap();
+        assert_eq!(job.strong_count(), 0);
     }
 }

@@ -26,6 +26,17 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
+    /// The backlog of a member that installs a snapshot. Its entries wait for minutes, so they use
+    /// the memory of members without state, and not the budget that commands need.
+    pub(super) fn while_installing(self) -> Backlog {
+        Backlog {
+            len: 0,
+            bytes: 0,
+            log_bytes: self.log_bytes,
+            stateless_bytes: self.log_bytes,
+        }
+    }
+
     /// Whether new commands are accepted.
     pub(super) fn accepts_commands(self, knobs: &Knobs) -> bool {
         self.len < knobs.apply_backlog_max && self.bytes < knobs.snapshot_log_bytes

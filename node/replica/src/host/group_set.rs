@@ -19,6 +19,7 @@ use handle::Reply;
 use raft::eraftpb::{Message, MessageType};
 use rt::{Instant, IoThread};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
 use tokio::sync::oneshot;
 use transport::SnapshotSource;
 use transport::wire::{GroupCommand, PeerResponse, SnapshotRequest};
@@ -37,6 +38,9 @@ pub(crate) struct GroupSet {
     /// Groups that were removed since the start of the node. Only a replica that knows of its
     /// predecessor may use their ids again: messages for that one may still arrive.
     removed: BTreeSet<GroupId>,
+    /// Groups that were closed while they installed a snapshot. That goes on to write their files,
+    /// on another thread than the one that would restore them.
+    closed_installs: BTreeMap<GroupId, Weak<()>>,
     /// Groups whose leaders accept no more data.
     full: BTreeSet<GroupId>,
     /// Groups that may have work.
@@ -61,6 +65,7 @@ impl GroupSet {
             opening: BTreeSet::new(),
             removing: BTreeMap::new(),
             removed: BTreeSet::new(),
+            closed_installs: BTreeMap::new(),
             full: BTreeSet::new(),
             busy: BTreeSet::new(),
             awake: BTreeSet::new(),
@@ -87,6 +92,11 @@ impl GroupSet {
         for reply in std::mem::take(&mut self.removing).into_values().flatten() {
             drop(reply.send(Err(error.clone())));
         }
+        let jobs = self
+            .running
+            .iter()
+            .map(|(id, group)| (*id, group.install_job()));
+        self.closed_installs.extend(jobs);
         self.running.clear();
         self.stored.clear();
         self.opening.clear();
@@ -151,6 +161,11 @@ impl GroupSet {
         if let Some(fault) = host.groups_log.fault() {
             return Err(log_error(fault));
         }
+        self.closed_installs.retain(|_, job| job.strong_count() > 0);
+        if self.closed_installs.contains_key(&group) {
+            let text = format!("group {group} still installs a snapshot");
+            return Err(Error::new(Code::Conflict, text).hint("retry later"));
+        }
         self.opening.insert(group);
         let io_threads = &host.shared.env.io_threads;
         let io_thread = self
@@ -166,6 +181,7 @@ impl GroupSet {
                 snapshots: Dirs::new(&host.shared.config.data_dir).snapshots_of(group),
             },
             io_thread: io_thread.clone(),
+            install_thread: host.groups_snapshot_thread.clone(),
         })
     }
 
@@ -226,7 +242,7 @@ impl GroupSet {
     fn on_removed(&mut self, host: &Host, group: GroupId) {
         let waiting = self.removing.remove(&group).unwrap_or_default();
         let dirs = Dirs::new(&host.shared.config.data_dir);
-        // After the snapshots that are being written on this thread.
+        // After the snapshots that are being written or installed on this thread.
         let removed = host
             .groups_snapshot_thread
             .run(move || remove_group_files(&dirs, group));

@@ -21,10 +21,10 @@ use base::error::{Code, Error};
 use base::types::{GroupId, Index, NodeId, Role};
 use bytes::Bytes;
 use handle::Reply;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 use rt::{Instant, IoThread};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use store::snapshot;
 use tokio::sync::{oneshot, watch};
@@ -98,6 +98,9 @@ pub(crate) trait HostedGroup: Send {
 
     fn backlog(&self) -> Backlog;
 
+    /// See [`Applier::install_job`].
+    fn install_job(&self) -> Weak<()>;
+
     /// Whether the followers do not know the commit index of this leader yet.
     fn has_unsent_commit(&self) -> bool;
 
@@ -150,12 +153,12 @@ pub(crate) struct TypedGroup<M: StateMachine> {
 }
 
 impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M> {
-    /// `io_thread` runs the state machine.
+    /// `io_thread` runs the state machine, except that `install_thread` installs its snapshots.
     pub(crate) fn new(
         id: GroupId,
         replica: Replica<M>,
         machine: Arc<Mutex<M>>,
-        io_thread: IoThread,
+        (io_thread, install_thread): (IoThread, IoThread),
         shared: &Shared,
     ) -> Self {
         let snapshots = Dirs::new(&shared.config.data_dir).snapshots_of(id);
@@ -164,7 +167,8 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             group: Group {
                 id,
                 replica,
-                applier: Applier::new(machine, io_thread, clock, &shared.knobs),
+                applier: Applier::new(machine, io_thread, clock, &shared.knobs)
+                    .installing_on(install_thread),
                 files: SnapshotFiles::new(snapshots),
                 failure: None,
             },
@@ -300,6 +304,12 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
     /// refuses them, except the first ones of a leader: it needs those to request the state. Then
     /// it counts for no majority, so it requests the state now.
     fn refuse_entries(&mut self, host: &mut Host, messages: &mut Vec<Message>) {
+        if self.group.applier.is_installing() {
+            // It has its snapshot already. The leader sends the entries again.
+            return messages.retain(|message| {
+                message.entries.is_empty() || message.get_msg_type() != MessageType::MsgAppend
+            });
+        }
         let (raft, count) = (self.group.replica.raft(), messages.len());
         if raft.has_state() {
             return;
@@ -570,7 +580,15 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> HostedGroup 
     }
 
     fn backlog(&self) -> Backlog {
-        self.group.backlog()
+        let backlog = self.group.backlog();
+        match self.group.applier.is_installing() {
+            true => backlog.while_installing(),
+            false => backlog,
+        }
+    }
+
+    fn install_job(&self) -> Weak<()> {
+        self.group.applier.install_job()
     }
 
     fn has_unsent_commit(&self) -> bool {

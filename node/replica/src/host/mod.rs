@@ -61,6 +61,7 @@ pub(crate) struct Host {
     /// I/O thread that writes and checks whole snapshot files of the control group.
     pub(crate) snapshot_thread: IoThread,
     /// The same for all other groups: their files may be large, and must not delay those above.
+    /// It also installs them.
     pub(super) groups_snapshot_thread: IoThread,
     /// I/O thread for short jobs that must not wait for whole files: chunks, free space, the
     /// identity file.
