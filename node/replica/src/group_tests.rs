@@ -281,17 +281,25 @@ async fn a_saved_state_that_is_ahead_of_the_log_closes_all_groups() {
             let opened = nodes[0].groups.open(GroupId(1), ahead, vec![status.id]);
             assert!(opened.await.is_err());
             assert_eq!(nodes[0].groups.running().await, Ok([].into()));
-            // Until the log is moved aside, the next start would only find the same again.
-            let clock = real::env("clock").unwrap().clock;
-            while home.path().join("n1/groups/log").exists() {
-                clock.sleep(Duration::from_millis(5)).await;
-            }
         } else {
             assert!(try_open(&nodes[0], GroupId(2)).await.is_err());
         }
         let [node] = nodes;
         stop(node).await;
     }
+}
+
+#[tokio::test]
+async fn the_first_group_gets_an_error_if_the_log_is_lost() {
+    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let node = start_with(home.path(), ("n1", &peer), &[], false, Knobs::default()).await;
+    wait_for_status(&node, |status| status.role == Role::Leader).await;
+    std::fs::write(home.path().join("n1/groups-member"), "unreadable").unwrap();
+    let clock = real::env("clock").unwrap().clock;
+    let opened = clock.timeout(WAIT_TIMEOUT, try_open(&node, GroupId(1)));
+    let error = opened.await.expect("there is an answer").unwrap_err();
+    assert!(error.to_string().contains("it is missing"), "{error}");
+    stop(node).await;
 }
 
 /// Size of the files in `dir`, bytes.

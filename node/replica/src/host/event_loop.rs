@@ -397,6 +397,8 @@ impl EventLoop {
             TaskResult::GroupsLogOpened(opened) => {
                 if let Some(found) = host.on_groups_log_opened(*opened) {
                     self.groups.on_log_opened(host, found);
+                } else if let Some(NotOpened::Lost(_)) = host.groups_log.fault() {
+                    self.groups.answer_first_request(host);
                 }
             }
             TaskResult::DiskChecked(found) => {
@@ -436,9 +438,24 @@ impl EventLoop {
         if end.poisoned {
             self.control.give_up_damaged_store().await;
             self.host.record_lost_entries().await;
+            self.record_lost_groups_log().await;
             return end;
         }
+        self.record_lost_groups_log().await;
         self.control.close().await;
         end
+    }
+
+    /// Waits for the attempt to move aside a log of groups that has lost entries. The log looks
+    /// intact, so the next start would vote with it.
+    async fn record_lost_groups_log(&mut self) {
+        while self.host.groups_log.is_giving_up()
+            && let Some(result) = self.results.recv().await
+        {
+            if let TaskResult::GroupsLogOpened(opened) = result {
+                self.host.on_groups_log_opened(*opened);
+                return;
+            }
+        }
     }
 }

@@ -79,6 +79,11 @@ impl GroupSet {
     /// The log of the groups was opened. `stored` are the groups in it.
     pub(super) fn on_log_opened(&mut self, host: &mut Host, stored: BTreeMap<GroupId, GroupLog>) {
         self.stored = stored;
+        self.answer_first_request(host);
+    }
+
+    /// The log of the groups is open, or will never be.
+    pub(super) fn answer_first_request(&mut self, host: &mut Host) {
         if let Some(request) = self.first_request.take() {
             self.on_request(host, request);
         }

@@ -69,7 +69,7 @@ pub(crate) struct GroupsLog {
     place: LogLocation,
     /// Groups in the control group's log.
     earlier: Arc<BTreeMap<GroupId, GroupLog>>,
-    /// Why this log must not be used again.
+    /// Why this log must not be used again, until it is moved aside.
     lost: Option<String>,
     /// I/O thread for appends, and one that fills spare segments; opened with the log.
     threads: Option<(IoThread, IoThread)>,
@@ -102,6 +102,11 @@ impl GroupsLog {
     /// Whether requests that concern groups must wait.
     pub(super) fn is_opening(&self) -> bool {
         matches!(self.state, State::Opening)
+    }
+
+    /// Whether the log has lost something, and is not moved aside yet.
+    pub(super) fn is_giving_up(&self) -> bool {
+        self.lost.is_some()
     }
 
     /// The writer, if the log is open.
@@ -253,6 +258,7 @@ impl Host {
             }
             Err(NotOpened::Lost(reason)) => {
                 tracing::error!(%reason, "this manager has lost the log of its partitions: {REPLACE}");
+                self.groups_log.lost = None;
                 self.groups_log.state = State::Closed(NotOpened::Lost(reason));
                 return None;
             }
