@@ -579,6 +579,9 @@ impl Broker for ClusterBroker {
         let propose = || {
             let led = self.shared.offsets()?;
             self.stamp(&mut commits)?;
+            lock(&led.local.state)
+                .offsets
+                .check_bytes(&sender.group, &commits)?;
             let op = Op::CommitOffsets(to_commits(&sender.group, commits));
             // Checked and proposed in one step. Otherwise the next owner of a partition could
             // commit in between, and this older offset would replace the newer one.

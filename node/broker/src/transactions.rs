@@ -206,6 +206,9 @@ impl TransactionCoordinator for ClusterBroker {
         Box::pin(async move {
             let led = self.shared.offsets()?;
             self.stamp(&mut commits)?;
+            lock(&led.local.state)
+                .offsets
+                .check_bytes(&member.group, &commits)?;
             let stage = Stage {
                 group: member.group.clone(),
                 commits,

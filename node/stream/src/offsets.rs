@@ -12,6 +12,12 @@ pub const METADATA_BYTES_MAX: usize = 4096;
 /// Groups with committed offsets. More are refused.
 const GROUPS_MAX: usize = 50_000;
 
+/// Memory of all committed offsets. The leader refuses commits that need more.
+const BYTES_MAX: usize = 64 << 20;
+
+/// Memory of a group or an offset besides its strings, roughly.
+const OVERHEAD_BYTES: usize = 128;
+
 /// A partition of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TopicPartition {
@@ -52,6 +58,8 @@ pub struct Committed {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Offsets {
     groups: BTreeMap<String, GroupOffsets>,
+    /// Memory of `groups`.
+    bytes: usize,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -108,26 +116,56 @@ impl Offsets {
         }
     }
 
+    /// Refuses commits that need more memory than is left. For the leader, before it proposes
+    /// them: a command in the log must have the same result in all versions. So commands on their
+    /// way and open transactions can exceed the limit, by their own limits.
+    pub fn check_bytes(&self, group: &str, commits: &[Commit]) -> Result<(), ErrorCode> {
+        let known = self.get(group);
+        let growth = commits.iter().map(|commit| {
+            let old = known.and_then(|known| known.get(&place_of(commit)));
+            let old = old.map_or(0, |old| offset_bytes(&commit.topic, old));
+            offset_bytes(&commit.topic, &commit.committed).saturating_sub(old)
+        });
+        let growth: usize = growth.sum();
+        let name = known.map_or(OVERHEAD_BYTES + group.len(), |_| 0);
+        match growth == 0 || self.bytes + name + growth <= BYTES_MAX {
+            true => Ok(()),
+            false => Err(ErrorCode::InvalidCommitOffsetSize),
+        }
+    }
+
     pub(crate) fn insert(&mut self, group: &str, commits: &[Commit]) {
+        if !self.groups.contains_key(group) {
+            self.bytes += OVERHEAD_BYTES + group.len();
+        }
         let group = self.groups.entry(group.to_owned()).or_default();
         for commit in commits {
             group.used_ms = group.used_ms.max(commit.committed.time_ms);
-            let place = TopicPartition {
-                topic: commit.topic.clone(),
-                partition: commit.partition,
-            };
-            group.offsets.insert(place, commit.committed.clone());
+            let old = group
+                .offsets
+                .insert(place_of(commit), commit.committed.clone());
+            self.bytes += offset_bytes(&commit.topic, &commit.committed);
+            self.bytes -= old.map_or(0, |old| offset_bytes(&commit.topic, &old));
         }
+    }
+
+    /// After removals in many groups.
+    fn count_bytes(&mut self) {
+        self.bytes = self.groups.iter().map(|(name, one)| one.bytes(name)).sum();
     }
 
     /// Removes a group's offsets. `false` if there are none.
     pub fn remove_group(&mut self, group: &str) -> bool {
-        self.groups.remove(group).is_some()
+        let removed = self.groups.remove(group);
+        self.bytes -= removed.as_ref().map_or(0, |one| one.bytes(group));
+        removed.is_some()
     }
 
     pub fn remove(&mut self, group: &str, places: &[TopicPartition]) {
-        if let Some(group) = self.groups.get_mut(group) {
-            group.offsets.retain(|place, _| !places.contains(place));
+        if let Some(one) = self.groups.get_mut(group) {
+            self.bytes -= one.bytes(group);
+            one.offsets.retain(|place, _| !places.contains(place));
+            self.bytes += one.bytes(group);
         }
     }
 
@@ -150,6 +188,7 @@ impl Offsets {
         }
         self.groups
             .retain(|_, group| group.used_ms >= expire.before_ms);
+        self.count_bytes();
     }
 
     /// When a group was last used; `None` if it has no offsets.
@@ -172,6 +211,7 @@ impl Offsets {
             group.offsets.retain(|_, one| !ids.contains(&one.topic_id));
         }
         self.groups.retain(|_, group| !group.offsets.is_empty());
+        self.count_bytes();
     }
 
     /// Moves offsets back to the ends of their partitions, and removes those without a partition.
@@ -187,6 +227,7 @@ impl Offsets {
             });
         }
         self.groups.retain(|_, group| !group.offsets.is_empty());
+        self.count_bytes();
     }
 
     /// The offsets in `topics` of the groups after `after`, for a standby site. The page ends with
@@ -229,6 +270,7 @@ impl Offsets {
             }
             !group.offsets.is_empty()
         });
+        self.count_bytes();
         for group in page.groups.iter().filter(|one| !one.commits.is_empty()) {
             self.insert(&group.name, &group.commits);
         }
@@ -262,6 +304,25 @@ impl Offsets {
             }
         }
         offsets
+    }
+}
+
+impl GroupOffsets {
+    fn bytes(&self, name: &str) -> usize {
+        let offsets = self.offsets.iter();
+        let offsets = offsets.map(|(place, one)| offset_bytes(&place.topic, one));
+        OVERHEAD_BYTES + name.len() + offsets.sum::<usize>()
+    }
+}
+
+fn offset_bytes(topic: &str, committed: &Committed) -> usize {
+    OVERHEAD_BYTES + topic.len() + committed.metadata.len()
+}
+
+fn place_of(commit: &Commit) -> TopicPartition {
+    TopicPartition {
+        topic: commit.topic.clone(),
+        partition: commit.partition,
     }
 }
 
@@ -318,6 +379,61 @@ mod tests {
         let refused = Err(ErrorCode::InvalidCommitOffsetSize);
         assert_eq!(offsets.commit("more", &[commit("a", 0, 1)]), refused);
         assert_eq!(offsets.commit("7", &[commit("a", 0, 1)]), Ok(()));
+    }
+
+    #[test]
+    fn the_leader_refuses_growth_above_the_bound_in_bytes() {
+        let large = |partition| {
+            let mut commit = commit("a", partition, 1);
+            commit.committed.metadata = "x".repeat(METADATA_BYTES_MAX);
+            commit
+        };
+        let (mut offsets, commits) = (Offsets::default(), Vec::from_iter((0..100).map(large)));
+        assert_eq!(offsets.commit("small", &[commit("a", 0, 1)]), Ok(()));
+        for group in (0..200).map(|number| number.to_string()) {
+            if offsets.check_bytes(&group, &commits).is_ok() {
+                assert_eq!(offsets.commit(&group, &commits), Ok(()));
+            }
+        }
+        let saved = offsets.save().encoded_len();
+        assert!((BYTES_MAX * 9 / 10..BYTES_MAX).contains(&saved), "{saved}");
+        // The log may have more: from an older leader, or proposed at the same time.
+        assert_eq!(offsets.commit("late", &commits), Ok(()));
+        let refused = Err(ErrorCode::InvalidCommitOffsetSize);
+        assert_eq!(offsets.check_bytes("new", &[commit("a", 0, 1)]), refused);
+        assert_eq!(offsets.check_bytes("small", &[large(0)]), refused);
+        assert_eq!(offsets.check_bytes("small", &[commit("a", 0, 2)]), Ok(()));
+        assert_eq!(offsets.check_bytes("7", &commits), Ok(()));
+        assert!(offsets.remove_group("late") && offsets.remove_group("7"));
+        assert_eq!(offsets.check_bytes("new", &commits), Ok(()));
+    }
+
+    #[test]
+    fn each_removal_frees_its_bytes() {
+        let removals: [fn(&mut Offsets); 6] = [
+            |offsets| _ = offsets.remove_group("g"),
+            |offsets| offsets.remove("g", &[place_of(&commit("a", 0, 1))]),
+            |offsets| offsets.remove_topics(&[97]),
+            |offsets| offsets.limit(|topic, _| (topic == 97).then_some(0)),
+            |offsets| offsets.replace(&Offsets::default().page(None, vec![97], 1)),
+            |offsets| {
+                offsets.expire(&Expire {
+                    before_ms: 1,
+                    ..Expire::default()
+                });
+            },
+        ];
+        for remove in removals {
+            let mut offsets = Offsets::default();
+            offsets.insert(
+                "g",
+                &[commit("a", 0, 1), commit("b", 0, 1), commit("a", 0, 2)],
+            );
+            let before = offsets.bytes;
+            remove(&mut offsets);
+            assert!(offsets.bytes < before);
+            assert_eq!(offsets, Offsets::load(&offsets.save()));
+        }
     }
 
     #[test]
