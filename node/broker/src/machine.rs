@@ -99,6 +99,9 @@ pub(crate) struct Machine {
     saved: Index,
     /// Bytes of commands since the state was saved.
     unsaved_bytes: usize,
+    /// After a failed sync the next one can succeed without the records. So nothing is saved until
+    /// a snapshot has replaced them.
+    has_failed_save: bool,
     /// The disk was full when this command was applied.
     unwritten: Option<Unwritten>,
     /// Counts the batches that were applied to any partition of this node.
@@ -125,6 +128,7 @@ impl Machine {
             hash: 0,
             saved: Index(0),
             unsaved_bytes: 0,
+            has_failed_save: false,
             unwritten: None,
             changes,
         }
@@ -320,7 +324,7 @@ impl Machine {
 
     fn try_save(&mut self) -> Result<(), String> {
         let is_saved = self.unsaved_bytes == 0 && lock(&self.local.state).is_compaction_saved();
-        if is_saved || self.unwritten.is_some() {
+        if is_saved || self.unwritten.is_some() || self.has_failed_save {
             return Ok(());
         }
         match self.save() {
@@ -328,7 +332,10 @@ impl Machine {
                 tracing::warn!(%reason, "a partition cannot be saved now");
                 Ok(())
             }
-            Err(Failure::Broken(reason)) => Err(reason),
+            Err(Failure::Broken(reason)) => {
+                self.has_failed_save = true;
+                Err(reason)
+            }
             Ok(()) => Ok(()),
         }
     }
@@ -376,6 +383,7 @@ impl Machine {
         let compaction = saved.compaction();
         (self.conf, self.hash) = (saved.conf, saved.hash);
         (self.unsaved_bytes, self.unwritten) = (0, None);
+        self.has_failed_save = false;
         let mut records = lock(&self.local.log);
         *records = Some(log);
         let mut state = lock(&self.local.state);

@@ -277,6 +277,27 @@ pub(crate) mod tests {
         assert_eq!(Some(restarted), view.state);
     }
 
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "makes a save fail")]
+    fn after_a_failed_save_nothing_is_saved_until_a_snapshot_is_installed() {
+        let [dir, files] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let mut machine = machine(dir.path());
+        let saved = |machine: &mut Machine| machine.answer(()).unwrap().durable.unwrap().0;
+        let op = || partition::Op::AdvanceStart(AdvanceStart { offset: 0 });
+        apply(&mut machine, 2, op());
+        let view = machine.freeze().unwrap().view.unwrap();
+        Machine::write(&view, &target(files.path())).unwrap();
+        let obstacle = dir.path().join("partition/state.tmp");
+        std::fs::create_dir_all(&obstacle).unwrap();
+        assert!(machine.answer(()).is_err());
+        std::fs::remove_dir_all(&obstacle).unwrap();
+        assert_eq!(saved(&mut machine), 0);
+        let file = files.path().join(snapshot::file_name(2, 1));
+        machine.install(&file).unwrap();
+        apply(&mut machine, 3, op());
+        assert_eq!(saved(&mut machine), 3);
+    }
+
     /// It would end the replica: retention and clients remove records at any time.
     #[test]
     fn records_that_are_removed_during_a_snapshot_are_no_damage() {
