@@ -162,6 +162,7 @@ impl ClusterBroker {
             missing: BTreeMap::new(),
             is_beginning: false,
             closed: Default::default(),
+            leftovers: Vec::new(),
             returns: BTreeMap::new(),
             full: Default::default(),
             settled: Default::default(),

@@ -68,6 +68,8 @@ pub(crate) struct Reconciler {
     pub(crate) missing: BTreeMap<NodeId, rt::Instant>,
     /// Groups that could not be opened, and when it is tried again.
     pub(crate) closed: BTreeMap<GroupId, rt::Instant>,
+    /// Removed groups whose files could not be deleted at the start.
+    pub(crate) leftovers: Vec<GroupId>,
     /// When this node should return the leadership of a group, with the term.
     pub(crate) returns: BTreeMap<GroupId, (Term, rt::Instant)>,
     pub(crate) full: FullPartitions,
@@ -152,10 +154,15 @@ impl Reconciler {
         let dir = self.shared.groups.dir(GroupId(0));
         let ids = self.files.run(move || files::numbers_beside(&dir)).await;
         let known = self.shared.groups.list().await?;
+        self.leftovers.clear();
         for group in ids.unwrap_or_default().into_iter().map(GroupId) {
             let is_gone = is_removed(&fleet.streams, group, self.shared.handle.status().id);
-            if is_gone && !known.contains(&group) {
-                self.shared.groups.remove(group).await?;
+            if is_gone
+                && !known.contains(&group)
+                && let Err(error) = self.shared.groups.remove(group).await
+            {
+                tracing::warn!(%group, %error, "the files of a removed partition remain; trying again");
+                self.leftovers.push(group);
             }
         }
         // Its removal was cancelled, or will be asked for again.
@@ -289,6 +296,11 @@ impl Reconciler {
     async fn remove_groups(&mut self, streams: &Streams, me: NodeId) -> Result<(), Error> {
         let groups = self.shared.groups.list().await?;
         let is_gone = |group: &GroupId| is_removed(streams, *group, me);
+        for group in std::mem::take(&mut self.leftovers) {
+            if is_gone(&group) && self.shared.groups.remove(group).await.is_err() {
+                self.leftovers.push(group);
+            }
+        }
         for group in groups.into_iter().filter(is_gone) {
             lock(&self.shared.locals).remove(&group);
             self.shared.groups.remove(group).await?;
