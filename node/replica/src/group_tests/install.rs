@@ -32,12 +32,21 @@ async fn other_groups_go_on_while_one_installs_a_snapshot() {
     let reported = follower.groups.report_damage(LARGE, "a test".to_owned());
     reported.await.unwrap();
     meet().await;
-    // More than the backlog that all groups share.
-    propose(&nodes, LARGE, &format!("b={}", "x".repeat(150_000))).await;
-    for _ in 0..3 {
-        propose(&nodes, OTHER, "a=1").await;
-        wait_for_state(follower, OTHER, WAIT_TIMEOUT).await;
+    // The second is more than the backlog that all groups share.
+    let commit = async |node: &Running| node.groups.status(LARGE).await.unwrap().commit_index;
+    for length in [1, 150_000] {
+        propose(&nodes, LARGE, &format!("b={}", "x".repeat(length))).await;
+        let newest = commit(&nodes[0]).await.max(commit(&nodes[1]).await);
+        let received = async {
+            while commit(follower).await < newest {
+                env.clock.sleep(Duration::from_millis(5)).await;
+            }
+        };
+        // After a stall it can need another snapshot instead, which waits for this one.
+        _ = env.clock.timeout(Duration::from_secs(5), received).await;
     }
+    propose(&nodes, OTHER, "a=1").await;
+    wait_for_state(follower, OTHER, WAIT_TIMEOUT).await;
     if let Err(error) = follower.groups.propose(OTHER, "a=2".into()).await {
         assert!(!error.to_string().contains("behind in applying"), "{error}");
     }
@@ -46,6 +55,6 @@ async fn other_groups_go_on_while_one_installs_a_snapshot() {
     wait_for_state(follower, LARGE, WAIT_TIMEOUT).await;
     assert!(machine.lock().unwrap().get("b").is_some());
     for node in nodes {
-        stop(node).await;
+        node.crash().await;
     }
 }
