@@ -52,8 +52,9 @@ pub fn no_cost() -> u64 {
 pub const SLEEP_COST_MIN: Duration = Duration::from_micros(50);
 /// Longest sleep before a job, whatever the last job cost: a stall must not be repeated.
 const SLEEP_BEFORE_MAX_NS: u64 = 2_000_000;
-/// Maximum number of jobs waiting for one thread, as in production.
-const QUEUE_LEN_MAX: usize = 1024;
+/// Maximum number of jobs waiting for one thread: a few for each partition. The queue has no bound
+/// in production, so more means that a caller lacks one.
+const QUEUE_LEN_MAX: usize = 4 * fleet::streams::PARTITIONS_MAX;
 
 /// A job, and the channel to report that it has run.
 type Entry = (Job, oneshot::Sender<()>);
@@ -143,7 +144,7 @@ impl IoThreadDriver for SimIoThread {
         let sent = match self.jobs.try_send((job, done)) {
             Ok(()) => true,
             Err(mpsc::error::TrySendError::Closed(_)) => false,
-            // In production this would block the submitting thread, and with it the whole node.
+            // In production the queue would grow until the node has no memory.
             Err(mpsc::error::TrySendError::Full(_)) => {
                 panic!("I/O thread {} has {QUEUE_LEN_MAX} waiting jobs", self.name)
             }

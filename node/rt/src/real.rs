@@ -35,9 +35,6 @@ use tokio::sync::oneshot;
 const BACKGROUND_THREADS: [&str; 1] = ["snapshot"];
 /// Nice value of those threads: a third of the weight of a normal thread.
 const BACKGROUND_NICE: i32 = 5;
-/// Maximum queued jobs per I/O thread. A full queue blocks the submitting thread; the limits of the
-/// callers prevent that.
-const THREAD_QUEUE_LEN_MAX: usize = 1024;
 
 /// The production environment. Journal events are logged with the node's `name`.
 pub fn env(name: &str) -> io::Result<Env> {
@@ -261,7 +258,9 @@ struct Threads;
 
 impl IoThreadsDriver for Threads {
     fn open(&self, name: &'static str) -> Arc<dyn IoThreadDriver> {
-        let (jobs, queue) = mpsc::sync_channel::<(Job, oneshot::Sender<()>)>(THREAD_QUEUE_LEN_MAX);
+        // A full queue would block the event loop. The callers bound their jobs, for example to a
+        // few for each partition, and the simulator checks that.
+        let (jobs, queue) = mpsc::channel::<(Job, oneshot::Sender<()>)>();
         let thread = std::thread::Builder::new()
             .name(name.to_owned())
             .spawn(move || {
@@ -285,7 +284,7 @@ impl IoThreadsDriver for Threads {
 /// Sending end of a thread's queue. The thread ends when it is dropped.
 struct RealIoThread {
     /// Jobs, each with a channel that signals its completion.
-    jobs: mpsc::SyncSender<(Job, oneshot::Sender<()>)>,
+    jobs: mpsc::Sender<(Job, oneshot::Sender<()>)>,
 }
 
 impl IoThreadDriver for RealIoThread {
@@ -447,6 +446,19 @@ fn labelled(text: &str, label: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_busy_io_thread_does_not_block_those_who_submit_jobs() {
+        let thread = IoThreads::new(Threads).open("test");
+        let ((resume, paused), (report, ended)) = (mpsc::channel(), mpsc::channel());
+        let wait = move || paused.recv_timeout(std::time::Duration::from_secs(60));
+        drop(thread.run(move || report.send(wait())));
+        for _ in 0..5_000 {
+            drop(thread.run(|| ()));
+        }
+        resume.send(()).unwrap();
+        assert_eq!(ended.recv(), Ok(Ok(())));
+    }
 
     #[test]
     fn cpu_time_is_parsed_after_a_name_with_brackets() {
