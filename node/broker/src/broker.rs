@@ -163,6 +163,7 @@ impl ClusterBroker {
             missing: BTreeMap::new(),
             is_beginning: false,
             closed: Default::default(),
+            leftovers: Vec::new(),
             returns: BTreeMap::new(),
             full: Default::default(),
             settled: Default::default(),
@@ -580,6 +581,9 @@ impl Broker for ClusterBroker {
         let propose = || {
             let led = self.shared.offsets()?;
             self.stamp(&mut commits)?;
+            lock(&led.local.state)
+                .offsets
+                .check_bytes(&sender.group, &commits)?;
             let op = Op::CommitOffsets(to_commits(&sender.group, commits));
             // Checked and proposed in one step. Otherwise the next owner of a partition could
             // commit in between, and this older offset would replace the newer one.
