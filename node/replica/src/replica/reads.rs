@@ -188,6 +188,12 @@ impl Reads {
         for request in self.waiting.values_mut() {
             expire(&mut request.reads, now, effects);
         }
+        // Requests without reads only lower the age, and would pile up while nothing is applied.
+        // The first one stays, so that the age also advances on a node that is always behind.
+        let first = self.waiting.keys().next().copied();
+        let is_needed =
+            |key: &_, one: &mut ReadIndexRequest| Some(*key) == first || !one.reads.is_empty();
+        self.waiting.retain(is_needed);
     }
 
     /// Fails all reads.
@@ -323,5 +329,25 @@ mod tests {
             panic!("one read fails");
         };
         assert_eq!((read, failure), (RequestId(1), Failure::TimedOut));
+    }
+
+    #[test]
+    fn requests_do_not_pile_up_while_nothing_is_applied() {
+        let mut reads = Reads::new(1);
+        for ms in 1..=100 {
+            let (consistency, deadline) = match ms {
+                50 => (Consistency::Linearizable, at(1_000)),
+                51.. => (Consistency::Linearizable, at(ms + 1)),
+                _ => (Consistency::Local, at(ms + 1)),
+            };
+            reads.push(RequestId(ms), consistency, deadline, at(ms));
+            let context = reads.start_request(at(ms)).expect("a request starts");
+            reads.confirmed(&context, Index(ms), at(ms));
+        }
+        reads.retry_and_expire::<TextMap>(at(200), RETRY, &mut Vec::new());
+        assert_eq!(reads.waiting.len(), 2);
+        assert!(!is_served(&mut reads, 1));
+        assert_eq!(reads.age(at(201)), Some(Duration::from_millis(200)));
+        assert!(is_served(&mut reads, 50));
     }
 }
