@@ -76,7 +76,7 @@ impl SituationTracker {
                     }
                     false => "a stalled leader transferred leadership",
                 };
-                (!full).then_some(probe)
+                (!full && !reason.contains("stopping")).then_some(probe)
             }
             Event::ReadOnly { on: false, .. } => {
                 self.transfers.remove(name);

@@ -157,6 +157,18 @@ async fn a_new_cluster_next_to_an_older_one_refuses_writes_with_the_reason() {
     );
     let error = n1.handle.propose(put(), None).await.unwrap_err();
     assert_eq!(error.code, Code::ReadOnly);
+
+    let third = free().await;
+    let add = MemberChange::Add {
+        name: "n3".to_owned(),
+        peer: third.clone(),
+        http: "127.0.0.1:1".to_owned(),
+    };
+    assert_eq!(n1.handle.change_members(add, None).await, Err(error));
+    let n3 = start(home.path(), ("n3", &third), &[founder("n1", &first)], true).await;
+    let is_refused = |status: &Status| format!("{:?}", status.condition).contains("older cluster");
+    wait_for_status(&n3, is_refused).await;
+    stop(n3).await;
     stop(n1).await;
     stop(n2).await;
 }

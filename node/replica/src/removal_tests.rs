@@ -1,4 +1,5 @@
-//! Tests of a removal that is committed, but not confirmed, and of demotions.
+//! Tests with a member whose disk stalls: changes that are committed, but not confirmed, demotions,
+//! and the shutdown of a leader.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
 use crate::cluster_tests::{WAIT_TIMEOUT, founder, free, stop, wait_for_status};
@@ -6,7 +7,8 @@ use crate::testing::{self, Running};
 use base::config::{Config, MemberConfig};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
-use base::types::NodeId;
+use base::types::{NodeId, Role};
+use handle::Status;
 use rt::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
 use rt::net::BoxFuture;
 use rt::{IoThread, IoThreads, real};
@@ -47,6 +49,7 @@ async fn start(
     home: &Path,
     own: &MemberConfig,
     all: &[MemberConfig],
+    knobs: Knobs,
 ) -> (Running, Arc<RwLock<()>>) {
     let mut config = Config::single_node(home);
     config.name.clone_from(&own.name);
@@ -58,7 +61,7 @@ async fn start(
         inner: env.io_threads,
         stall: Arc::clone(&stall),
     });
-    let node = testing::start(env, config, Knobs::default()).await;
+    let node = testing::start(env, config, knobs).await;
     (node.unwrap(), stall)
 }
 
@@ -88,13 +91,17 @@ async fn change(
 
 /// Starts three founders, and waits until they know a leader.
 async fn start_three(home: &Path) -> Vec<(Running, Arc<RwLock<()>>)> {
+    start_all(home, &["n1", "n2", "n3"], Knobs::default()).await
+}
+
+async fn start_all(home: &Path, names: &[&str], knobs: Knobs) -> Vec<(Running, Arc<RwLock<()>>)> {
     let mut members = Vec::new();
-    for name in ["n1", "n2", "n3"] {
+    for name in names {
         members.push(founder(name, &free().await));
     }
     let mut nodes = Vec::new();
     for one in &members {
-        nodes.push(start(home, one, &members).await);
+        nodes.push(start(home, one, &members, knobs.clone()).await);
     }
     for (node, _) in &nodes {
         wait_for_status(node, |status| {
@@ -239,4 +246,65 @@ async fn a_demotion_keeps_a_majority_and_a_voter() {
     assert!(!refused.await.unwrap_err().retryable);
     stop(follower).await;
     stop(leader).await;
+}
+
+#[tokio::test]
+async fn a_promoted_member_is_already_a_voter_only_after_the_confirmation() {
+    let home = tempfile::tempdir().unwrap();
+    let nodes = start_all(home.path(), &["n1", "n2"], Knobs::default()).await;
+    let (leader, id) = (&nodes[0].0, nodes[1].0.handle.status().id);
+    let is_learner = |error: &Error| error.message.contains("already a learner");
+    let demoted = change(leader, MemberChange::Demote { id }, is_learner).await;
+    assert_eq!(demoted.unwrap_or(id), id);
+    let role = |status: &Status| status.members[1].role;
+    wait_for_status(leader, |status| role(status) == Role::Learner).await;
+
+    // The only voter commits the change. The learner cannot record it.
+    let promote = |is_final| change(leader, MemberChange::Promote { id }, is_final);
+    let stall = loop {
+        wait_until_replicated(leader).await;
+        let stall = nodes[1].1.write().await;
+        tokio::select! {
+            biased; // The promotion must not succeed first.
+            // On a busy machine, the learner can look dead.
+            ended = promote(|error| error.message.contains("not caught up")) => assert!(ended.is_err()),
+            _ = wait_for_status(leader, |status| role(status) != Role::Learner) => break stall,
+        }
+    };
+    let early = promote(|_| true).await.unwrap_err();
+    assert!(early.retryable, "{early:?}");
+
+    drop(stall);
+    let late = promote(|error| error.message.contains("already a voter")).await;
+    assert!(late.is_err());
+    for (node, _) in nodes {
+        stop(node).await;
+    }
+}
+
+#[tokio::test]
+async fn a_stopping_leader_asks_another_voter_if_the_first_does_not_take_over() {
+    let home = tempfile::tempdir().unwrap();
+    let knobs = Knobs {
+        stop_timeout: WAIT_TIMEOUT * 2,
+        ..Knobs::default()
+    };
+    let mut nodes = start_all(home.path(), &["n1", "n2", "n3"], knobs).await;
+    let leads = |node: &Running| node.handle.status().leader == node.handle.status().id;
+    nodes.sort_by_key(|(node, _)| leads(node));
+    let (leader, _) = nodes.pop().unwrap();
+    wait_until_replicated(&leader).await;
+
+    // Of two equal followers, the one with the lower id is asked first. It cannot record its vote.
+    let stall = nodes[0].1.write().await;
+    leader.handle.stop("test").await;
+    // As long as it leads and has a successor, it waits for `stop_timeout`.
+    let clock = real::env("stop").unwrap().clock;
+    let ended = clock.timeout(WAIT_TIMEOUT, leader.ended()).await;
+
+    drop(stall);
+    assert!(ended.is_ok(), "it still leads");
+    for (node, _) in nodes {
+        stop(node).await;
+    }
 }

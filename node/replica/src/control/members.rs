@@ -59,7 +59,7 @@ pub(super) struct Members {
     /// Next check for callers that have this node as a member of another cluster.
     next_caller_check: Instant,
     /// Why this node refuses writes: an older cluster has it as a member.
-    pub(super) older_cluster: Option<String>,
+    older_cluster: Option<String>,
 }
 
 impl Members {
@@ -78,6 +78,15 @@ impl Members {
 
     pub(super) fn get(&self, id: NodeId) -> Option<&Member> {
         self.all.iter().find(|one| one.id == id.0)
+    }
+
+    /// Refuses commands and new members if an older cluster has this node as a member. With a
+    /// second member, this node would not check for that cluster again after a restart.
+    pub(super) fn check_uncontested(&self) -> Result<(), Error> {
+        match &self.older_cluster {
+            Some(reason) => Err(Error::new(Code::ReadOnly, reason.as_str())),
+            None => Ok(()),
+        }
     }
 }
 
@@ -127,6 +136,9 @@ impl Control {
         responder: Responder,
         deadline: Instant,
     ) {
+        if let Err(error) = self.members.check_uncontested() {
+            return respond_with_error(responder, error);
+        }
         let planned = match &change {
             MemberChange::Add { name, peer, http } => {
                 self.plan_add(name.clone(), peer.clone(), http.clone())
@@ -200,10 +212,11 @@ impl Control {
     fn plan_promote(&self, host: &Host, id: NodeId) -> Result<ConfChange, Error> {
         let member = self.member(id)?;
         if !self.raft().configuration().learners.contains(&id.0) {
-            return Err(Error::new(
-                Code::Conflict,
-                format!("member {id} is already a voter"),
-            ));
+            return Err(match self.raft().is_change_confirmed() {
+                true => Error::new(Code::Conflict, format!("member {id} is already a voter")),
+                // A caller that repeats a promotion takes the conflict for done.
+                false => failure_error(Failure::Unconfirmed, self.leader_info()),
+            });
         }
         let progress = self.progress(host).get(&id).copied();
         if !progress.is_some_and(|one| self.has_caught_up(&one)) {
@@ -464,6 +477,7 @@ impl Control {
     /// Proposes the next step that admits `join`: its incarnation, if an operator added it;
     /// otherwise a learner with a new id, which replaces a failed member or has a token.
     fn propose_join(&mut self, host: &mut Host, join: &Join) -> Result<(), Error> {
+        self.members.check_uncontested()?;
         if self.is_level_changing() {
             return Ok(()); // Retried by the next periodic run.
         }

@@ -20,9 +20,12 @@ impl Control {
         self.retry_pending(host, now);
         self.expire_leases(host, now);
         self.remove_compacted_history(host);
-        if self.stopping.is_none()
-            && let Some(reason) = host.unhealthy_reason(now)
-        {
+        let yield_reason = match self.is_stopping() {
+            // The transfer that began with the shutdown may have failed.
+            true => Some("the node is stopping"),
+            false => host.unhealthy_reason(now),
+        };
+        if let Some(reason) = yield_reason {
             self.step(host, Input::YieldLeadership { reason });
         }
         self.run_membership_tasks(host, now);

@@ -381,8 +381,8 @@ impl Control {
         responder: Responder,
         deadline: Instant,
     ) {
-        if let Some(reason) = &self.members.older_cluster {
-            return respond_with_error(responder, Error::new(Code::ReadOnly, reason.as_str()));
+        if let Err(error) = self.members.check_uncontested() {
+            return respond_with_error(responder, error);
         }
         if host.disk.read_only && !(is_allowed_when_full(&command) && host.has_reserve_space()) {
             let missing = host.disk.missing.div_ceil(1 << 20);
