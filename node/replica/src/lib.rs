@@ -61,6 +61,8 @@ mod large_state_tests;
 mod level;
 #[cfg(test)]
 mod level_tests;
+#[cfg(test)]
+mod loop_tests;
 pub mod raft;
 mod recovered_log;
 #[cfg(test)]

@@ -198,12 +198,12 @@ impl EventLoop {
             self.handle_input(input);
             self.drain_inbox();
             self.process();
+            self.control.publish_status(&self.host);
             if is_tick {
                 // Counted from the end of the iteration: if an iteration takes longer than a tick,
                 // the next tick would already be due, and no other input would ever be taken.
                 self.tick = self.next_tick();
             }
-            self.control.publish_status(&self.host);
             if let Some(end) = self.host.end.take() {
                 return self.finish(end).await;
             }
