@@ -78,7 +78,10 @@ pub(super) fn knobs() -> Knobs {
 impl TestManager {
     /// A cluster of three members with this one as leader.
     pub(super) fn new(knobs: Knobs) -> TestManager {
-        let env = rt::real::env("test").unwrap();
+        TestManager::with_env(rt::real::env("test").unwrap(), knobs)
+    }
+
+    pub(super) fn with_env(env: Env, knobs: Knobs) -> TestManager {
         let tasks = TaskGroup::default();
         let (requests, queue) = mpsc::channel(1_024);
         let mut picture = handle::testing::status();

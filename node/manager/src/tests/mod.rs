@@ -2,3 +2,4 @@
 
 mod facts;
 mod harness;
+mod long_passes;
