@@ -140,12 +140,11 @@ async fn deleted(call: &ApiRequest, op: Op) -> Result<Reply<DeleteAnswer>, Error
 
 pub(super) async fn range(call: ApiRequest) -> Result<Reply<RangeAnswer>, Error> {
     let everything = (Bytes::from_static(&[0]), Bytes::from_static(&[0]));
-    let (mut key, range_end) = key_range(&call)?.unwrap_or(everything);
-    if let Some(after) = call.get(&AFTER_KEY) {
-        // The first key that sorts after another is that key with a zero byte added.
-        let next = Bytes::from([&after[..], &[0]].concat());
-        key = key.max(next);
-    }
+    let whole = key_range(&call)?.unwrap_or(everything);
+    let (key, range_end) = match call.get(&AFTER_KEY) {
+        Some(after) => range_after(whole, &after),
+        None => whole,
+    };
     let most = call.api.options.limits.range_max as u64;
     let limit = call.get(&RANGE_LIMIT).filter(|limit| *limit > 0);
     let keys_only = call.flag(&KEYS_ONLY);
@@ -167,6 +166,21 @@ pub(super) async fn range(call: ApiRequest) -> Result<Reply<RangeAnswer>, Error>
         found: range_result(&done, keys_only),
         fresh: read_header(stamp),
     })
+}
+
+/// The part of a range that sorts after the key `after`.
+fn range_after((key, range_end): (Bytes, Bytes), after: &[u8]) -> (Bytes, Bytes) {
+    let next = match after.get(..state::KEY_BYTES_MAX) {
+        // The first key that sorts after another is that key with a zero byte added.
+        None => Bytes::from([after, &[0]].concat()),
+        // No key can follow: the range is empty.
+        Some(longest) if longest.iter().all(|byte| *byte == u8::MAX) => {
+            return (Bytes::from_static(&[1]), Bytes::from_static(&[1]));
+        }
+        // The state refuses longer keys, so no other one has this prefix.
+        Some(longest) => prefix_end(longest),
+    };
+    (key.max(next), range_end)
 }
 
 pub(super) async fn txn(call: ApiRequest, request: TxnRequest) -> Result<Reply<TxnAnswer>, Error> {
@@ -280,4 +294,22 @@ pub(super) fn unexpected_outcome(done: &Done) -> Error {
     let outcome = format!("{done:?}");
     let kind = outcome.split('(').next().unwrap_or_default();
     Error::new(Code::Internal, format!("unexpected outcome {kind}")).with_unknown_outcome()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use state::KEY_BYTES_MAX;
+
+    #[test]
+    fn paging_continues_after_a_key_of_the_greatest_length() {
+        let rest = |after: &[u8]| range_after(("a".into(), "\0".into()), after);
+        let mut key = vec![b'k'; KEY_BYTES_MAX - 1];
+        assert_eq!(rest(&key).0, [&key[..], &[0]].concat());
+        key.push(b'x');
+        let next = [&key[..KEY_BYTES_MAX - 1], b"y"].concat();
+        assert_eq!(rest(&key), (next.into(), "\0".into()));
+        let (start, end) = rest(&[u8::MAX; KEY_BYTES_MAX]);
+        assert!(start == end && end[..] != [0]);
+    }
 }
