@@ -217,6 +217,60 @@ async fn explanation_of_5000_pending_tasks_is_short() {
     world.stop().await;
 }
 
+#[tokio::test]
+async fn only_one_plan_is_computed_at_a_time() {
+    let world = TestServer::new().await;
+    let (_, spec) = sample(Id::PlanService);
+    // The first plan keeps its permit while it waits for the state.
+    world.replica.lock().unwrap().held_reads = Some(Vec::new());
+    let length = spec.len();
+    let first = format!(
+        "POST /v1/plan?consistency=local&timeout_ms=600000 HTTP/1.1\r\nhost: x\r\n\
+         content-type: application/json\r\ncontent-length: {length}\r\n\r\n{spec}"
+    );
+    let _first = send(&world, first.as_bytes()).await;
+    // Another plan can get the permit before the first one.
+    for attempt in 1.. {
+        let (status, error) = world.json("POST", "/v1/plan?timeout_ms=20", &spec).await;
+        if (status, &error["code"]) == (429, &json!("overloaded")) {
+            break;
+        }
+        assert!(attempt < 100, "{error}");
+    }
+    world.replica.lock().unwrap().held_reads = None;
+    assert_eq!(world.json("POST", "/v1/plan", &spec).await.0, 200);
+    world.stop().await;
+}
+
+/// A body without a length reserves the memory for the longest one.
+#[tokio::test]
+async fn chunked_bodies_are_read_with_a_very_high_limit() {
+    let world = TestServer::with(Limits {
+        body_bytes_max: 1 << 30,
+        ..Limits::default()
+    })
+    .await;
+    let send_chunked = async |method: &str, path: &str, body: &str| {
+        let length = body.len();
+        let request = format!(
+            "{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\
+             content-type: application/json\r\ntransfer-encoding: chunked\r\n\r\n\
+             {length:x}\r\n{body}\r\n0\r\n\r\n"
+        );
+        let mut stream = send(&world, request.as_bytes()).await;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        super::test_server::parse(&answer)
+    };
+    assert_eq!(send_chunked("PUT", "/v1/kv/a", "value").await.0, 201);
+    // Callers without a certificate have less memory.
+    set_up(&world, AuthMode::Required, &["read"]);
+    let (path, body) = sample(Id::RegisterWorker);
+    let with_length = world.request("POST", &path, body.as_bytes()).await;
+    assert_eq!(send_chunked("POST", &path, &body).await, with_length);
+    world.stop().await;
+}
+
 /// Processor time of this thread, which runs the API server too.
 fn thread_cpu_time() -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);

@@ -9,7 +9,7 @@
 //!
 //! Handlers of orchestration: `services`, `nodes`, `volumes`, `secrets`, `tokens`, `api_keys`,
 //! `events`, `explain`, `plan`, `logs`, with `lists`, pages and filters, and `fleet_watch`, watches
-//! on `fleet_stream`. `workers` serves the messages of workers.
+//! on `fleet_stream`. `workers` serves the messages of workers, with `worker_address`.
 //!
 //! Calls to services: `traffic` asks the workers, for `budgets` and `cascade`; `ramps` with
 //! `ramp_trial` does so on the leader; `switches` has what operators switch off.
@@ -102,6 +102,7 @@ mod volumes;
 mod watch;
 mod web_page;
 mod worker_access;
+mod worker_address;
 mod workers;
 
 #[cfg(test)]
@@ -152,7 +153,8 @@ use tokio_util::sync::CancellationToken;
 const PLANS_MAX: usize = 1;
 /// Shortest time between two log lines about requests without the necessary rights.
 const UNAUTHORIZED_PAUSE: Duration = Duration::from_secs(1);
-/// Memory for all bodies that are being read or served, KiB. Small bodies do not count.
+/// Memory for all bodies that are being read or served, KiB, unless the longest one needs more.
+/// Small bodies do not count.
 const BODIES_KIB_MAX: usize = 256 << 10;
 /// Memory for the bodies of workers that have no certificate, KiB: two of the longest.
 const ANONYMOUS_KIB_MAX: usize = 32 << 10;
@@ -248,6 +250,7 @@ pub fn serve(
     let signature = HeaderValue::from_str(&options.name).ok();
     // The time is part of the name, so that a node restarted with the same seed draws other tokens.
     let rng = env.rngs.stream(&format!("tokens {}", env.clock.wall_ms()));
+    let bodies_kib = BODIES_KIB_MAX.max(options.limits.body_bytes_max.div_ceil(1 << 10));
     let api = Arc::new(Api {
         handle,
         streams,
@@ -270,7 +273,7 @@ pub fn serve(
             tasks: tasks.clone(),
         },
         plan_permits: Semaphore::new(PLANS_MAX),
-        body_memory: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
+        body_memory: Arc::new(Semaphore::new(bodies_kib)),
         anonymous_memory: Arc::new(Semaphore::new(ANONYMOUS_KIB_MAX)),
         endpoints: Mutex::default(),
     });

@@ -34,10 +34,11 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const HORIZON_MS: u64 = 7 * 24 * 3_600_000;
 
 pub(super) async fn plan(call: ApiRequest, spec: Spec) -> Result<Reply<PlanAnswer>, Error> {
+    let wait = call.timeout().unwrap_or(PERMIT_TIMEOUT).min(PERMIT_TIMEOUT);
     let place = call
         .api
         .clock
-        .timeout(PERMIT_TIMEOUT, call.api.plan_permits.acquire());
+        .timeout(wait, call.api.plan_permits.acquire());
     // The semaphore is never closed, so an error is a timeout.
     let Ok(Ok(_place)) = place.await else {
         return Err(

@@ -33,8 +33,8 @@ use zeroize::Zeroizing;
 const TIMEOUT_MS_MAX: u64 = 600_000;
 /// `max_age_ms` of `consistency=bounded` if the request sets none.
 const AGE_MS_DEFAULT: u64 = 1_000;
-/// Longest request body on worker routes, bytes, unless `limits.body_bytes_max` is higher: a
-/// registration lists all tasks of the worker, each with a message.
+/// Longest request body on worker routes, bytes, unless `limits.body_bytes_max` is higher and the
+/// caller is known: a registration lists all tasks of the worker, each with a message.
 const WORKER_BODY_BYTES_MAX: usize = 16 << 20;
 /// Bodies up to this length need no memory reservation, bytes.
 const SMALL_BODY_BYTES: usize = 16 << 10;
@@ -323,7 +323,9 @@ async fn read_body(
     mut body: axum::body::Body,
 ) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Error> {
     let (api, headers) = (&*call.api, &call.headers);
+    let is_anonymous = worker_access::is_anonymous(call);
     let most = match call.route.role {
+        Role::Worker if is_anonymous => WORKER_BODY_BYTES_MAX,
         Role::Worker => api.options.limits.body_bytes_max.max(WORKER_BODY_BYTES_MAX),
         _ => api.options.limits.body_bytes_max,
     };
@@ -338,7 +340,7 @@ async fn read_body(
         return Err(body_too_large(most));
     }
     let bytes = declared.and_then(|bytes| usize::try_from(bytes).ok());
-    let memory = match worker_access::is_anonymous(call) {
+    let memory = match is_anonymous {
         true => &api.anonymous_memory,
         false => &api.body_memory,
     };

@@ -80,6 +80,8 @@ pub struct FakeReplica {
     pub audit_writes: u64,
     /// What the node learns from the others while it handles the next read.
     pub learned_by_read: Option<Fleet>,
+    /// If set, local reads get no response, and are kept here.
+    pub held_reads: Option<Vec<Request>>,
 }
 
 /// A running test server.
@@ -332,6 +334,13 @@ async fn run(
         let mut fake = fake.lock().unwrap();
         let is_read = matches!(request, Request::Read { .. } | Request::History { .. });
         fake.others += u64::from(!is_read);
+        if let Some(held) = &mut fake.held_reads
+            && let Request::Read { consistency, .. } = &request
+            && matches!(consistency, handle::Consistency::Local)
+        {
+            held.push(request);
+            continue;
+        }
         // A client that has given up does not matter here.
         match request {
             Request::Propose { command, reply, .. } => {

@@ -4,6 +4,7 @@
 use super::reply::{Reply, reply};
 use super::request::ApiRequest;
 use super::worker_access::{check_incarnation, proven_authority};
+use super::worker_address::check_address;
 use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, ENDPOINTS_INDEX, EPOCH, WAIT_MS, WORKER};
 use base::error::{Code, Error};
 use base::types::WorkerId;
@@ -33,6 +34,8 @@ pub(super) async fn register(
 ) -> Result<Reply<worker_protocol::Reply>, Error> {
     let request = body.signing_request.clone();
     let handle = call.api.handle.clone();
+    let managers = manager_addresses(&handle.status());
+    check_address(&body, &call.connected.address, &managers, &handle.fleet())?;
     let registration = worker_protocol::Call::Register(Box::new(body));
     let mut answer = handle.dispatch(None, registration, call.timeout()).await?;
     if let worker_protocol::Reply::Registered {
