@@ -79,6 +79,7 @@ impl<M: StateMachine> Replica<M> {
         self.progress(now)
             .into_iter()
             .filter(|(id, one)| *id != self.id && one.active && voters.contains(&id.0))
+            .filter(|(id, one)| self.peer_has_state(*id, one))
             .map(|(id, one)| TransferTarget {
                 id,
                 matched: one.matched,

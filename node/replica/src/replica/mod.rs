@@ -312,8 +312,7 @@ impl<M: StateMachine> Replica<M> {
     pub fn has_other_copy(&self, now: Instant) -> bool {
         let (last, voters) = (self.core.log().last().0, self.core.configuration().voters);
         let has_copy = |(id, one): (NodeId, Progress)| {
-            let has_state =
-                one.snapshot.is_none() && one.requested == Index(0) && !self.lacks_state(id);
+            let has_state = self.peer_has_state(id, &one);
             let can_lead = voters.contains(&id.0) && !self.is_read_only(id);
             id != self.id && can_lead && has_state && one.has_caught_up(last)
         };
@@ -321,6 +320,11 @@ impl<M: StateMachine> Replica<M> {
             true => self.progress(now).into_iter().any(has_copy),
             false => voters != [self.id.0],
         }
+    }
+
+    /// Whether `peer` has the state, as far as this leader knows. Only then it can lead.
+    fn peer_has_state(&self, peer: NodeId, progress: &Progress) -> bool {
+        progress.snapshot.is_none() && progress.requested == Index(0) && !self.lacks_state(peer)
     }
 
     fn lacks_state(&self, peer: NodeId) -> bool {
