@@ -249,6 +249,14 @@ const FILES: &[(&str, &str)] = &[
         include_str!("../files/streams-deleted-partition.toml"),
     ),
     (
+        "streams-stateless-voter",
+        include_str!("../files/streams-stateless-voter.toml"),
+    ),
+    (
+        "streams-stateless-of-two",
+        include_str!("../files/streams-stateless-of-two.toml"),
+    ),
+    (
         "streams-deleted-segments",
         include_str!("../files/streams-deleted-segments.toml"),
     ),

@@ -38,11 +38,20 @@ impl Backlog {
 
     /// Whether Raft receives `message`.
     pub(super) fn accepts_message(self, knobs: &Knobs, message: &Message) -> bool {
-        let has_entries =
-            message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty();
+        let has_entries = is_for_log(message) && !message.entries.is_empty();
         let is_long = self.log_bytes > knobs.snapshot_log_bytes * LOG_SNAPSHOTS_MAX;
         !has_entries || !is_long || self.accepts_commands(knobs)
     }
+}
+
+/// Whether the entries of `message` are for the log: those of a leader, or of a member without
+/// state for a candidate.
+pub(super) fn is_for_log(message: &Message) -> bool {
+    use MessageType::{MsgAppend, MsgRequestPreVoteResponse};
+    matches!(
+        message.get_msg_type(),
+        MsgAppend | MsgRequestPreVoteResponse
+    )
 }
 
 /// The backlogs of all groups that share a budget.

@@ -16,7 +16,7 @@ use crate::startup::BOOTSTRAP_POSITION;
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, GroupId, Index, NODE_GROUP, NodeId};
 use handle::Reply;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::Message;
 use rt::{Instant, IoThread};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::oneshot;
@@ -307,7 +307,7 @@ impl GroupSet {
         // for a member that only catches up.
         let has_reserve = self.full.contains(&group) && host.has_reserve_space();
         messages.retain(|message| {
-            let is_append = message.get_msg_type() == MessageType::MsgAppend;
+            let is_append = super::backlog::is_for_log(message);
             let last = message.entries.last().filter(|_| is_append);
             let fits =
                 last.is_none_or(|last| has_space || has_reserve && last.index > message.commit);

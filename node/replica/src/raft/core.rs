@@ -1,5 +1,7 @@
 //! The pure core: raft-rs with our own election timeouts, and its `Ready` converted to plain data.
 
+mod stateless;
+
 pub use super::context::{decode_context, encode_context};
 pub use super::progress::Progress;
 pub use super::ready::Ready;
@@ -89,6 +91,10 @@ pub struct Core {
     requested_in: u64,
     /// Ticks until a snapshot is requested.
     request_pause: u32,
+    /// Ticks for which the entry of the requested snapshot was not known to be committed.
+    request_ticks: usize,
+    /// A candidate, and the index after which it needs entries that are only on disk.
+    entries_request: Option<(u64, u64)>,
 }
 
 impl Core {
@@ -142,6 +148,8 @@ impl Core {
             has_state: settings.has_state,
             requested_in: 0,
             request_pause: 0,
+            request_ticks: 0,
+            entries_request: None,
         };
         core.reset_election_timeout();
         Ok(core)
@@ -169,34 +177,6 @@ impl Core {
             }
         }
         self.reset_election_timeout();
-    }
-
-    /// The state machine of this member, which does not lead, has lost its state. The member
-    /// requests a snapshot after `pause_ticks`. Until then it is a voter like any other, except
-    /// that it does not campaign.
-    pub fn lose_state(&mut self, pause_ticks: u32) {
-        assert!(
-            self.role() != Role::Leader,
-            "a leader gives up its leadership first"
-        );
-        self.has_state = false;
-        self.request_pause = pause_ticks;
-        self.raw.raft.pending_request_snapshot = 0;
-        self.requested_in = 0;
-    }
-
-    /// Requests a snapshot from the leader. raft-rs repeats the request, and accepts no entries
-    /// before the snapshot has arrived.
-    fn request_snapshot(&mut self) {
-        let raft = &mut self.raw.raft;
-        if raft.term != self.requested_in {
-            // The next leader may not have the entries that the snapshot should contain.
-            raft.pending_request_snapshot = 0;
-        }
-        // Refused without a leader, and until this log has an entry of the leader's term.
-        if raft.pending_request_snapshot == 0 && raft.request_snapshot().is_ok() {
-            self.requested_in = raft.term;
-        }
     }
 
     /// Lets this member, which has no log, accept nothing but a snapshot at `index` or later.
@@ -242,6 +222,9 @@ impl Core {
 
     /// Processes a validated message from a peer.
     pub fn step(&mut self, message: Message) {
+        if !self.step_stateless(&message) {
+            return;
+        }
         if message.get_msg_type() == MessageType::MsgReadIndex && self.role() != Role::Leader {
             // raft-rs would forward it in the requester's name, and the next leader rejects
             // messages whose sender is not the one they name. The requester repeats it when it
@@ -444,10 +427,12 @@ impl Core {
             return BTreeSet::new();
         }
         let on_disk = Index(log.base().0.0 + 1)..log.memory_start();
+        let requested = self.entries_request.map(|(_, index)| Index(index + 1));
         let members = self.progress().into_values();
         members
             .filter(|one| one.snapshot.is_none() && on_disk.contains(&one.next))
             .map(|one| one.next)
+            .chain(requested.filter(|next| on_disk.contains(next)))
             .collect()
     }
 
@@ -458,6 +443,9 @@ impl Core {
         };
         let indexes = first.index..=last.index;
         self.raw.mut_store().set_read_back(entries);
+        if let Some((to, index)) = self.entries_request.take() {
+            self.send_entries(to, index);
+        }
         for (id, progress) in self.progress() {
             let mut next = progress.next.0;
             // Several appends may be in flight to one member.

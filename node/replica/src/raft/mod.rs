@@ -40,6 +40,8 @@
 //!   before its log is synced: it waits.
 //! - *Two members whose election timeouts end together reject each other*: the one with the higher
 //!   id yields.
+//! - *A request for a snapshot outlives its term*, and replaces all acknowledgements: it is dropped
+//!   before the next leader's first message, and its entry is acknowledged again.
 //! - *A former leader forwards read requests* in the name of the requester, and the next leader
 //!   rejects them: they are dropped.
 //! - *`batch_append` merges all entries that may be in flight* into one append, whatever

@@ -622,7 +622,8 @@ impl<M: StateMachine> Replica<M> {
                 offered.is_some_and(|one| one.get_metadata().index >= progress.requested.0);
             let is_behind = progress.next <= first || progress.requested.0 > 0;
             let needs_one = progress.active && is_behind && !offered;
-            if needs_one && now >= self.snapshots.paused_until {
+            let has_applied = self.applied.0 >= progress.requested;
+            if needs_one && has_applied && now >= self.snapshots.paused_until {
                 self.take_snapshot();
             }
         }

@@ -321,6 +321,14 @@ impl RaftMessage {
         })
     }
 
+    /// True for an append, and for a rejected pre-vote with a context: in that, a member without
+    /// state sends entries to a candidate that has requested them.
+    fn may_have_log_entries(&self) -> bool {
+        let is_rejection =
+            self.kind == MessageType::MsgRequestPreVoteResponse as i32 && self.reject;
+        self.kind == MessageType::MsgAppend as i32 || (is_rejection && !self.context.is_empty())
+    }
+
     /// Checks which fields are set, by message type.
     fn check_shape(&self, kind: MessageType) -> Result<(), Invalid> {
         let wrong = |why| Err(Invalid::Shape { kind, why });
@@ -331,7 +339,7 @@ impl RaftMessage {
         if is_read && !matches!(self.entries.as_slice(), [one] if is_read_request(one)) {
             return wrong("needs exactly one request id");
         }
-        if !is_read && kind != MessageType::MsgAppend && !self.entries.is_empty() {
+        if !is_read && !self.may_have_log_entries() && !self.entries.is_empty() {
             return wrong("has entries");
         }
         if (kind == MessageType::MsgSnapshot) != self.snapshot.is_some() {
@@ -389,7 +397,7 @@ impl TryFrom<RaftMessage> for Message {
         wire.check_numbers()?;
         wire.check_terms(kind)?;
         wire.check_shape(kind)?;
-        if kind == MessageType::MsgAppend {
+        if wire.may_have_log_entries() {
             check_entries(&wire)?;
         }
         let snapshot = wire

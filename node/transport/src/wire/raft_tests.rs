@@ -44,6 +44,21 @@ fn of(kind: MessageType) -> RaftMessage {
     }
 }
 
+#[test]
+fn a_rejected_pre_vote_with_a_context_has_entries_like_an_append() {
+    let rejection = || RaftMessage {
+        kind: MessageType::MsgRequestPreVoteResponse as i32,
+        reject: true,
+        context: Bytes::from_static(b"entries"),
+        ..append()
+    };
+    assert_eq!(open(rejection()).unwrap().entries.len(), 2);
+    let (mut with_gap, mut granted) = (rejection(), rejection());
+    (with_gap.index, granted.reject) = (4, false);
+    assert!(matches!(open(with_gap), Err(Invalid::Entry { .. })));
+    assert!(matches!(open(granted), Err(Invalid::Shape { .. })));
+}
+
 fn snapshot_message() -> RaftMessage {
     RaftMessage {
         snapshot: Some(WireSnapshot {

@@ -37,6 +37,8 @@ pub(super) struct Disk {
     pub(super) entries: Vec<Entry>,
     /// Term, vote and commit index.
     pub(super) hard_state: HardState,
+    /// True if the state in the snapshot is lost.
+    is_state_lost: bool,
 }
 
 impl Disk {
@@ -52,6 +54,7 @@ impl Disk {
             let meta = snapshot.get_metadata();
             self.snapshot = ((meta.index, meta.term), meta.get_conf_state().clone());
             self.entries.clear();
+            self.is_state_lost = false;
         }
         if let Some(first) = ready.entries.first() {
             self.entries.retain(|entry| entry.index < first.index);
@@ -182,6 +185,7 @@ impl Cluster {
                 commit: FOUNDING.0,
                 ..HardState::default()
             },
+            is_state_lost: false,
         };
         for id in ids {
             cluster.add_node(id, disk.clone());
@@ -219,14 +223,14 @@ impl Cluster {
             id: NodeId(id),
             timing: Profile::Lan.timing(),
             applied: Index(applied.0),
-            has_state: true,
+            has_state: !node.disk.is_state_lost,
             append_bytes_max: APPEND_BYTES_MAX,
             append_inflight_max: 8,
             uncommitted_bytes_max: 1 << 20,
             rng,
         };
         let mut log = node.disk.log();
-        if applied.0 > 0 {
+        if applied.0 > 0 && !node.disk.is_state_lost {
             log.set_snapshot(snapshot(applied, conf.clone()));
         }
         node.core = Some(Core::new(settings, log).unwrap());
@@ -243,6 +247,22 @@ impl Cluster {
         node.items.clear();
         for ready in std::mem::take(&mut node.queue).iter().take(kept) {
             node.disk.write(ready);
+        }
+    }
+
+    /// A member loses its state, unless it is installing one. A leader is restarted.
+    pub(super) fn lose_state(&mut self, id: u64, pause_ticks: u32) {
+        let node = self.nodes.get_mut(&id).unwrap();
+        if !node.items.is_empty() || node.queue.iter().any(|one| one.snapshot.is_some()) {
+            return;
+        }
+        node.disk.is_state_lost = true;
+        match &mut node.core {
+            Some(core) if core.role() != Role::Leader => core.lose_state(pause_ticks),
+            _ => {
+                self.crash(id, 8);
+                self.start(id);
+            }
         }
     }
 
@@ -354,6 +374,9 @@ impl Cluster {
         assert_eq!(*known, here, "entry {} was replaced", entry.index);
         let node = self.nodes.get_mut(&id).unwrap();
         let core = node.core.as_mut().unwrap();
+        if !core.has_state() {
+            return;
+        }
         let (mut joined, mut conf) = (None, None);
         if entry.get_entry_type() == EntryType::EntryNormal {
             if core.role() == Role::Leader && core.term().0 == entry.term && !entry.data.is_empty()
@@ -447,7 +470,9 @@ impl Cluster {
             let base = core.log().base().0;
             let mut wanted = false;
             for (follower, progress) in core.progress() {
-                wanted |= progress.next <= base && core.log().snapshot_for(follower).is_none();
+                let offered = core.log().snapshot_for(follower);
+                let offered = offered.map_or(0, |one| one.get_metadata().index);
+                wanted |= progress.next <= base && offered == 0 || offered < progress.requested.0;
                 if progress.snapshot.is_some() && self.now.is_multiple_of(SNAPSHOT_TICKS) {
                     core.snapshot_failed(follower);
                 }
@@ -558,7 +583,7 @@ impl Cluster {
         };
         let Some(core) = &mut node.core else { return };
         let (index, term) = node.applied;
-        if index == 0 || index < core.log().base().0.0 {
+        if !core.has_state() || index == 0 || index < core.log().base().0.0 {
             return;
         }
         node.disk.snapshot = ((index, term), node.conf.0.clone());

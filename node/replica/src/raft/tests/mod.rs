@@ -2,4 +2,5 @@
 
 mod changes;
 mod cluster;
+mod lost_state;
 mod model;

@@ -13,7 +13,7 @@ const INSTALL_TICKS: u64 = 60;
 
 /// A step of a history. Numbers select members.
 #[derive(Clone, Debug)]
-enum Op {
+pub(super) enum Op {
     /// Runs for some ticks.
     Run(u64),
     /// Delivers messages for some rounds, without ticks.
@@ -45,7 +45,7 @@ enum Op {
     Snapshot(u8, u8),
 }
 
-fn op() -> impl Strategy<Value = Op> {
+pub(super) fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         6 => (1u64..120).prop_map(Op::Run),
         3 => (1u8..6).prop_map(Op::Rounds),
@@ -65,7 +65,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 /// The member that `number` selects.
-fn choose(cluster: &Cluster, number: u8) -> u64 {
+pub(super) fn choose(cluster: &Cluster, number: u8) -> u64 {
     let ids: Vec<u64> = cluster.nodes.keys().copied().collect();
     ids[usize::from(number) % ids.len()]
 }
@@ -85,12 +85,12 @@ fn has_quorum(cluster: &Cluster, alive: &BTreeSet<u64>) -> bool {
 }
 
 /// Members that have their data.
-fn with_data(cluster: &Cluster) -> BTreeSet<u64> {
+pub(super) fn with_data(cluster: &Cluster) -> BTreeSet<u64> {
     let nodes = cluster.nodes.iter().filter(|(_, node)| !node.lost);
     nodes.map(|(id, _)| *id).collect()
 }
 
-fn apply(cluster: &mut Cluster, op: &Op) {
+pub(super) fn apply(cluster: &mut Cluster, op: &Op) {
     match *op {
         Op::Run(ticks) => cluster.run(ticks),
         Op::Rounds(count) => (0..count).for_each(|_| cluster.round()),
@@ -159,14 +159,14 @@ fn crash_in_change(cluster: &mut Cluster) {
     }
 }
 
-fn start(cluster: &mut Cluster, ids: &BTreeSet<u64>) {
+pub(super) fn start(cluster: &mut Cluster, ids: &BTreeSet<u64>) {
     for id in ids {
         cluster.start(*id);
     }
 }
 
 /// Runs until an entry that is proposed from now on is committed.
-fn wait_for_leader(cluster: &mut Cluster) -> bool {
+pub(super) fn wait_for_leader(cluster: &mut Cluster) -> bool {
     let before = cluster.acknowledged.len();
     for _ in 0..LEADER_TICKS / 10 {
         cluster.write();

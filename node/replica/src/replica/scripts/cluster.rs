@@ -80,6 +80,8 @@ struct Node {
 #[derive(Default)]
 pub(super) struct Cluster {
     nodes: BTreeMap<u64, Node>,
+    /// Nodes that are down.
+    stopped: BTreeMap<u64, Node>,
     /// Messages on their way.
     network: VecDeque<Message>,
     /// Snapshots that were written, which every node can read.
@@ -234,8 +236,10 @@ impl Cluster {
                     self.step(id, Input::CheckSnapshots);
                 }
             }
+            "stop" => self.stopped.extend(self.nodes.remove_entry(&number(1))),
             // Restarts a node with what is durable.
             "restart" => {
+                self.nodes.extend(self.stopped.remove_entry(&number(1)));
                 let node = self.nodes.remove(&number(1)).unwrap();
                 self.start(number(1), node.disk, node.starts + 1);
             }

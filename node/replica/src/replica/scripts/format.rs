@@ -131,6 +131,15 @@ fn message_text(message: &Message) -> String {
         MessageType::MsgRequestPreVote => {
             format!("would you vote for me in term {term}? my log ends at {index}")
         }
+        MessageType::MsgRequestPreVoteResponse if !entries.is_empty() => {
+            format!(
+                "take after {index}: {}; commit {commit}",
+                entries.join(", ")
+            )
+        }
+        MessageType::MsgRequestPreVoteResponse if !message.context.is_empty() => {
+            format!("I have entry {index} of term {}", message.log_term)
+        }
         MessageType::MsgRequestPreVoteResponse => format!("{answer}, in term {term}"),
         MessageType::MsgRequestVote => {
             format!("vote for me in term {term}; my log ends at {index}")

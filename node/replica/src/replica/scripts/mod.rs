@@ -9,6 +9,7 @@
 
 mod cluster;
 mod format;
+mod stateless_tests;
 
 use cluster::Cluster;
 use std::path::PathBuf;
@@ -55,6 +56,7 @@ scripts! {
     write
     read
     old_leader
+    stateless
     crash
     saved_state
     snapshot
