@@ -338,7 +338,14 @@ impl Reconciler {
         };
         let (index, term) = (partition.voters_index, partition.term);
         let (groups, removed) = (&self.shared.groups, RemovedBefore { index, term });
-        let opened = match partition.deleted.contains(&status.id) {
+        // During a move the group may have voters that are not reported yet.
+        let is_only_member = voters[..] == [status.id] && !partition.is_moving();
+        let has_returned = partition.deleted.contains(&status.id);
+        let opened = match has_returned {
+            _ if is_only_member => {
+                let removed = has_returned.then_some(removed);
+                (groups.open_only_member(group, machine, founders, removed)).await
+            }
             true => groups.rejoin(group, machine, removed).await,
             false => groups.open(group, machine, founders).await,
         };

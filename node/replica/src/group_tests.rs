@@ -174,6 +174,53 @@ async fn a_group_with_damaged_snapshots_gets_its_state_from_the_leader() {
     }
 }
 
+#[tokio::test]
+async fn the_only_member_does_not_start_without_its_state_although_it_is_no_founder() {
+    const GROUP: GroupId = GroupId(1);
+    let home = tempfile::tempdir().unwrap();
+    let peer = free().await;
+    let members = [founder("n1", &peer)];
+    let start = || {
+        start_with(
+            home.path(),
+            ("n1", &peer),
+            &members,
+            false,
+            Knobs::default(),
+        )
+    };
+    let nodes = [start().await];
+    wait_for_status(&nodes[0], |status| status.members.len() == 1).await;
+    let machine = open(&nodes[0], GROUP).await;
+    propose(&nodes, GROUP, "a=1").await;
+    let [node] = nodes;
+    stop(node).await;
+    // Without the founders, the log is not enough to rebuild the state.
+    let node = start().await;
+    let opened = (node.groups).open_only_member(GROUP, machine, Vec::new(), None);
+    let error = opened.await.unwrap_err().to_string();
+    assert!(error.contains("no readable snapshot"), "{error}");
+    open(&node, GROUP).await;
+    stop(node).await;
+}
+
+/// A failed member that won would make the others give up their state for a leader without one.
+#[tokio::test]
+async fn a_failed_member_gives_up_its_state_without_a_leader() {
+    const GROUP: GroupId = GroupId(1);
+    let home = tempfile::tempdir().unwrap();
+    let nodes = start_three(home.path()).await;
+    open(&nodes[0], GROUP).await;
+    let groups = &nodes[0].groups;
+    let reported = groups.report_damage(GROUP, "a test".to_owned());
+    reported.await.unwrap();
+    let read = groups.wait_for_read(GROUP, Consistency::Linearizable).await;
+    assert_eq!(read.unwrap_err().code, Code::TooStale);
+    for node in nodes {
+        stop(node).await;
+    }
+}
+
 /// Waits until `node` has the state of `group`, and everything that was acknowledged.
 async fn wait_for_state(node: &Running, group: GroupId, timeout: Duration) {
     let has_state = gets_state(node, group, timeout).await;

@@ -215,7 +215,7 @@ impl Groups {
     where
         M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>,
     {
-        self.start(group, machine, founders, None).await
+        self.start(group, machine, founders, None, false).await
     }
 
     /// Like [`Groups::open`], at each start, for a node that has removed an earlier replica of
@@ -229,7 +229,24 @@ impl Groups {
     where
         M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>,
     {
-        self.start(group, machine, Vec::new(), Some(removed)).await
+        self.start(group, machine, Vec::new(), Some(removed), false)
+            .await
+    }
+
+    /// Like [`Groups::open`], or with `removed` like [`Groups::rejoin`], for the only member of
+    /// `group`. Nobody could send it the state, so it fails if it cannot load that.
+    pub async fn open_only_member<M>(
+        &self,
+        group: GroupId,
+        machine: Arc<Mutex<M>>,
+        founders: Vec<NodeId>,
+        removed: Option<RemovedBefore>,
+    ) -> Result<(), Error>
+    where
+        M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>,
+    {
+        let founders = removed.map_or(founders, |_| Vec::new());
+        self.start(group, machine, founders, removed, true).await
     }
 
     async fn start<M>(
@@ -238,6 +255,7 @@ impl Groups {
         machine: Arc<Mutex<M>>,
         founders: Vec<NodeId>,
         removed: Option<RemovedBefore>,
+        is_only_member: bool,
     ) -> Result<(), Error>
     where
         M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>,
@@ -267,6 +285,13 @@ impl Groups {
                 return Err(failed(found));
             }
         };
+        if !restored.has_state {
+            let reason = restored.lost_reason;
+            if is_only_member {
+                return Err(failed(reason));
+            }
+            tracing::warn!(%group, %reason, "this node has lost the state of a group; it votes, and gets the state from the leader");
+        }
         let setup = replica::Setup {
             group,
             id: identity.id,

@@ -137,7 +137,7 @@ pub(crate) struct TypedGroup<M: StateMachine> {
     /// Result of the batch that is being applied.
     batch: Option<oneshot::Receiver<Result<Batch<M>, String>>>,
     /// Why this member has failed, usually its state machine. Then it gives up its leadership. As
-    /// soon as there is another leader, it continues without its state, and requests a snapshot.
+    /// soon as it does not lead, it continues without its state, and requests a snapshot.
     failure: Option<String>,
     /// How often this member has lost its state, and the last time.
     losses: (u32, Instant),
@@ -448,14 +448,18 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         self.step(host, Input::YieldLeadership { reason: FAILED });
     }
 
-    /// If this member has failed and another one leads, continues without the state: it still
-    /// votes, and acknowledges entries. The leader sends the state.
+    /// If this member has failed and another one can lead, continues without the state: it still
+    /// votes, and acknowledges entries, but wins no election. The leader sends the state.
     fn recover(&mut self, host: &mut Host) {
         let raft = self.group.replica.raft();
-        let has_leader = raft.role() != Role::Leader && raft.leader() != NodeId(0);
-        if !has_leader || self.failure.take().is_none() {
+        if self.failure.is_none() || raft.role() == Role::Leader {
             return;
         }
+        let is_only_voter = raft.configuration().voters == [self.group.replica.id().0];
+        if is_only_voter && raft.leader() == NodeId(0) {
+            return;
+        }
+        self.failure = None;
         let now = host.now();
         let (count, last) = self.losses;
         let count = match now.since(last) >= RECOVERY_PAUSE_MAX * 2 {

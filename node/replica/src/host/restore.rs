@@ -40,6 +40,8 @@ pub(crate) struct RestoredGroup {
     pub(crate) applied: Index,
     /// False if the state is lost: the leader must send it.
     pub(crate) has_state: bool,
+    /// Why the state is lost; empty if it is not.
+    pub(crate) lost_reason: String,
     /// The snapshot files, newest first.
     pub(crate) snapshots: Vec<snapshot::Meta>,
     /// True if this node founds the group now. Then its log on disk must begin with a mark.
@@ -111,16 +113,13 @@ pub(crate) fn restore<M: StateMachine>(
     let (applied, conf) = match position {
         Ok(position) => position,
         Err(reason) if founders.len() == 1 || is_new => return Err(reason.into()),
-        Err(reason) => {
-            let group = stored.id;
-            tracing::warn!(%group, %reason, "this node has lost the state of a group; it votes, and gets the state from the leader");
-            return Ok(without_state(log, founders));
-        }
+        Err(reason) => return Ok(without_state(log, founders, reason)),
     };
     Ok(RestoredGroup {
         log: build_log(log, applied, conf),
         applied: applied.0,
         has_state: true,
+        lost_reason: String::new(),
         snapshots,
         is_new,
     })
@@ -128,7 +127,7 @@ pub(crate) fn restore<M: StateMachine>(
 
 /// A member that has only its log. The configuration is a guess until it has a snapshot: only
 /// candidates and leaders need it.
-fn without_state(log: GroupLog, founders: &[NodeId]) -> RestoredGroup {
+fn without_state(log: GroupLog, founders: &[NodeId], lost_reason: String) -> RestoredGroup {
     let voters: Vec<u64> = founders.iter().map(|id| id.0).collect();
     let conf = ConfState::from((voters, Vec::new()));
     let log = build_log(log, (Index(0), Term(0)), conf);
@@ -136,6 +135,7 @@ fn without_state(log: GroupLog, founders: &[NodeId]) -> RestoredGroup {
         applied: log.base().0,
         log,
         has_state: false,
+        lost_reason,
         snapshots: Vec::new(),
         is_new: false,
     }
