@@ -48,7 +48,7 @@ pub struct SlowGroups {
     jobs: Vec<(SlowGroup, ReadJob)>,
     /// Jobs that read overdue entries, oldest first.
     overdue: Vec<(SlowGroup, ReadJob)>,
-    /// Groups with longer entries.
+    /// Groups with longer entries, or with short ones if those of all groups are long.
     too_long: Vec<GroupId>,
     /// Most bytes to write again, of short and of overdue entries.
     bytes_max: (u64, u64),
@@ -149,8 +149,13 @@ impl Wal {
             let job = self.read_job(one.group, one.entries, bytes_max.saturating_add(1));
             Some((one, job.ok()??))
         };
+        // Together they would fill the new segments, and so be written again and again.
+        let sizes = groups.iter().map(|one| one.bytes_min);
+        let short_bytes: u64 = sizes.filter(|bytes| *bytes <= bytes_max).sum();
+        let held_bytes = self.options.segments_held_max as u64 * self.options.segment_bytes;
+        let are_too_many = short_bytes > held_bytes / 2;
         for one in groups.into_iter().filter(|one| !overdue.contains(one)) {
-            match one.bytes_min > bytes_max {
+            match are_too_many || one.bytes_min > bytes_max {
                 true => slow.too_long.push(one.group),
                 false => slow.jobs.extend(job(one, bytes_max)),
             }

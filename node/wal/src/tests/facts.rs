@@ -217,6 +217,25 @@ fn a_slow_group_with_many_entries_is_named() {
     assert_eq!(trimmed.held_by, []);
 }
 
+/// As while a node is down, and many partitions keep their entries for it.
+#[test]
+fn short_entries_are_not_written_again_if_they_are_long_together() {
+    let dir = temp_dir();
+    let (mut wal, _) = open(dir.path());
+    for group in 1..=6 {
+        wal.append_and_sync(&[entries(group, 1, 2, 1, 900)])
+            .unwrap();
+    }
+    for index in 1..=20 {
+        wal.append_and_sync(&[entries(0, index, 1, 1, 700)])
+            .unwrap();
+    }
+    wal.append_and_sync(&[mark(0, 20, 1)]).unwrap();
+    wal.release(GroupId(0), Index(20));
+    let trimmed = wal.trim().unwrap();
+    assert_eq!((trimmed.rewritten, trimmed.held_by.len()), (0, 6));
+}
+
 #[test]
 fn entries_of_a_single_group_are_not_rewritten() {
     let dir = temp_dir();
