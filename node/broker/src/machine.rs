@@ -95,6 +95,8 @@ pub(crate) struct Machine {
     applied: (Index, Term),
     conf: ConfState,
     hash: u64,
+    /// Size of the local records at the last save.
+    saved_bytes: u64,
     /// The last entry in the saved state.
     saved: Index,
     /// Bytes of commands since the state was saved.
@@ -123,6 +125,7 @@ impl Machine {
             applied,
             conf,
             hash: 0,
+            saved_bytes: 0,
             saved: Index(0),
             unsaved_bytes: 0,
             unwritten: None,
@@ -305,6 +308,7 @@ impl Machine {
         files::save(&self.dir, &state).map_err(Failure::io("saving the state of a partition"))?;
         lock(&self.local.state).saved_compaction = state.compaction();
         log.remove_old_segments()?;
+        self.saved_bytes = log.bytes();
         self.saved = self.applied.0;
         self.unsaved_bytes = 0;
         self.local.is_unsaved.store(false, Ordering::Relaxed);
@@ -364,6 +368,7 @@ impl Machine {
         Applied {
             position: self.applied,
             durable: Some(self.saved),
+            saved_bytes: self.saved_bytes,
             state_hash: self.hash,
             ..Applied::default()
         }
@@ -373,6 +378,7 @@ impl Machine {
     fn set(&mut self, saved: Saved, log: StreamLog) {
         self.applied = (Index(saved.index), Term(saved.term));
         self.saved = self.applied.0;
+        self.saved_bytes = log.bytes();
         let compaction = saved.compaction();
         (self.conf, self.hash) = (saved.conf, saved.hash);
         (self.unsaved_bytes, self.unwritten) = (0, None);

@@ -122,6 +122,8 @@ pub struct Applied<M: StateMachine> {
     /// Last entry that the state would still contain after a crash. The log on disk keeps all later
     /// entries. None if a crash loses the state, so that it must be rebuilt from a snapshot.
     pub durable: Option<Index>,
+    /// About the size of a snapshot, if the machine saves its state itself; otherwise zero.
+    pub saved_bytes: u64,
     /// Digest of the state.
     pub state_hash: u64,
 }
@@ -137,6 +139,7 @@ impl<M: StateMachine> Default for Applied<M> {
             changes: M::Changes::default(),
             position: (Index(0), Term(0)),
             durable: None,
+            saved_bytes: 0,
             state_hash: 0,
         }
     }

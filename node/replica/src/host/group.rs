@@ -180,7 +180,15 @@ impl<M: StateMachine> Group<M> {
                 Input::SnapshotVerified { index, is_damaged }
             }
             GroupResult::EntriesRead(first, entries) => Input::EntriesRead { first, entries },
-            GroupResult::SnapshotFetched(fetched) => self.files.on_fetched(fetched, now),
+            GroupResult::SnapshotFetched(mut fetched) => {
+                if let Err(reason) = &mut fetched.result {
+                    host.send_queue.on_fetch_failed(now);
+                    if self.id != CONTROL_GROUP {
+                        *reason = format!("{}: {reason}", host.describe_group(self.id));
+                    }
+                }
+                self.files.on_fetched(fetched, now)
+            }
             GroupResult::StateDamaged(generation, found) => {
                 if self.files.is_damage_of(generation) {
                     self.on_damage(host, &found);

@@ -400,6 +400,7 @@ impl GroupSet {
             Some(_) => self.deliver_all(host, check),
             None => self.deliver_awake(host, check),
         }
+        host.admit_snapshots();
         let total = self.backlogs.total();
         if total.log_bytes - total.stateless_bytes > host.shared.knobs.snapshot_log_bytes {
             self.deliver_all(host, || GroupEvent::ReleaseMemory);

@@ -9,6 +9,7 @@ use super::applier::{Applier, ApplyTask, Batch};
 use super::backlog::Backlog;
 use super::event_loop::TaskResult;
 use super::group::{Group, GroupResult};
+use super::send_queue::Turn;
 use super::snapshot_files::SnapshotFiles;
 use crate::Shared;
 use crate::control::failure_error;
@@ -370,8 +371,26 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         }
         let is_short = host.is_short_for_groups();
         self.group.replica.set_disk_short(is_short);
+        if M::SAVES_STATE {
+            self.check_turn(host);
+        }
         self.step(host, Input::CheckSnapshots);
         self.check_members(host.now());
+    }
+
+    /// Tells the node's queue what this group needs for a follower's snapshot, and obeys it.
+    fn check_turn(&mut self, host: &mut Host) {
+        let (group, now) = (&mut self.group, host.now());
+        // A member that has failed writes no file, and must not keep a turn.
+        let demand = group.replica.snapshot_demand(now);
+        let turn = demand.filter(|_| self.failure.is_none()).map(|demand| {
+            let read_at = group.files.last_read();
+            host.send_queue.report(group.id, demand, read_at, now)
+        });
+        group.replica.set_snapshot_turn(turn == Some(Turn::Granted));
+        if turn == Some(Turn::Expired) {
+            self.step(host, Input::WithdrawSnapshot);
+        }
     }
 
     /// Reports which members were not up to date for a while.
@@ -541,7 +560,8 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> HostedGroup 
             GroupEvent::Call(call) => self.on_call(host, call),
             GroupEvent::ReleaseMemory => self.step(host, Input::ReleaseMemory),
             GroupEvent::LogHeld { log_bytes } => {
-                if M::SAVES_STATE {
+                // While a follower holds the log, a save frees nothing and causes the next trim.
+                if M::SAVES_STATE && !self.group.replica.must_trim_later() {
                     self.save();
                 }
                 self.step(host, Input::LogHeld { log_bytes });

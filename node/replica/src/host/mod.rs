@@ -3,7 +3,7 @@
 //! Reading order: [`Host`], here; `event_loop`; `inputs`, the order of its inputs; `log_writer`;
 //! `group`, a replica with its `applier` and `snapshot_files`; `group_set` with `hosted_group` and
 //! `restore`, the groups besides the control group; `groups_log`, their log; `node_heartbeats`,
-//! which lets them be quiet; `backlog`, `fetch_queue` and `disk`, the limits.
+//! which lets them be quiet; `backlog`, `fetch_queue`, `send_queue` and `disk`, the limits.
 
 pub(crate) mod applier;
 pub(crate) mod backlog;
@@ -18,6 +18,7 @@ pub(crate) mod inputs;
 pub(crate) mod log_writer;
 mod node_heartbeats;
 pub(crate) mod restore;
+mod send_queue;
 mod snapshot_fetch;
 mod snapshot_files;
 mod snapshot_transfer;
@@ -35,6 +36,7 @@ use log_writer::LogWriter;
 use prost::Message as _;
 use raft::eraftpb::Message;
 use rt::{Event, Instant, IoThread};
+use send_queue::SendQueue;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -70,6 +72,8 @@ pub(crate) struct Host {
     pub(crate) files_thread: IoThread,
     /// Groups that wait until they may fetch a snapshot.
     fetch_queue: FetchQueue,
+    /// Groups that have a snapshot file for followers, or wait until they may write one.
+    send_queue: SendQueue,
     /// Results of tasks that the host or a group has started.
     pub(crate) results: mpsc::Sender<TaskResult>,
     /// Why this node's log must not be used again; none if it can be.
@@ -98,6 +102,7 @@ impl Host {
             groups_snapshot_thread: shared.env.io_threads.open("groups snapshot"),
             files_thread: shared.env.io_threads.open("files"),
             fetch_queue: FetchQueue::default(),
+            send_queue: SendQueue::new(shared.knobs.snapshot_timeout),
             results,
             lost_entries: None,
             end: None,

@@ -169,6 +169,11 @@ impl SnapshotFiles {
         (now.since(*at) < ERROR_REPORT_TIME).then_some(reason)
     }
 
+    /// When a follower has last read a file, among the running transfers.
+    pub(super) fn last_read(&self) -> Option<Instant> {
+        self.sending.values().map(|one| one.get().0).max()
+    }
+
     pub(super) fn set_error(&mut self, reason: String, now: Instant) {
         self.last_error = Some((reason, now));
     }

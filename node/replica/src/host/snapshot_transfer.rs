@@ -16,6 +16,10 @@ use transport::{ReadPiece, SnapshotSource};
 /// The free disk space is checked again after so many bytes of a transfer.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
 
+/// What to do if the copy of a partition does not fit on a disk.
+pub(super) const SPACE_ADVICE: &str =
+    "enlarge this manager's disk, remove a topic, or shorten a topic's retention";
+
 /// Time of the last progress of a transfer, and whether the whole file was read. Set by the task
 /// that reads the file.
 #[derive(Clone)]
@@ -129,7 +133,12 @@ pub(super) async fn receive(
         check_space(receiver, &dir, spare)
     });
     let receiver = open.await.map_err(|closed| closed.to_string())?;
-    let receiver = receiver.map_err(|error| error.to_string())?;
+    let receiver = receiver.map_err(|error| match error {
+        snapshot::Error::LowSpace { .. } if group != CONTROL_GROUP => {
+            format!("{error}. This manager gets no copy until it fits: {SPACE_ADVICE}")
+        }
+        error => error.to_string(),
+    })?;
     let offset = receiver.offset();
     let receiver = std::sync::Arc::new(std::sync::Mutex::new(Some(receiver)));
     let sink = std::sync::Arc::clone(&receiver);

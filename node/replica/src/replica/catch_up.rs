@@ -2,15 +2,17 @@
 //!
 //! A follower that gets a snapshot also needs everything that is written while it waits for the
 //! file, verifies it, installs it and replays the log. If the leader removed those entries, the
-//! next copy would begin, and so on. Two kinds of followers hold the log:
+//! next copy would begin, and so on. Three kinds of followers hold the log:
 //!
 //! - One that was offered a snapshot, while it responds and makes progress. The log may have about
 //!   twice the size of the snapshot: see [`may_hold_log`].
 //! - Any other one that responds, if a snapshot is expensive. For a large state the bound is the
 //!   same. In a partition it may be behind by four times `Knobs::snapshot_log_bytes`, and only
 //!   until it holds back the log that the partitions share.
+//! - A voter of a large partition, also if it does not respond: it may be restarting. It holds the
+//!   log while that is cheaper than a copy, and the shared log is within [`SHARED_LOG_FACTOR`].
 //!
-//! Neither holds anything while the disk is short of space. Held entries are not kept in memory.
+//! None holds anything while the disk is short of space. Held entries are not kept in memory.
 
 use super::Replica;
 use super::retention::{is_large, may_hold_log};
@@ -25,6 +27,14 @@ use std::time::Duration;
 /// no entries while it installs that snapshot, or those of other groups.
 const STALL_MAX: Duration = Duration::from_secs(600);
 
+/// Voters of large partitions hold the shared log up to this multiple of a group's
+/// `Knobs::snapshot_log_bytes`: 1 GiB by default. A node reads that log into memory when it starts.
+const SHARED_LOG_FACTOR: u64 = 256;
+
+/// They also hold it only up to this multiple of the partition. The leader reads all of the shared
+/// log to find the entries of one partition; a copy is read or written about so many times.
+const COPY_COST_FACTOR: u64 = 4;
+
 /// A follower that was offered a snapshot.
 struct CatchUp {
     /// It needs the entries after this one.
@@ -38,6 +48,8 @@ struct CatchUp {
 #[derive(Default)]
 pub(super) struct CatchUps {
     followers: BTreeMap<NodeId, CatchUp>,
+    /// The last entry of each member that lacks some, and since when it has that one.
+    lagging: BTreeMap<NodeId, (Index, Instant)>,
     is_disk_short: bool,
 }
 
@@ -51,6 +63,11 @@ impl<M: StateMachine> Replica<M> {
     /// this node leads.
     pub(super) fn track_catch_ups(&mut self, members: &BTreeMap<NodeId, Progress>, now: Instant) {
         let (base, last) = (self.core.log().base().0, self.core.log().last().0);
+        let lagging = &mut self.catch_ups.lagging;
+        lagging.retain(|id, (at, _)| members.get(id).is_some_and(|one| one.matched == *at));
+        for (id, one) in members.iter().filter(|(_, one)| one.matched < last) {
+            lagging.entry(*id).or_insert((one.matched, now));
+        }
         let followers = &mut self.catch_ups.followers;
         followers.retain(|id, one| {
             members.contains_key(id) && one.index >= base && now.since(one.moved_at) < STALL_MAX
@@ -91,6 +108,30 @@ impl<M: StateMachine> Replica<M> {
         };
         let followers = self.catch_ups.followers.values();
         followers.filter(holds).map(|one| one.index).collect()
+    }
+
+    /// The entries after which the voters of a large partition need the log, if the node's log has
+    /// `shared_bytes`.
+    pub(super) fn voter_indexes(&self, shared_bytes: u64, now: Instant) -> Vec<Index> {
+        let (log, copy_bytes) = (self.core.log(), self.saved_bytes);
+        let shared_max = self.knobs.snapshot_log_bytes * SHARED_LOG_FACTOR;
+        let is_worth = is_large(copy_bytes, &self.knobs)
+            && log.bytes() <= copy_bytes
+            && shared_bytes <= shared_max.min(copy_bytes.saturating_mul(COPY_COST_FACTOR));
+        if self.catch_ups.is_disk_short || !is_worth {
+            return Vec::new();
+        }
+        let (base, voters) = (log.base().0, self.core.configuration().voters);
+        let needed = |(id, one): (NodeId, Progress)| {
+            let lag = self.catch_ups.lagging.get(&id);
+            let is_stalled =
+                lag.is_some_and(|(at, since)| *at == one.matched && now.since(*since) >= STALL_MAX);
+            // A new leader does not know what a silent member has. It may need the whole log.
+            let is_unknown = one.matched == Index(0) && one.next > base;
+            let index = if is_unknown { base } else { one.matched };
+            (voters.contains(&id.0) && !is_stalled && index >= base).then_some(index)
+        };
+        self.progress(now).into_iter().filter_map(needed).collect()
     }
 
     /// The last entries of the followers that respond and are not far behind.

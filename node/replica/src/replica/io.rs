@@ -119,6 +119,8 @@ pub enum Input<M: StateMachine> {
         /// True after the last part.
         is_complete: bool,
     },
+    /// Removes the snapshot file for followers: none of them reads it, and its space is needed.
+    WithdrawSnapshot,
     /// Gives up transfers without progress, and takes a snapshot that a follower needs. Regularly.
     CheckSnapshots,
     /// Fails all requests: the node ends, or was removed.

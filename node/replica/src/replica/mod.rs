@@ -34,6 +34,7 @@ mod snapshots;
 
 pub use io::{Answer, DiskReport, Effect, Failure, Input, NotTaken, Notice, RequestId, Write};
 pub use rejoin::RemovedBefore;
+pub use snapshots::turns::SnapshotDemand;
 
 use crate::raft::core::{Progress, Settings};
 use crate::raft::{Core, Log};
@@ -110,6 +111,8 @@ pub struct Replica<M: StateMachine> {
     /// Last entry that the state would still contain after a crash; none if a crash loses the
     /// state.
     durable: Option<Index>,
+    /// About the size of a snapshot, if the machine saves its state itself.
+    saved_bytes: u64,
     /// Digest of the applied state.
     state_hash: u64,
     /// Role, term and leader before the last `Ready`.
@@ -156,6 +159,7 @@ impl<M: StateMachine> Replica<M> {
             reading: BTreeSet::new(),
             applied: (setup.applied, Term(0)),
             durable: None,
+            saved_bytes: 0,
             state_hash: 0,
             role: (Role::Learner, Term(0), NodeId(0)),
             commit_recorded: Index(0),
@@ -232,9 +236,7 @@ impl<M: StateMachine> Replica<M> {
             Input::LoseState { pause } => self.lose_state(pause, now),
             Input::RequestState if self.core.has_state() => {}
             Input::RequestState => self.core.lose_state(0),
-            Input::SnapshotRequested { by, index } => {
-                self.snapshots.transfers.begin(by, index, now)
-            }
+            Input::SnapshotRequested { by, index } => self.on_snapshot_requested(by, index, now),
             Input::SnapshotProgress {
                 to,
                 at,
@@ -242,6 +244,7 @@ impl<M: StateMachine> Replica<M> {
             } => {
                 self.snapshots.transfers.set_progress(to, at, is_complete);
             }
+            Input::WithdrawSnapshot => self.give_up_offers(now),
             Input::CheckSnapshots => self.check_snapshots(now),
             Input::FailRequests => self.fail_requests(),
         }

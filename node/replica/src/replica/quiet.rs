@@ -79,7 +79,9 @@ impl<M: StateMachine> Replica<M> {
         self.quiet.busy_at = now;
         // Without a member the group stays awake: the member may need a leader when it is back.
         let mut members = self.progress(now).into_values();
-        self.has_no_work() && self.core.is_settled() && members.all(|one| one.active)
+        // One that waits for a snapshot keeps its place in the node's queue only while it is awake.
+        let needs_nothing = members.all(|one| one.active && one.requested.0 == 0);
+        self.has_no_work() && self.core.is_settled() && needs_nothing
     }
 
     /// Lets the clock continue.

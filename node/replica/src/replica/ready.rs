@@ -144,6 +144,7 @@ impl<M: StateMachine> Replica<M> {
         let group = self.group;
         self.state_hash = applied.state_hash;
         self.durable = applied.durable;
+        self.saved_bytes = applied.saved_bytes;
         if let Some(meta) = &applied.installed {
             self.record(Event::SnapshotInstalled {
                 group,

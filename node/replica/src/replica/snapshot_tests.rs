@@ -100,6 +100,8 @@ struct Group<const SAVES: bool> {
     /// Number of snapshots that the leader has begun.
     snapshots: usize,
     is_disk_full: bool,
+    /// The size that the states report.
+    saved_bytes: u64,
 }
 
 impl<const SAVES: bool> Group<SAVES> {
@@ -140,6 +142,7 @@ impl<const SAVES: bool> Group<SAVES> {
             updates: 0,
             snapshots: 0,
             is_disk_full: false,
+            saved_bytes: 0,
         };
         while !group.replica(1).leads() {
             group.step(1, Input::Tick);
@@ -182,7 +185,10 @@ impl<const SAVES: bool> Group<SAVES> {
                 let entries = entries.map(|(_, one)| one.clone()).collect();
                 Input::EntriesRead { first, entries }
             }
-            Effect::Apply(entry) => Input::Applied(machine.apply(vec![entry]).unwrap()),
+            Effect::Apply(entry) => Input::Applied(Applied {
+                saved_bytes: self.saved_bytes,
+                ..machine.apply(vec![entry]).unwrap()
+            }),
             Effect::Freeze => Input::Applied(machine.freeze().unwrap()),
             Effect::Install(index) => {
                 machine.0 = (index, Term(self.entries[&index.0].term));
@@ -377,4 +383,96 @@ fn an_own_snapshot_that_ends_while_the_leader_s_is_installed_is_ignored() {
     let effects = follower.step(Input::SnapshotTaken(Ok(own)), now);
     assert!(effects.iter().all(|one| matches!(one, Effect::Record(_))));
     assert!(follower.raft().log().snapshot_for(NodeId(3)).is_none());
+}
+
+impl Group<true> {
+    /// A partition of `saved_bytes` whose node 3 is silent, and has missed 20 entries.
+    fn restarting(saved_bytes: u64) -> Self {
+        let mut group = Self::new();
+        (group.saved_bytes, group.link) = (saved_bytes, Link::Nothing);
+        group.pass(2);
+        group.write(20);
+        group.pass(30);
+        group
+    }
+}
+
+#[test]
+fn a_replica_of_a_large_partition_needs_no_snapshot_after_a_restart() {
+    let mut group = Group::restarting(100_000);
+    group.step(1, Input::LogHeld { log_bytes: 250_000 });
+    // It responds again, but is still far behind at the next save.
+    group.link = Link::NoEntries;
+    group.pass(1);
+    group.write(5);
+    assert!(group.has_caught_up());
+    group.pass(1);
+    assert_eq!((group.snapshots, group.log_bytes()), (0, 0));
+}
+
+#[test]
+fn a_new_leader_keeps_the_log_for_a_voter_that_it_has_never_heard() {
+    let mut group = Group::<true>::new();
+    (group.saved_bytes, group.link) = (100_000, Link::Nothing);
+    group.step(1, Input::Transfer(NodeId(2)));
+    group.step(2, Input::Transfer(NodeId(1)));
+    let now = group.now;
+    assert_eq!(group.replica(1).progress(now)[&NodeId(3)].matched, Index(0));
+    group.write(20);
+    assert!(group.log_bytes() > 19_000);
+}
+
+#[test]
+fn the_log_for_a_silent_voter_is_bounded() {
+    let is_kept = |saved_bytes, event: fn(&mut Group<true>)| {
+        let mut group = Group::restarting(saved_bytes);
+        event(&mut group);
+        group.pass(1);
+        group.log_bytes() > 0
+    };
+    assert!(is_kept(30_000, |group| group.pass(590)));
+    assert!(!is_kept(30_000, |group| group.pass(600)));
+    assert!(!is_kept(30_000, |group| group.write(15)), "as the copy");
+    assert!(!is_kept(30_000, |group| {
+        group.replica(1).set_disk_short(true);
+    }));
+    let long = |group: &mut Group<true>| group.step(1, Input::LogHeld { log_bytes: 130_000 });
+    assert!(is_kept(40_000, long) && !is_kept(30_000, long));
+    assert!(!is_kept(1 << 40, |group| {
+        group.step(1, Input::LogHeld { log_bytes: 260_000 });
+    }));
+    let mut small = Group::<true>::new();
+    (small.saved_bytes, small.link) = (4_000, Link::Nothing);
+    small.pass(2);
+    small.write(2);
+    assert_eq!(small.log_bytes(), 0);
+}
+
+#[test]
+fn a_snapshot_waits_for_its_turn_and_is_removed_as_soon_as_it_is_delivered() {
+    let mut group = Group::restarting(0);
+    let demand = |group: &mut Group<true>| {
+        let now = group.now;
+        let demand = group.replica(1).snapshot_demand(now);
+        demand.map(|one| (one.follower, one.has_file))
+    };
+    assert_eq!(demand(&mut group), None);
+    group.replica(1).set_snapshot_turn(false);
+    assert!(!group.has_caught_up());
+    assert_eq!(demand(&mut group), Some((Some(NodeId(3)), false)));
+    for snapshots in 1..=2 {
+        group.step(1, Input::WithdrawSnapshot);
+        assert_eq!(demand(&mut group), Some((Some(NodeId(3)), false)));
+        group.replica(1).set_snapshot_turn(true);
+        group.pass(0);
+        assert_eq!(group.snapshots, snapshots);
+    }
+    let (by, index) = (NodeId(3), group.replica(1).applied().0);
+    group.step(1, Input::SnapshotRequested { by, index });
+    group.pass(0);
+    assert_eq!(demand(&mut group), Some((Some(by), true)));
+    let (message, is_here) = (group.fetches.remove(0), true);
+    group.step(3, Input::SnapshotFetched { message, is_here });
+    assert!(group.has_caught_up());
+    assert_eq!(demand(&mut group), None);
 }

@@ -9,6 +9,8 @@
 //! durable before the entries are removed. The host fetches the file of an offered snapshot before
 //! Raft gets the message, so a snapshot known to Raft always exists on disk.
 
+pub(super) mod turns;
+
 use super::io::{DiskReport, NotTaken};
 use super::retention::{
     LOG_GROWTH_MAX, LogGrowth, PendingInstalls, SnapshotClass, Transfers, classify_snapshot,
@@ -25,6 +27,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use store::snapshot::Meta;
 use transport::wire::SnapshotFile;
+use turns::needs_snapshot;
 
 /// Pause after a snapshot could not be taken: the disk is full, or there is no memory or file
 /// descriptor left.
@@ -63,6 +66,10 @@ pub(super) struct Snapshots {
     check_held_at: Option<Instant>,
     /// When the newest snapshot was offered to followers.
     published_at: Instant,
+    /// The last snapshot that a follower has begun to fetch.
+    last_requested: Index,
+    /// False while other groups of the node have their turn to write a snapshot.
+    has_turn: bool,
     /// No automatic snapshot is taken before this time.
     paused_until: Instant,
     /// True while a snapshot is being taken.
@@ -100,6 +107,8 @@ impl Snapshots {
             released: Index(0),
             check_held_at: None,
             published_at: Instant::default(),
+            last_requested: Index(0),
+            has_turn: true,
             paused_until: Instant::default(),
             taking: false,
             fetching: None,
@@ -186,7 +195,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Starts to take a snapshot, unless one is being taken.
     pub(super) fn take_snapshot(&mut self) {
-        if self.core.has_state() && !std::mem::replace(&mut self.snapshots.taking, true) {
+        let may_take = self.core.has_state() && self.snapshots.has_turn;
+        if may_take && !std::mem::replace(&mut self.snapshots.taking, true) {
             self.effects.push(Effect::Freeze);
         }
     }
@@ -216,6 +226,7 @@ impl<M: StateMachine> Replica<M> {
     fn held_indexes(&self, now: Instant) -> Vec<Index> {
         let mut held = self.active_transfers(now);
         held.extend(self.catch_up_indexes(self.snapshots.newest_bytes, now));
+        held.extend(self.voter_indexes(self.core.log().bytes(), now));
         held.extend(self.follower_indexes(self.snapshots.newest_bytes, now));
         held
     }
@@ -313,6 +324,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Removes saved entries that were kept for followers. Those that respond keep what they need,
     /// unless the node's log exceeds its bound with `log_bytes` and they have had no snapshot.
+    /// Voters of a large state have a higher bound.
     fn release_margin(&mut self, log_bytes: u64, now: Instant) {
         let saved = self.durable.unwrap_or_default();
         let Ok(term) = self.core.log().term(saved.0) else {
@@ -323,6 +335,7 @@ impl<M: StateMachine> Replica<M> {
         }
         let mut needed = self.active_transfers(now);
         needed.extend(self.catch_up_indexes(self.snapshots.newest_bytes, now));
+        needed.extend(self.voter_indexes(log_bytes, now));
         if self.leads() && log_bytes <= self.knobs.snapshot_log_bytes * LOG_GROWTH_MAX {
             let active = self.progress(now).into_values().filter(|one| one.active);
             needed.extend(active.map(|one| one.matched));
@@ -394,7 +407,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Whether the log has saved entries only because of a follower.
-    pub(super) fn must_trim_later(&self) -> bool {
+    pub fn must_trim_later(&self) -> bool {
         self.snapshots.check_held_at.is_some()
     }
 
@@ -429,13 +442,10 @@ impl<M: StateMachine> Replica<M> {
     /// any more. Without new entries it would otherwise stay, as large as the state.
     fn remove_unused_snapshot(&mut self, now: Instant) {
         let first = self.core.log().base().0;
-        let needs_one = |one: &Progress| {
-            let is_behind = one.snapshot.is_some() || one.requested.0 > 0 || one.next <= first;
-            one.active && is_behind
-        };
+        let needs_one = |one: &Progress| needs_snapshot(one, first);
         if self.must_remove_snapshot()
             && !self.snapshots.taking
-            && self.active_transfers(now).is_empty()
+            && (self.active_transfers(now).is_empty() || self.is_delivered(now))
             && !self.progress(now).values().any(needs_one)
         {
             self.withdraw_snapshot(now);

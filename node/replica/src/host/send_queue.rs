@@ -1,0 +1,361 @@
+//! Limits the snapshot files that a node has for the followers of its partitions, by number and by
+//! disk space.
+//!
+//! Followers are served in rotation, and the groups of one follower in the order of their arrival.
+//! A group offers a snapshot only when it has the file, so the `fetch_queue` of another node never
+//! waits for this queue. A file that nobody reads is removed when others need its place. So is one
+//! whose space this node may need for a fetch: two nodes can need copies from each other.
+
+use super::Host;
+use super::snapshot_transfer::SPACE_ADVICE;
+use crate::replica::SnapshotDemand;
+use base::types::{GroupId, NodeId};
+use rand_core::RngCore;
+use rt::Instant;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Groups that may have a file at the same time.
+const FILES_MAX: usize = 8;
+/// The same for one follower. It fetches no more at a time.
+const FOLLOWER_FILES_MAX: usize = 4;
+/// Several files use at most this fraction of the free space: one in so many. Records and fetches
+/// need the rest.
+const SPACE_SHARE: u64 = 2;
+
+/// A file may be unread for so many times `Knobs::snapshot_timeout`.
+const UNREAD_TIMEOUTS: u32 = 6;
+/// A large file gets one more second for so many bytes: it takes long to write and to verify.
+const UNREAD_BYTES_PER_S: u64 = 10 << 20;
+const UNREAD_EXTRA_MAX: Duration = Duration::from_secs(300);
+/// Bounds of the pause in which the space of unread files is left to this node's fetches, as
+/// multiples of `Knobs::snapshot_timeout`. It is random, so that one of two nodes goes first.
+const PAUSE_TIMEOUTS: (u32, u32) = (2, 8);
+
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What a group may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Turn {
+    Waiting,
+    Granted,
+    /// It must remove its file, and wait again.
+    Expired,
+}
+
+struct Ticket {
+    /// Order of arrival.
+    number: u64,
+    demand: SnapshotDemand,
+    is_granted: bool,
+    /// When the file was last written or read, or the turn began.
+    used_at: Instant,
+    /// Since when the file would not even fit alone.
+    too_large_since: Option<Instant>,
+    /// False if the group has not reported since the last round: it is closed, or needs nothing.
+    is_current: bool,
+}
+
+pub(super) struct SendQueue {
+    /// `Knobs::snapshot_timeout`.
+    timeout: Duration,
+    tickets: BTreeMap<GroupId, Ticket>,
+    /// Counts arrivals and turns.
+    last_number: u64,
+    /// The number of each follower's last turn.
+    served: BTreeMap<Option<NodeId>, u64>,
+    /// True if a group waits for the files of others.
+    is_contended: bool,
+    fetch_failed_at: Option<Instant>,
+    /// True if a file was removed for a fetch, and the pause has not begun yet.
+    must_pause: bool,
+    paused_until: Instant,
+    next_warning: Instant,
+}
+
+impl SendQueue {
+    pub(super) fn new(timeout: Duration) -> Self {
+        SendQueue {
+            timeout,
+            tickets: BTreeMap::new(),
+            last_number: 0,
+            served: BTreeMap::new(),
+            is_contended: false,
+            fetch_failed_at: None,
+            must_pause: false,
+            paused_until: Instant::default(),
+            next_warning: Instant::default(),
+        }
+    }
+
+    /// This node could not fetch a snapshot. It may lack the space that its own files use.
+    pub(super) fn on_fetch_failed(&mut self, now: Instant) {
+        self.fetch_failed_at = Some(now);
+    }
+
+    /// Records what `group` needs, and when a follower has last read its file. A group keeps its
+    /// place by doing so in each round.
+    pub(super) fn report(
+        &mut self,
+        group: GroupId,
+        demand: SnapshotDemand,
+        read_at: Option<Instant>,
+        now: Instant,
+    ) -> Turn {
+        let uses_disk = |demand: &SnapshotDemand| demand.is_writing || demand.has_file;
+        // A turn is for one file. If that has failed or is gone, others are next.
+        let had_file = |one: &Ticket| uses_disk(&one.demand);
+        if !uses_disk(&demand) && self.tickets.get(&group).is_some_and(had_file) {
+            self.tickets.remove(&group);
+        }
+        self.last_number += 1;
+        let ticket = self.tickets.entry(group).or_insert(Ticket {
+            number: self.last_number,
+            demand,
+            is_granted: false,
+            used_at: now,
+            too_large_since: None,
+            is_current: true,
+        });
+        (ticket.demand, ticket.is_current) = (demand, true);
+        // A file from before a restart counts, too.
+        ticket.is_granted |= uses_disk(&demand);
+        if !ticket.is_granted {
+            return Turn::Waiting;
+        }
+        let used_at = if demand.is_writing {
+            Some(now)
+        } else {
+            read_at
+        };
+        ticket.used_at = ticket.used_at.max(used_at.unwrap_or_default());
+        let unread_min = self.timeout * UNREAD_TIMEOUTS;
+        let extra = Duration::from_secs(demand.bytes / UNREAD_BYTES_PER_S).min(UNREAD_EXTRA_MAX);
+        let is_unread = now.since(ticket.used_at) >= unread_min + extra;
+        let blocks_fetch = (self.fetch_failed_at).is_some_and(|at| now.since(at) < unread_min);
+        if !is_unread || !(self.is_contended || blocks_fetch) {
+            return Turn::Granted;
+        }
+        self.must_pause |= blocks_fetch;
+        self.tickets.remove(&group);
+        Turn::Expired
+    }
+
+    /// Ends a round of reports, and gives turns. `available` is the disk space for files, bytes.
+    fn admit(&mut self, available: u64, now: Instant, random: impl FnOnce() -> u32) {
+        (self.tickets).retain(|_, one| std::mem::take(&mut one.is_current));
+        if std::mem::take(&mut self.must_pause) {
+            let (least, most) = PAUSE_TIMEOUTS;
+            self.paused_until = now.plus(self.timeout * (least + random() % (most - least + 1)));
+        }
+        let claimed = self.claimed_bytes();
+        for one in self.tickets.values_mut() {
+            let fits = one.is_granted || one.demand.bytes <= available.saturating_add(claimed);
+            one.too_large_since = (!fits).then(|| one.too_large_since.unwrap_or(now));
+        }
+        while now >= self.paused_until
+            && let Some(group) = self.next(available, now)
+            && let Some(ticket) = self.tickets.get_mut(&group)
+        {
+            (ticket.is_granted, ticket.used_at) = (true, now);
+            self.last_number += 1;
+            self.served.insert(ticket.demand.follower, self.last_number);
+        }
+        let is_contended = self.waiting(now).next().is_some();
+        self.is_contended = is_contended;
+    }
+
+    /// The group whose turn begins now. None overtakes one that waits for space.
+    fn next(&self, available: u64, now: Instant) -> Option<GroupId> {
+        let followers: Vec<_> = self.granted().map(|one| one.demand.follower).collect();
+        let has_place = |ticket: &Ticket| {
+            let own = followers.iter().filter(|id| **id == ticket.demand.follower);
+            followers.len() < FILES_MAX && own.count() < FOLLOWER_FILES_MAX
+        };
+        let order = |one: &Ticket| (self.served.get(&one.demand.follower), one.number);
+        let waiting = self.waiting(now).filter(|(_, one)| has_place(one));
+        let (group, first) = waiting.min_by_key(|(_, one)| order(one))?;
+        let bytes_max = match followers.is_empty() {
+            true => available,
+            false => available / SPACE_SHARE,
+        };
+        (self.claimed_bytes() + first.demand.bytes <= bytes_max).then_some(*group)
+    }
+
+    fn granted(&self) -> impl Iterator<Item = &Ticket> {
+        self.tickets.values().filter(|one| one.is_granted)
+    }
+
+    fn claimed_bytes(&self) -> u64 {
+        self.granted().map(|one| one.demand.bytes).sum()
+    }
+
+    /// The groups that wait, except those whose files do not fit.
+    fn waiting(&self, now: Instant) -> impl Iterator<Item = (&GroupId, &Ticket)> {
+        let tickets = self.tickets.iter();
+        tickets.filter(move |(_, one)| !one.is_granted && !self.is_too_large(one, now))
+    }
+
+    /// Not at once: the space of a removed file is known only after the next check of the disk.
+    fn is_too_large(&self, ticket: &Ticket, now: Instant) -> bool {
+        (ticket.too_large_since).is_some_and(|since| now.since(since) >= self.timeout)
+    }
+
+    /// What the operator must know about files that do not fit; none if it was said recently.
+    fn take_warning(&mut self, free: u64, reserve: u64, now: Instant) -> Option<(GroupId, String)> {
+        if now < self.next_warning {
+            return None;
+        }
+        let tickets = self.tickets.iter();
+        let too_large = tickets.filter(|(_, one)| self.is_too_large(one, now));
+        let count = too_large.clone().count();
+        let (group, largest) = too_large.max_by_key(|(_, one)| one.demand.bytes)?;
+        let text = format!(
+            "cannot be copied to node {}, so it lacks a replica: its snapshot needs {} MiB and a \
+            reserve of {} MiB, but only {} MiB are free on this manager, its leader. Partitions \
+            that do not fit: {count}. To continue, {SPACE_ADVICE}",
+            largest.demand.follower?,
+            largest.demand.bytes.div_ceil(1 << 20),
+            reserve >> 20,
+            free >> 20,
+        );
+        self.next_warning = now.plus(WARNING_INTERVAL);
+        Some((*group, text))
+    }
+}
+
+impl Host {
+    /// Gives turns to write snapshots, after all groups have reported what they need.
+    pub(super) fn admit_snapshots(&mut self) {
+        let (now, reserve) = (self.now(), self.control_reserve());
+        let free = self.disk.free().unwrap_or(u64::MAX);
+        let (rngs, me) = (&self.shared.env.rngs, self.identity.id);
+        let random = || rngs.stream(&format!("send pause {me} {now:?}")).next_u32();
+        (self.send_queue).admit(free.saturating_sub(reserve), now, random);
+        if let Some((group, text)) = self.send_queue.take_warning(free, reserve, now) {
+            tracing::warn!("{} {text}", self.describe_group(group));
+        }
+    }
+
+    /// A group as operators know it.
+    pub(super) fn describe_group(&self, group: GroupId) -> String {
+        match self.shared.fleet.fleet().streams.partitions.get(&group) {
+            Some(one) => format!("partition {} of the topic {}", one.number, one.topic),
+            None => format!("group {group}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// A node with 100 MiB for files, whose groups write them when they may.
+    struct Node {
+        queue: SendQueue,
+        groups: BTreeMap<u64, SnapshotDemand>,
+        now: Instant,
+        is_read: bool,
+        random: u32,
+    }
+
+    impl Node {
+        /// Groups from 1 on, each with its follower and its size in MiB.
+        fn new(groups: &[(u64, u64)]) -> Self {
+            let demand = |(follower, mib): &(u64, u64)| SnapshotDemand {
+                follower: Some(NodeId(*follower)),
+                bytes: mib * MIB,
+                is_writing: false,
+                has_file: false,
+            };
+            Node {
+                queue: SendQueue::new(Duration::from_secs(10)),
+                groups: (1..).zip(groups.iter().map(demand)).collect(),
+                now: Instant::default(),
+                is_read: false,
+                random: 0,
+            }
+        }
+
+        /// Lets time pass, and then some rounds. Returns the groups that have a file.
+        fn pass(&mut self, seconds: u64) -> Vec<u64> {
+            self.now = self.now.plus(Duration::from_secs(seconds));
+            let (now, read_at) = (self.now, self.is_read.then_some(self.now));
+            for _ in 0..3 {
+                for (group, demand) in &mut self.groups {
+                    let turn = self.queue.report(GroupId(*group), *demand, read_at, now);
+                    demand.has_file = turn == Turn::Granted;
+                }
+                let files = self.groups.values().filter(|one| one.has_file);
+                let used: u64 = files.map(|one| one.bytes).sum();
+                self.queue.admit(100 * MIB - used, now, || self.random);
+            }
+            let files = self.groups.iter().filter(|(_, one)| one.has_file);
+            files.map(|(group, _)| *group).collect()
+        }
+    }
+
+    #[test]
+    fn files_are_limited_for_each_follower_and_for_the_node() {
+        assert_eq!(Node::new(&[(2, 1); 6]).pass(0), [1, 2, 3, 4]);
+        let mut node = Node::new(&[[(2, 1); 4], [(3, 1); 4], [(4, 1); 4]].concat());
+        assert_eq!(node.pass(0), [1, 2, 3, 5, 6, 7, 9, 10]);
+        node.groups.remove(&1);
+        assert_eq!(node.pass(0), [2, 3, 5, 6, 7, 9, 10, 11]);
+    }
+
+    #[test]
+    fn files_share_half_of_the_space_and_a_large_one_is_not_overtaken() {
+        let mut node = Node::new(&[(2, 20), (2, 20), (2, 90), (2, 1)]);
+        node.is_read = true;
+        assert_eq!(node.pass(0), [1, 2]);
+        node.groups.remove(&1);
+        assert_eq!(node.pass(1_000), [2]);
+        node.groups.remove(&2);
+        assert_eq!(node.pass(0), [3]);
+        // Its file is gone, and it needs another one.
+        node.groups.get_mut(&3).unwrap().has_file = false;
+        assert_eq!(node.pass(0), [4]);
+    }
+
+    #[test]
+    fn a_follower_that_never_fetches_delays_another_one_by_one_turn() {
+        let mut node = Node::new(&[(2, 60), (2, 60), (2, 60), (3, 60)]);
+        assert_eq!((node.pass(0), node.pass(65)), (vec![1], vec![1]));
+        assert_eq!(node.pass(1), [4]);
+        node.groups.retain(|group, _| *group == 4);
+        node.pass(0);
+        let (demand, later) = (node.groups[&4], node.now.plus(Duration::from_secs(1_000)));
+        let turn = node.queue.report(GroupId(4), demand, None, later);
+        assert_eq!(turn, Turn::Granted, "nobody else needs the space");
+    }
+
+    #[test]
+    fn one_of_two_nodes_that_need_copies_from_each_other_goes_first() {
+        let mut nodes = [0, 3].map(|random| Node {
+            random,
+            ..Node::new(&[(2, 60), (2, 60)])
+        });
+        let mut pass = |seconds| {
+            nodes.each_mut().map(|node| {
+                let at = node.now.plus(Duration::from_secs(seconds));
+                node.queue.on_fetch_failed(at);
+                node.pass(seconds).len()
+            })
+        };
+        assert_eq!([pass(0), pass(70), pass(20)], [[1, 1], [0, 0], [1, 0]]);
+    }
+
+    #[test]
+    fn a_partition_that_never_fits_is_reported_and_blocks_nobody() {
+        let mut node = Node::new(&[(2, 500), (2, 1)]);
+        let warning = |node: &mut Node| node.queue.take_warning(484 * MIB, 384 * MIB, node.now);
+        assert_eq!((node.pass(0), warning(&mut node)), (vec![], None));
+        assert_eq!(node.pass(10), [2]);
+        let (_, text) = warning(&mut node).unwrap();
+        assert!(text.contains("needs 500 MiB and a reserve of 384 MiB, but only 484 MiB"));
+        assert_eq!(warning(&mut node), None);
+    }
+}
