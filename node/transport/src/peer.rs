@@ -175,6 +175,10 @@ impl Outgoing<'_> {
             if is_append && (has_entries || !appends.is_empty()) {
                 drop_superseded(appends, &one);
                 appends.push_back(one);
+            } else if has_entries && one.1.get_msg_type() == MessageType::MsgRequestPreVoteResponse
+            {
+                // Entries of a member without state for a candidate are as large as an append.
+                appends.push_back(one);
             } else {
                 push(shared, id, connection, &one);
             }

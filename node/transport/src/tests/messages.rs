@@ -113,7 +113,7 @@ async fn heartbeats_do_not_wait_for_a_long_backlog() {
 
 /// Sends an append of `late` while `busy` has a long backlog and a full queue. Returns the number
 /// of appends that arrive before it.
-async fn appends_ahead(busy: GroupId, late: GroupId) -> usize {
+async fn appends_ahead(busy: GroupId, late: GroupId, kind: MessageType) -> usize {
     let net = TestNet::default();
     let small = Knobs {
         peer_queue_len_max: 32,
@@ -124,9 +124,13 @@ async fn appends_ahead(busy: GroupId, late: GroupId) -> usize {
     let mut two = start(&net, 2, patient_knobs(), 1).await;
     one.call(2);
     one.up().await;
+    let reject = kind != MessageType::MsgAppend;
     let send = |group, indexes: std::ops::Range<u64>| {
         let appends = indexes.map(|index| Message {
             term: 100,
+            msg_type: kind as i32,
+            reject,
+            context: vec![1; usize::from(reject)].into(),
             ..append(index, 64 << 10)
         });
         one.transport.send(NodeId(2), group, appends.collect());
@@ -148,9 +152,15 @@ async fn appends_ahead(busy: GroupId, late: GroupId) -> usize {
 #[tokio::test]
 async fn the_control_group_and_the_others_do_not_wait_for_each_other() {
     for (busy, late) in [(GroupId(7), GROUP), (GROUP, GroupId(7))] {
-        let ahead = appends_ahead(busy, late).await;
+        let ahead = appends_ahead(busy, late, MessageType::MsgAppend).await;
         assert!(ahead < 10, "{late:?} waits for {ahead} appends");
     }
+}
+
+#[tokio::test]
+async fn the_control_group_does_not_wait_for_entries_for_candidates() {
+    let ahead = appends_ahead(GroupId(7), GROUP, MessageType::MsgRequestPreVoteResponse).await;
+    assert!(ahead < 10, "it waits for {ahead} messages");
 }
 
 #[tokio::test]
