@@ -200,7 +200,10 @@ fn next_step(
     if let Some(node) = lost.find(|node| can_remove(node)) {
         return Step::Remove(*node);
     }
-    let is_ready = |node: &&NodeId| peers.get(node).is_some_and(|one| one.has_caught_up);
+    let is_ready = |node: &&NodeId| {
+        let peer = peers.get(node);
+        peer.is_some_and(|one| one.has_caught_up && one.has_state)
+    };
     if let Some(node) = learners().find(is_ready) {
         let more = [&voters[..], &[*node]].concat();
         return if has_majority(&more) {
@@ -215,8 +218,15 @@ fn next_step(
     if let Some(node) = replicas.iter().find(|node| !voters.contains(node)) {
         return Step::Add(*node);
     }
+    // A good copy stays while a replica that responds is still getting its own.
+    let state_of = |node: &NodeId| {
+        let peer = peers.get(node).filter(|one| one.is_active);
+        peer.map(|one| one.has_state)
+    };
+    let is_copying = replicas.iter().any(|node| state_of(node) == Some(false));
     match extra.next() {
         None => Step::Wait,
+        Some(node) if is_copying && state_of(node) == Some(true) => Step::Wait,
         Some(node) if can_remove(node) => Step::Remove(*node),
         Some(node) if *node == me => match replicas.iter().find(is_ready) {
             Some(next) => Step::Transfer(*next),
@@ -250,6 +260,7 @@ mod tests {
                 GroupPeer {
                     is_active,
                     has_caught_up,
+                    has_state: true,
                 },
             )
         };
@@ -361,6 +372,24 @@ mod tests {
         };
         assert_eq!(step(&nodes([2])), Step::Remove(NodeId(2)));
         assert_eq!(step(&[]), Step::Report);
+    }
+
+    #[test]
+    fn a_replica_without_state_is_not_promoted_and_replaces_no_good_copy() {
+        let step = |voters: &[NodeId], learners: &[NodeId], dead: &[NodeId]| {
+            let partition = Partition {
+                replicas: nodes([1, 3]),
+                voters: voters.to_vec(),
+                ..Partition::default()
+            };
+            let mut status = group(voters, learners, dead);
+            status.peers.get_mut(&NodeId(3)).unwrap().has_state = false;
+            next_step(&status, &partition, &(1..=3).map(NodeId).collect(), ME)
+        };
+        let all = nodes([1, 2, 3]);
+        assert_eq!(step(&nodes([1, 2]), &nodes([3]), &[]), Step::Wait);
+        assert_eq!(step(&all, &[], &[]), Step::Wait);
+        assert_eq!(step(&all, &[], &nodes([2])), Step::Remove(NodeId(2)));
     }
 
     #[test]

@@ -164,6 +164,8 @@ pub struct GroupPeer {
     pub is_active: bool,
     /// Whether it responds and has nearly all entries.
     pub has_caught_up: bool,
+    /// False while it waits for a snapshot, or installs one.
+    pub has_state: bool,
 }
 
 /// Creates, uses and removes the groups of a node. Clones share them.

@@ -126,9 +126,10 @@ impl<M: StateMachine> Applier<M> {
         self.bytes = 0;
     }
 
-    /// A snapshot will replace the lost state.
+    /// A snapshot will replace the lost state. An installation that still runs does not count.
     pub(crate) fn restart(&mut self) {
         self.stop();
+        self.installing = None;
         self.failed = false;
     }
 
@@ -211,6 +212,9 @@ impl<M: StateMachine> Applier<M> {
         let installing = self.installing.take();
         match &mut result {
             Ok((applied, _)) => {
+                if installing.is_none() {
+                    applied.installed = None; // It may have begun before a restart.
+                }
                 self.pause_after(applied.shortage.as_deref());
                 if let Some(file) = installing
                     && applied.shortage.is_some()
@@ -405,5 +409,34 @@ mod tests {
         drop(resume);
         thread.run(|| ()).await.unwrap();
         assert_eq!(job.strong_count(), 0);
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn an_installation_from_before_a_restart_is_not_reported_or_repeated() {
+        let env = real::env("n1").unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut map = TextMap::new(ClusterId(7), (Index(1), Term(1)), ConfState::default());
+        let target = SnapshotTarget {
+            dir: dir.path().to_owned(),
+            group: base::types::GroupId(1),
+            time_ms: 0,
+            spare: 0,
+        };
+        TextMap::write(&map.freeze().unwrap().view.unwrap(), &target).unwrap();
+        let file = dir.path().join(store::snapshot::file_name(1, 1));
+        map.lack_space(1);
+        let mut applier = applier(&env, map);
+        for is_restarted in [true, true, false] {
+            applier.paused_until = None;
+            applier.push(ApplyTask::Install(file.clone()));
+            applier.start();
+            if is_restarted {
+                applier.restart();
+            }
+            let (applied, _) = applier.ended().await.unwrap();
+            assert_eq!(applied.installed.is_none(), is_restarted);
+            assert!(applier.is_idle());
+        }
     }
 }

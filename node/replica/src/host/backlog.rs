@@ -4,7 +4,7 @@
 //! share one budget: [`Backlogs`] counts what they use together.
 
 use base::knobs::Knobs;
-use base::types::GroupId;
+use base::types::{GroupId, Term};
 use raft::eraftpb::{Message, MessageType};
 use std::collections::BTreeMap;
 
@@ -63,6 +63,15 @@ pub(super) fn is_for_log(message: &Message) -> bool {
         message.get_msg_type(),
         MsgAppend | MsgRequestPreVoteResponse
     )
+}
+
+/// Whether a member that installs a snapshot, and has no memory for entries, receives `message`.
+/// Its log ends in `last_term`. It accepts the first entries of a new leader, which may need this
+/// member to commit them, and serves no read before that.
+pub(super) fn accepts_while_installing(message: &Message, last_term: Term) -> bool {
+    let begins_term = |term| term == message.term && term > last_term.0;
+    message.get_msg_type() != MessageType::MsgAppend
+        || (message.entries.last()).is_none_or(|last| begins_term(last.term))
 }
 
 /// The backlogs of all groups that share a budget.
@@ -180,5 +189,18 @@ mod tests {
         backlogs.remove(GroupId(2));
         backlogs.remove(GroupId(2));
         assert_eq!(backlogs.total(), backlog(7, 200));
+    }
+
+    #[test]
+    fn a_member_that_installs_accepts_only_the_first_entries_of_a_leader() {
+        let accepts = |entry_term, last_term| {
+            let mut append = message(MessageType::MsgAppend, 1);
+            (append.term, append.entries[0].term) = (3, entry_term);
+            accepts_while_installing(&append, Term(last_term))
+        };
+        assert!(accepts(3, 2));
+        assert!(!accepts(3, 3) && !accepts(2, 2));
+        let empty = message(MessageType::MsgAppend, 0);
+        assert!(accepts_while_installing(&empty, Term(3)));
     }
 }

@@ -6,7 +6,7 @@
 
 use super::Host;
 use super::applier::{Applier, ApplyTask, Batch};
-use super::backlog::Backlog;
+use super::backlog::{Backlog, accepts_while_installing};
 use super::event_loop::TaskResult;
 use super::group::{Group, GroupResult};
 use super::snapshot_files::SnapshotFiles;
@@ -21,7 +21,7 @@ use base::error::{Code, Error};
 use base::types::{GroupId, Index, NodeId, Role};
 use bytes::Bytes;
 use handle::Reply;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::Message;
 use rt::{Instant, IoThread};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -146,6 +146,8 @@ pub(crate) struct TypedGroup<M: StateMachine> {
     losses: (u32, Instant),
     /// End of the pause before it requests its state.
     paused_until: Instant,
+    /// True if the operator was warned of a candidate that cannot get the entries of this member.
+    has_warned: bool,
     /// When each other member was last up to date, on a leader, with the commit index that this
     /// was compared with.
     current: (Index, BTreeMap<NodeId, Instant>),
@@ -178,6 +180,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             failure: None,
             losses: Default::default(),
             paused_until: Instant::default(),
+            has_warned: false,
             current: Default::default(),
             roles: Arc::clone(&shared.roles),
         }
@@ -306,9 +309,8 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
     fn refuse_entries(&mut self, host: &mut Host, messages: &mut Vec<Message>) {
         if self.group.applier.is_installing() {
             // It has its snapshot already. The leader sends the entries again.
-            return messages.retain(|message| {
-                message.entries.is_empty() || message.get_msg_type() != MessageType::MsgAppend
-            });
+            let last_term = self.group.replica.raft().log().last().1;
+            return messages.retain(|message| accepts_while_installing(message, last_term));
         }
         let (raft, count) = (self.group.replica.raft(), messages.len());
         if raft.has_state() {
@@ -338,9 +340,10 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
     fn status(&self, now: Instant) -> GroupStatus {
         let (replica, raft) = (&self.group.replica, self.group.replica.raft());
         let last = raft.log().last().0;
-        let peer = |one: &Progress| GroupPeer {
+        let peer = |id: NodeId, one: &Progress| GroupPeer {
             is_active: one.active,
             has_caught_up: one.has_caught_up(last),
+            has_state: replica.peer_has_state(id, one),
         };
         let others = replica.progress(now).into_iter();
         let others = others.filter(|(id, _)| *id != replica.id());
@@ -361,7 +364,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
                 .map(NodeId)
                 .collect(),
             is_confirmed: raft.is_change_confirmed() && !raft.has_pending_change(),
-            peers: others.map(|(id, one)| (id, peer(&one))).collect(),
+            peers: others.map(|(id, one)| (id, peer(id, &one))).collect(),
             is_quiet: replica.is_quiet(),
         }
     }
@@ -382,6 +385,22 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         self.group.replica.set_disk_short(is_short);
         self.step(host, Input::CheckSnapshots);
         self.check_members(host.now());
+        self.check_candidate();
+    }
+
+    /// Warns once if this member has no state, and cannot help a candidate to win.
+    fn check_candidate(&mut self) {
+        let (group, candidate) = (self.group.id, self.group.replica.raft().lagging_candidate());
+        let has_warned = std::mem::replace(&mut self.has_warned, candidate.is_some());
+        if let Some(candidate) = candidate.filter(|_| !has_warned) {
+            tracing::warn!(
+                %group,
+                %candidate,
+                "the group has no leader: this node's replica has lost its state, and the \
+                 candidate needs entries that its log no longer has; start the managers that have \
+                 the other replicas"
+            );
+        }
     }
 
     /// Reports which members were not up to date for a while.

@@ -87,6 +87,8 @@ pub struct Core {
     append_bytes_max: u64,
     /// False until a snapshot replaces a lost state.
     has_state: bool,
+    /// Index of the last accepted snapshot, until it is installed.
+    installing: Option<Index>,
     /// Term in which a snapshot was requested.
     requested_in: u64,
     /// Ticks until a snapshot is requested.
@@ -95,6 +97,10 @@ pub struct Core {
     request_ticks: usize,
     /// A candidate, and the index after which it needs entries that are only on disk.
     entries_request: Option<(u64, u64)>,
+    /// Last term of the log from which entries were copied since the last pre-vote; zero if none.
+    copied_term: u64,
+    /// A candidate that needs entries which this log no longer has.
+    lagging_candidate: Option<NodeId>,
 }
 
 impl Core {
@@ -146,10 +152,13 @@ impl Core {
             commit_sent: 0,
             append_bytes_max: settings.append_bytes_max,
             has_state: settings.has_state,
+            installing: None,
             requested_in: 0,
             request_pause: 0,
             request_ticks: 0,
             entries_request: None,
+            copied_term: 0,
+            lagging_candidate: None,
         };
         core.reset_election_timeout();
         Ok(core)
@@ -169,6 +178,9 @@ impl Core {
         } else {
             // The node still votes, and its last contact with a leader still ages.
             self.raw.raft.election_elapsed += 1;
+        }
+        if self.raw.raft.state == StateRole::PreCandidate {
+            self.copied_term = 0;
         }
         if !self.has_state {
             match self.request_pause {
@@ -194,12 +206,24 @@ impl Core {
         self.has_state
     }
 
+    /// Whether this member has the state, and no accepted snapshot is still to replace it.
+    pub fn has_installed_state(&self) -> bool {
+        self.has_state && self.installing.is_none()
+    }
+
+    /// Reports that the snapshot at `index` has replaced the state.
+    pub fn installed(&mut self, index: Index) {
+        self.installing.take_if(|last| *last <= index);
+    }
+
     /// Whether this node can campaign. raft-rs panics if a node campaigns whose state is behind the
     /// start of its log, because it still installs a snapshot, or if a node wins as the only voter
     /// before its log is synced. A leader without state could not apply anything.
     fn may_campaign(&self) -> bool {
         let log = &self.raw.raft.raft_log;
-        self.has_state && log.applied + 1 >= log.first_index() && log.persisted == log.last_index()
+        self.has_installed_state()
+            && log.applied + 1 >= log.first_index()
+            && log.persisted == log.last_index()
     }
 
     /// If the election timeouts of two members end together, both vote for themselves, and there is
@@ -517,6 +541,7 @@ impl Core {
             work.snapshot = Some(snapshot);
             // It is installed before anything that follows.
             self.has_state = true;
+            self.installing = Some(base.0);
         }
         work.truncated = self.raw.mut_store().append(work.entries.iter().cloned());
         let hard_state = self.raw.raft.hard_state();

@@ -79,7 +79,7 @@ pub enum Input<M: StateMachine> {
     SendCommit,
     /// Fails requests whose time is over, or whose requester has given up. Regularly.
     Expire { abandoned: Vec<RequestId> },
-    /// Transfers leadership to this member.
+    /// Transfers leadership to this member. Except in the control group, only if it is up to date.
     Transfer(NodeId),
     /// This leader cannot serve clients: transfers leadership if there is a better member.
     YieldLeadership { reason: &'static str },

@@ -8,7 +8,7 @@
 
 use super::Replica;
 use crate::state_machine::StateMachine;
-use base::types::{Index, NodeId};
+use base::types::{CONTROL_GROUP, Index, NodeId};
 use rt::{Event, Instant};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -54,6 +54,20 @@ impl TransferAttempts {
 }
 
 impl<M: StateMachine> Replica<M> {
+    /// Transfers the leadership of this node to `to`. An attempt stops all writes for up to an
+    /// election timeout, and brokers repeat it. So their target must be able to take over now. In
+    /// the control group the operator decides.
+    pub(super) fn transfer(&mut self, to: NodeId, now: Instant) {
+        self.wake(now);
+        let (members, last) = (self.progress(now), self.core.log().last().0);
+        let target = members.get(&to);
+        let is_ready =
+            target.is_some_and(|one| one.has_caught_up(last) && self.peer_has_state(to, one));
+        if is_ready || self.group == CONTROL_GROUP {
+            self.core.transfer(to);
+        }
+    }
+
     /// Transfers leadership if this node leads and there is a better member: the others can still
     /// commit the entries of this leader, but it cannot respond to clients, or refuses new writes.
     pub(super) fn yield_leadership(&mut self, reason: &str, now: Instant) {

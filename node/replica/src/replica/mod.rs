@@ -86,7 +86,7 @@ struct PeerContact {
     at: Instant,
     /// True if the peer refuses writes because its disk is nearly full.
     read_only: bool,
-    /// True if its last response to a heartbeat said that it has no state.
+    /// True if its last response to a heartbeat said that it has no state, or still installs it.
     lacks_state: bool,
 }
 
@@ -211,10 +211,7 @@ impl<M: StateMachine> Replica<M> {
             Input::Expire { abandoned } => self.expire(&abandoned, now),
             // Raft would send the request of a former leader to the new one, which refuses it.
             Input::Transfer(_) if !self.leads() => {}
-            Input::Transfer(to) => {
-                self.wake(now);
-                self.core.transfer(to);
-            }
+            Input::Transfer(to) => self.transfer(to, now),
             Input::YieldLeadership { reason } => self.yield_leadership(reason, now),
             Input::FoundSnapshots(found) => self.on_snapshots_found(&found, now),
             Input::TakeSnapshot => self.take_snapshot(),
@@ -329,7 +326,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Whether `peer` has the state, as far as this leader knows. Only then it can lead.
-    fn peer_has_state(&self, peer: NodeId, progress: &Progress) -> bool {
+    pub fn peer_has_state(&self, peer: NodeId, progress: &Progress) -> bool {
         progress.snapshot.is_none() && progress.requested == Index(0) && !self.lacks_state(peer)
     }
 

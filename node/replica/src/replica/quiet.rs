@@ -78,8 +78,11 @@ impl<M: StateMachine> Replica<M> {
         // If it cannot be quiet now, it tries again later.
         self.quiet.busy_at = now;
         // Without a member the group stays awake: the member may need a leader when it is back.
-        let mut members = self.progress(now).into_values();
-        self.has_no_work() && self.core.is_settled() && members.all(|one| one.active)
+        // Only the response to a heartbeat tells that a member has its state again.
+        let mut members = self.progress(now).into_iter();
+        self.has_no_work()
+            && self.core.is_settled()
+            && members.all(|(id, one)| one.active && !self.lacks_state(id))
     }
 
     /// Lets the clock continue.
@@ -130,7 +133,7 @@ impl<M: StateMachine> Replica<M> {
         self.proposals.len() == 0
             && self.reads.is_empty()
             && self.unsynced.is_empty()
-            && self.core.has_state()
+            && self.core.has_installed_state()
             && !self.must_remove_snapshot()
             && !self.must_trim_later()
     }

@@ -151,6 +151,7 @@ impl<M: StateMachine> Replica<M> {
                 state_hash: applied.state_hash,
             });
             self.applied = applied.position;
+            self.core.installed(meta.index);
             self.on_snapshot_installed(meta, now);
         }
         for entry in applied.entries {
@@ -211,7 +212,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn send(&mut self, mut messages: Vec<Message>) {
-        if !self.core.has_state() {
+        if !self.core.has_installed_state() {
             // Tells the leader. raft-rs, and so every earlier version, ignores this field here.
             for message in &mut messages {
                 message.reject |= message.get_msg_type() == MessageType::MsgHeartbeatResponse;

@@ -28,7 +28,7 @@
 //! offer for a repeated rejection, and so gets no others.
 
 use super::{Core, decode_context, encode_context};
-use base::types::Role;
+use base::types::{NodeId, Role};
 use raft::eraftpb::{Message, MessageType};
 use raft::{GetEntriesContext, StateRole, StorageError};
 
@@ -52,6 +52,7 @@ impl Core {
             self.reset_election_timeout();
         }
         self.has_state = false;
+        self.installing = None;
         self.request_pause = pause_ticks;
         self.raw.raft.pending_request_snapshot = 0;
         self.requested_in = 0;
@@ -90,15 +91,38 @@ impl Core {
         }
     }
 
+    /// A member that answers a heartbeat requests no snapshot: it may have been restarted with its
+    /// state. If the requested entry is not committed, this leader has no snapshot for it, and must
+    /// send appends again. After a late answer, the member repeats its request.
+    fn drop_abandoned_request(&mut self, response: &Message) {
+        if self.role() != Role::Leader || response.term != self.term().0 {
+            return;
+        }
+        let commit = self.commit().0;
+        if let Some(progress) = self.raw.raft.mut_prs().get_mut(response.from)
+            && progress.pending_request_snapshot > commit
+        {
+            progress.pending_request_snapshot = 0;
+        }
+    }
+
+    /// A candidate that cannot get the entries of this member, because this log begins too late.
+    /// None again when there is a leader.
+    pub fn lagging_candidate(&self) -> Option<NodeId> {
+        self.lagging_candidate
+    }
+
     /// Handles `message` as far as it concerns a member without state. True if raft-rs must get it,
     /// too.
     pub(super) fn step_stateless(&mut self, message: &Message) -> bool {
         match (message.get_msg_type(), decode_context(&message.context)) {
-            (MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot, _) => {
-                if !self.has_state {
-                    self.drop_request_before(message.term);
-                }
+            (MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot, _)
+                if !self.has_state =>
+            {
+                self.drop_request_before(message.term);
+                self.lagging_candidate = None;
             }
+            (MessageType::MsgHeartbeatResponse, _) => self.drop_abandoned_request(message),
             (MessageType::MsgRequestPreVote, _) => self.offer_entries(message),
             (MessageType::MsgRequestPreVoteResponse, Some((kind, last_term))) => {
                 match kind {
@@ -129,6 +153,9 @@ impl Core {
             return;
         }
         let (common, _) = self.last_possibly_common(request);
+        if common + 1 < self.raw.raft.raft_log.first_index() {
+            self.lagging_candidate = Some(NodeId(request.from));
+        }
         let is_on_disk = !self.send_entries(request.from, common);
         self.entries_request = is_on_disk.then_some((request.from, common));
     }
@@ -155,7 +182,10 @@ impl Core {
     fn on_entries(&mut self, message: &Message, last_term: u64) {
         let (raft, log) = (&self.raw.raft, &self.raw.raft.raft_log);
         let is_waiting = raft.leader_id == 0 && raft.state != StateRole::Candidate;
-        let is_late = last_term < log.last_term() || message.index < log.committed;
+        // After a partial copy, the last term of this log is below that of its source. An older log
+        // must not replace the copied entries again.
+        let is_late =
+            last_term < log.last_term().max(self.copied_term) || message.index < log.committed;
         if !self.has_state || !is_waiting || is_late {
             return;
         }
@@ -169,6 +199,7 @@ impl Core {
             // A candidate must not win before the entries are durable.
             self.raw.raft.become_follower(term, 0);
             self.reset_election_timeout();
+            self.copied_term = last_term;
             let (log, entries) = (&mut self.raw.raft.raft_log, &message.entries);
             log.maybe_append(message.index, message.log_term, message.commit, entries);
             let last = (log.last_index(), log.last_term());

@@ -178,3 +178,106 @@ fn a_late_offer_of_a_snapshot_removes_no_acknowledged_entries() {
         assert_eq!(follower.log().last().0, last);
     }
 }
+
+#[test]
+fn a_leader_drops_the_request_of_a_member_that_was_restarted_with_its_state() {
+    let mut cores = [core(1), core(2), core(3)];
+    while cores[0].role() != Role::Leader {
+        cores[0].tick();
+        run_until_idle(&mut cores);
+    }
+    let [leader, follower, _] = &mut cores;
+    let last = leader.propose(encode_context(7, 1), b"x".to_vec()).unwrap();
+    exchange(leader, follower);
+    drop(sync(follower)); // The acknowledgement is lost.
+    follower.lose_state(0);
+    follower.tick();
+    exchange(follower, leader);
+    assert_eq!(leader.progress()[&NodeId(2)].requested, last);
+    // As after a restart.
+    follower.has_state = true;
+    follower.raw.raft.pending_request_snapshot = 0;
+    for _ in 0..Profile::Lan.timing().heartbeat_ticks + 2 {
+        leader.tick();
+        exchange(leader, follower);
+        exchange(follower, leader);
+    }
+    assert_eq!(leader.commit(), last);
+}
+
+/// Makes the work of `core` durable; returns its messages.
+fn sync(core: &mut Core) -> Vec<Message> {
+    let mut messages = Vec::new();
+    while core.has_ready() {
+        let work = core.ready();
+        messages.extend(work.messages.into_iter().chain(work.persisted_messages));
+        core.persisted(work.number);
+    }
+    messages
+}
+
+/// Delivers the messages of `from` for `to`, and loses its others.
+fn exchange(from: &mut Core, to: &mut Core) {
+    for message in sync(from) {
+        if message.to == to.raw.raft.id {
+            to.step(message);
+        }
+    }
+}
+
+/// A member without state. Entries of these `terms` follow the bootstrap entry, uncommitted. It
+/// sends one in each message.
+fn stateless(id: u64, terms: &[u64]) -> Core {
+    let mut core = core(id);
+    let entry = |(index, term): (u64, &u64)| Entry {
+        index,
+        term: *term,
+        ..Entry::default()
+    };
+    let entries: Vec<Entry> = (2..).zip(terms).map(entry).collect();
+    core.raw.raft.become_follower(4, 0);
+    core.raw.raft.raft_log.append(&entries);
+    core.append_bytes_max = 1;
+    core.lose_state(0);
+    sync(&mut core);
+    core
+}
+
+#[test]
+fn two_members_without_state_do_not_replace_each_others_entries_in_a_candidate() {
+    let (older, later) = (stateless(2, &[3; 5]), stateless(3, &[2, 2, 2, 2, 4]));
+    let mut cores = [core(1), older, later];
+    while cores[0].role() != Role::Candidate {
+        cores[0].tick();
+    }
+    for _ in 0..50 {
+        let messages: Vec<Message> = cores.iter_mut().flat_map(sync).collect();
+        for message in messages {
+            cores[usize::try_from(message.to).unwrap() - 1].step(message);
+        }
+    }
+    assert_eq!(cores[0].log().last(), (Index(6), Term(4)));
+}
+
+#[test]
+fn a_member_without_state_reports_a_candidate_that_its_log_does_not_reach() {
+    let entry = |index| Entry {
+        index,
+        term: 1,
+        ..Entry::default()
+    };
+    for (base, lagging) in [(1, None), (2, Some(NodeId(1)))] {
+        let (mut candidate, mut member) = (core(1), core_with(2, &[entry(2), entry(3)]));
+        sync(&mut member);
+        member.log_mut().compact(Index(base));
+        member.lose_state(0);
+        while candidate.role() != Role::Candidate {
+            candidate.tick();
+        }
+        for _ in 0..3 {
+            exchange(&mut candidate, &mut member);
+            exchange(&mut member, &mut candidate);
+        }
+        assert_eq!(member.lagging_candidate(), lagging);
+    }
+}

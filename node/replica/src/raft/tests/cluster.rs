@@ -417,6 +417,7 @@ impl Cluster {
                     let meta = snapshot.get_metadata();
                     node.applied = (meta.index, meta.term);
                     node.conf = (meta.get_conf_state().clone(), meta.index);
+                    core.installed(Index(meta.index));
                     core.log_mut().set_snapshot(snapshot);
                 }
             }

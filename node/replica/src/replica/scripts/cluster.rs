@@ -89,6 +89,8 @@ pub(super) struct Cluster {
     now: Instant,
     last_request: u64,
     may_be_quiet: bool,
+    /// Id of the group; zero is the control group.
+    group: u64,
     /// Added to the size of each snapshot.
     state_bytes: u64,
     out: String,
@@ -118,6 +120,8 @@ impl Cluster {
             }
             // Lets groups that are started later become quiet.
             "allow-quiet" => self.may_be_quiet = true,
+            // Gives groups that are started later another id than that of the control group.
+            "partition" => self.group = 1,
             // Reports to a node that the node of another member was restarted, or is silent.
             "peer-lost" => self.step(number(1), Input::PeerLost(NodeId(number(2)))),
             // Starts a node without data.
@@ -286,7 +290,7 @@ impl Cluster {
         let mut hard_state = disk.hard_state.clone();
         hard_state.commit = hard_state.commit.max(machine.applied().0.0);
         let setup = Setup {
-            group: GroupId(0),
+            group: GroupId(self.group),
             id: NodeId(id),
             profile: Profile::Lan,
             knobs: Knobs {

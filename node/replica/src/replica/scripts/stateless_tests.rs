@@ -74,3 +74,52 @@ fn a_candidate_that_loses_its_state_does_not_win() {
     let effects = run(&mut cluster, "members 1 2, wait 1, lose-state 1 0, settle");
     assert!(!effects.contains("is leader"), "{effects}");
 }
+
+/// Whether n1 accepts a command after it was asked to transfer its leadership to n2.
+fn ignores_transfer(cluster: &mut Cluster) -> bool {
+    run(cluster, "transfer 1 2, propose 1 z=1").contains("n1 writes")
+}
+
+#[test]
+fn a_partition_accepts_commands_while_the_target_of_a_transfer_cannot_lead() {
+    let has_no_state = "lose-state 2 5000, idle 100";
+    let is_behind = format!("stop 2, {}settle", "propose 1 a=1, ".repeat(101));
+    for (commands, is_ignored) in [(has_no_state, true), (&is_behind, true), ("settle", false)] {
+        let mut cluster = Cluster::default();
+        run(&mut cluster, "partition, group 1 2 3, idle 100");
+        run(&mut cluster, commands);
+        assert_eq!(ignores_transfer(&mut cluster), is_ignored, "{commands}");
+    }
+}
+
+/// n2 has lost its state, and has accepted a snapshot at the entry that it had applied.
+fn installing(setup: &str) -> Cluster {
+    let mut cluster = Cluster::default();
+    run(&mut cluster, setup);
+    run(&mut cluster, "group 1 2 3, idle 100, snapshot 1, settle");
+    run(&mut cluster, "lose-state 2 0, tick 2, deliver 1, deliver 2");
+    run(&mut cluster, "sync 2, deliver 1");
+    run(&mut cluster, "wait 1, deliver 2, deliver 1");
+    cluster
+}
+
+#[test]
+fn a_member_does_not_campaign_before_its_snapshot_is_installed() {
+    let mut cluster = installing("settle");
+    let effects = run(&mut cluster, "transfer 1 2");
+    assert!(effects.contains("become leader now"), "{effects}");
+    let effects = run(&mut cluster, "deliver 2");
+    assert!(!effects.contains("candidate"), "{effects}");
+    let effects = run(&mut cluster, "apply 2, idle 1000, transfer 1 2, settle");
+    assert!(effects.contains("n2 is leader"), "{effects}");
+}
+
+#[test]
+fn a_leader_knows_when_a_member_installs_its_snapshot() {
+    let mut cluster = installing("partition, allow-quiet");
+    assert_eq!(run(&mut cluster, "transfer 1 2"), "");
+    // The installation ends just before the group would become quiet.
+    run(&mut cluster, "pass 1000, apply 2, idle 100");
+    let effects = run(&mut cluster, "transfer 1 2, settle");
+    assert!(effects.contains("n2 is leader"), "{effects}");
+}
