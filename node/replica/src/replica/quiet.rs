@@ -78,9 +78,11 @@ impl<M: StateMachine> Replica<M> {
         // If it cannot be quiet now, it tries again later.
         self.quiet.busy_at = now;
         // Without a member the group stays awake: the member may need a leader when it is back.
-        let mut members = self.progress(now).into_values();
         // One that waits for a snapshot keeps its place in the node's queue only while it is awake.
-        let needs_nothing = members.all(|one| one.active && one.requested.0 == 0);
+        // Only the response to a heartbeat tells that a member has its state again.
+        let mut members = self.progress(now).into_iter();
+        let needs_nothing =
+            members.all(|(id, one)| one.active && one.requested.0 == 0 && !self.lacks_state(id));
         self.has_no_work() && self.core.is_settled() && needs_nothing
     }
 
@@ -132,7 +134,7 @@ impl<M: StateMachine> Replica<M> {
         self.proposals.len() == 0
             && self.reads.is_empty()
             && self.unsynced.is_empty()
-            && self.core.has_state()
+            && self.core.has_installed_state()
             && !self.must_remove_snapshot()
             && !self.must_trim_later()
     }
