@@ -136,12 +136,14 @@ impl ClusterBroker {
         };
         tasks.spawn(compactor.run());
         let files = env.io_threads.open("stream-space");
+        let install_reserve = Arc::new(space::install_reserve(knobs, 0).into());
         tasks.spawn(space::run(
             Arc::clone(&shared),
             files.clone(),
             metrics.clone(),
             knobs.clone(),
             options.bytes_max,
+            Arc::clone(&install_reserve),
         ));
         let reconciler = Reconciler {
             shared: Arc::clone(&shared),
@@ -152,6 +154,7 @@ impl ClusterBroker {
             sizes: Sizes {
                 segment_bytes: knobs.stream_segment_bytes,
                 unsaved_bytes_max: Arc::new(AtomicUsize::new(knobs.stream_unsaved_bytes)),
+                install_reserve,
             },
             unsaved_bytes_max: knobs.stream_unsaved_bytes,
             files: files.clone(),
@@ -164,6 +167,7 @@ impl ClusterBroker {
             is_beginning: false,
             closed: Default::default(),
             leftovers: Vec::new(),
+            removals: Default::default(),
             returns: BTreeMap::new(),
             full: Default::default(),
             settled: Default::default(),

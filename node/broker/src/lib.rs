@@ -43,6 +43,7 @@ mod no_listener;
 mod reads;
 mod reconcile;
 mod remote;
+mod removals;
 pub mod restore;
 mod retention;
 mod scrub;

@@ -20,7 +20,7 @@ use replica::state_machine::{
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use store::snapshot::{self, SnapshotInfo};
 use stream::compaction::Progress;
 use stream::offsets::{Offsets, SavedOffsets, TopicPartition};
@@ -85,6 +85,8 @@ pub(crate) struct Sizes {
     /// Everything is saved after this many bytes of commands. All partitions of the node share the
     /// number, which depends on how many there are.
     pub(crate) unsaved_bytes_max: Arc<AtomicUsize>,
+    /// Disk space that the installation of a snapshot leaves free, bytes.
+    pub(crate) install_reserve: Arc<AtomicU64>,
 }
 
 pub(crate) struct Machine {
@@ -401,7 +403,9 @@ impl Machine {
         // From here on, only the snapshot has the state.
         files::remove(&self.dir).map_err(Failure::io("removing an old partition"))?;
         files::create(&self.dir).map_err(Failure::io("creating a partition"))?;
-        let (meta, saved, mut log) = crate::snapshot::read(file, &self.dir, self.options())?;
+        let reserve = || self.sizes.install_reserve.load(Ordering::Relaxed);
+        let (meta, saved, mut log) =
+            crate::snapshot::read(file, &self.dir, self.options(), reserve)?;
         log.close_before(saved.partition.compaction.end)?;
         log.sync()?;
         files::save(&self.dir, &saved).map_err(Failure::io("saving the state of a partition"))?;

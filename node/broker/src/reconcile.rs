@@ -10,6 +10,7 @@ use crate::files;
 use crate::local::{LocalPartition, lock};
 use crate::machine::{Machine, Sizes};
 use crate::moves::STEP_PAUSE;
+use crate::removals::Removals;
 use crate::shared::{Led, Shared};
 use crate::space::FullPartitions;
 use base::error::Error;
@@ -70,6 +71,7 @@ pub(crate) struct Reconciler {
     pub(crate) closed: BTreeMap<GroupId, rt::Instant>,
     /// Removed groups whose files could not be deleted at the start.
     pub(crate) leftovers: Vec<GroupId>,
+    pub(crate) removals: Removals,
     /// When this node should return the leadership of a group, with the term.
     pub(crate) returns: BTreeMap<GroupId, (Term, rt::Instant)>,
     pub(crate) full: FullPartitions,
@@ -222,7 +224,7 @@ impl Reconciler {
         for (group, partition) in streams.partitions.iter() {
             let is_open = lock(&self.shared.locals).contains_key(group);
             let is_due = self.closed.get(group).is_none_or(|at| *at <= now);
-            if partition.has_replica(me) && !is_open && is_due {
+            if partition.has_replica(me) && !is_open && is_due && !self.removals.contains(*group) {
                 self.open(*group, partition, status).await;
             }
         }
@@ -246,10 +248,14 @@ impl Reconciler {
             self.shared.handle.command(&command, None).await?;
         }
         self.confirm_deletions(streams, me).await?;
-        let is_busy = has_reported || self.is_beginning || is_moving;
+        let is_busy = has_reported || self.is_beginning || is_moving || !self.removals.is_empty();
         if are_connected && !is_busy && self.closed.is_empty() && self.returns.is_empty() {
             self.settled.streams = Some(streams.clone());
         }
+        let pause = match self.removals.is_running() {
+            true => pause.min(RETRY_PAUSE),
+            false => pause,
+        };
         Ok(match is_moving {
             true => pause.min(STEP_PAUSE),
             false => pause,
@@ -292,20 +298,28 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Removes the groups of deleted partitions.
+    /// Stops the groups of partitions that were deleted or have moved, and begins their removal.
     async fn remove_groups(&mut self, streams: &Streams, me: NodeId) -> Result<(), Error> {
-        let groups = self.shared.groups.list().await?;
-        let is_gone = |group: &GroupId| is_removed(streams, *group, me);
-        for group in std::mem::take(&mut self.leftovers) {
-            if is_gone(&group) && self.shared.groups.remove(group).await.is_err() {
-                self.leftovers.push(group);
-            }
-        }
-        for group in groups.into_iter().filter(is_gone) {
+        let is_gone = |group: GroupId| is_removed(streams, group, me);
+        let must_confirm = |group: GroupId| {
+            let partition = streams.partitions.get(&group);
+            partition.is_some_and(|one| one.awaits_deletion(me))
+        };
+        let mut groups = self.shared.groups.list().await?;
+        groups.append(&mut self.leftovers);
+        groups.retain(|group| is_gone(*group));
+        // The list misses them while the log is closed, or if only files are left.
+        let moved = streams.partitions.iter();
+        let moved = moved.filter(|(_, one)| one.awaits_deletion(me));
+        groups.extend(moved.map(|(group, _)| *group));
+        let now = self.shared.clock.now();
+        let mut due = BTreeSet::from_iter(self.removals.update(now, is_gone, must_confirm));
+        due.extend(groups.into_iter().filter(|id| !self.removals.contains(*id)));
+        for group in due {
             lock(&self.shared.locals).remove(&group);
-            self.shared.groups.remove(group).await?;
+            let removal = self.shared.groups.start_removal(group).await?;
+            self.removals.add(group, removal);
             self.closed.remove(&group);
-            tracing::info!(%group, "removed a partition whose topic was deleted or that has moved");
         }
         Ok(())
     }
@@ -314,9 +328,7 @@ impl Reconciler {
     async fn confirm_deletions(&self, streams: &Streams, me: NodeId) -> Result<(), Error> {
         let mut groups = Vec::new();
         for (group, partition) in streams.partitions.iter() {
-            if partition.awaits_deletion(me) {
-                // `remove_groups` misses it while the log is closed, or if only files are left.
-                self.shared.groups.remove(*group).await?;
+            if partition.awaits_deletion(me) && self.removals.is_done(*group) {
                 groups.push((*group, partition.voters_index));
             }
         }

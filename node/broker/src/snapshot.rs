@@ -1,6 +1,7 @@
 //! Snapshots for replicas that are far behind: the state and the local records of a partition, in
 //! the format of snapshot files.
 
+use crate::files;
 use crate::local::{LocalPartition, lock};
 use crate::machine::{Failure, Saved};
 use base::types::{ClusterId, Index, Term};
@@ -20,6 +21,9 @@ const STATE: &[u8] = b"partition";
 const RECORDS: &[u8] = b"records";
 /// Length of the records under one key, if there are several batches.
 const PART_BYTES: usize = 1 << 20;
+/// An installation checks the free disk space after so many bytes. A smaller snapshot is always
+/// installed: the reserve is far larger.
+const SPACE_CHECK_BYTES: u64 = 4 << 20;
 
 /// A partition at one moment. Its records stay where they are: they do not change meanwhile.
 pub(crate) struct Frozen {
@@ -102,22 +106,41 @@ impl View for Frozen {
     }
 }
 
-/// Reads a snapshot file, and writes its records to a new log in `dir`.
+/// Reads a snapshot file, and writes its records to a new log in `dir`. Other partitions write
+/// meanwhile, so it gives up whenever the rest would leave less than `reserve` bytes free.
 pub(crate) fn read(
     file: &Path,
     dir: &Path,
     options: stream_log::Options,
+    reserve: impl Fn() -> u64,
 ) -> Result<(snapshot::Meta, Saved, StreamLog), Failure> {
-    let mut unpacked = Unpacked::default();
+    let size = snapshot::read_meta(file).map_err(failure)?.bytes;
+    let check_space = |done: u64| {
+        let checked = snapshot::check_free_space(dir, size.saturating_sub(done), reserve());
+        checked.map_err(failure)
+    };
+    if size > SPACE_CHECK_BYTES {
+        check_space(0)?;
+    }
+    let (mut unpacked, mut done) = (Unpacked::default(), 0);
     let meta = snapshot::read_records(file, |key, value| {
-        if unpacked.failure.is_none() {
-            unpacked.failure = unpacked.take(key, value, dir, options).err();
+        if unpacked.failure.is_some() {
+            return;
         }
+        let before = done;
+        done += value.len() as u64;
+        let mut result = unpacked.take(key, value, dir, options);
+        if before / SPACE_CHECK_BYTES < done / SPACE_CHECK_BYTES {
+            result = result.and_then(|()| check_space(done));
+        }
+        if let Err(Failure::Full(_)) = result {
+            // Frees the space before the rest is read. If this fails, the next attempt does it.
+            unpacked.log = None;
+            drop(files::remove(dir));
+        }
+        unpacked.failure = result.err();
     });
-    let meta = meta.map_err(|error| match error.is_shortage() {
-        true => Failure::Full(error.to_string()),
-        false => Failure::Broken(error.to_string()),
-    })?;
+    let meta = meta.map_err(failure)?;
     if let Some(failure) = unpacked.failure {
         return Err(failure);
     }
@@ -132,6 +155,13 @@ pub(crate) fn read(
         return Err("the snapshot lacks records".into());
     }
     Ok((meta, saved, log))
+}
+
+fn failure(error: snapshot::Error) -> Failure {
+    match error.is_shortage() {
+        true => Failure::Full(error.to_string()),
+        false => Failure::Broken(error.to_string()),
+    }
 }
 
 #[derive(Default)]
@@ -196,6 +226,7 @@ pub(crate) mod tests {
         let sizes = Sizes {
             segment_bytes: 1_000,
             unsaved_bytes_max: Arc::new(usize::MAX.into()),
+            install_reserve: Arc::default(),
         };
         let founded = (replica::BOOTSTRAP_POSITION, ConfState::default());
         let local = Arc::new(LocalPartition::default());
@@ -296,6 +327,43 @@ pub(crate) mod tests {
         machine.install(&file).unwrap();
         apply(&mut machine, 3, op());
         assert_eq!(saved(&mut machine), 3);
+    }
+
+    #[test]
+    fn an_installation_leaves_the_reserve_and_frees_what_it_has_written() {
+        let [from, to, files] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let mut leader = machine(from.path());
+        for index in 2..=7 {
+            let record = Record {
+                value: Some(vec![0; 900_000].into()),
+                ..Record::default()
+            };
+            let batch = encode(&[record], ProducerStamp::NONE).into();
+            apply(&mut leader, index, partition::Op::Append(Append { batch }));
+        }
+        let view = leader.freeze().unwrap().view.unwrap();
+        Machine::write(&view, &target(files.path())).unwrap();
+        let file = files.path().join(snapshot::file_name(7, 1));
+        let dir = to.path().join("partition");
+        let options = stream_log::Options {
+            segment_bytes: 1_000,
+        };
+        // The space is gone before the installation, during it, and never.
+        for good_checks in 0..=2 {
+            crate::files::create(&dir).unwrap();
+            let checks = std::cell::Cell::new(0);
+            let reserve = || match checks.replace(checks.get() + 1) < good_checks {
+                true => 0,
+                false => u64::MAX / 2,
+            };
+            match super::read(&file, &dir, options, reserve) {
+                Ok((_, _, log)) => assert_eq!((good_checks, log.end()), (2, 6)),
+                Err(failure) => {
+                    assert!(good_checks < 2 && matches!(failure, super::Failure::Full(_)));
+                    assert_eq!(crate::files::bytes_in(&dir), 0);
+                }
+            }
+        }
     }
 
     /// It would end the replica: retention and clients remove records at any time.

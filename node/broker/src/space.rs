@@ -11,7 +11,7 @@ use replica::Groups;
 use rt::IoThread;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Records need this much free space, as a multiple of `Knobs::disk_low_bytes`. Entries of other
 /// leaders need a little less, so that old records can still be removed.
@@ -22,13 +22,20 @@ const QUOTA_REACHED_PERCENT: u128 = 90;
 /// They are accepted again below this share.
 const QUOTA_LEFT_PERCENT: u128 = 85;
 
-/// Runs as long as the broker. `quota` is in bytes.
+/// Disk space that the installation of a snapshot leaves free, bytes. With it the control group
+/// accepts writes. It is less than a fetch leaves, so that what has arrived usually fits.
+pub(crate) fn install_reserve(knobs: &Knobs, reserved_bytes: u64) -> u64 {
+    knobs.disk_low_bytes + knobs.disk_low_bytes / 4 + reserved_bytes
+}
+
+/// Runs as long as the broker. `quota` is in bytes. Keeps `reserve` at [`install_reserve`].
 pub(crate) async fn run(
     shared: Arc<Shared>,
     thread: IoThread,
     metrics: Metrics,
     knobs: Knobs,
     quota: Option<u64>,
+    reserve: Arc<AtomicU64>,
 ) {
     let least = knobs.disk_low_bytes * LOW_BYTES_FACTOR;
     loop {
@@ -39,7 +46,9 @@ pub(crate) async fn run(
         // The cluster learns of each change, so there must not be many.
         let was_full = shared.is_full.load(Ordering::Relaxed);
         let least = if was_full { least + least / 8 } else { least };
-        let least = least + shared.groups.reserved_bytes();
+        let reserved = shared.groups.reserved_bytes();
+        reserve.store(install_reserve(&knobs, reserved), Ordering::Relaxed);
+        let least = least + reserved;
         // If the space is not known, the log of the groups reports a full disk.
         let free = space.map_or(u64::MAX, |space| space.free);
         let is_full = free < least;

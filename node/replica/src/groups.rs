@@ -47,7 +47,8 @@ pub(crate) enum GroupRequest {
     Start(StartingGroup, Reply<()>),
     /// Restoring this group has shown that the log of all groups has lost entries.
     LogLost(GroupId, String),
-    Remove(GroupId, Reply<()>),
+    /// Returns when the group has stopped.
+    Remove(GroupId, Reply<Removal>),
     /// A request to the replica of a group.
     Call(GroupId, GroupCall),
 }
@@ -128,6 +129,9 @@ pub struct GroupRole {
     /// Members that have not been up to date for a while, as a leader sees them.
     pub behind: Vec<NodeId>,
 }
+
+/// The result of a removal, when the log and the files of the group are deleted.
+pub type Removal = oneshot::Receiver<Result<(), Error>>;
 
 /// This node's roles in its groups.
 pub type GroupRoles = BTreeMap<GroupId, GroupRole>;
@@ -369,6 +373,13 @@ impl Groups {
     /// Removes `group` from this node, with its log and its files. It comes back only by
     /// [`Groups::rejoin`]. Can be repeated until it succeeds.
     pub async fn remove(&self, group: GroupId) -> Result<(), Error> {
+        let removal = self.start_removal(group).await?;
+        (removal.await).map_err(|_| stopping().with_unknown_outcome())?
+    }
+
+    /// Like [`Groups::remove`], but returns as soon as the group has stopped. Its files are deleted
+    /// after the snapshots that this node writes or installs. Do not open it before that.
+    pub async fn start_removal(&self, group: GroupId) -> Result<Removal, Error> {
         self.ask(|reply| GroupRequest::Remove(group, reply)).await
     }
 

@@ -60,6 +60,7 @@ pub(super) fn copy(
     let sizes = Sizes {
         segment_bytes: options.segment_bytes,
         unsaved_bytes_max: Arc::new(usize::MAX.into()),
+        install_reserve: Arc::default(),
     };
     let local = Arc::new(LocalPartition::default());
     let mut machine = Machine::new(

@@ -51,7 +51,18 @@ async fn other_groups_go_on_while_one_installs_a_snapshot() {
         assert!(!error.to_string().contains("behind in applying"), "{error}");
     }
 
+    let started = follower.groups.start_removal(OTHER);
+    let removal = env
+        .clock
+        .timeout(WAIT_TIMEOUT, started)
+        .await
+        .unwrap()
+        .unwrap();
+    assert!(!follower.groups.running().await.unwrap().contains(&OTHER));
+
     meet().await;
+    removal.await.unwrap().unwrap();
+    assert!(!follower.groups.dir(OTHER).exists());
     wait_for_state(follower, LARGE, WAIT_TIMEOUT).await;
     assert!(machine.lock().unwrap().get("b").is_some());
     for node in nodes {

@@ -145,7 +145,11 @@ impl GroupSet {
                 host.exclude(group, &found);
             }
             GroupRequest::LogLost(..) => {}
-            GroupRequest::Remove(group, reply) => self.remove(host, group, reply),
+            GroupRequest::Remove(group, reply) => {
+                let (result, removal) = oneshot::channel();
+                self.remove(host, group, result);
+                drop(reply.send(Ok(removal)));
+            }
             GroupRequest::Call(group, call) => self.call(host, group, call),
         }
     }
