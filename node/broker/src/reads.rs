@@ -115,8 +115,8 @@ impl Reads {
     ) -> Result<T, ErrorCode> {
         let Led { group, local, .. } = self.shared.find(place)?;
         let job = move || lock(&local.log).as_mut().map(job);
-        let result = self.thread.run(job).await;
-        let result = result.ok().flatten().ok_or(ErrorCode::KafkaStorageError)?;
+        let result = run_if_awaited(&self.thread, job).await;
+        let result = result.flatten().ok_or(ErrorCode::KafkaStorageError)?;
         match result {
             Ok(result) => return Ok(result),
             Err(stream_log::Error::OutOfRange { .. }) => return Err(ErrorCode::OffsetOutOfRange),
@@ -134,8 +134,41 @@ impl Reads {
     }
 }
 
+/// Runs `job`, unless this future is dropped before its turn: behind a stalled disk, each client
+/// that reconnects leaves one more read. None if the thread has closed.
+async fn run_if_awaited<T: Send + 'static>(
+    thread: &IoThread,
+    job: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let awaited = Arc::new(());
+    let caller = Arc::downgrade(&awaited);
+    let result = thread.run(move || (caller.strong_count() > 0).then(job));
+    result.await.ok().flatten()
+}
+
 /// The offsets that no replica has any more.
 fn only_remote(led: &Led) -> Range<i64> {
     let partition = &lock(&led.local.state).partition;
     partition.start..partition.local_start()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use std::sync::mpsc::sync_channel;
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn a_read_that_nobody_awaits_is_skipped() {
+        let thread = rt::real::env("n1").unwrap().io_threads.open("read");
+        let (resume, paused) = sync_channel::<()>(1);
+        drop(thread.run(move || paused.recv()));
+        let (ran, runs) = sync_channel(1);
+        let cancelled = run_if_awaited(&thread, move || ran.send(()));
+        assert!(cancelled.now_or_never().is_none());
+        drop(resume);
+        assert_eq!(run_if_awaited(&thread, || 7).await, Some(7));
+        assert!(runs.try_recv().is_err());
+    }
 }
