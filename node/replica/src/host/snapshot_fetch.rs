@@ -101,10 +101,11 @@ impl Fetch {
         let mut permit = permit.filter(|_| result.is_ok());
         permit.iter_mut().for_each(Permit::end_fetch);
         let message = offer.message;
+        let index = Index(message.get_snapshot().get_metadata().index);
         let fetched = GroupResult::SnapshotFetched(FetchResult { message, result });
         owner.report(fetched).await;
         if permit.is_some() {
-            owner.installed(&self.clock, self.timeout).await;
+            owner.installed(index, &self.clock, self.timeout).await;
         }
     }
 

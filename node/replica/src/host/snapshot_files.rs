@@ -39,43 +39,51 @@ pub(crate) struct FetchResult {
     pub(super) result: Result<PathBuf, String>,
 }
 
+/// The installations of a replica.
+#[derive(Clone, Copy, Default)]
+struct Installs {
+    /// The snapshot of the last one that has begun.
+    last: Index,
+    /// True while a snapshot is being installed.
+    is_running: bool,
+}
+
 /// The replica that has started a task. Its group may be removed or closed meanwhile, and opened
 /// again with another replica.
 #[derive(Clone)]
 pub(crate) struct Owner {
     group: GroupId,
-    /// See [`SnapshotFiles::is_installing`].
-    is_installing: watch::Receiver<bool>,
+    /// See [`SnapshotFiles::installs`].
+    installs: watch::Receiver<Installs>,
     results: mpsc::Sender<TaskResult>,
 }
 
 impl Owner {
     /// The group of the replica; none if the replica has ended.
     pub(super) fn running_group(&self) -> Option<GroupId> {
-        self.is_installing.has_changed().ok().map(|_| self.group)
+        self.installs.has_changed().ok().map(|_| self.group)
     }
 
     /// Passes a result to the replica.
-    pub(super) async fn report(&mut self, result: GroupResult) {
-        self.is_installing.mark_unchanged();
+    pub(super) async fn report(&self, result: GroupResult) {
         let result = TaskResult::Replica(self.clone(), result);
         // The event loop may have ended.
         drop(self.results.send(result).await);
     }
 
-    /// Waits for the end of the installation that follows the last report. Raft may ignore the
+    /// Waits for the end of the installation of the snapshot at `index`. Raft may ignore the
     /// snapshot, so it must begin within `timeout`.
-    pub(super) async fn installed(&mut self, clock: &Clock, timeout: Duration) {
-        let is_installing = &mut self.is_installing;
-        clock.timeout(timeout, is_installing.changed()).await.ok();
-        is_installing.wait_for(|is_on| !is_on).await.ok();
+    pub(super) async fn installed(&mut self, index: Index, clock: &Clock, timeout: Duration) {
+        let begun = self.installs.wait_for(|now| now.last >= index);
+        clock.timeout(timeout, begun).await.ok();
+        self.installs.wait_for(|now| !now.is_running).await.ok();
     }
 
     /// Runs `work`, and cancels it when the replica ends.
     async fn while_running(mut self, work: impl Future<Output = ()>) {
         tokio::select! {
             biased; // A replica that has ended touches no more files.
-            _ = self.is_installing.wait_for(|_| false) => {}
+            _ = self.installs.wait_for(|_| false) => {}
             () = work => {}
         }
     }
@@ -87,8 +95,8 @@ pub(crate) struct SnapshotFiles {
     fetched: BTreeMap<Index, PathBuf>,
     /// The newest offer for the fetch that waits or runs.
     offers: Option<watch::Sender<Offer>>,
-    /// True while a snapshot is being installed. Closed when the replica ends.
-    is_installing: watch::Sender<bool>,
+    /// Closed when the replica ends.
+    installs: watch::Sender<Installs>,
     /// Files that are being read for followers.
     sending: BTreeMap<NodeId, TransferProgress>,
     /// Number of started and of completed replacements of the state by a snapshot of the leader.
@@ -109,7 +117,7 @@ impl SnapshotFiles {
             dir,
             fetched: BTreeMap::new(),
             offers: None,
-            is_installing: watch::Sender::new(false),
+            installs: watch::Sender::default(),
             sending: BTreeMap::new(),
             replaced: (0, 0),
             taken_from: 0,
@@ -122,7 +130,7 @@ impl SnapshotFiles {
     fn owner(&self, group: GroupId, results: &mpsc::Sender<TaskResult>) -> Owner {
         Owner {
             group,
-            is_installing: self.is_installing.subscribe(),
+            installs: self.installs.subscribe(),
             results: results.clone(),
         }
     }
@@ -181,21 +189,25 @@ impl SnapshotFiles {
     pub(super) fn start_install(&mut self, index: Index) -> Option<PathBuf> {
         let file = self.fetched.get(&index).cloned()?;
         self.replaced.0 += 1;
-        self.is_installing.send_replace(true);
+        self.installs.send_replace(Installs {
+            last: index,
+            is_running: true,
+        });
         Some(file)
     }
 
     /// The snapshot at `index` has replaced the state.
     pub(super) fn installed(&mut self, index: Index) {
         self.replaced.1 += 1;
-        (self.is_installing).send_replace(self.replaced.0 > self.replaced.1);
+        let is_running = self.replaced.0 > self.replaced.1;
+        self.installs.send_modify(|now| now.is_running = is_running);
         self.is_state_lost = false;
         self.fetched.retain(|at, _| *at > index);
     }
 
     /// The replica has failed. Other groups must not wait for its installation.
     pub(super) fn cancel_install(&self) {
-        self.is_installing.send_replace(false);
+        self.installs.send_replace(Installs::default());
     }
 
     /// The state is lost. A snapshot that was to be installed is fetched again.
@@ -239,7 +251,7 @@ impl SnapshotFiles {
             snapshot::remove_old(&target.dir, keep, info.index, &held)?;
             Ok::<_, snapshot::Error>(TakenSnapshot { info, meta })
         });
-        let mut owner = self.owner(group, &host.results);
+        let owner = self.owner(group, &host.results);
         host.shared.tasks.spawn(async move {
             // A closed I/O thread, or an ended event loop: the node is stopping.
             if let Ok(result) = job.await {
@@ -280,7 +292,7 @@ impl SnapshotFiles {
                 }
                 Err(_) => None,
             });
-        let mut owner = self.owner(group, &host.results);
+        let owner = self.owner(group, &host.results);
         host.shared.tasks.spawn(async move {
             if let Ok(found) = job.await {
                 let verified = GroupResult::SnapshotVerified(index, found);
@@ -414,7 +426,7 @@ mod tests {
     fn the_tasks_and_results_of_a_replica_end_with_it() {
         let (group, (results, mut received)) = (GroupId(5), mpsc::channel(1));
         let files = SnapshotFiles::new(PathBuf::new());
-        let mut owner = files.owner(group, &results);
+        let owner = files.owner(group, &results);
         let mut task = pin!(owner.clone().while_running(async {
             let result = GroupResult::SnapshotVerified(Index(1), None);
             owner.report(result).await;
@@ -429,6 +441,24 @@ mod tests {
         drop(files);
         assert!(task.as_mut().poll(&mut context).is_ready());
         assert_eq!(sender.running_group(), None);
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn the_end_of_the_previous_installation_does_not_end_the_wait_for_the_next() {
+        let clock = rt::real::env("n1").unwrap().clock;
+        let mut files = SnapshotFiles::new(PathBuf::new());
+        files.fetched = [5, 9].map(|at| (Index(at), PathBuf::new())).into();
+        files.start_install(Index(5));
+        let mut owner = files.owner(GroupId(5), &mpsc::channel(1).0);
+        let mut wait = pin!(owner.installed(Index(9), &clock, Duration::from_secs(3_600)));
+        let mut context = Context::from_waker(Waker::noop());
+        files.installed(Index(5));
+        assert!(wait.as_mut().poll(&mut context).is_pending());
+        files.start_install(Index(9));
+        assert!(wait.as_mut().poll(&mut context).is_pending());
+        files.installed(Index(9));
+        assert!(wait.as_mut().poll(&mut context).is_ready());
     }
 
     #[test]
