@@ -431,9 +431,8 @@ pub(super) fn mark_log_unusable(dirs: &Dirs, me: &Identity, reason: &str) -> Res
     let incarnation = me.incarnation;
     // A second record, in case the identity file is damaged, or `level::record` overwrites it.
     let marker = dirs.unusable_log_marker(incarnation);
-    if let Err(error) = dirs.run(&[Step::CreateDir(&marker), Step::SyncDir(&dirs.root)]) {
-        tracing::warn!(marker = %marker.display(), %error, "cannot create the marker of an unusable log");
-    }
+    let marked = dirs.run(&[Step::CreateDir(&marker), Step::SyncDir(&dirs.root)]);
+    let marked = marked.map_err(|error| format!("creating {}: {error}", marker.display()));
     let before = read_identity_file(dirs).ok().flatten();
     let file = IdentityFile {
         was_member: true,
@@ -446,13 +445,14 @@ pub(super) fn mark_log_unusable(dirs: &Dirs, me: &Identity, reason: &str) -> Res
         feature_level: before.map_or(0, |file| file.feature_level),
         ..IdentityFile::fresh(&me.name, incarnation)
     };
-    write_identity_file(dirs, &file).or_else(|error| {
-        let aside = dirs
-            .root
-            .join(format!("{QUARANTINE_PREFIX}log-{incarnation}"));
-        let moved = dirs.run(&[Step::Rename(&dirs.wal, &aside), Step::SyncDir(&dirs.root)]);
-        moved.map_err(|other| format!("{error}; moving the log aside: {other}"))
-    })
+    let Err(error) = write_identity_file(dirs, &file) else {
+        return marked;
+    };
+    let aside = dirs
+        .root
+        .join(format!("{QUARANTINE_PREFIX}log-{incarnation}"));
+    let moved = dirs.run(&[Step::Rename(&dirs.wal, &aside), Step::SyncDir(&dirs.root)]);
+    moved.map_err(|other| format!("{error}; moving the log aside: {other}"))
 }
 
 /// Whether [`mark_log_unusable`] was called for the log of `incarnation`.

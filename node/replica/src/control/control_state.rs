@@ -49,6 +49,8 @@ pub(crate) struct Changes {
     pub feature_level: u32,
     /// Index of the last configuration change.
     pub conf_index: u64,
+    /// True if the shortage was in a read: of memory or file descriptors, not of disk space.
+    pub is_read_short: bool,
 }
 
 /// Questions that are answered in the order of the log.
@@ -173,7 +175,11 @@ impl ControlState {
         result: Result<Applied<Self>, store::Error>,
     ) -> Result<Applied<Self>, String> {
         match result {
-            Err(error) if error.is_shortage() => Ok(shortage(&error)),
+            Err(error) if error.is_shortage() => {
+                let mut applied = shortage(&error);
+                applied.changes.is_read_short = matches!(error, store::Error::State(_));
+                Ok(applied)
+            }
             other => other.map_err(|error| self.describe(&error)),
         }
     }

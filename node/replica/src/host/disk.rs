@@ -99,6 +99,8 @@ pub(crate) struct DiskState {
     reclaim_failed: bool,
     /// No old snapshot is removed for its space before this.
     next_removal: Instant,
+    /// Since when the reads of the applier lack memory or file descriptors.
+    reads_short_since: Option<Instant>,
 }
 
 impl DiskState {
@@ -116,7 +118,13 @@ impl DiskState {
             next_reclaim: now,
             reclaim_failed: false,
             next_removal: now,
+            reads_short_since: None,
         }
+    }
+
+    /// Records whether the last batch of the applier could not read the store.
+    pub(super) fn set_reads_short(&mut self, is_short: bool, now: Instant) {
+        self.reads_short_since = is_short.then(|| self.reads_short_since.unwrap_or(now));
     }
 
     /// Free space at the last check, bytes.
@@ -321,6 +329,8 @@ impl Host {
             Some("its disk is nearly full")
         } else if running.is_some_and(|span| span >= timeout) {
             Some("its disk has stalled")
+        } else if (self.disk.reads_short_since).is_some_and(|at| now.since(at) >= timeout) {
+            Some("it lacks memory or file descriptors")
         } else {
             None
         }

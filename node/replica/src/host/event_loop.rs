@@ -358,8 +358,13 @@ impl EventLoop {
     /// Handles a batch of applied entries.
     fn on_applied(&mut self, mut batch: Batch<ControlState>) {
         let (control, host) = (&mut self.control, &mut self.host);
+        let is_read_short = batch.0.changes.is_read_short;
+        host.disk.set_reads_short(is_read_short, host.now());
         if batch.0.shortage.is_some() {
-            return host.on_disk_full();
+            if !is_read_short {
+                host.on_disk_full();
+            }
+            return;
         }
         // Order: first publish the fleet, so that clients find the results of their requests; then
         // respond; then wake the subscribers.
@@ -456,15 +461,15 @@ impl EventLoop {
         end
     }
 
-    /// Waits for the attempt to move aside a log of groups that has lost entries. The log looks
+    /// Waits until a log of groups that has lost entries is moved aside. The log looks
     /// intact, so the next start would vote with it.
     async fn record_lost_groups_log(&mut self) {
         while self.host.groups_log.is_giving_up()
             && let Some(result) = self.results.recv().await
         {
             if let TaskResult::GroupsLogOpened(opened) = result {
+                // After a failure, this starts the next attempt.
                 self.host.on_groups_log_opened(*opened);
-                return;
             }
         }
     }

@@ -296,8 +296,18 @@ pub(crate) fn is_used(dirs: &Dirs) -> bool {
 
 /// Moves aside a log that must not be used again. Then the next start finds that it is missing.
 fn give_up(place: &LogLocation, reason: String) -> NotOpened {
-    match wal::quarantine(&place.dirs.groups_log) {
-        Ok(_) => NotOpened::Lost(reason),
+    let dirs = &place.dirs;
+    let moved = match dirs.groups_log.try_exists() {
+        // An earlier attempt has failed after the rename.
+        Ok(false) => create_dir_durably(&dirs.groups)
+            .and_then(|()| sync_dir(&dirs.groups))
+            .map_err(|error| error.to_string()),
+        _ => wal::quarantine(&dirs.groups_log)
+            .map(drop)
+            .map_err(|error| error.to_string()),
+    };
+    match moved {
+        Ok(()) => NotOpened::Lost(reason),
         Err(error) => NotOpened::Failed(format!("{reason}; moving it aside: {error}")),
     }
 }
@@ -511,8 +521,8 @@ mod tests {
         assert!(!is_used(&old.dirs));
         let none = BTreeMap::new();
         assert!(open(&old, &none).is_ok() && is_used(&old.dirs));
-        assert!(matches!(give_up(&old, "x".to_owned()), NotOpened::Lost(_)));
         for _ in 0..2 {
+            assert!(matches!(give_up(&old, "x".to_owned()), NotOpened::Lost(_)));
             assert!(matches!(open(&old, &none), Err(NotOpened::Lost(_))));
         }
         for _ in 0..2 {

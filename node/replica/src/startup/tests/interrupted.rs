@@ -203,6 +203,10 @@ fn damage_to_the_identity_file_does_not_stop_a_member() {
 #[test]
 fn an_unusable_log_stays_so_without_the_identity_file() {
     let mut dir = full_member(false);
+    // The caller must try again if the marker cannot be created.
+    dir.dirs.faults.plan(0, Fault::Error);
+    assert!(mark_log_unusable(&dir.dirs, &me(Incarnation(1)), "it lost entry 9").is_err());
+    assert!(dir.dirs.faults.end());
     mark_log_unusable(&dir.dirs, &me(Incarnation(1)), "it lost entry 9").unwrap();
     make_identity_unreadable(&dir);
     let (incarnation, lost) = dir.start_without_data();

@@ -55,6 +55,7 @@ fn a_shortage_in_any_read_of_a_batch_changes_nothing() {
         let result = machine.write_batch(&FailingView { store, reads_left }, &fleet, &entries);
         let applied = machine.with_rest(result, entries.clone()).unwrap();
         if applied.shortage.is_some() {
+            assert!(applied.changes.is_read_short, "the disk is not full");
             assert_eq!(applied.rest, entries);
             assert_eq!(state::full_hash(store).unwrap(), before);
             continue;
