@@ -35,8 +35,6 @@ pub(crate) struct Markers {
     pub(crate) decided: Notify,
     /// Changes when a transaction is complete.
     pub(crate) completed: watch::Sender<()>,
-    /// Locked while a transaction commits that has offsets of the same partition as another one.
-    pub(crate) committing: tokio::sync::Mutex<()>,
     /// The transactions that a task is ending.
     ending: Mutex<BTreeSet<Serial>>,
     warned: Mutex<Option<Instant>>,

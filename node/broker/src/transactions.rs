@@ -53,39 +53,6 @@ impl ClusterBroker {
         propose(&self.shared, led, (sender.id, producer), op).await
     }
 
-    /// Commits or aborts. A commit replaces no offset that was sent later than its own.
-    async fn decide(
-        &self,
-        led: &Led,
-        sender: Transactional<'_>,
-        decide: Decide,
-    ) -> Result<Outcome, ErrorCode> {
-        let later_offsets = || {
-            let state = lock(&led.local.state);
-            state.transactions.later_offsets(sender.id, &state.offsets)
-        };
-        let decision = transactions::Op::Decide(decide);
-        // In this order: a commit in between ends the first, and begins the second.
-        let is_shared = || {
-            lock(&led.local.state)
-                .transactions
-                .shares_offsets(sender.id)
-        };
-        if !decide.commit || !is_shared() && later_offsets().is_empty() {
-            return self.execute(led, sender, decision).await;
-        }
-        let _one_at_a_time = self.markers.committing.lock().await;
-        for stage in later_offsets() {
-            let op = transactions::Op::Stage(stage);
-            match self.execute(led, sender, op).await {
-                // It is decided already, or has no room. Neither refuses a commit.
-                Ok(_) | Err(ErrorCode::InvalidTxnState | ErrorCode::InvalidCommitOffsetSize) => {}
-                Err(code) => return Err(code),
-            }
-        }
-        self.execute(led, sender, decision).await
-    }
-
     /// Waits for a while until `id` has no decided transaction. Returns whether that is so.
     async fn wait_for_markers(&self, led: &Led, id: &str) -> bool {
         let is_complete = |_: &()| {
@@ -242,14 +209,10 @@ impl TransactionCoordinator for ClusterBroker {
             lock(&led.local.state)
                 .offsets
                 .check_bytes(&member.group, &commits)?;
-            let mut stage = Stage {
+            let stage = Stage {
                 group: member.group.clone(),
                 commits,
             };
-            {
-                let state = lock(&led.local.state);
-                state.transactions.order(&mut stage, &state.offsets);
-            }
             if stage.encoded_len() as u64 > STAGED_BYTES_MAX {
                 return Err(ErrorCode::InvalidCommitOffsetSize);
             }
@@ -274,8 +237,12 @@ impl TransactionCoordinator for ClusterBroker {
             } else {
                 0
             };
-            self.decide(&led, sender, Decide { commit, number_max })
-                .await?;
+            self.execute(
+                &led,
+                sender,
+                transactions::Op::Decide(Decide { commit, number_max }),
+            )
+            .await?;
             // The decision is final. Waiting only lets consumers see it when the producer does.
             self.wait_for_markers(&led, sender.id).await;
             Ok(())

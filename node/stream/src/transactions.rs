@@ -12,7 +12,7 @@ mod command;
 #[cfg(test)]
 mod tests;
 
-use crate::offsets::{Commit, Committed, Offsets, TopicPartition};
+use crate::offsets::{Commit, Offsets, TopicPartition};
 use crate::{ErrorCode, UnknownOperation};
 pub use command::*;
 use prost::Message;
@@ -149,54 +149,6 @@ impl Transactions {
             }
             open.staged.retain(|stage| !stage.commits.is_empty());
         }
-    }
-
-    /// For the leader, before it proposes `stage`: makes the time of each offset later than that of
-    /// the offsets that were sent before for its partition, whatever the clocks say.
-    pub fn order(&self, stage: &mut Stage, offsets: &Offsets) {
-        let mut staged: BTreeMap<(&str, i32), i64> = BTreeMap::new();
-        let all = self.open.values().flat_map(|open| &open.staged);
-        let all = all.filter(|one| one.group == stage.group);
-        for one in all.flat_map(|one| &one.commits) {
-            let latest = staged.entry((&one.topic, one.partition)).or_default();
-            *latest = one.committed.time_ms.max(*latest);
-        }
-        for one in &mut stage.commits {
-            let stored = stored(offsets, &stage.group, one).map(|stored| stored.time_ms);
-            let staged = staged.get(&(one.topic.as_str(), one.partition)).copied();
-            if let Some(before) = stored.max(staged) {
-                one.committed.time_ms = one.committed.time_ms.max(before.saturating_add(1));
-            }
-        }
-    }
-
-    /// Whether another undecided transaction has an offset of the same group and partition as `id`.
-    pub fn shares_offsets(&self, id: &str) -> bool {
-        let own = self.open.get(id).into_iter().flat_map(Transaction::places);
-        let own: BTreeSet<_> = own.collect();
-        let others = self.open.iter().filter(|(other, _)| *other != id);
-        let mut others = others.flat_map(|(_, open)| open.places());
-        !own.is_empty() && others.any(|place| own.contains(&place))
-    }
-
-    /// The stored offsets that were sent later than those of the transaction of `id`. The leader
-    /// stages them in it before it commits, so that they stay.
-    pub fn later_offsets(&self, id: &str, offsets: &Offsets) -> Vec<Stage> {
-        let staged = self.open.get(id).into_iter().flat_map(|open| &open.staged);
-        let stages = staged.map(|Stage { group, commits }| {
-            let later = commits.iter().filter_map(|own| {
-                let stored = stored(offsets, group, own)?;
-                (stored.time_ms > own.committed.time_ms).then(|| Commit {
-                    committed: stored.clone(),
-                    ..own.clone()
-                })
-            });
-            Stage {
-                group: group.clone(),
-                commits: later.collect(),
-            }
-        });
-        stages.filter(|stage| !stage.commits.is_empty()).collect()
     }
 
     fn init(
@@ -387,23 +339,7 @@ impl Transactions {
     }
 }
 
-/// The offset that `group` has for the partition of `commit`.
-fn stored<'a>(offsets: &'a Offsets, group: &str, commit: &Commit) -> Option<&'a Committed> {
-    offsets.get(group)?.get(&TopicPartition {
-        topic: commit.topic.clone(),
-        partition: commit.partition,
-    })
-}
-
 impl Transaction {
-    /// Group, topic and partition of each of its offsets.
-    fn places(&self) -> impl Iterator<Item = (&str, &str, i32)> {
-        self.staged.iter().flat_map(|stage| {
-            let commits = stage.commits.iter();
-            commits.map(|one| (stage.group.as_str(), one.topic.as_str(), one.partition))
-        })
-    }
-
     /// Returns the offsets of the transaction.
     fn decide(&mut self, commit: bool) -> Vec<Stage> {
         assert!(self.is_committed.is_none(), "a decision never changes");

@@ -6,11 +6,11 @@ use api_types::Call;
 use api_types::operations::ReadRecords;
 use api_types::params::{PARTITION, TOPIC};
 use kafka::apis::*;
-use kafka::broker::{Broker, TransactionCoordinator, Transactional};
+use kafka::broker::Broker;
 use kafka::messages::records::*;
 use kafka::messages::transactions::*;
 use stream::ErrorCode::{self, *};
-use stream::offsets::{Commit, TopicPartition};
+use stream::offsets::TopicPartition;
 use stream_log::records::ProducerStamp;
 
 async fn init(client: &mut Client, transaction_timeout_ms: i32) -> ProducerStamp {
@@ -198,36 +198,6 @@ async fn aborted_records_are_skipped_in_remote_storage() {
     let uploaded = node.env.clock.timeout(WAIT_TIMEOUT, uploaded).await;
     uploaded.unwrap();
     assert_eq!(read(&node).await, (vec!["committed".to_owned()], 4));
-    node.stop().await;
-}
-
-#[tokio::test]
-async fn a_commit_keeps_the_offset_that_another_transaction_sent_later() {
-    let dir = tempfile::tempdir().unwrap();
-    let (node, _) = start(dir.path()).await;
-    let broker = node.running.broker.as_deref().unwrap();
-    let member = stream::group::Sender {
-        group: "g".to_owned(),
-        generation: -1,
-        ..Default::default()
-    };
-    let mut senders = Vec::new();
-    for (id, offset) in [("first", 10), ("second", 20)] {
-        let producer = stream::transactions::ProducerEpoch { id: -1, epoch: -1 };
-        let user = "";
-        let mut sender = Transactional { id, user, producer };
-        sender.producer = broker.init(sender, 600_000).await.unwrap();
-        broker.add(sender, &[]).await.unwrap();
-        let mut commit = Commit::default();
-        (commit.topic, commit.committed.offset) = ("a".to_owned(), offset);
-        broker.stage(sender, &member, vec![commit]).await.unwrap();
-        senders.push(sender);
-    }
-    for sender in senders.into_iter().rev() {
-        broker.end(sender, true, broker.newest()).await.unwrap();
-    }
-    let committed = broker.committed("g").unwrap();
-    assert!(committed.values().map(|one| one.offset).eq([20]));
     node.stop().await;
 }
 

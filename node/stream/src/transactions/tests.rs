@@ -206,38 +206,6 @@ fn a_commit_does_not_replace_an_offset_that_was_written_later() {
     assert_eq!(one.offset(), Some(0));
 }
 
-#[test]
-fn the_offset_that_was_sent_last_stays_in_each_order_of_commits() {
-    for commits in [["a", "b"], ["b", "a"]] {
-        let (mut state, mut offsets) = (Transactions::default(), Offsets::default());
-        let producer = Some(ProducerEpoch::default());
-        // The clock goes back.
-        for (id, offset, time_ms) in [("a", 20, 900), ("b", 10, 100)] {
-            state.init(id, None, Init::default()).unwrap();
-            state.add(id, producer, Add::default()).unwrap();
-            let mut commit = Commit::default();
-            (commit.committed.offset, commit.committed.time_ms) = (offset, time_ms);
-            let mut stage = Stage {
-                group: "g".to_owned(),
-                commits: vec![commit],
-            };
-            state.order(&mut stage, &offsets);
-            state.stage(id, producer, stage, &offsets).unwrap();
-            assert_eq!(state.shares_offsets("a"), id == "b");
-        }
-        for id in commits {
-            for stage in state.later_offsets(id, &offsets) {
-                state.stage(id, producer, stage, &offsets).unwrap();
-            }
-            let (commit, number_max) = (true, u64::MAX);
-            let decide = Decide { commit, number_max };
-            state.decide(id, producer, decide, &mut offsets).unwrap();
-        }
-        let stored = offsets.get("g").unwrap().values();
-        assert!(stored.map(|one| one.offset).eq([10]), "{commits:?}");
-    }
-}
-
 fn apply(
     one: &mut Partition,
     op: partition::Op,
