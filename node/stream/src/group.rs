@@ -21,6 +21,9 @@ use crate::ErrorCode;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
+/// Protocols of one member. Clients have a few, and each is compared with those of all members.
+const PROTOCOLS_MAX: usize = 32;
+
 /// Identifies a waiting request.
 pub type Ticket = u64;
 
@@ -218,6 +221,9 @@ impl Groups {
         if !range.contains(&join.session_ms) {
             return refuse(ErrorCode::InvalidSessionTimeout);
         }
+        if join.protocols.len() > PROTOCOLS_MAX {
+            return refuse(ErrorCode::InconsistentGroupProtocol);
+        }
         if !self.groups.contains_key(&join.group) {
             if !join.member_id.is_empty() {
                 return refuse(ErrorCode::UnknownMemberId);
@@ -249,7 +255,8 @@ impl Groups {
         if added.iter().any(|one| *one > self.options.member_bytes_max) {
             return Err(ErrorCode::MessageTooLarge);
         }
-        let held: usize = self.groups.values().map(Group::bytes).sum();
+        let groups = self.groups.iter();
+        let held: usize = groups.map(|(name, one)| name.len() + one.bytes()).sum();
         match held - before + added.iter().sum::<usize>() > self.options.bytes_max {
             true => Err(ErrorCode::CoordinatorNotAvailable),
             false => Ok(()),

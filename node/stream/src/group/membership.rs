@@ -5,7 +5,7 @@ use super::{
 };
 use crate::ErrorCode;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Default for Group {
     fn default() -> Self {
@@ -30,7 +30,8 @@ impl Join {
     /// Memory that the member will need, bytes.
     pub(super) fn bytes(&self) -> usize {
         let texts = self.client_id.len() + self.client_host.len() + self.protocol_type.len();
-        MEMBER_BYTES + texts + protocol_bytes(&self.protocols)
+        let instance = self.instance_id.as_ref().map_or(0, String::len);
+        MEMBER_BYTES + texts + instance + protocol_bytes(&self.protocols)
     }
 }
 
@@ -42,7 +43,8 @@ fn protocol_bytes(protocols: &[(String, Bytes)]) -> usize {
 impl Member {
     fn bytes(&self) -> usize {
         let texts = self.client_id.len() + self.client_host.len();
-        MEMBER_BYTES + texts + protocol_bytes(&self.protocols) + self.assignment.len()
+        let instance = self.instance_id.as_ref().map_or(0, String::len);
+        MEMBER_BYTES + texts + instance + protocol_bytes(&self.protocols) + self.assignment.len()
     }
 
     fn new(join: Join, ticket: Ticket) -> Member {
@@ -77,11 +79,12 @@ impl Member {
 }
 
 impl Group {
-    /// Memory of all members, bytes.
+    /// Memory of the group with all members, bytes.
     pub(super) fn bytes(&self) -> usize {
         let members = self.members.iter().map(|(id, one)| id.len() + one.bytes());
         let invited = self.invited.keys().map(|id| id.len() + MEMBER_BYTES);
-        members.chain(invited).sum()
+        let texts = self.protocol_type.len() + self.protocol.len() + self.leader.len();
+        texts + members.chain(invited).sum::<usize>()
     }
 
     /// Memory of one member, bytes; 0 if it is unknown.
@@ -334,6 +337,8 @@ impl Group {
         };
         for member in self.members.values_mut() {
             if let Some(ticket) = member.syncing.take() {
+                // It sent no heartbeats while it waited.
+                member.expires_at = now + member.session_ms;
                 answers.push((ticket, Answer::Refused(ErrorCode::RebalanceInProgress)));
             }
         }
@@ -402,10 +407,13 @@ impl Group {
         let supports =
             |member: &Member, name: &str| member.protocols.iter().any(|one| one.0 == name);
         let is_common = |name: &str| self.members.values().all(|member| supports(member, name));
+        let first = self.members.values().take(1).flat_map(|one| &one.protocols);
+        let names = first.map(|(name, _)| name.as_str());
+        let common: BTreeSet<&str> = names.filter(|name| is_common(name)).collect();
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.members.values() {
             let mut names = member.protocols.iter().map(|(name, _)| name.as_str());
-            if let Some(name) = names.find(|name| is_common(name)) {
+            if let Some(name) = names.find(|name| common.contains(name)) {
                 *votes.entry(name).or_default() += 1;
             }
         }

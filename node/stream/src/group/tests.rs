@@ -294,3 +294,51 @@ fn a_member_without_a_rebalance_timeout_has_time_for_its_assignment() {
     let answers = groups.sync(&sender(&id, None, 1), plan, 2, 2_000);
     assert_eq!(assignment(&answers, 2), "0");
 }
+
+#[test]
+fn the_protocols_of_a_member_are_limited() {
+    let with = |count: usize| Join {
+        protocols: (0..count).map(|n| (n.to_string(), Bytes::new())).collect(),
+        ..join("", None)
+    };
+    let refused = Answer::Refused(ErrorCode::InconsistentGroupProtocol);
+    assert_eq!(groups().join(with(33), 1, 0), [(1, refused)]);
+    assert!(groups().join(with(32), 1, 0).is_empty());
+}
+
+#[test]
+fn all_texts_count_as_memory() {
+    let options = Options {
+        bytes_max: 50_000,
+        ..Options::default()
+    };
+    let setters: [fn(&mut Join, String); 3] = [
+        |join, text| join.instance_id = Some(text),
+        |join, text| join.group = text,
+        |join, text| join.protocol_type = text,
+    ];
+    for set in setters {
+        let mut groups = Groups::new(options, 1);
+        let is_accepted = |number: &usize| {
+            let mut request = join("", None);
+            request.group = number.to_string();
+            set(&mut request, number.to_string().repeat(16_000));
+            groups.join(request, 1, 0).is_empty()
+        };
+        assert_eq!((0..10).filter(is_accepted).count(), 3);
+    }
+}
+
+#[test]
+fn a_member_that_waited_for_its_assignment_has_a_session_to_join_again() {
+    let mut groups = groups();
+    assert!(groups.join(join("", None), 1, 0).is_empty());
+    assert!(groups.join(join("", None), 2, 0).is_empty());
+    let waiting = sender(&joined(&groups.tick(1_000), 2).member_id, None, 1);
+    assert!(groups.sync(&waiting, Vec::new(), 3, 1_000).is_empty());
+    // The session of the leader ends.
+    let (now, code) = (1_000 + SESSION, ErrorCode::RebalanceInProgress);
+    assert_eq!(groups.tick(now), [(3, Answer::Refused(code))]);
+    groups.tick(now + 1);
+    assert_eq!(groups.heartbeat(&waiting, now + 1), Err(code));
+}
