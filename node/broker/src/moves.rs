@@ -116,7 +116,7 @@ async fn move_on(
     let mut step = next_step(&status, partition, brokers, me);
     let local = lock(&shared.locals).get(&group).cloned();
     if local.is_some_and(|local| !lock(&local.state).partition.remote.segments().is_empty()) {
-        step = keep_readable(step, &status, &lock(&shared.store_users));
+        step = keep_readable(step, &status, lock(&shared.store_users).as_ref());
     }
     tracing::debug!(%group, ?step, "moving a replica");
     let (kind, node) = match step {
@@ -143,11 +143,12 @@ async fn move_on(
 }
 
 /// Limits a step for a partition with remote records. A single manager may have written them to a
-/// directory of its own. So the second replica must be on one of the `store_users`.
-fn keep_readable(step: Step, status: &GroupStatus, store_users: &BTreeSet<NodeId>) -> Step {
+/// directory of its own. So the second replica must be on one of the `store_users`. Without a
+/// store nobody knows them, and the records that cannot be uploaded need their second copy.
+fn keep_readable(step: Step, status: &GroupStatus, store_users: Option<&BTreeSet<NodeId>>) -> Step {
     match step {
         Step::Add(node) | Step::Promote(node)
-            if status.voters.len() == 1 && !store_users.contains(&node) =>
+            if status.voters.len() == 1 && store_users.is_some_and(|all| !all.contains(&node)) =>
         {
             Step::Wait
         }
@@ -374,12 +375,15 @@ mod tests {
     #[test]
     fn the_only_replica_with_remote_records_is_copied_only_to_a_user_of_its_store() {
         let (other, users) = (NodeId(3), [ME, NodeId(2)].into());
-        let limit = |step, voters: &[NodeId]| keep_readable(step, &group(voters, &[], &[]), &users);
+        let limit =
+            |step, voters: &[NodeId]| keep_readable(step, &group(voters, &[], &[]), Some(&users));
         assert_eq!(limit(Step::Add(other), &[ME]), Step::Wait);
         assert_eq!(limit(Step::Promote(other), &[ME]), Step::Wait);
         assert_eq!(limit(Step::Remove(other), &[ME]), Step::Remove(other));
         assert_eq!(limit(Step::Add(NodeId(2)), &[ME]), Step::Add(NodeId(2)));
         // A store that is down does not delay the repair of a partition.
         assert_eq!(limit(Step::Add(other), &nodes([1, 2])), Step::Add(other));
+        let without_store = keep_readable(Step::Add(other), &group(&[ME], &[], &[]), None);
+        assert_eq!(without_store, Step::Add(other));
     }
 }

@@ -37,8 +37,9 @@ pub(crate) struct Shared {
     pub(crate) is_at_quota: AtomicBool,
     /// True while little more is free than the control group needs.
     pub(crate) is_reserve_near: AtomicBool,
-    /// The managers that are known to use the same remote storage as this one.
-    pub(crate) store_users: Mutex<BTreeSet<NodeId>>,
+    /// The managers that are known to use the same remote storage as this one. `None` if
+    /// this one has no such storage, or cannot reach it.
+    pub(crate) store_users: Mutex<Option<BTreeSet<NodeId>>>,
 }
 
 /// A partition that this node leads.

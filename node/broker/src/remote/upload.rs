@@ -38,6 +38,8 @@ pub(crate) struct Uploader {
 
 impl Uploader {
     pub(crate) fn new(store: Store, thread: IoThread, segment_bytes: u64) -> Self {
+        // Moves wait for the first answer of the store.
+        *lock(&store.shared.store_users) = Some(BTreeSet::new());
         Uploader {
             store,
             thread,
@@ -105,10 +107,16 @@ impl Uploader {
         if !self.managers.contains(&status.id) {
             let name = format!("{}/{}", self.managers_dir(), status.id.0);
             let written = self.store.put(&name, Bytes::new()).await;
+            self.set_store_users(written.is_ok());
             written.map_err(|error| format!("cannot write {name}: {error}"))?;
             self.managers.insert(status.id);
         }
         Ok(())
+    }
+
+    /// Tells `moves` where the only replica of a partition may be copied to.
+    fn set_store_users(&self, is_reached: bool) {
+        *lock(&self.store.shared.store_users) = is_reached.then(|| self.managers.clone());
     }
 
     /// The managers that have written to this store.
@@ -138,9 +146,10 @@ impl Uploader {
     /// Returns whether a segment was added.
     async fn step(&mut self, led: &Led, settings: &Settings) -> Result<bool, String> {
         if self.check_brokers(&self.managers).is_err() {
-            let listed = self.list_managers().await?;
-            self.managers.extend(listed);
-            lock(&self.store.shared.store_users).clone_from(&self.managers);
+            let listed = self.list_managers().await;
+            self.managers.extend(listed.iter().flatten());
+            self.set_store_users(listed.is_ok());
+            listed?;
             self.check_brokers(&self.managers)?;
         }
         let uploaded = self.upload(led).await;
