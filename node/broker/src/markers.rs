@@ -65,6 +65,15 @@ impl Markers {
         now < pause.until && !pause.decided.contains(&number)
     }
 
+    /// Whether a transaction must be aborted, or get its markers. A pause delays only markers:
+    /// pauses in a row would keep an undecided transaction open.
+    fn is_due(&self, open: &Transaction, is_late: bool, now: Instant) -> bool {
+        match open.is_committed {
+            None => is_late,
+            Some(_) => !self.is_paused(open.number, now),
+        }
+    }
+
     /// The time until the next look at the transactions, unless one is decided.
     fn next_check(&self, now: Instant) -> Duration {
         match lock(&self.pause).until {
@@ -122,11 +131,7 @@ pub(crate) async fn run(shared: Arc<Shared>, markers: Arc<Markers>, tasks: TaskG
             first_seen.insert(serial, since);
             let is_late =
                 is_standby || now.since(since) >= Duration::from_millis(open.timeout_ms.into());
-            let is_due = is_late || open.is_committed.is_some();
-            if is_due
-                && !markers.is_paused(open.number, now)
-                && lock(&markers.ending).insert(serial)
-            {
+            if markers.is_due(open, is_late, now) && lock(&markers.ending).insert(serial) {
                 let (shared, markers) = (Arc::clone(&shared), Arc::clone(&markers));
                 let (led, id) = (led.clone(), id.clone());
                 tasks.spawn(async move {
@@ -159,6 +164,9 @@ async fn end(
             .ok()?;
     }
     let decided = current()?;
+    if markers.is_paused(serial.number, shared.clock.now()) {
+        return None;
+    }
     let end = partition::Op::End(End {
         serial,
         producer: decided.producer,
@@ -286,6 +294,13 @@ mod tests {
         let paused = |ms| [1, 2, 3].map(|number| markers.is_paused(number, at(ms)));
         assert_eq!(paused(1_199), [false, true, true]);
         assert_eq!(paused(1_200), [false; 3]);
+        let mut late = transactions.open["2"].clone();
+        assert!(
+            markers.is_due(&late, true, at(0)),
+            "it times out in a pause"
+        );
+        late.is_committed = Some(false);
+        assert!(!markers.is_due(&late, true, at(0)), "its markers wait");
         assert_eq!(markers.next_check(at(1_000)), Duration::from_millis(200));
         assert_eq!(markers.next_check(at(1_200)), CHECK_INTERVAL);
     }
