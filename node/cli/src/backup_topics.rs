@@ -19,6 +19,8 @@ use base64::engine::general_purpose::STANDARD;
 use fleet::streams::OFFSETS;
 use futures::{StreamExt, TryStreamExt};
 use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use stream::backup::{Checkpoint, CompactionBounds};
 use stream::compaction::Compaction;
@@ -29,6 +31,9 @@ const CHECKPOINTS_MAX: usize = 32;
 const ROUNDS_MAX: u32 = 3;
 /// Partitions that are copied at the same time. Each has an object in memory.
 const COPIES_MAX: usize = 3;
+/// How often a partition is read while it waits for its copy. Its leader then begins no compaction
+/// for a minute.
+const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// Timeout of a request, at least: long enough for the election of another leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A partition is given up after so many responses that could not be used, with this pause.
@@ -117,13 +122,41 @@ async fn copy_all(
     };
     // Compacted partitions first: their checkpoints expire.
     taken.sort_by_key(|(_, checkpoint)| checkpoint.partition.compaction.end == 0);
-    let mut copying = Vec::new();
+    let begun = &AtomicUsize::new(0);
+    let (mut copying, mut queue) = (Vec::new(), Vec::new());
     for (source, checkpoint) in taken {
-        copying.push(source.copy(checkpoint, &coordinator, backup));
+        queue.push(source);
+        let coordinator = &coordinator;
+        copying.push(async move {
+            begun.fetch_add(1, Ordering::Relaxed);
+            source.copy(checkpoint, coordinator, backup).await
+        });
     }
     let copying = futures::stream::iter(copying).buffer_unordered(COPIES_MAX);
-    let stored: Vec<Option<StoredPartition>> = copying.try_collect().await?;
+    let stored: Vec<Option<StoredPartition>> = tokio::select! {
+        biased; // The same order in each simulation.
+        stored = copying.try_collect() => stored?,
+        never = delay_compaction(&queue, begun) => match never {},
+    };
     Ok(stored.into_iter().flatten().collect())
+}
+
+/// Keeps the checkpoints of the partitions valid that wait for their copy: all but the first
+/// `begun` of `queue`. A later checkpoint could have commits that the other partitions lack.
+async fn delay_compaction(queue: &[&Source<'_>], begun: &AtomicUsize) -> Infallible {
+    while let Some(next) = queue.get(begun.load(Ordering::Relaxed)) {
+        next.remote.clock.sleep(RENEW_INTERVAL).await;
+        let mut reading = Vec::new();
+        for source in &queue[begun.load(Ordering::Relaxed)..] {
+            if source.partition.topic != OFFSETS {
+                // No records are there. Errors are left to the copy.
+                reading.push(source.read(i64::MAX));
+            }
+        }
+        let mut reading = futures::stream::iter(reading).buffer_unordered(CHECKPOINTS_MAX);
+        while reading.next().await.is_some() {}
+    }
+    std::future::pending().await
 }
 
 async fn take_checkpoints<'s, 'a>(
