@@ -101,6 +101,8 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         names.into_iter().collect::<Vec<_>>().join(", ")
     };
     let mut unreachable_since = handle.clock().now();
+    // When it last had no replica of a deleted topic.
+    let mut confirmed_at = None;
     let mut is_leaving = false;
     loop {
         let now = handle.clock().now();
@@ -110,6 +112,9 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         }
         let lost = topics(&fleet.streams, true);
         let deleted = deleted_topics(&fleet.streams, id);
+        if deleted.is_empty() {
+            confirmed_at = Some(now);
+        }
         // No replica moves while the removal would be refused.
         if !is_leaving && (responds || lost.is_empty() && deleted.is_empty()) {
             let leave = Command::BrokerLeave {
@@ -134,18 +139,19 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
             let message = format!(
                 "manager {id} does not respond, and records of {lost} would be lost with it"
             );
-            let hint =
-                "start it again, or remove these topics; `--lose-records` gives the records up";
+            let hint = "start it again; `--lose-records` gives the records up";
             return Err(Error::new(Code::Conflict, message).hint(hint));
         }
         let is_over = now.plus(MOVE_CHECK_PAUSE) >= deadline;
-        if !deleted.is_empty() && (is_lost || is_over && is_empty) {
+        // After each deletion, the other replicas need a moment to confirm it.
+        let is_final = is_lost && confirmed_at.is_none_or(|at| now.since(at) >= UNREACHABLE_MAX);
+        if !deleted.is_empty() && (is_final || is_over && is_empty) {
             let message = format!(
                 "manager {id} has not confirmed the removal of {deleted}: if it still runs, it can acknowledge records that a new topic of that name never gets"
             );
             let hint = "bring it back; or make sure that it is stopped, and add `--lose-records`";
             return Err(Error {
-                retryable: !is_lost,
+                retryable: !is_final,
                 ..Error::new(Code::Conflict, message).hint(hint)
             });
         }

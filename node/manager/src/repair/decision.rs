@@ -41,6 +41,8 @@ pub(super) enum Replicas {
     /// Only those of deleted topics. If it is cut off, it may acknowledge records for them, and its
     /// removal would free their names.
     Deleted,
+    /// The same, but for so long that the confirmations of other brokers will not end it.
+    LongDeleted,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -213,6 +215,7 @@ impl Situation {
                 complete(Some("its replicas have not moved yet"))
             }
             Replicas::Deleted if is_next_due => complete(Some(&has_deleted(failed))),
+            Replicas::LongDeleted => complete(Some(&has_deleted(failed))),
             Replicas::Deleted => blocked(failed, &has_deleted(failed)),
             Replicas::Stalled => blocked(failed, "another broker of its topics does not respond"),
             Replicas::Moving => blocked(failed, "its replicas of topics are still moving"),

@@ -30,6 +30,8 @@ const OBSERVED_MAX: Duration = Duration::from_secs(5);
 const PROBE_AGE_MAX: Duration = Duration::from_secs(2);
 /// Shortest time between two entries about why a repair waits.
 const BLOCKED_PAUSE: Duration = Duration::from_secs(5);
+/// How long a repair waits for other brokers to confirm the removal of a deleted topic.
+const DELETED_MAX: Duration = Duration::from_secs(60);
 /// Entries that a member may lack and still count as caught up, as for a promotion.
 const LAG_MAX: u64 = 100;
 
@@ -48,6 +50,7 @@ pub async fn run(handle: Handle) {
             silence: BTreeMap::new(),
             observed_at: handle.clock().now(),
             next_blocked: Instant::default(),
+            deleted_since: None,
         };
         tokio::select! {
             biased; // A former leader takes no further step.
@@ -73,6 +76,8 @@ struct Repairer<'a> {
     silence: BTreeMap<NodeId, Silence>,
     observed_at: Instant,
     next_blocked: Instant,
+    /// Since when the failed member has only replicas of deleted topics.
+    deleted_since: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -260,6 +265,12 @@ impl Repairer<'_> {
         } else {
             None
         };
+        let (mut replicas, now) = (self.replicas(&fleet), handle.clock().now());
+        let since = self.deleted_since.unwrap_or(now);
+        self.deleted_since = (replicas == Replicas::Deleted).then_some(since);
+        if self.deleted_since.is_some() && now.since(since) >= DELETED_MAX {
+            replicas = Replicas::LongDeleted;
+        }
         let status = self.observe();
         let members = status
             .members
@@ -268,7 +279,7 @@ impl Repairer<'_> {
         Ok(Some(Situation {
             state: (*fleet.repair).clone(),
             members: members.collect(),
-            replicas: self.replicas(&fleet),
+            replicas,
             hold,
             now_ms,
         }))
