@@ -62,8 +62,17 @@ impl Price {
         let before = (self.count)();
         let result = work();
         let edges = (self.count)() - before;
-        (result, edges * u64::from(self.edge_ps) / 1_000)
+        let cost_ns = edges * u64::from(self.edge_ps) / 1_000;
+        CHARGED_NS.fetch_add(cost_ns, Ordering::Relaxed);
+        (result, cost_ns)
     }
+}
+
+static CHARGED_NS: AtomicU64 = AtomicU64::new(0);
+
+/// The cost of all work that this process has measured so far, in nanoseconds.
+pub(crate) fn charged_ns() -> u64 {
+    CHARGED_NS.load(Ordering::Relaxed)
 }
 
 /// Receives the duration of a long poll, and the place where its task was started.

@@ -39,6 +39,9 @@ pub struct Report {
     /// Price of an edge, in picoseconds; set by the runner.
     #[serde(default)]
     pub edge_ps: u32,
+    /// Virtual processor time of all managers and workers at that price, nanoseconds.
+    #[serde(default)]
+    pub charged_ns: u64,
     /// Number of client operations.
     pub operations: u64,
     /// Number of acknowledged writes.

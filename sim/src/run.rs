@@ -67,6 +67,7 @@ pub fn run(plan: Plan, keep: Option<Level>) -> Report {
 pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) -> Report {
     let seed = plan.seed;
     let (edges, price) = (crate::edges::count(), plan.edge_ps);
+    let charged_ns = crate::processor::charged_ns();
     let guard = simdisk::World::install(seed);
     let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     runtime.set_allow_system_thread(true);
@@ -85,6 +86,7 @@ pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) 
     }
     drop(guard);
     report.edges = crate::edges::count() - edges;
+    report.charged_ns = crate::processor::charged_ns() - charged_ns;
     if price > 0 && report.edges == 0 {
         let why = "processor time has a price, but this build does not count edges of the node";
         report.failures.push(why.to_owned());
