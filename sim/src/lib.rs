@@ -72,7 +72,7 @@ mod restore_topics;
 pub mod run;
 pub mod run_cache;
 pub mod runner;
-mod save;
+pub mod save;
 pub mod schedule;
 pub mod seccomp;
 pub mod shrink;

@@ -13,7 +13,7 @@
 use crate::plan::{Plan, fixed_knobs};
 use crate::plan_command;
 use crate::runner::{Job, run_all};
-use crate::shrink::kind_of;
+use crate::shrink::{kind_of, remove_stale_expectations};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use scenarios::{Action, Cluster, Expectation, Scenario, Span, Step, Workload};
@@ -124,13 +124,21 @@ fn expected(probes: &BTreeMap<String, u64>, seeds: u64) -> BTreeMap<String, u64>
 }
 
 /// The scenario that draws plans like `plan`.
-fn scenario_of(plan: &Plan, name: &str, spread_s: f64, knobs: &BTreeMap<String, u64>) -> Scenario {
+pub fn scenario_of(
+    plan: &Plan,
+    name: &str,
+    spread_s: f64,
+    knobs: &BTreeMap<String, u64>,
+) -> Scenario {
+    // The seed may not have drawn a step that an expectation names.
+    let mut plan = plan.clone();
+    remove_stale_expectations(&mut plan);
     let client_config = &plan.client_config;
     let mix = client_config.mix.iter();
     let mix: BTreeMap<String, u32> = mix
         .map(|(kind, weight)| (kind.name().to_owned(), *weight))
         .collect();
-    Scenario {
+    let mut scenario = Scenario {
         name: name.to_owned(),
         handbook: false,
         cluster: Cluster {
@@ -168,7 +176,12 @@ fn scenario_of(plan: &Plan, name: &str, spread_s: f64, knobs: &BTreeMap<String, 
             .collect(),
         random: None,
         ..plan.scenario.clone()
+    };
+    // These have their own clients, and their files must have no workload.
+    if scenario.sites.is_some() || scenario.procedure.is_some() {
+        scenario.workload = Workload::default();
     }
+    scenario
 }
 
 /// The step at about the same time, with the same choices.
@@ -219,7 +232,7 @@ fn tenths(value: f64) -> f64 {
 }
 
 /// The text of the file, with one table per step.
-fn write(scenario: &Scenario, failure: &str, seeds: &[u64]) -> Result<String> {
+pub fn write(scenario: &Scenario, failure: &str, seeds: &[u64]) -> Result<String> {
     let (steps, expect) = (&scenario.step, &scenario.expect);
     let head = Scenario {
         title: scenario.name.replace('-', " "),

@@ -213,7 +213,7 @@ fn shortest_duration(plan: &Plan) -> Duration {
 }
 
 /// Removes expectations about steps that were removed.
-fn remove_stale_expectations(plan: &mut Plan) {
+pub(crate) fn remove_stale_expectations(plan: &mut Plan) {
     let steps = &plan.steps;
     let there = |label: &str| {
         steps

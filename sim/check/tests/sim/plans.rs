@@ -1,7 +1,10 @@
 //! Plans as data: they can be written and read, and a failing plan shrinks to what makes it fail.
 
 use sim::plan::Plan;
+use sim::save;
 use sim::shrink::{kind_of, shrink};
+use std::collections::BTreeMap;
+use std::mem::discriminant;
 
 #[test]
 fn plan_survives_json_round_trip() {
@@ -96,4 +99,34 @@ fn failure_kind_ignores_numbers() {
         kind_of("no leader at the end"),
         kind_of("no leader within 30s: n1")
     );
+}
+
+#[test]
+fn saved_plan_is_a_scenario_with_the_same_cluster_clients_and_steps() {
+    let knobs = BTreeMap::from([("snapshot_entries".to_owned(), 33)]);
+    for scenario in scenarios::all() {
+        let (name, plan) = (&scenario.name, Plan::of(&scenario, 1, None));
+        let saved = save::scenario_of(&plan, "saved", 0.4, &knobs);
+        let text = save::write(&saved, "key \"k1\" is lost", &[3, 7]).unwrap();
+        let read = sim::file::parse(&text).unwrap_or_else(|error| panic!("{name}: {error}"));
+        assert_eq!(
+            (&read.cluster, &read.workload, &read.step),
+            (&saved.cluster, &saved.workload, &saved.step),
+            "{name}"
+        );
+        // Another seed draws the same size, and every step at about the same time.
+        let again = Plan::of(&read, 2, None);
+        let size = |plan: &Plan| (plan.nodes, plan.workers, plan.profile, plan.steps.len());
+        assert_eq!(size(&again), size(&plan), "{name}");
+        assert_eq!(again.knobs.snapshot_entries, 33, "{name}");
+        for (step, planned) in read.step.iter().zip(&plan.steps) {
+            let (at_s, before) = (planned.at.as_secs_f64(), &planned.step);
+            assert!((step.at_s.low..=step.at_s.high).contains(&at_s), "{name}");
+            assert_eq!(
+                (discriminant(&step.action), step.when, &step.label),
+                (discriminant(&before.action), before.when, &before.label),
+                "{name}"
+            );
+        }
+    }
 }
