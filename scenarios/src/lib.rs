@@ -262,7 +262,7 @@ pub struct Workload {
     #[serde(default = "zero")]
     pub value_bytes: Span,
     /// Kinds of operations with their weights: put, get, delete, txn, session_put, bounded_get,
-    /// local_get, lease, pages, batch.
+    /// local_get, lease, pages, batch, swap.
     pub mix: std::collections::BTreeMap<String, u32>,
     /// Kinds that no seed disables.
     #[serde(default)]

@@ -150,6 +150,8 @@ const FILES: &[(&str, &str)] = &[
         "refused-but-done",
         include_str!("../files/refused-but-done.toml"),
     ),
+    ("short-history", include_str!("../files/short-history.toml")),
+    ("large-values", include_str!("../files/large-values.toml")),
     (
         "reads-at-handover",
         include_str!("../files/reads-at-handover.toml"),

@@ -17,6 +17,8 @@ pub use workloads::sampling::{PlannedStep, seconds};
 
 /// Smallest window of streams between nodes if clients write large batches.
 const LARGE_WINDOW_BYTES: usize = 1 << 20;
+/// Window of streams if clients swap large values: one value fills it, but it is no bottleneck.
+const SWAP_WINDOW_BYTES: usize = 256 << 10;
 /// Largest number of managers.
 const NODES_MAX: u32 = 9;
 /// Share of runs in which storage work interleaves; these runs cost more.
@@ -191,6 +193,9 @@ impl Plan {
         if scenario.workload.mix.contains_key("batch") {
             // As the kernel does for a busy stream.
             net.window_bytes = net.window_bytes.max(LARGE_WINDOW_BYTES);
+        }
+        if scenario.workload.mix.contains_key("swap") {
+            net.window_bytes = SWAP_WINDOW_BYTES;
         }
         let mut client_config = sampling::client_config(scenario, rng);
         let mut steps: Vec<PlannedStep> = scenario

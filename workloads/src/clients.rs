@@ -35,6 +35,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+/// Part of the error of a write whose place in the log a snapshot has taken. It has no code of its
+/// own. If the node changes these words, the scenario `refused-but-done` misses its probe.
+const COVERED_BY_SNAPSHOT: &str = "a snapshot replaced the entries";
+
 /// Kinds of operations, with the names that scenarios use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -58,11 +62,13 @@ pub enum Kind {
     Pages,
     /// A transaction that writes many large values.
     Batch,
+    /// A write that returns the previous value. It goes to a random node, which forwards it.
+    Swap,
 }
 
 impl Kind {
     /// All kinds with their names in scenarios.
-    pub const NAMES: [(&'static str, Kind); 10] = [
+    pub const NAMES: [(&'static str, Kind); 11] = [
         ("put", Kind::Put),
         ("get", Kind::Get),
         ("delete", Kind::Delete),
@@ -73,6 +79,7 @@ impl Kind {
         ("lease", Kind::Lease),
         ("pages", Kind::Pages),
         ("batch", Kind::Batch),
+        ("swap", Kind::Swap),
     ];
 
     /// Finds a kind by its name.
@@ -120,8 +127,10 @@ impl ClientConfig {
 
     /// Formats a value.
     fn text(&self, value: ValueId) -> String {
-        // `value_id` ignores the trailing spaces.
-        format!("{:<width$}", value.0, width = self.value_len)
+        // `value_id` ignores the trailing spaces. The width in `format!` has only 16 bits.
+        let number = value.0.to_string();
+        let padding = " ".repeat(self.value_len.saturating_sub(number.len()));
+        number + &padding
     }
 }
 
@@ -147,6 +156,10 @@ pub struct ClientHistory {
     /// Number of requests that clients abandoned because the node did not answer and another one
     /// became leader.
     pub failovers: u64,
+    /// Number of writes that waited at a deposed leader when it accepted a snapshot.
+    pub covered_by_snapshot: u64,
+    /// Longest time that a measured write took, with or without success, nanoseconds.
+    pub slowest_write_ns: u64,
 }
 
 /// One lease, as its client saw it.
@@ -318,6 +331,7 @@ impl Driver {
             Kind::Lease => self.lease().await,
             Kind::Pages => self.pages().await,
             Kind::Batch => self.batch().await,
+            Kind::Swap => self.swap(key).await,
         }
     }
 
@@ -370,6 +384,9 @@ impl Driver {
             if wrote && self.is_measured {
                 history.acknowledged.push((call_ns, now));
             }
+            if self.is_measured && !operation.input.writes().is_empty() {
+                history.slowest_write_ns = history.slowest_write_ns.max(now - call_ns);
+            }
             history.operations.push(operation);
         });
     }
@@ -407,6 +424,7 @@ impl Driver {
             let first = history.first_errors.entry(code.clone());
             first.or_insert_with(|| error.to_string());
             *history.errors.entry(code).or_default() += 1;
+            history.covered_by_snapshot += u64::from(error.message.contains(COVERED_BY_SNAPSHOT));
         });
     }
 

@@ -194,7 +194,7 @@ fn millis(span: Duration) -> f64 {
 
 /// Names of the measures that are available in every run. Those of tasks are in
 /// [`crate::service_measures::MEASURES`].
-pub const MEASURES: [&str; 17] = [
+pub const MEASURES: [&str; 18] = [
     "leaders_per_term",
     "new_leader_ms",
     "write_gap_ms",
@@ -212,4 +212,5 @@ pub const MEASURES: [&str; 17] = [
     "stale_reads_unlabelled",
     "watch_gaps",
     "leases_ended_early",
+    "slowest_write_ms",
 ];

@@ -7,7 +7,7 @@
 
 use crate::check::{self, Finding, StaleRules, Verdict, WatchStep};
 use crate::clients::{ClientHistory, LeaseRecord};
-use crate::history::{Entry, Event, History, Input, Key};
+use crate::history::{Entry, Event, History, Input, Key, Operation, Output, TxnResult};
 use std::collections::BTreeMap;
 
 /// Results of all checkers.
@@ -85,6 +85,10 @@ pub fn check_history(evidence: &CheckInput<'_>) -> CheckResults {
     }
     judged.count("watch_gaps", gaps);
     judged.leases(&evidence.client_history.leases);
+    let slowest_ms = evidence.client_history.slowest_write_ns as f64 / 1e6;
+    judged
+        .measures
+        .insert("slowest_write_ms".to_owned(), slowest_ms);
     let mut read = history.operations.iter();
     if read.any(|one| matches!(one.input, Input::Range { .. })) {
         judged.probes.push("a range was read page by page");
@@ -106,7 +110,45 @@ pub fn check_history(evidence: &CheckInput<'_>) -> CheckResults {
     if evidence.client_history.failovers > 0 {
         judged.probes.push("a client switched to the new leader");
     }
+    judged.probes.extend(rare_answers(evidence.client_history));
     judged
+}
+
+/// The probes for answers that clients get only in some runs.
+fn rare_answers(history: &ClientHistory) -> Vec<&'static str> {
+    let mut steps = history.watches.iter().flat_map(|one| &one.steps);
+    let mut codes = history.errors.keys();
+    let has_previous = |one: &Operation| match &one.output {
+        Output::TxnOk { results, .. } => {
+            matches!(
+                results[..],
+                [TxnResult::Get(Some(_)), TxnResult::Put { .. }]
+            )
+        }
+        _ => false,
+    };
+    let probes = [
+        (
+            history.operations.iter().any(has_previous),
+            "a write returned a previous value",
+        ),
+        (
+            history.covered_by_snapshot > 0,
+            "a deposed leader installed a snapshot while a client waited",
+        ),
+        (
+            steps.any(|step| matches!(step, WatchStep::Compacted { .. })),
+            "a watcher fell behind the compacted history",
+        ),
+        (
+            codes.any(|code| code.starts_with("SessionUnknown")),
+            "a write found its session evicted",
+        ),
+    ];
+    probes
+        .into_iter()
+        .filter_map(|(is_hit, probe)| is_hit.then_some(probe))
+        .collect()
 }
 
 impl CheckResults {

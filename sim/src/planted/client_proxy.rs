@@ -36,6 +36,10 @@ pub(super) enum ClientApiBug {
     KeptTokens,
     /// Range reads at an old revision read the current one.
     CurrentRevision,
+    /// A watch that is refused because its start was compacted begins at the current revision.
+    SkipCompacted,
+    /// A write that is refused because its session was evicted is done without a session.
+    EvictedSession,
     /// Ranges of etcd's clients are serializable.
     EtcdSerializable,
     /// Deletions are hidden from etcd's watchers.
@@ -105,6 +109,7 @@ impl Listener for ProxyListener {
             bug: self.bug,
             leads: Arc::clone(&self.leads),
             changes: 0,
+            second_try: None,
         };
         let accepted = self.listener.accept();
         Box::pin(async move {
@@ -129,10 +134,19 @@ async fn pass(node: DuplexStream, wire: Stream, mut editor: ConnectionEditor) ->
     let (mut from_wire, mut to_wire) = tokio::io::split(wire);
     let (mut answers, mut requests) = (BytesMut::new(), BytesMut::new());
     loop {
+        if editor.second_try.is_some() {
+            // A read takes only what fits, and a refusal must be seen in one piece.
+            answers.reserve(PIPE_BYTES);
+        }
         tokio::select! {
             biased; // Responses first: the client waits for them.
             count = from_node.read_buf(&mut answers) => {
                 if count? == 0 { return Ok(()) }
+                if let Some(request) = editor.take_second_try(&answers) {
+                    answers.clear();
+                    to_node.write_all(&request).await?;
+                    continue;
+                }
                 editor.edit_answer(&mut answers);
                 to_wire.write_all(&answers.split()).await?;
                 to_wire.flush().await?;
@@ -154,6 +168,8 @@ struct ConnectionEditor {
     leads: Arc<AtomicBool>,
     /// Number of changes sent to watchers so far.
     changes: u64,
+    /// What the node gets in place of the last request, if it refuses that one.
+    second_try: Option<BytesMut>,
 }
 
 impl ConnectionEditor {
@@ -168,17 +184,41 @@ impl ConnectionEditor {
             return None;
         }
         if !METHODS.iter().any(begins) {
+            if let Some(request) = &mut self.second_try {
+                request.extend_from_slice(from);
+            }
             return Some(from.split().freeze());
         }
         let end = find(from, HEAD_END)? + HEAD_END.len();
         let head = from.split_to(end);
+        self.second_try = match self.bug {
+            ClientApiBug::SkipCompacted if head.starts_with(b"GET /v1/watch?") => {
+                Some(without_number(head.clone(), b"from=").into())
+            }
+            ClientApiBug::EvictedSession => Some(hide_session(head.clone()).into()),
+            _ => None,
+        };
         Some(match self.bug {
             ClientApiBug::LocalReads if self.leads.load(Ordering::Relaxed) => make_local_read(head),
             ClientApiBug::NoSession => hide_session(head),
             ClientApiBug::KeptTokens => list_tokens_instead(&head),
-            ClientApiBug::CurrentRevision => forget_revision(head),
+            ClientApiBug::CurrentRevision if head.starts_with(b"GET /v1/kv?") => {
+                without_number(head, b"revision=")
+            }
             _ => head.freeze(),
         })
+    }
+
+    /// The request to send instead, if `answer` is a refusal that a node with the bug omits. The
+    /// node writes such a short response in one piece.
+    fn take_second_try(&mut self, answer: &[u8]) -> Option<BytesMut> {
+        let code: &[u8] = match self.bug {
+            ClientApiBug::SkipCompacted => b"\"code\":\"compacted\"",
+            ClientApiBug::EvictedSession => b"\"code\":\"session_unknown\"",
+            _ => return None,
+        };
+        let is_refused = answer.starts_with(b"HTTP/1.1 4") && find(answer, code).is_some();
+        self.second_try.take_if(|_| is_refused)
     }
 
     /// Edits a part of the responses in place.
@@ -250,15 +290,17 @@ fn list_tokens_instead(head: &[u8]) -> Bytes {
     }
 }
 
-/// Makes a range read at a given revision read the current one.
-fn forget_revision(mut head: BytesMut) -> Bytes {
-    const REVISION: &[u8] = b"&revision=";
-    let at = find(&head, REVISION).filter(|_| head.starts_with(b"GET /v1/kv?"));
-    if let Some(at) = at {
-        let rest = head.split_off(at);
-        let digits = rest[REVISION.len()..].iter();
-        let digits = digits.take_while(|byte| byte.is_ascii_digit()).count();
-        head.extend_from_slice(&rest[REVISION.len() + digits..]);
+/// Removes a parameter with a number from the query. `name` ends with `=`.
+fn without_number(mut head: BytesMut, name: &[u8]) -> Bytes {
+    let after = |separator: &[u8]| find(&head, &[separator, name].concat());
+    if let Some(at) = after(b"&").or_else(|| after(b"?")) {
+        let separator = head[at];
+        let mut rest = head.split_off(at).split_off(1 + name.len());
+        let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        if rest[digits] == b'&' {
+            rest[digits] = separator;
+        }
+        head.extend_from_slice(&rest[digits..]);
     }
     head.freeze()
 }

@@ -185,7 +185,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
 }
 
 /// Bugs of managers: log, store, and connections to peers and clients.
-static BUGS: [Bug; 29] = [
+static BUGS: [Bug; 31] = [
     Bug {
         name: "canary",
         description: "nothing is wrong except the expectation",
@@ -453,6 +453,24 @@ static BUGS: [Bug; 29] = [
         injection: Injection::ClientApi(ClientApiBug::HiddenChanges),
         scenarios: &["follower-crash"],
         checkers: &[Checker::Watches],
+        crash_mode: None,
+    },
+    Bug {
+        name: "skip-compacted-history",
+        description: "a watch whose next changes were compacted continues at the current revision, without an error",
+        injected_how: "client proxy: a watch that is refused as compacted is sent again without its start revision",
+        injection: Injection::ClientApi(ClientApiBug::SkipCompacted),
+        scenarios: &["short-history"],
+        checkers: &[Checker::Watches],
+        crash_mode: None,
+    },
+    Bug {
+        name: "write-in-evicted-session",
+        description: "a write whose session was evicted is applied as a new write",
+        injected_how: "client proxy: a write that is refused for its unknown session is sent again without the session",
+        injection: Injection::ClientApi(ClientApiBug::EvictedSession),
+        scenarios: &["short-history"],
+        checkers: &[Checker::Sessions],
         crash_mode: None,
     },
     Bug {

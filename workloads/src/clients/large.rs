@@ -1,14 +1,14 @@
-//! Operations on many keys: range reads in pages during writes, and transactions with many large
-//! values.
+//! Operations with large requests or answers: range reads in pages during writes, transactions with
+//! many large values, and writes that return the previous value.
 
 use super::{Driver, to_entry};
-use crate::history::{Consistency, Entry, Input, Key, Output, TxnOp};
+use crate::history::{Consistency, Entry, Input, Key, Output, TxnOp, TxnResult};
 use api_types::kv::{RangeAnswer, Record};
 use api_types::txn;
 use api_types::txn::TxnRequest;
 use base::types::Revision;
 use bytes::Bytes;
-use client::{Page, Range, ReadOptions};
+use client::{Page, Range, ReadOptions, WriteOptions};
 use rand::Rng;
 use std::time::Duration;
 
@@ -101,6 +101,39 @@ impl Driver {
         let input = Input::Txn {
             compares: Vec::new(),
             then: keys.into_iter().map(write).collect(),
+            otherwise: Vec::new(),
+        };
+        self.end(id, call_ns, input, output);
+    }
+
+    /// Writes a key through a random node, and asks for its previous value. That is recorded as a
+    /// transaction that reads the key and then writes it.
+    pub(super) async fn swap(&mut self, key: String) {
+        let (id, value, call_ns) = self.begin();
+        let node = self.rng.random_range(0..self.by_node.len());
+        let options = WriteOptions {
+            prev: true,
+            ..WriteOptions::default()
+        };
+        let put = self.by_node[node].put(key.as_bytes(), self.config.text(value), options);
+        let output = match put.await {
+            Ok(answer) => Output::TxnOk {
+                succeeded: true,
+                revision: answer.place.revision.0,
+                results: vec![
+                    TxnResult::Get(answer.done.prev.as_ref().and_then(to_entry)),
+                    TxnResult::Put {
+                        version: answer.done.version,
+                        create_revision: answer.done.create_revision.0,
+                    },
+                ],
+            },
+            Err(error) => self.write_outcome(&error),
+        };
+        let key = Key(key);
+        let input = Input::Txn {
+            compares: Vec::new(),
+            then: vec![TxnOp::Get { key: key.clone() }, TxnOp::Put { key, value }],
             otherwise: Vec::new(),
         };
         self.end(id, call_ns, input, output);

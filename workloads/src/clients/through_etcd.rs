@@ -33,7 +33,7 @@ impl Driver {
         let (kind, key) = (self.draw_kind(), Key(self.draw_key()));
         let (id, value, call_ns) = self.begin();
         let (input, output) = match kind {
-            Kind::Put | Kind::SessionPut => self.etcd_put(client, key, value).await,
+            Kind::Put | Kind::SessionPut | Kind::Swap => self.etcd_put(client, key, value).await,
             Kind::Get | Kind::Lease | Kind::Pages => {
                 self.etcd_get(client, key, Consistency::Linearizable).await
             }
