@@ -4,7 +4,7 @@ use super::args::{Cluster, Output};
 use super::args_fleet::Members;
 use super::context::{CommandOutput, Context, HostCommand};
 use super::exit::{Error, Exit};
-use super::remote::Remote;
+use super::remote::{Remote, is_of_leader};
 use super::table;
 use api_types::Call;
 use api_types::cluster::{MemberRequest, TransferRequest};
@@ -252,13 +252,19 @@ pub(super) async fn resolve_member(member: &str, remote: &Remote) -> Result<Node
     if let Ok(id) = member.parse() {
         return Ok(NodeId(id));
     }
-    let (_, members) = remote.members().await?;
+    let (cluster, members) = remote.members().await?;
     let names: Vec<String> = members
         .iter()
         .map(|one| table::field(one, "name"))
         .collect();
     let found = names.iter().position(|name| name == member);
     let id = found.and_then(|at| members[at].get("id")?.as_u64());
+    // A manager that has just started, or is behind, does not know all members.
+    if id.is_none() && (members.is_empty() || !is_of_leader(&cluster)) {
+        let message = format!("cannot look up the member {member}: no leader responds");
+        let error = error::Error::new(error::Code::NoLeader, message);
+        return Err(error.hint("try again, or use the member's id").into());
+    }
     id.map(NodeId).ok_or_else(|| {
         error::Error::new(error::Code::NotFound, format!("no member named {member}"))
             .hint(format!("members: {}", names.join(", ")))

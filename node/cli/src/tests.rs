@@ -388,6 +388,13 @@ async fn a_removal_with_an_unknown_outcome_is_repeated_after_pauses() {
 }
 
 #[tokio::test]
+async fn only_the_leader_knows_that_a_member_does_not_exist() {
+    let starting = TestTerminal::new(|_| ok(json!({"id": 1, "leader": 0, "members": []}))).await;
+    let typed = starting.run("cluster members remove n2").await;
+    assert_eq!(typed.code, 5, "{}", typed.err);
+}
+
+#[tokio::test]
 async fn members_are_changed_by_id_or_name() {
     let fake = cluster_fake().await;
     let added = fake
