@@ -558,6 +558,9 @@ impl Broker for ClusterBroker {
             if let Err(code) = self.confirm_coordinator().await {
                 return Answer::Refused(code);
             }
+            if let Err(code) = self.shared.wait_for_commits().await {
+                return Answer::Refused(code);
+            }
             let syncing = self
                 .coordinator
                 .ask(move |groups, ticket, now| groups.sync(&sender, plan, ticket, now));

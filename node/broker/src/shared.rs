@@ -15,12 +15,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use stream::ErrorCode;
 use stream::follow::Fence;
 use stream::offsets::TopicPartition;
 use stream::partition;
 use stream::topics::Settings;
 use tokio::sync::watch;
+
+/// How long a member of a group waits for earlier commits, and how often it looks.
+const COMMITS_TIMEOUT: Duration = Duration::from_secs(5);
+const COMMITS_POLL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Shared {
     pub(crate) handle: Handle,
@@ -122,6 +127,25 @@ impl Shared {
             .offsets()
             .ok_or(ErrorCode::CoordinatorNotAvailable)?;
         self.led(group).map_err(|_| ErrorCode::NotCoordinator)
+    }
+
+    /// Waits until the commits of offsets that this node has proposed so far are applied. A member
+    /// that gets a partition must begin after the commit of its last owner, also if that is slow.
+    /// Otherwise its own first commit would set the offset back.
+    pub(crate) async fn wait_for_commits(&self) -> Result<(), ErrorCode> {
+        let group = self.offsets()?.group;
+        let deadline = self.clock.now().plus(COMMITS_TIMEOUT);
+        let mut last_index = None;
+        while self.clock.now() < deadline {
+            let status = self.groups.status(group).await;
+            let status = status.map_err(|_| ErrorCode::NotCoordinator)?;
+            if status.applied_index >= *last_index.get_or_insert(status.last_index) {
+                return Ok(());
+            }
+            self.clock.sleep(COMMITS_POLL).await;
+            self.offsets()?;
+        }
+        Err(ErrorCode::CoordinatorNotAvailable)
     }
 
     /// Reports that the records of a partition cannot be read. If there is another replica, this

@@ -325,7 +325,8 @@ fn committed_offsets(history: &StreamHistory) -> Vec<String> {
             let (group, place) = (&seen.group, &seen.place);
             let offset = seen.offset.map_or("none".to_owned(), |one| one.to_string());
             found.push(format!(
-                "group_offsets_wrong: {place}: group {group} had committed {last}, and then its offset was {offset}"
+                "group_offsets_wrong: {place}: group {group} had committed {last}, and then its offset was {offset} (read at {:.3?})",
+                seen.time.end
             ));
         }
     }
