@@ -58,6 +58,7 @@ impl Control {
         });
         let detailed = members.is_some();
         let no_snapshot = self.group.files.recent_error(now);
+        let no_snapshot = no_snapshot.or_else(|| host.copy_problem(now));
         host.shared.status.send_if_modified(|status| {
             let before = (
                 status.role,

@@ -187,6 +187,10 @@ impl<M: StateMachine> Group<M> {
                         *reason = format!("{}: {reason}", host.describe_group(self.id));
                     }
                 }
+                if self.id != CONTROL_GROUP {
+                    let error = fetched.result.as_ref().err();
+                    host.send_queue.on_fetched(self.id, error, now);
+                }
                 self.files.on_fetched(fetched, now)
             }
             GroupResult::StateDamaged(generation, found) => {

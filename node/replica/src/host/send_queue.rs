@@ -33,6 +33,9 @@ const UNREAD_EXTRA_MAX: Duration = Duration::from_secs(300);
 const PAUSE_TIMEOUTS: (u32, u32) = (2, 8);
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// A fetch that lacked space is reported for so many times `Knobs::snapshot_timeout`. It is
+/// repeated earlier, as long as the copy is needed.
+const NO_SPACE_TIMEOUTS: u32 = 6;
 
 /// What a group may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +74,10 @@ pub(super) struct SendQueue {
     must_pause: bool,
     paused_until: Instant,
     next_warning: Instant,
+    /// Why a partition that this node leads cannot be copied, as of the last round.
+    too_large: Option<String>,
+    /// The last fetch of a partition that lacked space, with its error and time.
+    no_space: Option<(GroupId, String, Instant)>,
 }
 
 impl SendQueue {
@@ -85,12 +92,29 @@ impl SendQueue {
             must_pause: false,
             paused_until: Instant::default(),
             next_warning: Instant::default(),
+            too_large: None,
+            no_space: None,
         }
     }
 
     /// This node could not fetch a snapshot. It may lack the space that its own files use.
     pub(super) fn on_fetch_failed(&mut self, now: Instant) {
         self.fetch_failed_at = Some(now);
+    }
+
+    /// Records the result of the fetch of a partition.
+    pub(super) fn on_fetched(&mut self, group: GroupId, error: Option<&String>, now: Instant) {
+        self.no_space.take_if(|(last, ..)| *last == group);
+        if let Some(error) = error.filter(|error| error.ends_with(SPACE_ADVICE)) {
+            self.no_space = Some((group, error.clone(), now));
+        }
+    }
+
+    /// Why a partition cannot be copied from or to this node, if that is for lack of space.
+    fn problem(&self, now: Instant) -> Option<&str> {
+        let recent = (self.no_space.as_ref())
+            .filter(|(.., at)| now.since(*at) < self.timeout * NO_SPACE_TIMEOUTS);
+        (self.too_large.as_deref()).or(recent.map(|(_, error, _)| error.as_str()))
     }
 
     /// Records what `group` needs, and when a follower has last read its file. A group keeps its
@@ -201,11 +225,8 @@ impl SendQueue {
         (ticket.too_large_since).is_some_and(|since| now.since(since) >= self.timeout)
     }
 
-    /// What the operator must know about files that do not fit; none if it was said recently.
-    fn take_warning(&mut self, free: u64, reserve: u64, now: Instant) -> Option<(GroupId, String)> {
-        if now < self.next_warning {
-            return None;
-        }
+    /// What the operator must know about files that do not fit.
+    fn find_too_large(&self, free: u64, reserve: u64, now: Instant) -> Option<(GroupId, String)> {
         let tickets = self.tickets.iter();
         let too_large = tickets.filter(|(_, one)| self.is_too_large(one, now));
         let count = too_large.clone().count();
@@ -219,8 +240,14 @@ impl SendQueue {
             reserve >> 20,
             free >> 20,
         );
-        self.next_warning = now.plus(WARNING_INTERVAL);
         Some((*group, text))
+    }
+
+    /// The warning about files that do not fit; none if it was given recently.
+    fn take_warning(&mut self, now: Instant) -> Option<&str> {
+        let text = (self.too_large.as_deref()).filter(|_| now >= self.next_warning)?;
+        self.next_warning = now.plus(WARNING_INTERVAL);
+        Some(text)
     }
 }
 
@@ -232,9 +259,17 @@ impl Host {
         let (rngs, me) = (&self.shared.env.rngs, self.identity.id);
         let random = || rngs.stream(&format!("send pause {me} {now:?}")).next_u32();
         (self.send_queue).admit(free.saturating_sub(reserve), now, random);
-        if let Some((group, text)) = self.send_queue.take_warning(free, reserve, now) {
-            tracing::warn!("{} {text}", self.describe_group(group));
+        let found = self.send_queue.find_too_large(free, reserve, now);
+        self.send_queue.too_large =
+            found.map(|(group, text)| format!("{} {text}", self.describe_group(group)));
+        if let Some(text) = self.send_queue.take_warning(now) {
+            tracing::warn!("{text}");
         }
+    }
+
+    /// Why a partition lacks a replica until the operator makes space on this node.
+    pub(crate) fn copy_problem(&self, now: Instant) -> Option<&str> {
+        self.send_queue.problem(now)
     }
 
     /// A group as operators know it.
@@ -351,11 +386,35 @@ mod tests {
     #[test]
     fn a_partition_that_never_fits_is_reported_and_blocks_nobody() {
         let mut node = Node::new(&[(2, 500), (2, 1)]);
-        let warning = |node: &mut Node| node.queue.take_warning(484 * MIB, 384 * MIB, node.now);
+        let warning = |node: &mut Node| {
+            let found = node.queue.find_too_large(484 * MIB, 384 * MIB, node.now);
+            node.queue.too_large = found.map(|(_, text)| text);
+            node.queue.take_warning(node.now).map(str::to_owned)
+        };
         assert_eq!((node.pass(0), warning(&mut node)), (vec![], None));
         assert_eq!(node.pass(10), [2]);
-        let (_, text) = warning(&mut node).unwrap();
+        let text = warning(&mut node).unwrap();
         assert!(text.contains("needs 500 MiB and a reserve of 384 MiB, but only 484 MiB"));
         assert_eq!(warning(&mut node), None);
+        assert_eq!(node.queue.problem(node.now), Some(text.as_str()));
+        node.groups.remove(&1);
+        node.pass(0);
+        warning(&mut node);
+        assert_eq!(node.queue.problem(node.now), None);
+    }
+
+    #[test]
+    fn a_fetch_that_lacks_space_is_reported_until_it_succeeds_or_is_not_repeated() {
+        let Node { mut queue, now, .. } = Node::new(&[]);
+        let (large, small) = (GroupId(1), GroupId(2));
+        let error = format!("it does not fit: {SPACE_ADVICE}");
+        queue.on_fetched(small, Some(&"connection reset".to_owned()), now);
+        assert_eq!(queue.problem(now), None);
+        queue.on_fetched(large, Some(&error), now);
+        queue.on_fetched(small, None, now);
+        assert_eq!(queue.problem(now), Some(error.as_str()));
+        assert_eq!(queue.problem(now.plus(Duration::from_secs(60))), None);
+        queue.on_fetched(large, None, now);
+        assert_eq!(queue.problem(now), None);
     }
 }

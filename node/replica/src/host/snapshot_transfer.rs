@@ -16,7 +16,8 @@ use transport::{ReadPiece, SnapshotSource};
 /// The free disk space is checked again after so many bytes of a transfer.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
 
-/// What to do if the copy of a partition does not fit on a disk.
+/// What to do if the copy of a partition does not fit on a disk. The error of a fetch that ends
+/// with this shows in the node's health.
 pub(super) const SPACE_ADVICE: &str =
     "enlarge this manager's disk, remove a topic, or shorten a topic's retention";
 
