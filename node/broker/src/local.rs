@@ -1,8 +1,10 @@
 //! A partition on this node, as its state machine and the requests share it.
 
 use crate::remote::Problems;
+use base::types::{Index, NodeId};
 use bytes::Bytes;
 use kafka::broker::{Fetched, Position};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use stream::ErrorCode;
@@ -33,6 +35,8 @@ pub(crate) struct LocalPartition {
     /// How often this node has proposed to add a remote segment.
     pub(crate) remote_attempts: AtomicU32,
     pub(crate) problems: Mutex<Problems>,
+    /// Brokers that this replica has reported as no members, with the index of the last report.
+    pub(crate) reported_absent: Mutex<BTreeMap<NodeId, Index>>,
 }
 
 impl LocalPartition {

@@ -6,12 +6,12 @@ use crate::local::lock;
 use crate::reconcile::Reconciler;
 use crate::shared::Shared;
 use base::error::Error;
-use base::types::{GroupId, NodeId, Term};
+use base::types::{GroupId, Index, NodeId, Term};
 use fleet::Command;
 use fleet::streams::{Partition, Streams};
 use raft::eraftpb::{ConfChange, ConfChangeType};
 use replica::groups::GroupStatus;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -114,10 +114,13 @@ async fn move_on(
     }
     let status = shared.groups.status(group).await?;
     let mut step = next_step(&status, partition, brokers, me);
-    let local = lock(&shared.locals).get(&group).cloned();
-    if local.is_some_and(|local| !lock(&local.state).partition.remote.segments().is_empty()) {
+    let Some(local) = lock(&shared.locals).get(&group).cloned() else {
+        return Ok(()); // It was closed meanwhile.
+    };
+    if !lock(&local.state).partition.remote.segments().is_empty() {
         step = keep_readable(step, &status, lock(&shared.store_users).as_ref());
     }
+    step = fence_reports(step, &status, partition, &mut lock(&local.reported_absent));
     tracing::debug!(%group, ?step, "moving a replica");
     let (kind, node) = match step {
         Step::Add(node) => (ConfChangeType::AddLearnerNode, node),
@@ -140,6 +143,33 @@ async fn move_on(
     change.set_change_type(kind);
     change.node_id = node.0;
     shared.groups.change(group, change).await
+}
+
+/// Keeps a late report that a broker is no member from deleting a replica that votes. The control
+/// group accepts such a report, also a repeated one, until it has one with a greater index or knows
+/// a later term. So that broker is promoted only after a further report. Its index is greater,
+/// because the group has committed the addition of the learner since.
+fn fence_reports(
+    step: Step,
+    status: &GroupStatus,
+    partition: &Partition,
+    reported_absent: &mut BTreeMap<NodeId, Index>,
+) -> Step {
+    let is_accepted = |index: &Index| *index >= partition.voters_index;
+    match step {
+        Step::Report => {
+            let nodes = absent(status, partition).into_iter();
+            reported_absent.extend(nodes.map(|node| (node, status.commit_index)));
+            Step::Report
+        }
+        Step::Promote(node) if reported_absent.get(&node).is_some_and(is_accepted) => {
+            match status.is_confirmed {
+                true => Step::Report,
+                false => Step::Wait,
+            }
+        }
+        step => step,
+    }
 }
 
 /// Limits a step for a partition with remote records. A single manager may have written them to a
@@ -240,9 +270,8 @@ fn next_step(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use base::types::{Index, Role};
+    use base::types::Role;
     use replica::groups::GroupPeer;
-    use std::collections::BTreeMap;
 
     const ME: NodeId = NodeId(1);
 
@@ -373,6 +402,38 @@ mod tests {
         };
         assert_eq!(step(&nodes([2])), Step::Remove(NodeId(2)));
         assert_eq!(step(&[]), Step::Report);
+    }
+
+    #[test]
+    fn a_broker_is_promoted_only_when_no_report_of_its_absence_can_count() {
+        let (mut reported, brokers) = (BTreeMap::new(), (1..=3).map(NodeId).collect());
+        let mut step = |status: &GroupStatus, partition: &Partition| {
+            let step = next_step(status, partition, &brokers, ME);
+            fence_reports(step, status, partition, &mut reported)
+        };
+        let mut partition = Partition {
+            replicas: vec![ME],
+            voters: vec![ME],
+            cancelled: nodes([2]),
+            ..Partition::default()
+        };
+        let mut status = group(&[ME], &[], &[]);
+        assert_eq!(step(&status, &partition), Step::Report);
+        // One copy of the report has arrived, and the broker is chosen again.
+        partition.voters_index = status.commit_index;
+        (partition.replicas, partition.cancelled) = (nodes([1, 2, 3]), Vec::new());
+        assert_eq!(step(&status, &partition), Step::Add(NodeId(2)));
+        // Others do not wait: their addition may be older than the report.
+        let other = group(&[ME], &nodes([3]), &[]);
+        assert_eq!(step(&other, &partition), Step::Promote(NodeId(3)));
+
+        status = group(&[ME], &nodes([2]), &[]);
+        (status.commit_index, status.is_confirmed) = (Index(10), false);
+        assert_eq!(step(&status, &partition), Step::Wait);
+        status.is_confirmed = true;
+        assert_eq!(step(&status, &partition), Step::Report);
+        partition.voters_index = status.commit_index;
+        assert_eq!(step(&status, &partition), Step::Promote(NodeId(2)));
     }
 
     #[test]
