@@ -142,4 +142,6 @@ mod place_tests;
 #[cfg(test)]
 mod reconcile_tests;
 #[cfg(test)]
+mod rollout_tests;
+#[cfg(test)]
 mod testing;

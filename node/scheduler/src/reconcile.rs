@@ -347,12 +347,26 @@ fn version_for(service: &Service, slot: &Slot<'_>, wanted: &[Slot<'_>]) -> u64 {
         (Phase::Paused, None) => previous,
         (Phase::Running, Some(last)) if !slot.is_awaiting_stop() => Some(last.version),
         (Phase::Running, None) => previous.filter(|_| {
-            let reached = super::rollout::reached(service, wanted);
-            super::rollout::canary_limit(service, wanted).is_some_and(|limit| reached >= limit)
+            super::rollout::canary_limit(service, wanted).is_some_and(|limit| {
+                super::rollout::reached(service, wanted) + added_before(service, slot, wanted)
+                    >= limit
+            })
         }),
         _ => None,
     };
     old.filter(kept).unwrap_or(current)
+}
+
+/// The new slots that get their tasks before `slot` in this round, and so count towards a canary
+/// limit. Zero without a live task of another version, as on a promoted standby: there is nothing
+/// to divide.
+fn added_before(service: &Service, slot: &Slot<'_>, wanted: &[Slot<'_>]) -> usize {
+    let mut live = wanted.iter().flat_map(Slot::live);
+    if live.all(|task| task.version == service.current.template_version) {
+        return 0;
+    }
+    let earlier = wanted.iter().take_while(|one| one.number != slot.number);
+    earlier.filter(|one| one.tasks.is_empty()).count()
 }
 
 /// Consecutive failures of `version` in `slot`, and when the next task may start after them.
