@@ -415,23 +415,44 @@ mod tests {
         );
     }
 
+    /// A directory on a disk if possible: file systems in memory do not support COLLAPSE_RANGE.
+    /// Also returns whether its file system does.
+    fn dir_on_disk() -> (tempfile::TempDir, bool) {
+        let root = tempfile::tempdir_in("/var/tmp").or_else(|_| tempfile::tempdir());
+        let root = root.unwrap();
+        let file = tempfile::tempfile_in(&root).unwrap();
+        let block = file.metadata().unwrap().blksize();
+        file.set_len(8 * block).unwrap();
+        let collapsed = rustix::fs::fallocate(&file, FallocateFlags::COLLAPSE_RANGE, 0, block);
+        (root, collapsed.is_ok())
+    }
+
+    #[test]
+    fn a_rotation_leaves_the_last_block_in_place_where_the_file_system_can() {
+        let (root, can_collapse) = dir_on_disk();
+        let block = root.as_ref().metadata().unwrap().blksize();
+        for (length, last) in [(3 * block + 100, 100), (3 * block, block), (block + 1, 1)] {
+            let path = root.path().join(format!("{length}.log"));
+            let bytes = Vec::from_iter((0..length).map(|at| (at % 251) as u8));
+            fs::write(&path, &bytes).unwrap();
+            rotate(&path, length, 1).unwrap();
+            assert!(!part(&path, 1).exists(), "it is not too long");
+            rotate(&path, length - 1, 1).unwrap();
+            let [older, left] = [&part(&path, 1), &path].map(|file| fs::read(file).unwrap());
+            assert_eq!(left.len() as u64, if can_collapse { last } else { 0 });
+            assert_eq!(base(&path), older.len() as u64);
+            assert!([older, left].concat() == bytes, "{length}");
+        }
+    }
+
     #[test]
     fn lines_written_during_a_rotation_are_kept() {
-        // On a disk: file systems in memory do not support COLLAPSE_RANGE.
-        let root = tempfile::tempdir_in("/var/tmp").unwrap();
+        let (root, is_whole) = dir_on_disk();
         let dir = root.path().join("7");
         fs::create_dir(&dir).unwrap();
         let path = dir.join("stdout.log");
         let mut options = OpenOptions::new();
         let writer = options.create(true).append(true).open(&path).unwrap();
-        // Whether this file system supports COLLAPSE_RANGE; if not, some lines may be lost.
-        writer
-            .set_len(8 * writer.metadata().unwrap().blksize())
-            .unwrap();
-        let block = writer.metadata().unwrap().blksize();
-        let is_whole =
-            rustix::fs::fallocate(&writer, FallocateFlags::COLLAPSE_RANGE, 0, block).is_ok();
-        writer.set_len(0).unwrap();
         let lines = 200_000;
         std::thread::scope(|scope| {
             let writes = scope.spawn(|| {

@@ -182,3 +182,165 @@ fn hear(health: &mut PeerHealth, question: Question, answer: Result<Serving, Str
         Err(why) => tracing::debug!(worker = %question.worker, why, "a worker does not answer"),
     }
 }
+
+#[cfg(test)]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "each test builds the runtime it runs on"
+)]
+mod tests {
+    use super::*;
+    use crate::disk::Disk;
+    use crate::task::Task;
+    use crate::task_types::{Input, NO_LEASE_NEEDED, ProcessHandle, Timing};
+    use base::types::ServiceId;
+    use fleet::worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    const CLUSTER: ClusterId = ClusterId(1);
+    const OWN: WorkerId = WorkerId(2);
+    const OTHER: WorkerId = WorkerId(3);
+
+    /// The worker `OWN`, which has no tasks and knows of task 8 on `OTHER`.
+    async fn asker() -> Asker {
+        let (root, env) = (tempfile::tempdir().unwrap(), rt::real::env("test").unwrap());
+        let disk = Disk::new(env.io_threads.open("worker"), root.path().to_owned());
+        let task = Endpoint {
+            task: TaskId(8),
+            slot: 1,
+            version: 1,
+            worker: OTHER,
+            worker_address: "other:8200".to_owned(),
+            host: "other".to_owned(),
+            ports: vec![(80, 20_000)],
+        };
+        let answer = EndpointsAnswer {
+            index: 1,
+            changed: vec![ServiceEndpoints {
+                service: ServiceId(1),
+                tasks: vec![task],
+                ..ServiceEndpoints::default()
+            }],
+            services: vec![ServiceId(1)],
+            workers: None,
+        };
+        let mut catalog = Catalog::default();
+        catalog.begin(CLUSTER, OWN);
+        catalog.apply(0, answer);
+        Asker {
+            security: Security::load(&env, disk, None).await,
+            tasks: env.tasks(),
+            is_allowed: |_| true,
+            catalog: fixed(catalog),
+            local: fixed(Local::of([].iter(), false)),
+            last_heartbeat: fixed(env.clock.now()),
+            silence_max: Duration::ZERO,
+            down: watch::Sender::default(),
+            clock: env.clock.clone(),
+            net: env.net.clone(),
+        }
+    }
+
+    fn fixed<T>(value: T) -> watch::Receiver<T> {
+        watch::channel(value).1
+    }
+
+    /// A container that is being started, or runs.
+    fn task(id: u64, has_started: bool) -> Task {
+        let mut spec = service::Spec::new("web", &[]);
+        spec.image = Some("web:1".to_owned());
+        let mut task = Task::new(crate::tests::assignment(id, spec));
+        let timing = Timing::of(&Default::default());
+        let until_ms = NO_LEASE_NEEDED;
+        task.step(Input::Permit { until_ms }, 0, &timing);
+        task.step(Input::Prepared(Ok(Default::default())), 0, &timing);
+        if has_started {
+            let result = Ok(ProcessHandle("p".to_owned()));
+            task.step(Input::Started { attempt: 1, result }, 0, &timing);
+        }
+        task
+    }
+
+    #[tokio::test]
+    async fn a_worker_names_its_serving_tasks_unless_it_is_starting_or_removed() {
+        let asker = asker().await;
+        let answer = |local| {
+            let responder = Responder {
+                catalog: asker.catalog.clone(),
+                local: fixed(local),
+                pacer: Mutex::default(),
+            };
+            let answer = responder.answer(&asker.security, None, asker.clock.now());
+            answer.map_err(|error| error.code)
+        };
+        let tasks = [task(5, true), task(6, false)];
+        let own = answer(Local::of(tasks.iter(), false)).unwrap();
+        assert_eq!((own.cluster, own.worker), (CLUSTER, OWN));
+        assert_eq!((own.tasks, own.ask_again_ms), ([TaskId(5)].into(), 1_000));
+        for local in [Local::default(), Local::of(tasks.iter(), true)] {
+            assert_eq!(answer(local).unwrap_err(), Code::Overloaded);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_worker_asks_others_only_while_it_runs_and_managers_are_silent() {
+        let (mut asker, mut health) = (asker().await, PeerHealth::default());
+        let [(question, address)] = &asker.begin_round(&mut health)[..] else {
+            panic!("one worker must be asked");
+        };
+        assert_eq!((question.worker, &**address), (OTHER, "other:8200"));
+        let answer = Serving {
+            cluster: CLUSTER,
+            worker: OTHER,
+            tasks: BTreeSet::new(),
+            ask_again_ms: 1_000,
+        };
+        hear(&mut health, *question, Ok(answer));
+        asker.publish(health.down());
+        assert_eq!(*asker.down.borrow(), [TaskId(8)].into());
+
+        asker.silence_max = Duration::from_hours(1);
+        assert_eq!(asker.begin_round(&mut health), []);
+        assert!(health.down().is_empty(), "managers know better");
+        (asker.silence_max, asker.local) = (Duration::ZERO, fixed(Local::default()));
+        assert_eq!(asker.begin_round(&mut health), [], "the worker is starting");
+    }
+
+    #[tokio::test]
+    async fn an_answer_counts_only_if_it_is_a_success_and_from_the_worker_that_was_asked() {
+        let asker = asker().await;
+        let mut listener = asker.net.listen("127.0.0.1:0").await.unwrap();
+        let address = listener.local_address();
+        for (status, cluster, worker, refusal) in [
+            (200, CLUSTER, OTHER, None),
+            (503, CLUSTER, OTHER, Some("returned 503")),
+            (200, CLUSTER, WorkerId(9), Some("another worker")),
+            (200, ClusterId(9), OTHER, Some("another worker")),
+        ] {
+            let serving = Serving {
+                cluster,
+                worker,
+                tasks: [TaskId(8)].into(),
+                ask_again_ms: 1_000,
+            };
+            let body = serde_json::to_string(&serving).unwrap();
+            let length = body.len();
+            let response = format!("HTTP/1.1 {status} X\r\nContent-Length: {length}\r\n\r\n{body}");
+            let respond = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut request = Vec::new();
+                while !request.ends_with(b"\r\n\r\n") {
+                    request.push(stream.read_u8().await.unwrap());
+                }
+                stream.write_all(response.as_bytes()).await.unwrap();
+                stream.flush().await.unwrap();
+                stream
+            };
+            let (answer, _open) = tokio::join!(asker.exchange(OTHER, &address), respond);
+            match refusal {
+                None => assert_eq!(answer.unwrap().tasks, serving.tasks),
+                Some(text) => assert!(answer.unwrap_err().contains(text), "{text}"),
+            }
+        }
+    }
+}

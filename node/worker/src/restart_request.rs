@@ -27,3 +27,19 @@ impl RestartRequest {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+
+    #[test]
+    fn a_request_is_accepted_only_if_the_program_waits_and_ends_the_wait() {
+        let restart = RestartRequest::default();
+        assert_eq!(restart.request().unwrap_err().code, Code::Conflict);
+        let mut waiting = Box::pin(restart.wait());
+        assert_eq!(waiting.as_mut().now_or_never(), None);
+        restart.request().unwrap();
+        assert_eq!(waiting.now_or_never(), Some(()));
+    }
+}

@@ -112,3 +112,22 @@ fn the_total_length_of_paths_is_limited() {
     );
     assert!(why.unwrap_err().contains("paths"));
 }
+
+#[test]
+fn an_archive_may_have_4_kib_of_headers_for_each_entry_of_the_budget() {
+    let root = tempfile::tempdir().unwrap();
+    let lay_with_links_of = |bytes| {
+        let link = vec![b'a'; bytes];
+        let entry = [
+            (EntryType::GNULongLink, "long", &link[..]),
+            (EntryType::Regular, "file", b""),
+        ];
+        let mut budget = Budget::new(0);
+        budget.entries = 10;
+        lay(root.path(), &entry.repeat(10), &mut budget)
+    };
+    // Each entry has two more blocks of 512 bytes, and the end of the archive needs room too.
+    lay_with_links_of(2_560).unwrap();
+    let why = lay_with_links_of(3_584).unwrap_err();
+    assert!(why.contains("headers"), "{why}");
+}

@@ -107,3 +107,21 @@ pub(super) fn disk_error(verb: &str, path: &Path, error: &io::Error) -> Executor
     };
     temporary_error(format!("cannot {verb} {}: {error}{hint}", path.display()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_document_is_read_completely_up_to_the_maximum_size_and_refused_above() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read_with = |length| {
+            file.as_file().set_len(length).unwrap();
+            read(file.path(), "the index").map(|bytes| bytes.len() as u64)
+        };
+        assert_eq!(read_with(DOCUMENT_BYTES_MAX).unwrap(), DOCUMENT_BYTES_MAX);
+        let refusal = read_with(DOCUMENT_BYTES_MAX + 1).unwrap_err();
+        let has_text = refusal.message.contains("the index is longer than");
+        assert!(has_text && refusal.is_permanent, "{refusal:?}");
+    }
+}

@@ -12,7 +12,9 @@ use base::types::{ClusterId, Epoch, Incarnation, WorkerId};
 use fleet::assignment::Assignments;
 use proptest::prelude::*;
 use rt::{IoThread, real};
+use rustix::fs::{Mode, OFlags};
 use service::Spec;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// A worker's state with all kinds of contents.
@@ -142,6 +144,19 @@ async fn a_failed_write_keeps_the_old_file() {
         disk.open(Incarnation(2)).await.unwrap().saved,
         PersistentState::empty(Incarnation(1))
     );
+}
+
+#[tokio::test]
+async fn a_directory_is_refused_if_its_parent_cannot_be_synced() {
+    let root = tempfile::tempdir().unwrap();
+    let open = rustix::fs::open(root.path(), OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
+    let open = open.unwrap();
+    // A usable directory, whose parent is on a file system without `fsync`.
+    let dir = format!("/proc/self/fd/{}", open.as_raw_fd());
+    let disk = Disk::new(io_thread(), dir.into());
+    let error = disk.open(Incarnation(1)).await.unwrap_err().to_string();
+    assert!(error.contains("sync /proc/self/fd:"), "{error}");
+    assert!(!root.path().join("worker.state").exists());
 }
 
 fn flip(path: &Path, at: usize) {

@@ -4,6 +4,7 @@
 mod agent;
 mod disk;
 mod environment;
+mod exec;
 mod managers;
 mod model;
 mod properties;

@@ -60,6 +60,20 @@ async fn the_cache_keeps_an_image_while_a_task_has_an_overlay_on_it() {
 }
 
 #[tokio::test]
+async fn the_executor_deletes_an_old_image_when_no_task_has_it() {
+    let worker = TestWorker::with_overlays(Some(true));
+    worker.prepare("h/web:1").await.unwrap();
+    let used = tempfile::NamedTempFile::new_in(worker.path("images")).unwrap();
+    let used = used.persist(worker.unpacked_images()[0].join("used"));
+    used.unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    worker.executor.tidy().await;
+    assert_eq!(worker.unpacked_images().len(), 1);
+    worker.executor.remove_data(TaskId(9)).await;
+    worker.executor.tidy().await;
+    assert!(worker.unpacked_images().is_empty());
+}
+
+#[tokio::test]
 async fn an_image_that_somebody_has_deleted_is_unpacked_again() {
     let worker = TestWorker::with_overlays(Some(true));
     worker.prepare("h/web:1").await.unwrap();

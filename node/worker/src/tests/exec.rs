@@ -1,0 +1,137 @@
+//! Programs that operators run in tasks, as real processes.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "tests run on a runtime of their own, against real files and processes"
+)]
+
+use super::assignment;
+use crate::executor::Executor;
+use crate::process::ProcessExecutor;
+use api_types::exec::{ExecInput, ExecOutput, ExecRequest, INPUT_BYTES_MAX};
+use base::error::{Code, Error};
+use base::knobs::Knobs;
+use base::types::TaskId;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use service::Spec;
+use std::sync::Arc;
+use std::time::Duration;
+
+const TASK: TaskId = TaskId(1);
+
+struct TestWorker {
+    _root: tempfile::TempDir,
+    executor: ProcessExecutor,
+}
+
+impl TestWorker {
+    fn new() -> Self {
+        let (root, env) = (tempfile::tempdir().unwrap(), rt::real::env("test").unwrap());
+        let executor = ProcessExecutor::new(&env, root.path().to_owned(), &Knobs::default());
+        TestWorker {
+            _root: root,
+            executor,
+        }
+    }
+
+    async fn start(&self, task: TaskId, script: &str, stdin: bool) -> u64 {
+        let task = Arc::new(assignment(task.0, Spec::new("web", &["web"])));
+        self.executor.prepare(Arc::clone(&task)).await.unwrap();
+        let command = ["sh", "-c", script].map(str::to_owned).to_vec();
+        let request = ExecRequest { command, stdin };
+        self.executor.start_exec(task, 1, request).await.unwrap()
+    }
+
+    /// Waits for the last part of the output after `offsets`.
+    async fn end(&self, exec: u64, offsets: [u64; 2]) -> Result<ExecOutput, Error> {
+        for _ in 0..2_000 {
+            let output = self.executor.exec_output(TASK, exec, offsets).await?;
+            if output.exit_code.is_some() {
+                return Ok(output);
+            }
+            self.executor.clock.sleep(Duration::from_millis(10)).await;
+        }
+        panic!("program {exec} does not end");
+    }
+}
+
+fn output(stdout: &str, stderr: &str, exit_code: i32) -> ExecOutput {
+    ExecOutput {
+        stdout_base64: STANDARD.encode(stdout),
+        stderr_base64: STANDARD.encode(stderr),
+        exit_code: Some(exit_code),
+    }
+}
+
+#[tokio::test]
+async fn a_program_ends_with_its_exit_code_or_with_128_plus_its_signal() {
+    let worker = TestWorker::new();
+    for (script, expected) in [
+        (
+            "echo out; echo err >&2; exit 7",
+            output("out\n", "err\n", 7),
+        ),
+        ("kill -KILL $$", output("", "", 137)),
+    ] {
+        let exec = worker.start(TASK, script, false).await;
+        assert_eq!(worker.end(exec, [0, 0]).await.unwrap(), expected);
+    }
+    assert_eq!(
+        worker.end(0, [0, 0]).await.unwrap_err().code,
+        Code::NotFound
+    );
+}
+
+#[tokio::test]
+async fn the_exit_code_comes_only_with_the_last_part_of_the_output() {
+    let (worker, page) = (TestWorker::new(), 512 << 10);
+    let script = format!("head -c {page} /dev/zero; echo end");
+    let exec = worker.start(TASK, &script, false).await;
+    let last = worker.end(exec, [page, 0]).await.unwrap();
+    assert_eq!(last, output("end\n", "", 0));
+    let first = worker.executor.exec_output(TASK, exec, [0, 0]).await;
+    let first = first.unwrap();
+    let bytes = STANDARD.decode(first.stdout_base64).unwrap().len() as u64;
+    assert_eq!((bytes, first.exit_code), (page, None));
+}
+
+#[tokio::test]
+async fn a_program_gets_input_of_limited_size_until_it_is_closed() {
+    let worker = TestWorker::new();
+    let exec = worker.start(TASK, "wc -c", true).await;
+    let write = |bytes| {
+        let part = ExecInput {
+            offset: 0,
+            data_base64: STANDARD.encode(vec![0; bytes]),
+            close: true,
+        };
+        worker.executor.exec_input(TASK, exec, part)
+    };
+    let refusal = write(INPUT_BYTES_MAX + 1).await.unwrap_err();
+    assert_eq!(refusal.code, Code::InvalidArgument);
+    while !write(INPUT_BYTES_MAX).await.unwrap().closed {}
+    let counted = output(&format!("{INPUT_BYTES_MAX}\n"), "", 0);
+    assert_eq!(worker.end(exec, [0, 0]).await.unwrap(), counted);
+    assert!(write(1).await.unwrap().closed, "it has ended");
+}
+
+#[tokio::test]
+async fn a_program_is_killed_with_its_task_and_not_with_another() {
+    let (worker, other) = (TestWorker::new(), TaskId(2));
+    let exec = worker.start(TASK, "sleep 1000", false).await;
+    let stays = worker.start(other, "sleep 1000", false).await;
+    worker.executor.end_execs(TASK).await;
+    assert_eq!(worker.end(exec, [0, 0]).await.unwrap().exit_code, Some(137));
+    let running = worker.executor.exec_output(other, stays, [0, 0]).await;
+    assert_eq!(running.unwrap().exit_code, None);
+    worker.executor.end_execs(other).await;
+}
+
+#[tokio::test]
+async fn a_program_with_too_much_output_is_killed() {
+    let worker = TestWorker::new();
+    let script = "truncate -s 257M /dev/stdout; sleep 1000";
+    let exec = worker.start(TASK, script, false).await;
+    let refusal = worker.end(exec, [1 << 30, 0]).await.unwrap_err();
+    assert!(refusal.message.contains("only 256 MiB"), "{refusal}");
+}
