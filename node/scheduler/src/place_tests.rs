@@ -396,6 +396,21 @@ fn summary_counts_workers_by_reason() {
 }
 
 #[test]
+fn summary_names_the_workers_that_fit_last_and_then_the_worker_of_the_task() {
+    let mut view = cluster(3);
+    view.workers.get_mut(&WorkerId(1)).unwrap().availability = Availability::Drain;
+    add(&mut view, 1, spec("web"), 1);
+    assert_eq!(
+        explain(&view, TaskId(1)).summary,
+        "1 of 3 workers: drained; 2 of 3: fits, the task will be assigned in the next pass"
+    );
+    view.apply(&place(&view, &context())[0], 10_000);
+    assert_eq!(explain(&view, TaskId(1)).summary, "assigned on w2");
+    view.apply(&Change::MarkLost { task: TaskId(1) }, 10_000);
+    assert_eq!(explain(&view, TaskId(1)).summary, "assigned on w2, lost");
+}
+
+#[test]
 fn task_waits_for_a_volume_on_a_down_worker_and_says_so() {
     let mut view = cluster(2);
     view.workers.get_mut(&WorkerId(2)).unwrap().status = Status::Down;

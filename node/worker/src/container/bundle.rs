@@ -490,6 +490,22 @@ mod tests {
     }
 
     #[test]
+    fn only_a_container_with_secrets_has_their_directory_and_its_variable() {
+        let mut spec = Spec::new("web", &["x"]);
+        let variable = json!(format!("{VARIABLE}={IN_CONTAINER}"));
+        for has_secrets in [false, true] {
+            let secret = has_secrets.then(|| service::spec::SecretMount::new("key"));
+            spec.secrets.extend(secret);
+            let made = config(spec.clone(), &ImageConfig::default(), 0).unwrap();
+            let env = made["process"]["env"].as_array().unwrap();
+            assert_eq!(env.contains(&variable), has_secrets);
+            let mut mounts = made["mounts"].as_array().unwrap().iter();
+            let is_mounted = mounts.any(|mount| mount["destination"] == IN_CONTAINER);
+            assert_eq!(is_mounted, has_secrets);
+        }
+    }
+
+    #[test]
     fn volumes_are_mounted_at_their_targets() {
         let mut spec = Spec::new("web", &["x"]);
         let mount = |target: &str| Mount {

@@ -2,6 +2,7 @@
 //! executor whose processes are entries in a table that survives the worker.
 
 use crate::executor::Executor;
+use crate::network::Networking;
 use crate::secret_files::SecretFile;
 use crate::status::Status;
 use crate::task_types::{ExecutorError, ProcessHandle, Signal};
@@ -25,6 +26,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use rt::net::BoxFuture;
+use rt::processes::Usage;
 use rt::{Clock, Env, Instant, TaskGroup, real};
 use service::spec::Amounts;
 use std::collections::BTreeMap;
@@ -171,6 +173,7 @@ pub(super) struct Processes {
     pub(super) lease: Instant,
     /// Whether processes ignore graceful signals.
     pub(super) is_slow: bool,
+    pub(super) networking: Networking,
     /// Exit codes of ended processes.
     exits: BTreeMap<(TaskId, u32), i32>,
 }
@@ -283,6 +286,22 @@ impl Executor for TestExecutor {
     fn remove_data(&self, task: TaskId) -> BoxFuture<'static, ()> {
         let this = self.clone();
         Box::pin(async move { this.lock().forgotten.push(task) })
+    }
+
+    fn networking(&self) -> Networking {
+        self.lock().networking.clone()
+    }
+
+    fn usage(
+        &self,
+        handles: Vec<ProcessHandle>,
+    ) -> BoxFuture<'static, std::io::Result<Vec<Option<Usage>>>> {
+        let usage = Usage {
+            cpu_ms: 1_500,
+            memory_bytes: 4_096,
+            processes: 1,
+        };
+        Box::pin(async move { Ok(vec![Some(usage); handles.len()]) })
     }
 
     fn tidy(&self) -> BoxFuture<'static, ()> {

@@ -13,6 +13,7 @@ use base::knobs::Knobs;
 use base::types::TaskId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use futures::FutureExt;
 use service::Spec;
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,6 +114,32 @@ async fn a_program_gets_input_of_limited_size_until_it_is_closed() {
     let counted = output(&format!("{INPUT_BYTES_MAX}\n"), "", 0);
     assert_eq!(worker.end(exec, [0, 0]).await.unwrap(), counted);
     assert!(write(1).await.unwrap().closed, "it has ended");
+}
+
+#[tokio::test]
+async fn a_write_waits_only_for_a_full_pipe_and_then_says_how_far_it_got() {
+    let worker = TestWorker::new();
+    let exec = worker.start(TASK, "sleep 1000", true).await;
+    let write = |offset, bytes| {
+        let part = ExecInput {
+            offset,
+            data_base64: STANDARD.encode(vec![0; bytes]),
+            close: false,
+        };
+        worker.executor.exec_input(TASK, exec, part)
+    };
+    let first = write(0, 1).now_or_never().expect("the pipe has room");
+    let (mut offset, began) = (first.unwrap().offset, worker.executor.clock.now());
+    loop {
+        let written = write(offset, INPUT_BYTES_MAX).await.unwrap();
+        assert!(!written.closed);
+        if written.offset < offset + INPUT_BYTES_MAX as u64 {
+            break;
+        }
+        offset = written.offset;
+    }
+    assert!(worker.executor.clock.now().since(began) >= Duration::from_secs(1));
+    worker.executor.end_execs(TASK).await;
 }
 
 #[tokio::test]
