@@ -4,11 +4,14 @@
 mod agent;
 mod disk;
 mod environment;
+mod exec;
 mod managers;
 mod model;
+mod network;
 mod properties;
 mod real;
 mod registration;
+mod routes;
 mod sealed_secrets;
 mod security;
 mod task;
