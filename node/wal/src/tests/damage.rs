@@ -132,6 +132,7 @@ fn a_lost_anchor_is_damage_and_one_bad_slot_is_not() {
     let dir = temp_dir();
     let (original, damaged_dir) = (dir.path().join("life"), dir.path().join("hurt"));
     let (good, _) = synced_log(&original);
+    let (_, intact) = open(&original);
     let mut image = good.clone();
     image.remove("anchor");
     restore(&damaged_dir, &image);
@@ -139,8 +140,8 @@ fn a_lost_anchor_is_damage_and_one_bad_slot_is_not() {
         panic!("a lost anchor was not detected")
     };
     assert_eq!(damaged.damage.segment, 0);
-    assert!(!damaged.groups_before_damage().is_empty());
-    assert!(damaged.genesis().is_some());
+    assert_eq!(damaged.groups_before_damage(), &intact.groups);
+    assert_eq!(damaged.genesis(), Some(&intact.genesis.unwrap()));
     image.insert("anchor".to_owned(), vec![0; 2 * SECTOR]);
     restore(&damaged_dir, &image);
     open_or_damage(&damaged_dir).expect_err("a zeroed anchor was not detected");

@@ -253,6 +253,30 @@ fn a_mark_that_contradicts_the_log_is_replayed_after_trimming() {
 }
 
 #[test]
+fn only_a_mark_that_voids_entries_restarts_the_log() {
+    // Group 0 has the entries 5 to 7 of term 2. Group 1 has none.
+    for (snapshot, restarts) in [
+        (mark(1, 6, 2), false),
+        (mark(0, 4, 1), false),
+        (mark(0, 5, 2), false),
+        (mark(0, 7, 2), false),
+        (mark(0, 5, 3), true),
+        (mark(0, 7, 3), true),
+        (mark(0, 8, 2), true),
+    ] {
+        let dir = temp_dir();
+        let (mut wal, _) = open(dir.path());
+        let records = [mark(0, 4, 1), entries(0, 5, 3, 2, 10), snapshot.clone()];
+        wal.append_and_sync(&records).unwrap();
+        drop(wal);
+        let written = inspect(dir.path()).unwrap().items;
+        assert_eq!(written.len(), 3 + usize::from(restarts), "{snapshot:?}");
+        let kept = indexes(&open(dir.path()).1, 0);
+        assert_eq!(kept.is_empty(), restarts, "{snapshot:?}");
+    }
+}
+
+#[test]
 fn only_entries_that_a_snapshot_covers_are_released() {
     let dir = temp_dir();
     let (mut wal, _) = open(dir.path());

@@ -52,6 +52,58 @@ fn a_closed_group_keeps_everything_and_does_not_hold_back_the_log() {
     assert_eq!(open(dir.path()).1.groups[&GroupId(5)], closed);
 }
 
+/// Entry `index` of `group`, which counts for `bytes`.
+fn entry_of(group: u64, index: u64, bytes: u64) -> Record {
+    let overhead = trim::entry_bytes(&entry(index, 1, 0));
+    entries(group, index, 1, 1, (bytes - overhead) as usize)
+}
+
+/// A log in which the entries among `records` are slow, but not overdue. Those that a mark of
+/// group 5 covers are released.
+fn slow_log(path: &Path, records: &[Record]) -> Wal {
+    let (mut wal, _) = open(path);
+    wal.append_and_sync(records).unwrap();
+    wal.release(GroupId(5), Index(u64::MAX));
+    (1..=24).for_each(|index| write_busy(&mut wal, index));
+    wal
+}
+
+#[test]
+fn a_trim_moves_short_entries_up_to_exactly_its_budget() {
+    let max = options().rewritten_bytes_max;
+    for excess in [0, 1] {
+        let alone = vec![entry_of(5, 1, max + excess)];
+        let second = vec![entry_of(4, 1, 500), entry_of(5, 1, max - 500 + excess)];
+        // The size of the rest is only known after reading.
+        let rest = vec![
+            entry_of(5, 1, 100),
+            entry_of(5, 2, max + excess),
+            mark(5, 1, 1),
+        ];
+        for (case, records) in [alone, second, rest].iter().enumerate() {
+            let dir = temp_dir();
+            let trimmed = slow_log(dir.path(), records).trim().unwrap();
+            let held_by = Vec::from_iter((excess > 0).then_some(GroupId(5)));
+            assert_eq!(trimmed.held_by, held_by, "{case} {excess}");
+            assert_eq!(trimmed.segments > 0, excess == 0, "{case} {excess}");
+        }
+    }
+}
+
+#[test]
+fn a_group_with_long_entries_is_named_without_reading_them() {
+    let max = options().rewritten_bytes_max;
+    for (bytes, is_long) in [(max - 1, false), (max, false), (max + 1, true)] {
+        let dir = temp_dir();
+        let mut wal = slow_log(dir.path(), &[entry_of(5, 1, bytes)]);
+        let slow = wal.slow_groups(u64::MAX);
+        assert_eq!(slow.is_empty(), is_long, "{bytes}");
+        let trimmed = wal.trim_with(slow.without_reading()).unwrap();
+        let held_by = Vec::from_iter(is_long.then_some(GroupId(5)));
+        assert_eq!((trimmed.segments, trimmed.held_by), (0, held_by), "{bytes}");
+    }
+}
+
 /// Each trim has the budget for the short entries of only one group.
 #[test]
 fn no_short_group_waits_for_ever_for_its_turn() {
