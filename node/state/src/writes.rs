@@ -22,14 +22,6 @@ impl Writes {
         self.0.iter().map(|(key, value)| (key, value.as_ref()))
     }
 
-    pub fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// Sets the final value of one record. Returns the value that was set before.
     pub fn set(&mut self, key: Bytes, value: Option<Bytes>) -> Option<Option<Bytes>> {
         self.0.insert(key, value)
