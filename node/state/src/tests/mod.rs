@@ -461,6 +461,21 @@ fn the_least_recently_used_session_is_dropped() {
 }
 
 #[test]
+fn limits_change_only_if_none_of_them_is_zero() {
+    for (sessions_max, history_revisions, is_valid) in [(0, 5, false), (5, 0, false), (1, 1, true)]
+    {
+        let mut m = TestState::new();
+        let limits = Limits {
+            sessions_max,
+            history_revisions,
+        };
+        let refused = refusal(&m.op(Op::SetLimits(limits)));
+        assert_eq!(refused, (!is_valid).then_some(Refusal::Invalid));
+        assert_eq!(meta(&m.0).unwrap().unwrap().limits == limits, is_valid);
+    }
+}
+
+#[test]
 fn compaction_removes_history_except_what_later_reads_need() {
     let mut m = TestState::new();
     for value in ["1", "2", "3", "4"] {

@@ -1,6 +1,7 @@
 //! Two states as primary and standby.
 
 mod follower;
+mod malformed;
 mod seed;
 
 use super::*;
@@ -271,6 +272,46 @@ fn forced_failover_during_a_copy_keeps_the_old_keys_and_repeats_no_numbers() {
     primary.site(SiteChange::Rejoin { epoch: 1 });
     let early = SiteChange::StartPromotion(Promotion::default());
     assert_eq!(primary.try_site(early), Some(Refusal::Conflict));
+}
+
+#[test]
+fn only_the_barrier_is_read_while_a_copy_is_installed() {
+    let (primary, mut standby) = synced_pair(None);
+    standby.site(SiteStep::StartCopy(Nothing {}));
+    standby.pull(&primary, 1_000);
+    let error = |key: &'static str, range_end: &'static str, count_only| {
+        let get = Get {
+            key: key.into(),
+            range_end: range_end.into(),
+            count_only,
+            ..Get::default()
+        };
+        read(&standby.0, &get, 10).err()
+    };
+    assert_eq!(error("\0", "", true), None);
+    assert_eq!(error("a", "", true), Some(ReadError::Installing));
+    assert_eq!(error("\0", "z", true), Some(ReadError::Installing));
+    assert_eq!(error("\0", "", false), Some(ReadError::Installing));
+}
+
+#[test]
+fn ids_of_a_standby_differ_from_those_of_other_sites_and_are_exact_in_json() {
+    let first_id = |cluster_id, is_primary| {
+        let mut memory = Memory::default();
+        memory.write(&genesis(&Genesis {
+            cluster_id: ClusterId(cluster_id),
+            members: vec![some_member(1)],
+            limits: meta(&TestState::new().0).unwrap().unwrap().limits,
+            position: (Index(0), Term(0)),
+        }));
+        open(&mut TestState(memory).paired(is_primary, None))
+    };
+    assert_eq!(first_id(7, true), 2);
+    let ids = [1, 7, 1 << 60, u64::MAX].map(|cluster_id| first_id(cluster_id, false));
+    let allowed = fleet::site::REVISION_GAP..1 << 53;
+    for (at, id) in ids.iter().enumerate() {
+        assert!(allowed.contains(id) && !ids[..at].contains(id), "{ids:?}");
+    }
 }
 
 #[test]

@@ -77,6 +77,32 @@ fn primary_continues_a_seed_that_was_given_up() {
 }
 
 #[test]
+fn history_id_changes_when_a_site_drops_its_keys() {
+    let current = |site: &TestState| feed(&site.0, &FeedQuery::Position).unwrap().history_id;
+    let of_snapshot = |site: &TestState| {
+        let mut reader = SeedReader::default();
+        let key = &crate::keys::META;
+        reader.add(key, &site.0.get(key).unwrap().unwrap()).unwrap();
+        reader.finish().1.history_id
+    };
+    let unpaired = current(&TestState::new());
+    let (mut primary, mut standby) = synced_pair(None);
+    let (old, copied) = (current(&primary), current(&standby));
+    assert_eq!((old, of_snapshot(&primary)), (unpaired, Some(old)));
+    assert_ne!(copied, unpaired);
+
+    standby.start_promotion(true);
+    standby.site(SiteChange::EndPromotion { is_complete: false });
+    assert_eq!(current(&standby), copied);
+    primary.site(SiteChange::Observe(standby.site_state()));
+    primary.site(SiteChange::Rejoin { epoch: 1 });
+    assert_eq!(of_snapshot(&primary), None);
+    while !primary.pull(&standby, 100) {}
+    assert_ne!(current(&primary), old);
+    assert_eq!(of_snapshot(&primary), Some(current(&primary)));
+}
+
+#[test]
 fn progress_from_before_an_older_seed_is_refused() {
     let mut primary = TestState::new().paired(true, None);
     let mut standby = TestState::new().paired(false, None);
