@@ -87,6 +87,58 @@ fn flips_anywhere_are_damage_or_change_nothing() {
 }
 
 #[test]
+fn a_bad_sector_after_the_end_is_damage_only_where_a_batch_could_have_been() {
+    let dir = temp_dir();
+    let (mut wal, _) = open(dir.path());
+    wal.append_and_sync(&[genesis(1)]).unwrap();
+    // In the sectors 1 to 4. The third of them is not written.
+    wal.append(&[entries(0, 1, 1, 1, 1_600)]).unwrap();
+    drop(wal);
+    let mut torn = image(dir.path());
+    torn.get_mut(&segment::name(1)).unwrap()[3 * SECTOR..][..SECTOR].fill(0);
+    torn.insert(segment::name(2), vec![0; SEGMENT as usize]);
+    for (number, damaged) in [(1, 1..5), (2, 0..1)] {
+        for at in damaged.start..8 {
+            let mut image = torn.clone();
+            image.get_mut(&segment::name(number)).unwrap()[at * SECTOR + 100] ^= 1;
+            restore(dir.path(), &image);
+            let found = open_or_damage(dir.path()).err();
+            let expected = (number, (at * SECTOR) as u64);
+            assert_eq!(
+                found.map(|damage| (damage.segment, damage.offset)),
+                damaged.contains(&at).then_some(expected),
+                "segment {number}, sector {at}"
+            );
+        }
+    }
+}
+
+/// Files are reused only under greater numbers, so the disk wrote it to the wrong place.
+#[test]
+fn a_sector_of_a_later_segment_at_the_end_is_damage() {
+    let dir = temp_dir();
+    let (mut wal, _) = open(dir.path());
+    wal.append_and_sync(&[genesis(1)]).unwrap();
+    drop(wal);
+    let good = image(dir.path());
+    for (number, is_damage) in [(0, false), (2, true)] {
+        let header = sector::Header {
+            segment: number,
+            batch: 2,
+            synced: 1,
+            continues: false,
+            index: 0,
+            count: 1,
+        };
+        let (mut image, mut foreign) = (good.clone(), Vec::new());
+        sector::frame(b"foreign", header, &mut foreign);
+        image.get_mut(&segment::name(1)).unwrap()[SECTOR..][..SECTOR].copy_from_slice(&foreign);
+        restore(dir.path(), &image);
+        assert_eq!(open_or_damage(dir.path()).is_err(), is_damage, "{number}");
+    }
+}
+
+#[test]
 fn a_lost_write_in_front_of_synced_data_is_damage() {
     let dir = temp_dir();
     let (original, damaged) = (dir.path().join("life"), dir.path().join("hurt"));

@@ -380,6 +380,21 @@ fn a_spare_from_another_thread_is_used_next() {
 }
 
 #[test]
+fn opening_keeps_consecutive_spares_of_the_right_size_and_removes_the_others() {
+    let dir = temp_dir();
+    let (mut wal, _) = open(dir.path());
+    wal.append_and_sync(&[hard_state(0, 1, 0)]).unwrap();
+    drop(wal);
+    for (number, bytes) in [(2, SEGMENT), (3, SEGMENT), (4, 2 * SEGMENT), (5, SEGMENT)] {
+        let path = dir.path().join(segment::name(number));
+        fs::write(path, vec![0; bytes as usize]).unwrap();
+    }
+    let (wal, _) = open(dir.path());
+    assert_eq!((wal.stats().segments, wal.stats().prepared), (1, 2));
+    assert_eq!(inspect(dir.path()).unwrap().files, [1, 2, 3]);
+}
+
+#[test]
 fn a_newer_format_is_refused_and_left_alone() {
     let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
