@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 /// Sorted tables that may wait to be merged, before a flush merges them itself. Each one makes
 /// reads slower. Fjall stores their number in one byte, and limits it only for writes to its
 /// journal.
-const RUNS_MAX: usize = 20;
+pub(super) const RUNS_MAX: usize = 20;
 /// The same while the space of deleted records is being freed. That merges all tables, and writes
 /// must not wait for it.
 const RUNS_MAX_RECLAIMING: usize = 100;

@@ -519,6 +519,33 @@ fn tables_without_records_are_dropped_and_the_others_not_written_again() {
 }
 
 #[test]
+fn flushes_wait_for_merges_unless_space_is_about_to_be_reclaimed() {
+    use fjall::AbstractTree;
+    use layers::RUNS_MAX;
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = filled(dir.path(), 0);
+    let keeper = SpaceKeeper::default();
+    store.set_keeper(&keeper);
+    let runs = || store.layers.keyspace.tree.l0_run_count();
+    let flush_next = || {
+        let next = position(&store) + 1;
+        store.write(apply(&store, &entries(next, next))).unwrap();
+        store.flush().unwrap();
+        runs()
+    };
+    assert!((0..2 * RUNS_MAX).any(|_| flush_next() == RUNS_MAX));
+
+    keeper.prepare_reclaim();
+    assert_eq!(flush_next(), RUNS_MAX + 1);
+    assert!(store.merges().run().unwrap_err().is_shortage());
+    assert_eq!(keeper.reclaim().unwrap(), Reclaimed::All);
+    assert!(runs() < RUNS_MAX);
+
+    assert!((0..2 * RUNS_MAX).any(|_| flush_next() == RUNS_MAX));
+    assert!(flush_next() < RUNS_MAX);
+}
+
+#[test]
 fn no_merge_starts_without_space() {
     let dir = tempfile::tempdir().unwrap();
     let (store, memory) = filled(dir.path(), 700);

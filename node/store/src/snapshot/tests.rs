@@ -167,6 +167,20 @@ fn the_list_is_newest_first_and_bad_files_do_not_count_as_kept() {
 }
 
 #[test]
+fn a_snapshot_under_the_name_of_another_entry_is_listed_as_invalid() {
+    let (dir, path, _) = state_and_snapshot(10);
+    for (index, term) in [(11, 1), (10, 2)] {
+        fs::copy(&path, dir.path().join(file_name(index, term))).unwrap();
+    }
+    let listed = list(dir.path()).unwrap();
+    let is_invalid = |one: &ListedSnapshot| matches!(one.meta, Err(Error::Invalid { .. }));
+    assert_eq!(
+        Vec::from_iter(listed.iter().map(is_invalid)),
+        [true, true, false]
+    );
+}
+
+#[test]
 fn a_transfer_resumes_after_an_interruption() {
     let (_from, path, _) = state_and_snapshot(100);
     let to = tempfile::tempdir().unwrap();
