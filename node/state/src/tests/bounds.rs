@@ -356,6 +356,29 @@ fn reads_of_old_revisions_and_kept_values_count_in_a_transaction() {
 }
 
 #[test]
+fn a_read_ends_with_the_record_whose_key_and_value_reach_4_mib() {
+    for (record_bytes, count) in [(1 << 20, 4), ((1 << 20) - 1, 5)] {
+        let mut m = TestState::new();
+        let value = Bytes::from(vec![7; record_bytes - 2]);
+        let puts = ["k1", "k2", "k3", "k4"].map(|key| Put {
+            value: value.clone(),
+            ..put(key, "")
+        });
+        let puts = puts
+            .into_iter()
+            .chain([put("k5", "small"), put("k6", "small")]);
+        m.op(txn(puts.map(TxnStep::Put).collect()));
+        let get = Get {
+            key: "k".into(),
+            range_end: "l".into(),
+            ..Get::default()
+        };
+        let (done, _, _) = read(&m.0, &get, 10).unwrap();
+        assert_eq!((done.kvs.len(), done.more), (count, true));
+    }
+}
+
+#[test]
 fn a_truncated_count_can_be_continued() {
     let mut m = TestState::new();
     fill(&mut m, 50, 0);

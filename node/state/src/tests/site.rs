@@ -275,6 +275,58 @@ fn forced_failover_during_a_copy_keeps_the_old_keys_and_repeats_no_numbers() {
 }
 
 #[test]
+fn standby_does_not_take_over_while_a_copy_is_installed() {
+    for (accept_loss, is_complete) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (primary, mut standby) = synced_pair(None);
+        standby.start_promotion(accept_loss);
+        standby.site(SiteStep::StartCopy(Nothing {}));
+        standby.pull(&primary, 1_000);
+        assert_eq!(standby.all_keys(), Err(ReadError::Installing));
+        let end = SiteChange::EndPromotion { is_complete };
+        if accept_loss || is_complete {
+            assert_eq!(standby.try_site(end.clone()), Some(Refusal::Conflict));
+            while !standby.pull(&primary, 1_000) {}
+        }
+        standby.site(end);
+        let is_primary = standby.site_state().role == SiteRole::Primary;
+        assert_eq!(is_primary, accept_loss || is_complete);
+    }
+}
+
+#[test]
+fn standby_keeps_its_role_and_its_copy_while_that_is_installed() {
+    let (primary, mut installing) = synced_pair(None);
+    installing.site(SiteStep::StartCopy(Nothing {}));
+    installing.pull(&primary, 1_000);
+    for step in [
+        SiteStep::StartCopy(Nothing {}),
+        SiteChange::Observe(primary.site_state()).into(),
+        SiteChange::StartPromotion(Promotion::default()).into(),
+    ] {
+        let mut standby = TestState(installing.0.clone());
+        assert_eq!(standby.try_site(step.clone()), Some(Refusal::Conflict));
+        while !standby.pull(&primary, 1_000) {}
+        standby.site(step);
+    }
+}
+
+#[test]
+fn fenced_site_refuses_only_a_compaction_that_would_shorten_its_history() {
+    let (mut primary, mut standby) = synced_pair(None);
+    let compact =
+        |site: &mut TestState, revision| refusal(&site.op(Op::Compact(Compact { revision })));
+    primary.op(Op::Put(put("a", "2")));
+    while !standby.pull(&primary, 100) {}
+    assert_eq!(compact(&mut primary, 1), None);
+    assert_eq!(compact(&mut standby, 2), None);
+    standby.start_promotion(true);
+    standby.site(SiteChange::EndPromotion { is_complete: false });
+    primary.site(SiteChange::Observe(standby.site_state()));
+    assert_eq!(compact(&mut primary, 1), Some(Refusal::Compacted));
+    assert_eq!(compact(&mut primary, 2), Some(Refusal::NotPrimary));
+}
+
+#[test]
 fn only_the_barrier_is_read_while_a_copy_is_installed() {
     let (primary, mut standby) = synced_pair(None);
     standby.site(SiteStep::StartCopy(Nothing {}));
