@@ -107,3 +107,48 @@ fn build_with_skipped(
     log.append(entries.filter(|entry| entry.index > base.0).map(from_wal));
     log
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(indexes: std::ops::RangeInclusive<u64>) -> Vec<wal::Entry> {
+        let entry = |index| wal::Entry {
+            index: Index(index),
+            term: Term(1),
+            ..wal::Entry::default()
+        };
+        indexes.map(entry).collect()
+    }
+
+    #[test]
+    fn skipped_entries_are_read_again_or_the_first_missing_one_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut wal, _) = Wal::open(dir.path(), wal::Options::new(64 << 10)).unwrap();
+        let written = wal::Record::Entries {
+            group: CONTROL_GROUP,
+            entries: entries(1..=5),
+        };
+        wal.append_and_sync(&[written]).unwrap();
+        let skipped = |_| SkippedEntry {
+            term: Term(1),
+            payload_bytes: 0,
+        };
+        let with_only = |last| ControlLog {
+            wal: &wal,
+            group: GroupLog {
+                entries: entries(last..=last),
+                ..GroupLog::default()
+            },
+            skipped: (1..last).map(skipped).collect(),
+        };
+        let mut log = with_only(5);
+        for (from, first) in [(9, 5), (5, 5), (3, 3), (4, 3), (0, 1)] {
+            log.load_from(Index(from)).unwrap();
+            assert_eq!(log.group.entries, entries(first..=5));
+            assert_eq!(log.skipped.len() as u64, first - 1);
+        }
+        let error = with_only(9).load_from(Index(3)).unwrap_err();
+        assert_eq!(error, "entry 6 of the log cannot be read again");
+    }
+}

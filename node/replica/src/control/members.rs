@@ -14,6 +14,9 @@
 //! record contains the token, so that any leader promotes it to voter when it has caught up. If the
 //! token is revoked between the two entries, the node is not admitted.
 
+#[cfg(test)]
+mod promotion_tests;
+
 use super::Control;
 use super::responder::{Responder, failure_error, respond_with_error};
 use crate::host::Host;

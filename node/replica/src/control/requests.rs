@@ -1,5 +1,8 @@
 //! Requests of this node's clients, and those that peers forward.
 
+#[cfg(test)]
+mod retry_tests;
+
 use super::level::FeatureLevel;
 use super::responder::{Responder, respond_with_error};
 use super::{Control, respond_error};

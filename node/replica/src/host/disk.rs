@@ -6,6 +6,9 @@
 //! removed. Before there is less, the node becomes read-only. Then deleting keys always helps: the
 //! node frees their space as soon as no more are deleted.
 
+#[cfg(test)]
+mod space_tests;
+
 use super::Host;
 use super::event_loop::TaskResult;
 use crate::datadir::Dirs;

@@ -474,3 +474,6 @@ impl EventLoop {
         }
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -496,3 +496,45 @@ pub(crate) fn hard_state_from_wal(state: wal::HardState) -> HardState {
         commit: state.commit.0,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl LogWriter {
+        /// The log, as a running job has it.
+        pub(in crate::host) fn shared_wal(&self) -> Arc<Mutex<Wal>> {
+            Arc::clone(&self.wal)
+        }
+    }
+
+    /// Writes what is queued. Returns the numbers that are reported.
+    async fn write_all(writer: &mut LogWriter) -> BTreeMap<GroupId, u64> {
+        assert!(!writer.is_idle(), "a write is queued");
+        assert!(writer.start().is_none());
+        assert!(!writer.is_idle(), "a write is running");
+        let WriteResult::Done(persisted) = writer.ended().await else {
+            panic!("the write has failed");
+        };
+        assert!(writer.is_idle());
+        persisted.numbers
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn a_group_that_is_forgotten_or_removed_leaves_the_log_before_the_writer_is_idle() {
+        let (env, dir) = (rt::real::env("n1").unwrap(), tempfile::tempdir().unwrap());
+        let open = || Wal::open(dir.path(), wal::Options::new(64 << 10)).unwrap();
+        let thread = env.io_threads.open("wal");
+        let mut writer = LogWriter::new(open().0, thread.clone(), thread, env.clock);
+        for group in [1, 2, 3] {
+            writer.found_group(GroupId(group), (Index(1), Term(1)));
+        }
+        assert_eq!(write_all(&mut writer).await, [].into());
+        writer.forget_group(GroupId(1));
+        writer.remove_group(GroupId(2));
+        assert_eq!(write_all(&mut writer).await, [(GroupId(2), REMOVAL)].into());
+        lock(&writer.into_wal()).retire();
+        assert_eq!(Vec::from_iter(open().1.groups.into_keys()), [GroupId(3)]);
+    }
+}

@@ -321,6 +321,31 @@ mod tests {
     }
 
     #[test]
+    fn without_a_snapshot_only_a_whole_log_of_a_founder_or_an_empty_log_has_a_state() {
+        let position = |mark, first: Option<u64>, founders: &[NodeId]| {
+            let log = GroupLog {
+                hard_state: None,
+                snapshot: Some(SnapshotMark {
+                    index: Index(mark),
+                    term: Term(mark.min(2)),
+                }),
+                entries: Vec::from_iter(first.map(|index| entry(index, 2))),
+            };
+            first_position(&log, founders).ok()
+        };
+        let founded = Some((BOOTSTRAP_POSITION, conf()));
+        assert_eq!(position(1, None, &founders()), founded);
+        assert_eq!(position(20, Some(2), &founders()), founded);
+        assert_eq!(position(20, Some(3), &founders()), None);
+        assert_eq!(position(20, None, &founders()), None);
+        // A member that was added later.
+        assert_eq!(position(0, None, &[]), Some(Position::default()));
+        assert_eq!(position(0, Some(21), &[]), None);
+        assert_eq!(position(1, Some(2), &[]), None);
+        assert_eq!(position(20, None, &[]), None);
+    }
+
+    #[test]
     fn a_group_without_a_snapshot_is_rebuilt_from_its_log() {
         let dir = tempfile::tempdir().unwrap();
         let log = GroupLog {

@@ -321,6 +321,20 @@ mod tests {
     }
 
     #[test]
+    fn a_local_read_refreshes_a_state_that_is_old_or_of_unknown_age() {
+        let mut reads = Reads::new(1);
+        let mut request_at = |ms| {
+            assert!(reads.push(RequestId(ms), Consistency::Local, at(1_000), at(ms)));
+            let context = reads.start_request(at(ms))?;
+            reads.confirmed(&context, Index(1), at(ms));
+            assert!(!is_served(&mut reads, 1), "no read waits for it");
+            Some(ms)
+        };
+        let requests = [0, 1, 100, 101, 102, 500].map(&mut request_at);
+        assert_eq!(requests, [Some(0), None, None, Some(101), None, Some(500)]);
+    }
+
+    #[test]
     fn a_read_fails_at_its_deadline() {
         let mut reads = reads();
         let mut effects: Vec<Effect<TextMap>> = Vec::new();

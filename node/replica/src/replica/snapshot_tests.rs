@@ -1,6 +1,9 @@
 //! Tests of a group of three whose snapshots take time, or fail. Node 1 leads, and node 3 is the
 //! one that falls behind.
 
+mod files;
+mod quiet;
+
 use super::{Effect, Input, NotTaken, Replica, Setup};
 use crate::raft::Log;
 use crate::state_machine::{Applied, Committed, SnapshotTarget, StateMachine};

@@ -378,3 +378,67 @@ fn apply_log(data: &RecoveredData, store: &Store, level_max: u32) -> Result<(), 
     let mut replay = Replay::new(store, level_max, RestoreEnd::default())?;
     replay.apply(entries.into_iter())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use base::types::Incarnation;
+    use wal::{Genesis, Record, SnapshotMark};
+
+    #[test]
+    fn replicas_survive_if_the_log_is_that_of_the_member_and_has_something_of_them() {
+        let (home, knobs) = (tempfile::tempdir().unwrap(), Knobs::default());
+        let found = |cluster, member| {
+            let from = Candidate {
+                dir: home.path().to_owned(),
+                cluster: ClusterId(cluster),
+                member: NodeId(member),
+                last: Default::default(),
+                committed: Index(0),
+            };
+            let replicas = replicas_in(&from, &knobs).ok()?.into_iter();
+            let summary = replicas.map(|(group, one)| (group.0, one.last.1.0, one.entries.len()));
+            Some(Vec::from_iter(summary))
+        };
+        let dirs = Dirs::new(home.path());
+        assert_eq!(found(7, 2), Some(Vec::new()));
+        assert!(!dirs.groups_log.exists());
+
+        let mark = |group, index| Record::SnapshotMark {
+            group: GroupId(group),
+            mark: SnapshotMark {
+                index: Index(index),
+                term: Term(1),
+            },
+        };
+        let records = [
+            Record::Genesis(Genesis {
+                cluster_id: ClusterId(7),
+                node_id: NodeId(2),
+                incarnation: Incarnation(1),
+                extra: bytes::Bytes::new(),
+            }),
+            mark(1, 1),
+            Record::Entries {
+                group: GroupId(1),
+                entries: vec![wal::Entry {
+                    index: Index(2),
+                    term: Term(1),
+                    ..wal::Entry::default()
+                }],
+            },
+            mark(2, 30),
+            // A member that was added, before its first snapshot.
+            Record::HardState {
+                group: GroupId(3),
+                state: wal::HardState::default(),
+            },
+        ];
+        crate::datadir::create_dir_durably(&dirs.groups).unwrap();
+        let (mut log, _) = Wal::open(&dirs.groups_log, wal_options(&knobs)).unwrap();
+        log.append_and_sync(&records).unwrap();
+        drop(log);
+        assert_eq!(found(7, 2), Some(vec![(1, 2, 1), (2, 30, 0)]));
+        assert_eq!((found(7, 3), found(8, 2)), (None, None));
+    }
+}

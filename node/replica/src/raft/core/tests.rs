@@ -205,6 +205,55 @@ fn a_leader_drops_the_request_of_a_member_that_was_restarted_with_its_state() {
     assert_eq!(leader.commit(), last);
 }
 
+#[test]
+fn a_candidate_rejects_one_with_a_greater_id_only_for_two_ticks() {
+    let candidate = |id| {
+        let mut core = core(id);
+        while core.role() != Role::Candidate {
+            core.tick();
+        }
+        core
+    };
+    let rejects = |own, other, ticks| {
+        let mut own = candidate(own);
+        (0..ticks).for_each(|_| own.tick());
+        sync(&mut own);
+        exchange(&mut candidate(other), &mut own);
+        let [response] = sync(&mut own).try_into().unwrap();
+        response.reject
+    };
+    assert!(rejects(1, 2, 0) && rejects(1, 2, 1));
+    assert!(!rejects(1, 2, 2));
+    assert!(!rejects(2, 1, 0));
+}
+
+#[test]
+fn only_entries_that_the_log_still_has_are_read_from_the_disk() {
+    for (base, expected) in [(1, Some(3)), (2, Some(3)), (3, None), (4, None)] {
+        let mut cores = [core(1), core(2), core(3)];
+        while cores[0].role() != Role::Leader {
+            cores[0].tick();
+            run_until_idle(&mut cores);
+        }
+        // Member 3 misses the entries 3 to 5.
+        let [leader, follower, _] = &mut cores;
+        for number in 0..3 {
+            let context = encode_context(7, number);
+            leader.propose(context, b"x".to_vec()).unwrap();
+            exchange(leader, follower);
+            exchange(follower, leader);
+        }
+        sync(leader);
+        leader.applied(Index(5));
+        leader.release_entries(0);
+        leader.unreachable(NodeId(3));
+        leader.raw.raft.send_append(3);
+        leader.log_mut().compact(Index(base));
+        let expected = BTreeSet::from_iter(expected.map(Index));
+        assert_eq!(leader.missed_entries(), expected, "base {base}");
+    }
+}
+
 /// Makes the work of `core` durable; returns its messages.
 fn sync(core: &mut Core) -> Vec<Message> {
     let mut messages = Vec::new();

@@ -1,0 +1,65 @@
+//! Which learners a leader promotes by itself. The test plays the other members.
+#![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
+
+use super::*;
+use crate::host::event_loop::tests::ManualNode;
+use raft::eraftpb::{Message, MessageType};
+
+/// The member `id` has the whole log.
+fn acknowledge(control: &mut Control, host: &mut Host, id: u64) {
+    let mut response = Message {
+        from: id,
+        to: host.identity.id.0,
+        term: control.raft().term().0,
+        index: control.raft().log().last().0.0,
+        ..Message::default()
+    };
+    response.set_msg_type(MessageType::MsgAppendResponse);
+    let input = Input::Messages {
+        from: NodeId(id),
+        messages: vec![response],
+        read_only: false,
+    };
+    control.step(host, input);
+}
+
+/// Checks the learners, of which `caught_up` respond. Returns the voters and learners after that.
+async fn promote(node: &mut ManualNode, caught_up: &[u64]) -> (Vec<u64>, Vec<u64>) {
+    let (control, host) = node.parts();
+    for id in caught_up {
+        acknowledge(control, host, *id);
+    }
+    control.promote_learners(host, host.now());
+    node.settle().await;
+    let mut conf = node.parts().0.raft().configuration();
+    conf.voters.sort_unstable();
+    conf.learners.sort_unstable();
+    (conf.voters, conf.learners)
+}
+
+#[tokio::test]
+async fn a_learner_is_promoted_when_it_has_caught_up_and_its_older_id_is_removed() {
+    for (replaces, token) in [(3, 0), (0, 7)] {
+        let mut node = ManualNode::start().await;
+        // An operator has added 2 and 3. The node of 3 has lost its disk, and is 4 now.
+        for (id, name) in [(2, "n2"), (3, "n3"), (4, "n3")] {
+            let mut member = Member {
+                id,
+                name: name.to_owned(),
+                peer: "127.0.0.1:1".to_owned(),
+                incarnation: id,
+                ..Member::default()
+            };
+            if id == 4 {
+                (member.replaces, member.token) = (replaces, token);
+            }
+            let (control, host) = node.parts();
+            let change = conf_change(ConfChangeType::AddLearnerNode, &member);
+            control.propose_change(host, change, None, host.now().plus(OWN_CHANGE_TIMEOUT));
+            node.settle().await;
+        }
+        assert_eq!(promote(&mut node, &[2]).await, (vec![1], vec![2, 3, 4]));
+        assert_eq!(promote(&mut node, &[2, 4]).await, (vec![1], vec![2, 4]));
+        assert_eq!(promote(&mut node, &[2, 4]).await, (vec![1, 4], vec![2]));
+    }
+}
