@@ -84,7 +84,7 @@ pub(super) fn test_all(bugs: &[PastBug], simulator: &Simulator, runs: u64) -> Re
     for (number, bug) in numbered(bugs) {
         let PastBug { finding, fault, .. } = bug;
         if let Some(why) = &bug.untried {
-            table += &format!("| {finding} | {fault} | | not tried: {why} |\n");
+            table += &format!("| {finding} | {fault} | | Not tried. {why} |\n");
             continue;
         }
         let key = format!("{finding}: {fault}: {:?}", bug.scenarios);

@@ -37,8 +37,8 @@ impl Simulator {
         })
     }
 
-    /// Up to `runs` runs of `scenarios` with the mutant `number`. A run that also fails without it
-    /// does not count.
+    /// Up to `runs` runs of `scenarios` with the mutant `number`. A failure counts if it happens
+    /// again, and not without the mutant.
     pub(super) fn sweep(&self, number: u32, scenarios: &[String], runs: u64) -> Result<Sweep> {
         let mut failures_max = 1;
         loop {
@@ -53,12 +53,13 @@ impl Simulator {
             for report in reports.iter().filter(|one| !one.failures.is_empty()) {
                 let (scenario, seed) = (&report.scenario, report.seed);
                 let same = [format!("--scenario={scenario}"), format!("--seed={seed}")];
-                if self.run(0, &same)?[0].failures.is_empty() {
+                let fails = |number| anyhow::Ok(!self.run(number, &same)?[0].failures.is_empty());
+                if fails(number)? && !fails(0)? {
                     let kind = kind_of(&report.failures[0]);
                     failure = Some(format!("`{scenario}`, seed {seed}: {}", kind.trim()));
                     break;
                 }
-                println!("{scenario} fails with seed {seed} without a mutant");
+                println!("{scenario} failed with seed {seed}, but not because of the mutant");
                 unrelated += 1;
             }
             if failure.is_some() || unrelated < failures_max {

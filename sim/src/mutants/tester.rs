@@ -171,12 +171,13 @@ fn first_failed<'a>(
             let command = unit_test(built, number, of_crate, name, Some(usual + HANG_MARGIN_CPU));
             wait(command, usual + HANG_MARGIN, None)
         };
+        if run()? == End::Passed {
+            continue;
+        }
         match run()? {
             End::Killed => return Ok(Some(format!("{of_crate}::{name} hangs or aborts"))),
-            End::Failed if run()? != End::Passed => {
-                return Ok(Some(format!("{of_crate}::{name} fails")));
-            }
-            End::Failed | End::Passed => {}
+            End::Failed => return Ok(Some(format!("{of_crate}::{name} fails"))),
+            End::Passed => {}
         }
     }
     Ok(None)
