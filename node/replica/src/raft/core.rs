@@ -213,7 +213,9 @@ impl Core {
 
     /// Reports that the snapshot at `index` has replaced the state.
     pub fn installed(&mut self, index: Index) {
-        self.installing.take_if(|last| *last <= index);
+        if self.installing.take_if(|last| *last <= index).is_some() {
+            self.lagging_candidate = None;
+        }
     }
 
     /// Whether this node can campaign. raft-rs panics if a node campaigns whose state is behind the

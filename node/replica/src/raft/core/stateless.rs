@@ -13,6 +13,9 @@
 //!   appends them, and requests the next ones
 //! ```
 //!
+//! A member that installs a snapshot does not campaign either, and gives its entries in the same
+//! way.
+//!
 //! Neither becomes a leader by this, and nothing is acknowledged. It is safe because:
 //!
 //! - The entries follow a common one, so the candidate's log is still the beginning of the log of
@@ -116,10 +119,10 @@ impl Core {
     /// too.
     pub(super) fn step_stateless(&mut self, message: &Message) -> bool {
         match (message.get_msg_type(), decode_context(&message.context)) {
-            (MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot, _)
-                if !self.has_state =>
-            {
-                self.drop_request_before(message.term);
+            (MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot, _) => {
+                if !self.has_state {
+                    self.drop_request_before(message.term);
+                }
                 self.lagging_candidate = None;
             }
             (MessageType::MsgHeartbeatResponse, _) => self.drop_abandoned_request(message),
@@ -137,11 +140,13 @@ impl Core {
         true
     }
 
-    /// Offers entries to the sender of a pre-vote, if this member has no state and a later log.
+    /// Offers entries to the sender of a pre-vote, if this member has a later log, but no installed
+    /// state.
     fn offer_entries(&mut self, request: &Message) {
         let (raft, log) = (&self.raw.raft, &self.raw.raft.raft_log);
         let has_leader = raft.leader_id != 0 && raft.election_elapsed < self.election_ticks.0;
-        if self.has_state || has_leader || log.is_up_to_date(request.index, request.log_term) {
+        let is_up_to_date = log.is_up_to_date(request.index, request.log_term);
+        if self.has_installed_state() || has_leader || is_up_to_date {
             return;
         }
         let offer = self.exchange(ENTRIES, request.from, (log.last_index(), log.last_term()));
@@ -149,7 +154,7 @@ impl Core {
     }
 
     fn on_entries_requested(&mut self, request: &Message) {
-        if self.has_state {
+        if self.has_installed_state() {
             return;
         }
         let (common, _) = self.last_possibly_common(request);

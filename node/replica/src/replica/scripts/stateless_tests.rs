@@ -123,3 +123,16 @@ fn a_leader_knows_when_a_member_installs_its_snapshot() {
     let effects = run(&mut cluster, "transfer 1 2, settle");
     assert!(effects.contains("n2 is leader"), "{effects}");
 }
+
+#[test]
+fn a_candidate_gets_the_entries_of_a_member_that_installs_its_snapshot() {
+    let mut cluster = installing("partition");
+    let effects = run(&mut cluster, "propose 1 a=1, lose 3, deliver 2");
+    assert!(effects.contains("n2 writes"), "{effects}");
+    run(&mut cluster, "sync 2, stop 1");
+    // Without `apply 2`, the installation does not end.
+    let round = "tick 2, tick 3, deliver 2, sync 2, deliver 3, sync 3, apply 3".split(',');
+    let effects: String = (round.cycle().take(2_000).map(|one| cluster.run(one))).collect();
+    assert!(effects.contains("n3 is leader"), "{effects}");
+    assert!(leads_with(&mut cluster, 3, ("a", "1")));
+}
