@@ -473,8 +473,18 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         self.batch = None;
         match self.group.applier.end(result) {
             // The same task follows again, and the replica learns nothing.
-            Ok((applied, _)) if applied.shortage.is_some() => {}
+            Ok((applied, _)) if applied.shortage.is_some() => {
+                if let Some(reason) = applied.shortage
+                    && self.group.applier.is_installing()
+                {
+                    host.on_install_failed(self.group.id, &reason);
+                }
+            }
             Ok(batch) => {
+                if batch.0.installed.is_some() {
+                    let now = host.now();
+                    host.send_queue.on_fetched(self.group.id, None, now);
+                }
                 let input = self.group.on_applied(batch, host);
                 self.step(host, input);
             }

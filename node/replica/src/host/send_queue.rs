@@ -4,7 +4,8 @@
 //! Followers are served in rotation, and the groups of one follower in the order of their arrival.
 //! A group offers a snapshot only when it has the file, so the `fetch_queue` of another node never
 //! waits for this queue. A file that nobody reads is removed when others need its place. So is one
-//! whose space this node may need for a fetch: two nodes can need copies from each other.
+//! whose space this node may need for a fetch or an installation: two nodes can need copies from
+//! each other.
 
 use super::Host;
 use super::snapshot_transfer::SPACE_ADVICE;
@@ -265,6 +266,18 @@ impl Host {
         if let Some(text) = self.send_queue.take_warning(now) {
             tracing::warn!("{text}");
         }
+    }
+
+    /// The installation of a snapshot of `group` had a shortage, and is repeated. It counts as a
+    /// failed fetch: the fetches behind it wait for its space, and do not fail themselves.
+    pub(super) fn on_install_failed(&mut self, group: GroupId, reason: &str) {
+        let (name, now) = (self.describe_group(group), self.now());
+        let error = format!(
+            "{name}: its snapshot cannot be installed: {reason}. If the disk is full, \
+            {SPACE_ADVICE}"
+        );
+        self.send_queue.on_fetch_failed(now);
+        self.send_queue.on_fetched(group, Some(&error), now);
     }
 
     /// Why a partition lacks a replica until the operator makes space on this node.

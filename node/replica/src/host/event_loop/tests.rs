@@ -5,6 +5,10 @@
 use super::*;
 use crate::cluster_tests::WAIT_TIMEOUT;
 use crate::groups::{GroupCall, GroupStatus};
+use crate::host::group::GroupResult;
+use crate::host::send_queue::Turn;
+use crate::host::snapshot_files::FetchResult;
+use crate::replica::SnapshotDemand;
 use crate::text_map::TextMap;
 use crate::{BOOTSTRAP_POSITION, Groups, Setup, prepare, startup};
 use base::config::Config;
@@ -148,10 +152,17 @@ impl ManualNode {
 
     /// This node as a follower in `GROUP`, which has the voters 1, 2 and 3.
     async fn follower() -> Self {
+        ManualNode::follower_with_shortages(0).await
+    }
+
+    /// The same, with a state machine that lacks space for so many tasks.
+    async fn follower_with_shortages(tasks: u32) -> Self {
         let mut node = ManualNode::start().await;
         let conf = ConfState::from((vec![1, 2, 3], Vec::new()));
         let cluster = node.inner.host.identity.cluster_id;
-        let machine = Arc::new(Mutex::new(TextMap::new(cluster, BOOTSTRAP_POSITION, conf)));
+        let mut map = TextMap::new(cluster, BOOTSTRAP_POSITION, conf);
+        map.lack_space(tasks);
+        let machine = Arc::new(Mutex::new(map));
         let groups = node.groups.clone();
         let opened = groups.open(GROUP, machine, [1, 2, 3].map(NodeId).into());
         node.answer(opened).await.unwrap();
@@ -345,4 +356,36 @@ async fn no_earlier_job_can_write_to_a_log_of_groups_that_was_closed() {
     node.inner.record_lost_groups_log().await;
     assert!(wal.lock().unwrap().poisoned().is_some());
     assert!(write().is_err());
+}
+
+#[tokio::test]
+async fn an_installation_that_lacks_space_is_reported_and_gets_the_space_of_unread_files() {
+    let mut node = ManualNode::follower_with_shortages(1).await;
+    let (written_at, now) = (node.clock.now(), node.pass(Duration::from_secs(1_000)));
+    let mut message = message(MessageType::MsgSnapshot, 2);
+    let snapshot = message.snapshot.get_or_insert_default();
+    let meta = snapshot.metadata.get_or_insert_default();
+    (meta.index, meta.term) = (20, TERM);
+    meta.conf_state = Some(ConfState::from((vec![1, 2, 3], Vec::new())));
+    let result = Ok("never read".into());
+    let fetched = GroupResult::SnapshotFetched(FetchResult { message, result });
+    node.deliver(GroupEvent::Result(fetched));
+    node.inner.process();
+    while node.inner.host.copy_problem(now).is_none() {
+        let input = node.clock.real.timeout(WAIT_TIMEOUT, node.inner.next());
+        let input = input.await.expect("the shortage is reported in time");
+        node.inner.handle_input(input);
+        node.inner.process();
+    }
+    let problem = node.inner.host.copy_problem(now).unwrap();
+    assert!(problem.contains("cannot be installed: the disk is full"));
+    let demand = SnapshotDemand {
+        follower: Some(NodeId(2)),
+        bytes: 1,
+        is_writing: false,
+        has_file: true,
+    };
+    let queue = &mut node.inner.host.send_queue;
+    let turns = [written_at, now].map(|at| queue.report(GroupId(9), demand, None, at));
+    assert_eq!(turns, [Turn::Granted, Turn::Expired]);
 }
