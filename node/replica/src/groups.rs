@@ -9,7 +9,7 @@ pub use crate::replica::RemovedBefore;
 use crate::Shared;
 use crate::datadir::Dirs;
 use crate::host::hosted_group::{HostedGroup, TypedGroup};
-use crate::host::restore::{NotRestored, StoredGroup, restore};
+use crate::host::restore::{NotRestored, StoredGroup, VerifiedFiles, restore};
 use crate::replica::{self, Replica};
 use crate::state_machine::StateMachine;
 use base::error::{Code, Error};
@@ -183,6 +183,7 @@ pub struct Groups {
     data_dir: Arc<Path>,
     clock: Clock,
     timeout: Duration,
+    verified: Arc<VerifiedFiles>,
 }
 
 impl Groups {
@@ -204,6 +205,7 @@ impl Groups {
             data_dir: Arc::from(data_dir),
             clock,
             timeout: knobs.request_timeout,
+            verified: Arc::default(),
         }
     }
 
@@ -276,8 +278,8 @@ impl Groups {
             io_thread,
             install_thread,
         } = self.ask(ask).await?;
-        let filled = Arc::clone(&machine);
-        let job = io_thread.run(move || restore(&filled, stored, &founders));
+        let (filled, verified) = (Arc::clone(&machine), Arc::clone(&self.verified));
+        let job = io_thread.run(move || restore(&filled, stored, &founders, &verified));
         let failed = |reason: String| {
             Error::new(
                 Code::Internal,

@@ -17,6 +17,7 @@ use crate::startup::BOOTSTRAP_POSITION;
 use crate::state_machine::{NotLoaded, Position, StateMachine};
 use base::types::{ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::ConfState;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use store::snapshot;
@@ -31,6 +32,10 @@ pub(crate) struct StoredGroup {
     /// Directory of the group's snapshots.
     pub(crate) snapshots: PathBuf,
 }
+
+/// Snapshot files that were intact, and whose installation then had a shortage. The next attempt
+/// does not verify them again: all groups of the node wait while a file is read.
+pub(crate) type VerifiedFiles = Mutex<BTreeSet<PathBuf>>;
 
 /// A group that can start.
 pub(crate) struct RestoredGroup {
@@ -69,6 +74,7 @@ pub(crate) fn restore<M: StateMachine>(
     machine: &Mutex<M>,
     stored: StoredGroup,
     founders: &[NodeId],
+    verified: &VerifiedFiles,
 ) -> Result<RestoredGroup, NotRestored> {
     let dir = &stored.snapshots;
     create_dir_durably(dir).map_err(|error| format!("creating {}: {error}", dir.display()))?;
@@ -102,7 +108,7 @@ pub(crate) fn restore<M: StateMachine>(
     let usable = saved.filter(|((index, _), _)| continues(&log, *index));
     let restored = match usable {
         Some(position) => Some(position),
-        None => install_newest(machine, dir, &snapshots, &log)?,
+        None => install_newest(machine, dir, &snapshots, &log, verified)?,
     };
     let position = match (restored, unreadable) {
         (Some(position), _) => Ok(position),
@@ -169,6 +175,7 @@ fn install_newest<M: StateMachine>(
     dir: &Path,
     snapshots: &[snapshot::Meta],
     log: &GroupLog,
+    verified: &VerifiedFiles,
 ) -> Result<Option<Position>, String> {
     let fits = |meta: &&snapshot::Meta| match term_at(log, meta.index) {
         Some(term) => term == meta.term,
@@ -176,9 +183,16 @@ fn install_newest<M: StateMachine>(
     };
     for meta in snapshots.iter().filter(fits) {
         let path = dir.join(snapshot::file_name(meta.index.0, meta.term.0));
-        match snapshot::verify(&path) {
-            Ok(_) => {
+        // An installation finds later damage, too. Then it fails, and the next attempt verifies.
+        let was_verified = lock(verified).remove(&path);
+        let checked = match was_verified {
+            true => Ok(()),
+            false => snapshot::verify(&path).map(drop),
+        };
+        match checked {
+            Ok(()) => {
                 if let Some(shortage) = lock(machine).install(&path)?.shortage {
+                    lock(verified).insert(path);
                     return Err(shortage);
                 }
                 return Ok(Some(((meta.index, meta.term), meta.conf.clone())));
@@ -248,7 +262,7 @@ mod tests {
             log,
             snapshots: dir.to_owned(),
         };
-        let restored = restore(&machine, stored, founders);
+        let restored = restore(&machine, stored, founders, &Mutex::default());
         (machine.into_inner().unwrap(), restored)
     }
 
@@ -260,7 +274,7 @@ mod tests {
             log,
             snapshots: dir.to_owned(),
         };
-        restore(&Mutex::new(machine), stored, &founders()).err()
+        restore(&Mutex::new(machine), stored, &founders(), &Mutex::default()).err()
     }
 
     /// Writes a snapshot at entry `index` of term 2.
@@ -388,5 +402,56 @@ mod tests {
             let found = refusal(dir.path(), machine, Some(log.clone()));
             assert_eq!(found, Some(expected));
         }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test damages a file")]
+    #[test]
+    fn a_snapshot_that_waits_for_space_is_verified_once() {
+        let (dir, verified) = (tempfile::tempdir().unwrap(), VerifiedFiles::default());
+        let mut machine = TextMap::new(CLUSTER, (Index(19), Term(2)), conf());
+        let entry = raft::eraftpb::Entry {
+            index: 20,
+            term: 2,
+            data: "a=intact".into(),
+            ..Default::default()
+        };
+        let committed = crate::state_machine::Committed { entry, conf: None };
+        machine.apply(vec![committed]).unwrap();
+        let target = SnapshotTarget {
+            dir: dir.path().to_owned(),
+            group: GROUP,
+            time_ms: 0,
+            spare: 0,
+        };
+        TextMap::write(&machine.freeze().unwrap().view.unwrap(), &target).unwrap();
+        let has_state = |shortages| {
+            let mut machine = TextMap::new(CLUSTER, BOOTSTRAP_POSITION, conf());
+            machine.lack_space(shortages);
+            let (index, term) = (Index(20), Term(2));
+            let stored = StoredGroup {
+                id: GROUP,
+                cluster: CLUSTER,
+                log: Some(GroupLog {
+                    snapshot: Some(SnapshotMark { index, term }),
+                    ..GroupLog::default()
+                }),
+                snapshots: dir.path().to_owned(),
+            };
+            let restored = restore(&Mutex::new(machine), stored, &founders(), &verified);
+            restored.map(|group| group.has_state)
+        };
+        let full = Err(NotRestored::Failed("the disk is full".to_owned()));
+        assert_eq!(has_state(1), full);
+        let path = dir.path().join(snapshot::file_name(20, 2));
+        let mut bytes = std::fs::read(&path).unwrap();
+        let value = bytes.windows(6).position(|part| part == b"intact");
+        bytes[value.unwrap()] ^= 1;
+        std::fs::write(&path, bytes).unwrap();
+        assert_eq!(
+            [has_state(1), has_state(1)].map(|one| one == full),
+            [true; 2]
+        );
+        assert!(has_state(0).is_err_and(|error| Err(error) != full));
+        assert_eq!(has_state(0), Ok(false));
     }
 }
