@@ -466,6 +466,25 @@ mod tests {
         assert!(wait.as_mut().poll(&mut context).is_ready());
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn nobody_waits_for_the_installation_of_a_replica_that_has_failed_or_lost_its_state() {
+        let clock = rt::real::env("n1").unwrap().clock;
+        let ends: [fn(&mut SnapshotFiles); 2] =
+            [|files| files.cancel_install(), SnapshotFiles::lose_state];
+        for end in ends {
+            let mut files = SnapshotFiles::new(PathBuf::new());
+            files.fetched.insert(Index(5), PathBuf::new());
+            files.start_install(Index(5));
+            let mut owner = files.owner(GroupId(5), &mpsc::channel(1).0);
+            let mut wait = pin!(owner.installed(Index(5), &clock, Duration::from_secs(3_600)));
+            let mut context = Context::from_waker(Waker::noop());
+            assert!(wait.as_mut().poll(&mut context).is_pending());
+            end(&mut files);
+            assert!(wait.as_mut().poll(&mut context).is_ready());
+        }
+    }
+
     #[test]
     fn a_file_that_cannot_be_opened_now_is_not_taken_for_a_damaged_one() {
         const EIO: i32 = 5;

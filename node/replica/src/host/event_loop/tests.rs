@@ -9,6 +9,7 @@ use crate::host::group::GroupResult;
 use crate::host::send_queue::Turn;
 use crate::host::snapshot_files::FetchResult;
 use crate::replica::SnapshotDemand;
+use crate::state_machine::StateMachine;
 use crate::text_map::TextMap;
 use crate::{BOOTSTRAP_POSITION, Groups, Setup, prepare, startup};
 use base::config::Config;
@@ -158,16 +159,22 @@ impl ManualNode {
     /// The same, with a state machine that lacks space for so many tasks.
     async fn follower_with_shortages(tasks: u32) -> Self {
         let mut node = ManualNode::start().await;
-        let conf = ConfState::from((vec![1, 2, 3], Vec::new()));
-        let cluster = node.inner.host.identity.cluster_id;
-        let mut map = TextMap::new(cluster, BOOTSTRAP_POSITION, conf);
-        map.lack_space(tasks);
-        let machine = Arc::new(Mutex::new(map));
-        let groups = node.groups.clone();
-        let opened = groups.open(GROUP, machine, [1, 2, 3].map(NodeId).into());
-        node.answer(opened).await.unwrap();
-        node.settle().await;
+        node.open_group(|map| map.lack_space(tasks)).await;
         node
+    }
+
+    /// Opens `GROUP` with an empty map, which `prepare` gets first.
+    async fn open_group(&mut self, prepare: impl FnOnce(&mut TextMap)) -> Arc<Mutex<TextMap>> {
+        let conf = ConfState::from((vec![1, 2, 3], Vec::new()));
+        let cluster = self.inner.host.identity.cluster_id;
+        let mut map = TextMap::new(cluster, BOOTSTRAP_POSITION, conf);
+        prepare(&mut map);
+        let machine = Arc::new(Mutex::new(map));
+        let groups = self.groups.clone();
+        let opened = groups.open(GROUP, Arc::clone(&machine), [1, 2, 3].map(NodeId).into());
+        self.answer(opened).await.unwrap();
+        self.settle().await;
+        machine
     }
 
     /// This node as the leader of `GROUP`. Member 2 has its whole log; member 3 is silent.
@@ -388,4 +395,25 @@ async fn an_installation_that_lacks_space_is_reported_and_gets_the_space_of_unre
     let queue = &mut node.inner.host.send_queue;
     let turns = [written_at, now].map(|at| queue.report(GroupId(9), demand, None, at));
     assert_eq!(turns, [Turn::Granted, Turn::Expired]);
+}
+
+#[tokio::test]
+async fn a_held_log_requests_no_save_from_a_state_machine_that_needs_snapshots() {
+    let mut node = ManualNode::start().await;
+    let machine = node.open_group(TextMap::fail_next_read).await;
+    // A request to save is a question, and only the first question fails.
+    let was_asked = || {
+        let mut copy = machine.lock().unwrap().clone();
+        copy.answer(()).unwrap().unanswered.is_none()
+    };
+    node.deliver(GroupEvent::LogHeld { log_bytes: 1 });
+    // Tasks run in order, so a question would come before this entry.
+    let last = node.append(1, true).await;
+    while !was_asked() && node.status().applied_index.0 < last {
+        let input = node.clock.real.timeout(WAIT_TIMEOUT, node.inner.next());
+        let input = input.await.expect("the entry is applied in time");
+        node.inner.handle_input(input);
+        node.inner.process();
+    }
+    assert!(!was_asked());
 }
