@@ -157,3 +157,16 @@ impl Anchor {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_with_a_wrong_checksum_is_no_claim() {
+        let mut slot = Claim::new_log().encode();
+        assert!(matches!(Claim::decode(&slot), Ok(Some(_))));
+        slot[24] ^= 1;
+        assert!(matches!(Claim::decode(&slot), Ok(None)));
+    }
+}
