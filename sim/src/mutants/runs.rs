@@ -56,7 +56,9 @@ impl Simulator {
                 let fails = |number| anyhow::Ok(!self.run(number, &same)?[0].failures.is_empty());
                 if fails(number)? && !fails(0)? {
                     let kind = kind_of(&report.failures[0]);
-                    failure = Some(format!("`{scenario}`, seed {seed}: {}", kind.trim()));
+                    // The text of a panic has paths of this machine.
+                    let kind = kind.split(':').next().unwrap_or_default().trim();
+                    failure = Some(format!("`{scenario}`, seed {seed}: {kind}"));
                     break;
                 }
                 println!("{scenario} failed with seed {seed}, but not because of the mutant");
