@@ -11,7 +11,7 @@ use base::knobs::Knobs;
 use handle::{Condition, Status};
 use rt::real;
 use state::MemberChange;
-use state::command::{Command, Done, LevelDone, Op, Outcome, Put, RaiseLevel};
+use state::command::{Command, Done, LevelDone, Op, Outcome, RaiseLevel};
 use std::path::Path;
 use std::time::Duration;
 
@@ -90,14 +90,7 @@ async fn the_level_follows_the_oldest_manager() {
         wait_for_status(node, |status| status.feature_level == NEXT).await;
     }
     // From now on, commands have what only the next level allows.
-    let put = Put {
-        key: "a".into(),
-        ..Put::default()
-    };
-    let command = Command {
-        op: Some(Op::Put(put)),
-        ..Command::default()
-    };
+    let command = crate::testing::put_command();
     nodes[0].handle.propose(command, None).await.unwrap();
 
     // The old version refuses the data and changes nothing.

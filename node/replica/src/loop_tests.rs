@@ -13,7 +13,6 @@ use rt::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
 use rt::net::BoxFuture;
 use rt::{Clock, Instant, IoThread, IoThreads, real};
 use state::MemberChange;
-use state::command::{Command, Op, Put};
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
@@ -82,14 +81,7 @@ async fn peers_are_answered_while_a_backlog_is_applied() {
     node.replica.inbox = inbox;
     let (handle, answered) = (node.handle, Arc::new(Mutex::new(Vec::new())));
     let put = || {
-        let op = Some(Op::Put(Put {
-            key: "a".into(),
-            ..Put::default()
-        }));
-        let command = Command {
-            op,
-            ..Command::default()
-        };
+        let command = crate::testing::put_command();
         handle.propose(command, Some(WAIT_TIMEOUT))
     };
     let test = async {

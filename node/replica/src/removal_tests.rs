@@ -13,7 +13,6 @@ use rt::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
 use rt::net::BoxFuture;
 use rt::{IoThread, IoThreads, real};
 use state::MemberChange;
-use state::command::{Command, Op, Put};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -130,14 +129,7 @@ fn is_refusal(error: &Error) -> bool {
 /// Writes so many entries that a member without them has not caught up.
 async fn leave_behind(node: &Running) {
     let put = || {
-        let op = Some(Op::Put(Put {
-            key: "a".into(),
-            ..Put::default()
-        }));
-        let command = Command {
-            op,
-            ..Command::default()
-        };
+        let command = crate::testing::put_command();
         node.handle.propose(command, Some(WAIT_TIMEOUT))
     };
     let clock = real::env("write").unwrap().clock;

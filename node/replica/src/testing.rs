@@ -6,6 +6,7 @@ use base::knobs::Knobs;
 use handle::Handle;
 use handle::metrics::Metrics;
 use rt::{Env, TaskGroup};
+use state::command::{Command, Op, Put};
 use tokio::sync::oneshot;
 
 pub(super) struct Running {
@@ -57,4 +58,16 @@ pub(super) async fn start(env: Env, config: Config, knobs: Knobs) -> std::io::Re
         tasks,
         ended,
     })
+}
+
+/// A put of an empty value, for tests that only need an entry in the log.
+pub(super) fn put_command() -> Command {
+    let put = Put {
+        key: "a".into(),
+        ..Put::default()
+    };
+    Command {
+        op: Some(Op::Put(put)),
+        ..Command::default()
+    }
 }

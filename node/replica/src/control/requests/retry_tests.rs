@@ -3,19 +3,12 @@
 
 use super::*;
 use crate::host::event_loop::tests::ManualNode;
-use state::command::{Outcome, Put};
+use state::command::Outcome;
 use tokio::sync::oneshot;
 
 /// Adds a request that has just found no leader.
 fn park(node: &mut ManualNode, timeout: Duration) -> oneshot::Receiver<Result<Outcome, Error>> {
-    let put = Put {
-        key: "a".into(),
-        ..Put::default()
-    };
-    let command = Command {
-        op: Some(Op::Put(put)),
-        ..Command::default()
-    };
+    let command = crate::testing::put_command();
     let ((control, host), (reply, response)) = (node.parts(), oneshot::channel());
     control.retry(PendingRequest {
         request: PeerRequest::Propose(command),
