@@ -10,7 +10,7 @@ use tokio::sync::{Mutex, watch};
 
 /// Snapshots that are fetched at the same time. Each one has a connection to a leader, and a share
 /// of the network.
-const FETCHES_MAX: usize = 4;
+pub(super) const FETCHES_MAX: usize = 4;
 
 /// What the admitted groups use.
 #[derive(Clone, Copy, Default)]

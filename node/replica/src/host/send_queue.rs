@@ -8,6 +8,7 @@
 //! each other.
 
 use super::Host;
+use super::fetch_queue::FETCHES_MAX;
 use super::snapshot_transfer::SPACE_ADVICE;
 use crate::replica::SnapshotDemand;
 use base::types::{GroupId, NodeId};
@@ -19,7 +20,7 @@ use std::time::Duration;
 /// Groups that may have a file at the same time.
 const FILES_MAX: usize = 8;
 /// The same for one follower. It fetches no more at a time.
-const FOLLOWER_FILES_MAX: usize = 4;
+const FOLLOWER_FILES_MAX: usize = FETCHES_MAX;
 /// Several files use at most this fraction of the free space: one in so many. Records and fetches
 /// need the rest.
 const SPACE_SHARE: u64 = 2;
