@@ -10,7 +10,7 @@ use crate::files;
 use crate::local::{LocalPartition, lock};
 use crate::machine::{Machine, Sizes};
 use crate::moves::STEP_PAUSE;
-use crate::removals::Removals;
+use crate::removals::{self, Removals};
 use crate::shared::{Led, Shared};
 use crate::space::FullPartitions;
 use base::error::Error;
@@ -163,7 +163,7 @@ impl Reconciler {
                 && !known.contains(&group)
                 && let Err(error) = self.shared.groups.remove(group).await
             {
-                tracing::warn!(%group, %error, "the files of a removed partition remain; trying again");
+                removals::warn_failed(group, &error);
                 self.leftovers.push(group);
             }
         }

@@ -1,6 +1,7 @@
 //! The removals of replicas on this node. A replica stops at once. Its files are deleted after the
 //! snapshots that the node writes or installs, which can take minutes, so nobody waits for that.
 
+use base::error::Error;
 use base::types::GroupId;
 use replica::groups::Removal;
 use rt::Instant;
@@ -10,6 +11,10 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 /// Pause before a removal that has failed is repeated.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+pub(crate) fn warn_failed(group: GroupId, error: &Error) {
+    tracing::warn!(%group, %error, "the files of a removed partition remain; trying again");
+}
 
 enum State {
     Running(Removal),
@@ -44,7 +49,7 @@ impl Removals {
                         *state = State::Done;
                     }
                     Ok(Err(error)) => {
-                        tracing::warn!(%group, %error, "the files of a removed partition remain; trying again");
+                        warn_failed(group, &error);
                         *state = State::Failed(now.plus(RETRY_PAUSE));
                     }
                     // The node is stopping.
