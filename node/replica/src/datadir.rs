@@ -8,7 +8,7 @@
 pub(crate) mod faults;
 mod quarantine;
 
-pub(super) use quarantine::rename_foreign_snapshots;
+pub(super) use quarantine::{move_former_groups, rename_foreign_snapshots};
 
 use super::Shared;
 use base::disk_error::is_unreadable;

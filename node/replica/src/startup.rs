@@ -15,8 +15,8 @@ use super::Shared;
 use super::bootstrap::{ClusterIdentity, find_cluster};
 use super::datadir::{
     DataLoss, Dirs, FORMAT, IdentityFile, abandon_member_data, check_format, find_lost_entries,
-    find_member_traces, is_log_unusable, read_identity_file, rename_foreign_snapshots, sync_dir,
-    write_identity_file,
+    find_member_traces, is_log_unusable, move_former_groups, read_identity_file,
+    rename_foreign_snapshots, sync_dir, write_identity_file,
 };
 use crate::host::groups_log;
 use crate::raft::Log;
@@ -382,6 +382,9 @@ pub(crate) fn persist_identity(
     first: (Index, Term),
 ) -> Result<MemberData, String> {
     let to_text = |error: wal::Error| error.to_string();
+    if identity.joined {
+        move_former_groups(dirs, incarnation)?;
+    }
     // A store without a log is that of a former member. Next to the new log it would look like one
     // with entries that this log has lost.
     Store::destroy(&dirs.store).map_err(|error| error.to_string())?;

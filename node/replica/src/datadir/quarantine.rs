@@ -35,6 +35,30 @@ pub(super) fn finish(dirs: &Dirs, incarnation: Incarnation) -> io::Result<()> {
     dirs.run(&[Step::CreateDir(&dirs.snapshots), Step::SyncDir(&dirs.root)])
 }
 
+/// Moves the partitions of a former member aside, before the directory joins as `incarnation`. The
+/// new member would delete them, and they may be the only replicas. Can be repeated.
+pub(crate) fn move_former_groups(dirs: &Dirs, incarnation: Incarnation) -> Result<(), String> {
+    let names = entry_names(&dirs.groups)?;
+    if names.iter().all(|name| name.starts_with(QUARANTINE_PREFIX)) {
+        return Ok(());
+    }
+    let aside = aside_in(&dirs.root, incarnation);
+    let move_groups = || {
+        create_aside(dirs, &dirs.root, &aside)?;
+        match aside.join("groups").try_exists()? {
+            // A volume that was not mounted when its directory was moved.
+            true => move_contents(dirs, &dirs.groups, incarnation),
+            false => move_part(dirs, &dirs.groups, incarnation),
+        }
+    };
+    move_groups().map_err(|error| format!("moving {} aside: {error}", dirs.groups.display()))?;
+    tracing::warn!(
+        "this manager joins as a new member: the partitions of the former one were moved to \
+        {QUARANTINE_PREFIX}{incarnation} on their volume. Remove it when no topic needs them"
+    );
+    Ok(())
+}
+
 fn aside_in(dir: &Path, incarnation: Incarnation) -> PathBuf {
     dir.join(format!("{QUARANTINE_PREFIX}{incarnation}"))
 }

@@ -133,6 +133,46 @@ fn a_member_whose_log_is_moved_back_misses_the_log_of_its_partitions() {
     assert!(matches!(groups, Err(NotOpened::Lost(_))));
 }
 
+/// Joins after the log was misplaced, with a fault in the first attempt to move the partitions.
+fn check_join_without_log(has_volumes: bool, step: usize, fault: Fault) -> bool {
+    let case = format!("{fault:?} at step {step}");
+    let mut dir = full_member(has_volumes);
+    dir.remove("wal");
+    let (incarnation, _) = dir.start_without_data();
+    assert_eq!(files_in_place(&dir.dirs), FILES.len(), "{case}");
+    dir.dirs.faults.plan(step, fault);
+    drop(move_former_groups(&dir.dirs, incarnation));
+    let is_reached = dir.dirs.faults.end();
+    assert_eq!(dir.start_without_data().0, incarnation, "{case}");
+    dir.become_member(incarnation, 4, true);
+    let aside = dir.dirs.root.join(match has_volumes {
+        true => format!("groups/damaged-{incarnation}"),
+        false => format!("damaged-{incarnation}/groups"),
+    });
+    assert_eq!(entry_names(&aside).unwrap(), ["5", "log"], "{case}");
+    is_reached
+}
+
+#[test]
+fn an_interrupted_join_keeps_the_partitions_of_the_former_member() {
+    for has_volumes in [false, true] {
+        for_each_fault(5, |step, fault| {
+            check_join_without_log(has_volumes, step, fault)
+        });
+    }
+}
+
+#[test]
+fn a_join_keeps_the_partitions_of_a_member_whose_log_is_missing() {
+    let mut dir = full_member(false);
+    dir.remove("wal");
+    let (incarnation, _) = dir.start_without_data();
+    dir.become_member(incarnation, 4, true);
+    open_as(&dir.dirs, me(incarnation), &BTreeMap::new()).unwrap();
+    let aside = dir.dirs.root.join(format!("damaged-{incarnation}/groups"));
+    assert_eq!(entry_names(&aside).unwrap(), ["5", "log"]);
+}
+
 #[test]
 fn failed_quarantines_leave_one_directory() {
     let mut dir = full_member(false);
