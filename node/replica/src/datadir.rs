@@ -100,6 +100,12 @@ impl Dirs {
             .join(format!("{UNUSABLE_LOG_PREFIX}{incarnation}"))
     }
 
+    /// An empty directory that says that `groups-member` has named `incarnation` before.
+    pub(crate) fn former_owner_marker(&self, incarnation: Incarnation) -> PathBuf {
+        self.root
+            .join(format!("{FORMER_OWNER_PREFIX}{incarnation}"))
+    }
+
     /// The directory of `group`, which is not the control group.
     pub(crate) fn of_group(&self, group: GroupId) -> PathBuf {
         self.groups.join(group.0.to_string())
@@ -186,6 +192,8 @@ pub(crate) fn remove_group_files(dirs: &Dirs, group: GroupId) -> Result<(), Stri
 const QUARANTINE_PREFIX: &str = "damaged-";
 /// Prefix of the markers of logs that have lost acknowledged entries.
 const UNUSABLE_LOG_PREFIX: &str = "unusable-log-";
+/// Prefix of the markers of members that have had a log of groups here.
+const FORMER_OWNER_PREFIX: &str = "groups-member-";
 
 /// Whether a name in a data directory is the node's own. Other files in the directory must stay as
 /// they are.
@@ -207,6 +215,7 @@ fn is_own_file(name: &str) -> bool {
     parts.contains(&name)
         || name.starts_with(QUARANTINE_PREFIX)
         || name.starts_with(UNUSABLE_LOG_PREFIX)
+        || name.starts_with(FORMER_OWNER_PREFIX)
         || keys.iter().any(|key| name.starts_with(key))
         || is_file_system_entry(name)
 }

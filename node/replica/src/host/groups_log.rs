@@ -14,7 +14,7 @@ use super::event_loop::TaskResult;
 use super::log_writer::{LogWriter, Persisted, WriteResult, lock};
 use crate::datadir::{Dirs, create_dir_durably, sync_dir};
 use crate::startup::wal_options;
-use base::types::{CONTROL_GROUP, GroupId, Index, Term};
+use base::types::{CONTROL_GROUP, GroupId, Incarnation, Index, Term};
 use rt::{Instant, IoThread};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -330,8 +330,11 @@ fn open(
     let owner = read_owner(dirs).map_err(failed)?;
     let is_own = owner.as_ref() == Some(&incarnation);
     // The file has no checksum, so it never decides against an intact log.
-    let is_number = |text: &String| u128::from_str_radix(text, 16).is_ok();
-    let is_former = !is_own && owner.as_ref().is_some_and(is_number);
+    let other = owner.as_ref().filter(|_| !is_own);
+    let other = other.and_then(|text| u64::from_str_radix(text, 16).ok());
+    // The other member is a later one if this member has had a log here before.
+    let own_marker = dirs.former_owner_marker(me.incarnation);
+    let is_former = other.is_some() && !own_marker.try_exists().map_err(failed)?;
     let mut opened = Wal::open(path, *options);
     if is_former && matches!(opened, Err(wal::Error::Damaged(_))) {
         remove_log(dirs).map_err(failed)?;
@@ -364,6 +367,12 @@ fn open(
         recovered.groups.clone_from(earlier);
     }
     sync_dir(&dirs.groups).map_err(failed)?;
+    if let Some(other) = other {
+        // Its control log may return. Then it must not take itself for a member without votes.
+        create_dir_durably(&dirs.former_owner_marker(Incarnation(other))).map_err(failed)?;
+        // An earlier attempt may have failed before its sync.
+        sync_dir(&dirs.root).map_err(failed)?;
+    }
     if !is_own || !dirs.groups_log_owner.exists() {
         let temporary = dirs.groups_log_owner.with_extension("new");
         base::files::replace(&dirs.groups_log_owner, &temporary, incarnation.as_bytes())
@@ -445,7 +454,7 @@ fn remove_log(dirs: &Dirs) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use base::types::{ClusterId, Incarnation, NodeId};
+    use base::types::{ClusterId, NodeId};
 
     fn place(root: &std::path::Path, incarnation: u64) -> LogLocation {
         LogLocation {

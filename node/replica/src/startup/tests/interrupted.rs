@@ -174,6 +174,28 @@ fn a_join_keeps_the_partitions_of_a_member_whose_log_is_missing() {
 }
 
 #[test]
+fn a_member_that_returns_after_a_join_misses_the_log_of_its_partitions_until_that_returns() {
+    let (mut dir, none) = (full_member(false), BTreeMap::new());
+    let elsewhere = dir.dirs.root.join("elsewhere");
+    fs::rename(&dir.dirs.wal, &elsewhere).unwrap();
+    let (new, _) = dir.start_without_data();
+    dir.become_member(new, 4, true);
+    open_as(&dir.dirs, me(new), &none).unwrap();
+    dir.remove("wal");
+    fs::rename(elsewhere, &dir.dirs.wal).unwrap();
+    let old = dir.start_as_member();
+    let is_lost = |who| matches!(open_as(&dir.dirs, me(who), &none), Err(NotOpened::Lost(_)));
+    assert!(is_lost(old) && is_lost(old));
+    assert!(!is_lost(new), "its log stays");
+
+    dir.remove("groups");
+    let aside = dir.dirs.root.join(format!("damaged-{new}/groups"));
+    fs::rename(aside, &dir.dirs.groups).unwrap();
+    assert_eq!(open_as(&dir.dirs, me(old), &none).unwrap(), partitions());
+    assert!(is_lost(new));
+}
+
+#[test]
 fn failed_quarantines_leave_one_directory() {
     let mut dir = full_member(false);
     flip_log(&dir.dirs);
