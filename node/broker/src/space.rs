@@ -39,7 +39,7 @@ pub(crate) async fn run(
 ) {
     let least = knobs.disk_low_bytes * LOW_BYTES_FACTOR;
     loop {
-        let dir = shared.groups.data_dir().to_owned();
+        let dir = shared.groups.volume();
         let Ok(space) = thread.run(move || store::disk_space(&dir)).await else {
             return;
         };

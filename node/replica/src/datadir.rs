@@ -7,8 +7,10 @@
 #[cfg(test)]
 pub(crate) mod faults;
 mod quarantine;
+mod volumes;
 
 pub(super) use quarantine::{move_former_groups, rename_foreign_snapshots};
+pub(crate) use volumes::Volumes;
 
 use super::Shared;
 use base::disk_error::is_unreadable;

@@ -181,6 +181,7 @@ pub struct Groups {
     reserved_bytes: watch::Receiver<u64>,
     transport: Transport,
     data_dir: Arc<Path>,
+    volume: watch::Receiver<PathBuf>,
     clock: Clock,
     timeout: Duration,
     verified: Arc<VerifiedFiles>,
@@ -192,7 +193,7 @@ impl Groups {
         roles: watch::Receiver<GroupRoles>,
         (live_peers, reserved_bytes): (watch::Receiver<BTreeSet<NodeId>>, watch::Receiver<u64>),
         transport: Transport,
-        data_dir: &Path,
+        (data_dir, volume): (&Path, watch::Receiver<PathBuf>),
         clock: Clock,
         knobs: &Knobs,
     ) -> Self {
@@ -203,6 +204,7 @@ impl Groups {
             reserved_bytes,
             transport,
             data_dir: Arc::from(data_dir),
+            volume,
             clock,
             timeout: knobs.request_timeout,
             verified: Arc::default(),
@@ -336,9 +338,10 @@ impl Groups {
         Dirs::new(&self.data_dir).of_group(group)
     }
 
-    /// The data directory of the node.
-    pub fn data_dir(&self) -> &Path {
-        &self.data_dir
+    /// A directory on the volume that has the files of these groups. Until the node has started,
+    /// it is the data directory.
+    pub fn volume(&self) -> PathBuf {
+        self.volume.borrow().clone()
     }
 
     /// Subscribes to changes of this node's roles.

@@ -137,6 +137,8 @@ struct Shared {
     live_peers: watch::Sender<BTreeSet<NodeId>>,
     /// Publishes the free disk space that the control group needs for copies of its state, bytes.
     reserved_bytes: watch::Sender<u64>,
+    /// Publishes a directory on the volume of the other groups.
+    groups_volume: watch::Sender<std::path::PathBuf>,
     /// The reason, once a shutdown was requested.
     stop: watch::Receiver<Option<String>>,
 }
@@ -249,12 +251,13 @@ pub fn prepare(setup: Setup) -> Prepared {
         advertise: advertised_addresses(&config),
     });
     let reserved_bytes = watch::Sender::new(0);
+    let groups_volume = watch::Sender::new(config.data_dir.clone());
     let groups = Groups::new(
         group_requests,
         role_receiver,
         (live_peers_receiver, reserved_bytes.subscribe()),
         transport.clone(),
-        &config.data_dir,
+        (&config.data_dir, groups_volume.subscribe()),
         env.clock.clone(),
         &knobs,
     );
@@ -274,6 +277,7 @@ pub fn prepare(setup: Setup) -> Prepared {
         roles: Arc::new(roles),
         live_peers,
         reserved_bytes,
+        groups_volume,
         stop: handle.subscribe_stop(),
     };
     let replica = Unstarted {

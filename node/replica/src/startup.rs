@@ -14,8 +14,8 @@
 use super::Shared;
 use super::bootstrap::{ClusterIdentity, find_cluster};
 use super::datadir::{
-    DataLoss, Dirs, FORMAT, IdentityFile, abandon_member_data, check_format, find_lost_entries,
-    find_member_traces, is_log_unusable, move_former_groups, read_identity_file,
+    DataLoss, Dirs, FORMAT, IdentityFile, Volumes, abandon_member_data, check_format,
+    find_lost_entries, find_member_traces, is_log_unusable, move_former_groups, read_identity_file,
     rename_foreign_snapshots, sync_dir, write_identity_file,
 };
 use crate::host::groups_log;
@@ -56,6 +56,7 @@ pub(crate) struct StartupState {
     pub groups: BTreeMap<GroupId, GroupLog>,
     /// Whether the data directory has a log for other groups.
     pub has_groups_log: bool,
+    pub volumes: Volumes,
     /// The log of the control group as Raft reads it.
     pub log: Log,
     /// The applied state.
@@ -446,6 +447,7 @@ pub(crate) struct RecoveredData {
     /// Other groups in this log.
     groups: BTreeMap<GroupId, GroupLog>,
     has_groups_log: bool,
+    volumes: Volumes,
     /// The log of the control group as Raft reads it.
     pub(crate) log: Log,
     /// The applied state.
@@ -511,6 +513,7 @@ pub(crate) fn recover(
         wal,
         groups: recovered.groups,
         has_groups_log: groups_log::is_used(dirs),
+        volumes: Volumes::find(dirs)?,
         log,
         store,
         applied: applied.0,
@@ -703,6 +706,7 @@ impl RecoveredData {
             wal: self.wal,
             groups: self.groups,
             has_groups_log: self.has_groups_log,
+            volumes: self.volumes,
             log: self.log,
             store: self.store,
             applied: self.applied,

@@ -5,15 +5,19 @@
 //! deleted records keep their space. Old snapshots count as such space, because they can be
 //! removed. Before there is less, the node becomes read-only. Then deleting keys always helps: the
 //! node frees their space as soon as no more are deleted.
+//!
+//! If parts of the data directory are volumes of their own, each limit applies to the volume that
+//! is written.
 
 #[cfg(test)]
 mod space_tests;
 
 use super::Host;
 use super::event_loop::TaskResult;
-use crate::datadir::Dirs;
+use crate::datadir::{Dirs, Volumes};
 use crate::replica::DiskReport;
 use base::knobs::Profile;
+use base::types::{CONTROL_GROUP, GroupId};
 use rt::{Event, Instant};
 use std::time::Duration;
 use store::snapshot::{self, SnapshotSpace};
@@ -38,7 +42,11 @@ const LONG_LOG_FACTOR: u64 = 4;
 /// Use of a disk, bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct DiskUse {
+    /// Free space for the store and its snapshots.
     free: u64,
+    /// Free space for the log of the control group, and for the other groups, if it may differ.
+    log_free: Option<u64>,
+    groups_free: Option<u64>,
     /// Files that will soon be removed, such as unfinished results of merges.
     temporary: u64,
     snapshots: SnapshotSpace,
@@ -49,25 +57,34 @@ pub(crate) struct DiskUse {
 
 impl DiskUse {
     /// The use of the disk, and its size. None if it cannot be read. Blocks on the disk.
-    fn read(dirs: &Dirs, keeper: &SpaceKeeper) -> Option<(Self, u64)> {
+    fn read(dirs: &Dirs, volumes: &Volumes, keeper: &SpaceKeeper) -> Option<(Self, u64)> {
         // The free space is read last: a file that is removed in the meantime counts twice, not
         // never.
         let store = keeper.space().ok()?;
         let snapshots = snapshot::space(&dirs.snapshots).ok()?;
-        let space = store::disk_space(&dirs.root).ok()?;
+        let (free, size) = volumes.free_space().ok()?;
         let disk_use = DiskUse {
-            free: space.free,
+            free: free.state,
+            log_free: free.log,
+            groups_free: free.groups,
             temporary: store.temporary,
             snapshots,
             state: store.state,
         };
-        Some((disk_use, space.size))
+        Some((disk_use, size))
     }
 
     /// Space for more data: what is free, and would still be free with a snapshot of the whole
     /// state and another copy of it.
     fn spare(self) -> u64 {
-        (self.free + self.temporary).saturating_sub(self.reserved())
+        let spare = (self.free + self.temporary).saturating_sub(self.reserved());
+        spare.min(self.log_free.unwrap_or(u64::MAX))
+    }
+
+    /// Space that must become free, so that there is `enough` besides the reserved space.
+    fn missing(self, enough: u64) -> u64 {
+        let for_log = self.log_free.map_or(0, |free| enough.saturating_sub(free));
+        for_log.max((self.reserved() + enough).saturating_sub(self.free))
     }
 
     /// Free space that the next snapshot needs, and a copy of the state. An older snapshot can be
@@ -81,8 +98,11 @@ impl DiskUse {
 pub(crate) struct DiskState {
     /// True while writes are refused because the disk is nearly full.
     pub(crate) read_only: bool,
-    /// Free space at the last check, bytes.
+    volumes: Volumes,
+    /// Free space of the control group at the last check, bytes.
     free: Option<u64>,
+    /// The same for the other groups, if there are several volumes.
+    groups_free: Option<u64>,
     /// Space that must become free before a read-only node accepts writes, bytes.
     pub(crate) missing: u64,
     /// True while a check is running.
@@ -107,10 +127,12 @@ pub(crate) struct DiskState {
 }
 
 impl DiskState {
-    pub(super) fn new(now: Instant, keeper: SpaceKeeper) -> Self {
+    pub(super) fn new(now: Instant, keeper: SpaceKeeper, volumes: Volumes) -> Self {
         DiskState {
             read_only: false,
+            volumes,
             free: None,
+            groups_free: None,
             missing: 0,
             is_checking: false,
             next_check: now,
@@ -130,9 +152,14 @@ impl DiskState {
         self.reads_short_since = is_short.then(|| self.reads_short_since.unwrap_or(now));
     }
 
-    /// Free space at the last check, bytes.
+    /// Free space of the fullest volume at the last check, bytes.
     pub(crate) fn free(&self) -> Option<u64> {
-        self.free
+        self.free.min(self.groups_free())
+    }
+
+    /// Free space for groups besides the control group at the last check, bytes.
+    pub(super) fn groups_free(&self) -> Option<u64> {
+        self.groups_free.or(self.free)
     }
 
     /// Whether to free the space of deletions now: at best when no more follow.
@@ -164,8 +191,8 @@ impl Host {
             return;
         }
         let dirs = Dirs::new(&self.shared.config.data_dir);
-        let keeper = self.disk.keeper.clone();
-        let found = self.files_thread.run(move || DiskUse::read(&dirs, &keeper));
+        let (volumes, keeper) = (self.disk.volumes.clone(), self.disk.keeper.clone());
+        let found = (self.files_thread).run(move || DiskUse::read(&dirs, &volumes, &keeper));
         let results = self.results.clone();
         let metrics = self.shared.metrics.clone();
         self.shared.tasks.spawn(async move {
@@ -186,11 +213,12 @@ impl Host {
     pub(super) fn on_disk_checked(&mut self, found: Option<DiskUse>) -> bool {
         self.disk.is_checking = false;
         let Some(found) = found else { return false };
-        self.disk.free = Some(found.free);
+        self.disk.free = Some(found.free.min(found.log_free.unwrap_or(u64::MAX)));
+        self.disk.groups_free = found.groups_free;
         self.shared.reserved_bytes.send_replace(found.reserved());
         let low = self.shared.knobs.disk_low_bytes;
         let (spare, enough) = (found.spare(), low + low / 4);
-        self.disk.missing = (found.reserved() + enough).saturating_sub(found.free);
+        self.disk.missing = found.missing(enough);
         // Temporary files are no space for writes, should they stay for long.
         if spare < low || !self.has_reserve_space() {
             self.set_read_only(true);
@@ -290,6 +318,12 @@ impl Host {
         self.disk.free.is_some_and(|free| free >= least)
     }
 
+    /// The same for groups besides the control group.
+    pub(super) fn has_reserve_space_for_groups(&self) -> bool {
+        let least = self.shared.knobs.disk_low_bytes / 4;
+        self.disk.groups_free().is_some_and(|free| free >= least)
+    }
+
     /// Disk space that all groups leave to the control group, bytes: a leader of streams accepts no
     /// records below twice `disk_low_bytes`, and a follower no entries below this.
     pub(super) fn control_reserve(&self) -> u64 {
@@ -301,19 +335,23 @@ impl Host {
     pub(super) fn is_short_for_groups(&self) -> bool {
         let least = (self.shared.knobs.disk_low_bytes).saturating_mul(LONG_LOG_FACTOR);
         let reserved = *self.shared.reserved_bytes.borrow();
-        (self.disk.free).is_some_and(|free| free.saturating_sub(reserved) < least)
+        (self.disk.groups_free()).is_some_and(|free| free.saturating_sub(reserved) < least)
     }
 
     /// Disk space for a copy of entries that hold back a log, bytes. The trim frees more than that.
-    pub(super) fn space_for_trim(&self) -> u64 {
+    pub(super) fn space_for_trim(&self, group: GroupId) -> u64 {
         let least = self.shared.knobs.disk_low_bytes / 2;
-        self.disk.free.unwrap_or(u64::MAX).saturating_sub(least)
+        let free = match group {
+            CONTROL_GROUP => self.disk.free,
+            _ => self.disk.groups_free(),
+        };
+        free.unwrap_or(u64::MAX).saturating_sub(least)
     }
 
     /// Whether there is space for entries of groups besides the control group.
     pub(super) fn accepts_entries(&self) -> bool {
         self.disk
-            .free
+            .groups_free()
             .is_none_or(|free| free >= self.control_reserve())
     }
 

@@ -139,7 +139,9 @@ impl EventLoop {
         let verification = started.store.verification();
         let threads = StoreThreads::open(&shared.env.io_threads);
         let state = ControlState::new(started.store, dirs.store, threads, &shared.knobs);
-        let disk = DiskState::new(now, state.space_keeper());
+        let groups_volume = started.volumes.groups.clone();
+        shared.groups_volume.send_replace(groups_volume);
+        let disk = DiskState::new(now, state.space_keeper(), started.volumes);
         let (result_sender, results) = mpsc::channel(RESULTS_LEN_MAX);
         let group = Group {
             id: CONTROL_GROUP,

@@ -155,7 +155,7 @@ impl Host {
         let Some(log) = self.log_of(group) else {
             return;
         };
-        let trimmed = log.release(group, index, self.space_for_trim());
+        let trimmed = log.release(group, index, self.space_for_trim(group));
         let results = self.results.clone();
         self.shared.tasks.spawn(async move {
             // The event loop may have ended.

@@ -257,7 +257,7 @@ impl Host {
     /// Gives turns to write snapshots, after all groups have reported what they need.
     pub(super) fn admit_snapshots(&mut self) {
         let (now, reserve) = (self.now(), self.control_reserve());
-        let free = self.disk.free().unwrap_or(u64::MAX);
+        let free = self.disk.groups_free().unwrap_or(u64::MAX);
         let (rngs, me) = (&self.shared.env.rngs, self.identity.id);
         let random = || rngs.stream(&format!("send pause {me} {now:?}")).next_u32();
         (self.send_queue).admit(free.saturating_sub(reserve), now, random);

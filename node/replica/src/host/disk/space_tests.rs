@@ -92,3 +92,32 @@ async fn an_old_snapshot_makes_room_only_if_deleted_records_cannot() {
     node.parts().1.disk.reclaim_failed = true;
     assert!(must_remove(&mut node, pause, low / 4));
 }
+
+#[tokio::test]
+async fn a_full_volume_stops_only_what_is_written_to_it() {
+    let mut node = ManualNode::start().await;
+    let (_, host) = node.parts();
+    let low = host.shared.knobs.disk_low_bytes;
+    let (plenty, group) = (100 * low, GroupId(5));
+    let disk = |log_free, groups_free| DiskUse {
+        log_free: Some(log_free),
+        groups_free: Some(groups_free),
+        state: 10 * low,
+        ..DiskUse::with_free(plenty)
+    };
+    host.on_disk_checked(Some(disk(2 * low, 0)));
+    assert!(
+        !host.disk.read_only,
+        "no copy of the state is next to the log"
+    );
+    assert!(!host.accepts_entries() && !host.has_reserve_space_for_groups());
+    assert!(host.is_short_for_groups() && host.space_for_trim(group) == 0);
+    assert!(host.has_reserve_space() && host.space_for_trim(CONTROL_GROUP) > 0);
+    assert_eq!(host.disk.free(), Some(0));
+
+    host.on_disk_checked(Some(disk(0, plenty)));
+    assert!(host.disk.read_only && !host.has_reserve_space());
+    assert_eq!(host.disk.missing, low + low / 4);
+    assert!(host.accepts_entries() && !host.is_short_for_groups());
+    assert_eq!(host.disk.free(), Some(0));
+}
