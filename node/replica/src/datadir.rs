@@ -13,10 +13,11 @@ pub(super) use quarantine::{move_former_groups, rename_foreign_snapshots};
 pub(crate) use volumes::Volumes;
 
 use super::Shared;
+use crate::recovered_log::{last_index, term_at};
 use base::disk_error::is_unreadable;
 pub(super) use base::files::sync_dir;
 use base::format_version::refusal;
-use base::types::{ClusterId, GroupId, Incarnation, Index, NodeId};
+use base::types::{ClusterId, GroupId, Incarnation, Index, NodeId, Term};
 use std::path::{Path, PathBuf};
 use store::Store;
 use store::snapshot;
@@ -408,24 +409,31 @@ pub(super) fn abandon_member_data(
     Ok(reason)
 }
 
-/// Looks for entries that `store` contains and the log, which ends at `last`, has lost. Only
-/// durable entries are applied: this node has acknowledged them, and must not vote with this log.
-/// Records that, and returns the reason.
+/// Looks for entries that `store` contains and `log` has lost. Only durable entries are applied:
+/// this node has acknowledged them, and must not vote with this log. Records that, and returns the
+/// reason.
 pub(super) fn find_lost_entries(
     dirs: &Dirs,
     store: &Store,
     genesis: &wal::Genesis,
-    last: Index,
+    log: &wal::GroupLog,
 ) -> Result<Option<String>, String> {
     let applied = state::applied(store).map_err(|error| error.to_string())?;
-    let applied = Index(applied.map_or(0, |applied| applied.index));
+    let applied = applied.unwrap_or_default();
+    let (term, applied, last) = (Term(applied.term), Index(applied.index), last_index(log));
+    // The log has lost the batch that replaced this entry.
+    let stale = term_at(log, applied).filter(|found| *found != term);
     let is_own = store.belongs_to(genesis.cluster_id);
-    if applied <= last || !is_own.map_err(|error| error.to_string())? {
+    if (applied <= last && stale.is_none()) || !is_own.map_err(|error| error.to_string())? {
         return Ok(None);
     }
-    let reason = format!(
-        "the log ends at entry {last}, but this node has applied entry {applied}: the disk lost entries after a sync"
-    );
+    let found = match stale {
+        Some(stale) => {
+            format!("has entry {applied} of term {stale}, not of the applied term {term}")
+        }
+        None => format!("ends at entry {last}, but this node has applied entry {applied}"),
+    };
+    let reason = format!("the log {found}: the disk lost entries after a sync");
     let me = Identity {
         cluster_id: genesis.cluster_id,
         id: genesis.node_id,

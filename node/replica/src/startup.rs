@@ -541,11 +541,11 @@ fn open_store(
     );
     let reason = match Store::open(&dirs.store, knobs) {
         Ok(store) => {
-            if let Some(reason) = find_lost_entries(dirs, &store, genesis, last)? {
-                return Err(RecoveryError::Lost(reason));
-            }
             let applied = state::applied(&store).ok().flatten().unwrap_or_default();
             log.load_from(Index(applied.index))?;
+            if let Some(reason) = find_lost_entries(dirs, &store, genesis, &log.group)? {
+                return Err(RecoveryError::Lost(reason));
+            }
             match check_store(&store, genesis, &log.group, last) {
                 Ok(()) => return Ok(store),
                 Err(reason) => reason,

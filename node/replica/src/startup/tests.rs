@@ -681,3 +681,19 @@ fn a_snapshot_that_contradicts_the_log_is_not_loaded() {
     );
     assert_eq!(snapshot::list(&dir.dirs.snapshots).unwrap().len(), 3);
 }
+
+/// The log has lost the batch that replaced its entries.
+#[test]
+fn a_store_with_another_term_than_the_log_proves_lost_entries() {
+    let mut dir = TestDir::member();
+    store_at(&dir.dirs, BOOTSTRAP_POSITION.0.0);
+    let (rebuilt, _) = recover_with_log(&mut dir, 1, 2);
+    let Err(RecoveryError::Lost(reason)) = rebuilt else {
+        panic!("it would vote");
+    };
+    assert!(
+        reason.contains("of term 1, not of the applied term 2"),
+        "{reason}"
+    );
+    assert_eq!(dir.start_without_data().1, reason);
+}
