@@ -11,6 +11,7 @@
 use super::replay::{Replay, RestoreEnd, change_conf, time_of};
 use super::{NewCluster, RECOVERY_FILE, Unfinished, begin, check_level, claim, give_to_owner};
 use crate::datadir::{DirLock, Dirs, is_log_unusable, lock_dir};
+use crate::host::groups_log;
 use crate::host::log_writer::from_wal;
 use crate::startup::{MemberData, RecoveredData, recover, wal_options};
 use base::knobs::Knobs;
@@ -175,7 +176,10 @@ fn replicas_in(
 ) -> Result<Vec<(GroupId, SurvivingReplica)>, String> {
     let dirs = Dirs::new(&from.dir);
     if !dirs.groups_log.is_dir() {
-        return Ok(Vec::new());
+        return match groups_log::is_used(&dirs) {
+            true => Err("the log of its partitions is missing: is groups/ mounted?".to_owned()),
+            false => Ok(Vec::new()),
+        };
     }
     let opened = Wal::open(&dirs.groups_log, wal_options(knobs));
     let (_, recovered) = opened.map_err(|error| format!("the log of its partitions: {error}"))?;
@@ -402,6 +406,8 @@ mod tests {
         };
         let dirs = Dirs::new(home.path());
         assert_eq!(found(7, 2), Some(Vec::new()));
+        base::files::replace(&dirs.groups_log_owner, &home.path().join("new"), b"1").unwrap();
+        assert_eq!(found(7, 2), None, "its volume is not mounted");
         assert!(!dirs.groups_log.exists());
 
         let mark = |group, index| Record::SnapshotMark {
