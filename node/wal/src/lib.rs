@@ -453,6 +453,10 @@ impl Wal {
         self.check_not_poisoned()?;
         let number = self.next_number();
         let renamed = self.dir.rename(&spare.name, &segment::name(number));
+        if renamed.is_err() {
+            // The next spare has another name. If this fails too, the next opening removes it.
+            drop(self.dir.remove(&spare.name));
+        }
         let bytes = self.options.segment_bytes;
         self.poison_on_error(renamed.map_err(|error| Error::preparing(error, bytes)))?;
         let synced = self.dir.sync();

@@ -399,6 +399,17 @@ fn a_spare_from_another_thread_is_used_next() {
 }
 
 #[test]
+fn a_spare_that_cannot_be_renamed_is_removed() {
+    let dir = temp_dir();
+    let (mut wal, _) = open(dir.path());
+    let spare = wal.spare_job().unwrap().unwrap().run().unwrap();
+    let file = dir.path().join(&spare.name);
+    std::fs::create_dir(dir.path().join(crate::segment::name(wal.next_number()))).unwrap();
+    assert!(file.exists());
+    assert!(wal.adopt_spare(spare).is_err() && !file.exists());
+}
+
+#[test]
 fn opening_keeps_consecutive_spares_of_the_right_size_and_removes_the_others() {
     let dir = temp_dir();
     let (mut wal, _) = open(dir.path());
