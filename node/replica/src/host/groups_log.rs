@@ -27,7 +27,8 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 
 /// What to do if the log has lost something.
 const REPLACE: &str = "its replicas of all partitions stay closed, and everything else goes on. To get them back, \
-    stop this manager, empty its data directory and start it again: it joins as a new member";
+    check that its disks work and are mounted, and restart this manager. If this error returns, \
+    stop it, empty its data directory and start it again: it joins as a new member";
 
 /// The location and the owner of the log.
 #[derive(Clone)]
