@@ -358,6 +358,44 @@ mod tests {
 
     #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
     #[tokio::test]
+    async fn abandoned_reads_of_keys_do_not_queue_behind_a_blocked_one() {
+        let (home, mut env) = (tempfile::tempdir().unwrap(), real::env("n1").unwrap());
+        env.io_threads = stuck(env.io_threads.clone(), "read");
+        let (clock, config) = (env.clock.clone(), Config::single_node(home.path()));
+        let node = crate::testing::start(env, config, Knobs::default());
+        let node = node.await.unwrap();
+        wait_for_status(&node, |status| status.role == Role::Leader).await;
+        let put = Command {
+            op: Some(Op::Put(Put {
+                key: "a".into(),
+                ..Put::default()
+            })),
+            ..Command::default()
+        };
+        node.handle.propose(put, None).await.unwrap();
+        // A key is unique again when the node has dropped both requests that have it.
+        let mut keys: Vec<bytes::Bytes> = Vec::new();
+        let dropped = clock.timeout(Duration::from_secs(20), async {
+            while !keys.iter().any(bytes::Bytes::is_unique) {
+                let key = bytes::Bytes::from(b"a".to_vec());
+                let get = Get {
+                    key: key.clone(),
+                    ..Get::default()
+                };
+                let query = HistoryQuery::new(Revision(1), key.clone(), "");
+                let read = node.handle.read(get, Consistency::Local, None);
+                let both = futures::future::join(read, node.handle.history(query));
+                let answers = clock.timeout(Duration::from_millis(20), both).await;
+                assert!(answers.is_err(), "the thread runs no job");
+                keys.push(key);
+            }
+        });
+        assert!(dropped.await.is_ok(), "the node keeps all reads");
+        node.handle.stop("test").await;
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
     async fn a_bounded_read_of_a_range_that_has_asked_the_leader_is_never_too_old() {
         let (home, env) = (tempfile::tempdir().unwrap(), real::env("n1").unwrap());
         let node = crate::testing::start(env, Config::single_node(home.path()), Knobs::default());

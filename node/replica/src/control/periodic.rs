@@ -17,6 +17,7 @@ impl Control {
         self.check_membership(host, now);
         let abandoned = self.requests.abandoned();
         self.step(host, Input::Expire { abandoned });
+        self.reads.drop_abandoned();
         self.retry_pending(host, now);
         self.expire_leases(host, now);
         self.remove_compacted_history(host);

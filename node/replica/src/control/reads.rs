@@ -101,6 +101,13 @@ impl Reads {
         }
     }
 
+    /// Drops the queued reads whose requester has given up. A batch can block for minutes, and
+    /// clients that repeat their reads meanwhile would fill the memory.
+    pub(super) fn drop_abandoned(&mut self) {
+        self.ready.retain(|read| !read.reply.is_closed());
+        self.history.retain(|query| !query.reply.is_closed());
+    }
+
     /// Waits for the running batch; never returns if there is none.
     pub(crate) async fn ended(&mut self) -> ReadsDone {
         let Some(running) = &mut self.running else {
@@ -212,9 +219,12 @@ impl Control {
         let job = self.reads.threads.keys.run(move || {
             let view = current_view(&machine);
             let answer = |read| execute_read(&view, read, range_max, age_ms, &alarm);
-            let answers = reads.into_iter().map(answer).collect();
+            // Requesters may have given up while this job waited for the view or the disk.
+            let reads = reads.into_iter().filter(|read| !read.reply.is_closed());
+            let answers = reads.map(answer).collect();
             queries
                 .into_iter()
+                .filter(|query| !query.reply.is_closed())
                 .for_each(|query| execute_history_query(&view, query, &alarm));
             answers
         });
