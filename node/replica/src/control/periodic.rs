@@ -217,7 +217,13 @@ mod tests {
         node.ended().await;
 
         let node = start(free * 2).await;
-        for op in [renew(), delete(), Op::Compact(Compact { revision: 1 })] {
+        let open = Op::SessionOpen(state::command::SessionOpen {});
+        for op in [
+            renew(),
+            open,
+            delete(),
+            Op::Compact(Compact { revision: 1 }),
+        ] {
             ask(&node.handle, op).await.unwrap();
         }
         let refused = ask(&node.handle, put("more", 0)).await.unwrap_err();

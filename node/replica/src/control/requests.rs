@@ -510,7 +510,7 @@ fn prepare_forward(level: &FeatureLevel, ask: &mut PeerRequest) -> Result<(), Er
 
 /// Commands that a leader accepts although its disk is nearly full: they free space, or keep the
 /// leases of active clients, or fence this site. Partitions need leaders to be read, and to remove
-/// old records.
+/// old records. A client opens a session before it deletes or compacts; their number is limited.
 fn is_allowed_when_full(command: &Command) -> bool {
     use fleet::Command::{BrokerRegister, PartitionsBehind, PartitionsLead, ReplicasRemoved};
     use fleet::Command::{BrokerUpdate, ReplicasDeleted, TopicRemove, TopicSet};
@@ -535,7 +535,13 @@ fn is_allowed_when_full(command: &Command) -> bool {
     }
     matches!(
         command.op,
-        Some(Op::Compact(_) | Op::Delete(_) | Op::LeaseRevoke(_) | Op::LeaseKeepAlive(_))
+        Some(
+            Op::Compact(_)
+                | Op::Delete(_)
+                | Op::LeaseRevoke(_)
+                | Op::LeaseKeepAlive(_)
+                | Op::SessionOpen(_)
+        )
     )
 }
 
