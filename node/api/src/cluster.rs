@@ -139,7 +139,7 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
             let message = format!(
                 "manager {id} does not respond, and records of {lost} would be lost with it"
             );
-            let hint = "start it again; `--lose-records` gives the records up";
+            let hint = "start it again; `--lose-records` discards the records";
             return Err(Error::new(Code::Conflict, message).hint(hint));
         }
         let is_over = now.plus(MOVE_CHECK_PAUSE) >= deadline;

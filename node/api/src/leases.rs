@@ -50,7 +50,8 @@ pub(super) async fn revoke(call: ApiRequest) -> Result<Reply<WriteHeader>, Error
     while matches!(done, Done::Lease(_)) {
         (place, done) = match commit_outside_session(&call, revoke.clone()).await {
             Err(error) if error.code == Code::LeaseNotFound => break,
-            next => next?,
+            // The lease has ended, and some of its keys are deleted.
+            next => next.map_err(Error::with_unknown_outcome)?,
         };
     }
     reply(place)

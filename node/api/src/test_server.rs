@@ -67,6 +67,8 @@ pub struct FakeReplica {
     pub sessions: BTreeMap<u64, (u64, Option<Outcome>)>,
     /// How the next writes are handled.
     pub write_faults: VecDeque<WriteFault>,
+    /// Results of the next commands, which then change nothing.
+    pub results: VecDeque<Done>,
     /// Requested membership changes.
     pub changes: Vec<MemberChange>,
     /// Requests other than reads.
@@ -524,6 +526,9 @@ impl FakeReplica {
     }
 
     fn apply(&mut self, op: Op) -> Outcome {
+        if let Some(done) = self.results.pop_front() {
+            return self.outcome(done);
+        }
         let done = match op {
             Op::Put(put) => match self.check(&put.key, put.expect) {
                 Some(refused) => refused,
@@ -716,7 +721,8 @@ impl FakeReplica {
     }
 }
 
-fn refused(why: Refusal, current: Option<KeyValue>) -> Done {
+/// The result of a refused command.
+pub fn refused(why: Refusal, current: Option<KeyValue>) -> Done {
     Done::Refused(Refused {
         reason: why as i32,
         message: format!("refused: {why:?}"),

@@ -398,3 +398,18 @@ async fn requests_are_counted_by_route() {
     );
     world.stop().await;
 }
+
+#[tokio::test]
+async fn a_revocation_that_fails_after_its_first_entry_has_an_unknown_outcome() {
+    use base::error::Refusal;
+    use state::command::{Done, LeaseDone};
+    let world = TestServer::new().await;
+    let refusal = super::test_server::refused(Refusal::NotPrimary, None);
+    let results = [refusal.clone(), Done::Lease(LeaseDone::default()), refusal];
+    world.replica.lock().unwrap().results.extend(results);
+    for is_unknown in [false, true] {
+        let (_, error) = world.json("DELETE", "/v1/leases/7", "").await;
+        assert_eq!(error["outcome_unknown"], is_unknown, "{error}");
+    }
+    world.stop().await;
+}

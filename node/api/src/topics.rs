@@ -107,7 +107,7 @@ pub(super) async fn set(
     let user = caller::user(&call);
     let changing = broker.set_settings(&user, &name, own, false);
     within(&call, changing).await?.map_err(refused)?;
-    let settings = settings(&*broker, &name)?;
+    let settings = settings(&*broker, &name).map_err(Error::with_unknown_outcome)?;
     reply(SettingsAnswer { name, settings })
 }
 
@@ -120,7 +120,8 @@ pub(super) async fn add_partitions(
     let user = caller::user(&call);
     let growing = broker.grow_topic(&user, &name, body.partitions as usize, false);
     within(&call, growing).await?.map_err(refused)?;
-    reply(topic_info(&find_topic(&*broker, &name)?))
+    let topic = find_topic(&*broker, &name).map_err(Error::with_unknown_outcome)?;
+    reply(topic_info(&topic))
 }
 
 pub(super) async fn delete(call: ApiRequest) -> Result<Reply<RemovedAnswer>, Error> {

@@ -7,7 +7,7 @@ use crate::messages::{
     AnyRequest, HeaderResponse, LeaseGrantRequest, LeaseLeasesResponse, LeaseRequest,
     LeaseResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::status::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, Status};
+use crate::status::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, Status, TIMEOUT};
 use base::types::LeaseId;
 use handle::Consistency;
 use state::command::{Done, LeaseGrant, LeaseKeepAlive, LeaseRevoke, Op};
@@ -44,7 +44,9 @@ pub(crate) async fn revoke(call: &Call, request: LeaseRequest) -> Result<HeaderR
     while matches!(done, Done::Lease(_)) {
         match revoke().await {
             Err(error) if error == LEASE_NOT_FOUND => break,
-            next => (revision, done) = next?,
+            // The lease has ended. Only this status leaves the outcome open.
+            Err(_) => return Err(TIMEOUT),
+            Ok(next) => (revision, done) = next,
         }
     }
     let header = call.header(revision);

@@ -375,3 +375,24 @@ async fn a_client_that_does_not_speak_http_is_disconnected() {
     assert!(ended.is_ok(), "the server must close the connection");
     server.stop().await;
 }
+
+#[tokio::test]
+async fn a_revocation_that_fails_after_its_first_entry_times_out() {
+    use base::error::{Code, Error};
+    use state::command::{Done, LeaseDone, Outcome};
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    let ending = Outcome {
+        done: Some(Done::Lease(LeaseDone::default())),
+        ..Outcome::default()
+    };
+    let refused = Err(Error::new(Code::NoLeader, "no leader"));
+    *server.reads.outcomes.lock().unwrap() = vec![refused.clone(), Ok(ending), refused];
+    for text in ["etcdserver: no leader", "etcdserver: request timed out"] {
+        let revoked = client
+            .call::<HeaderResponse>("Lease/LeaseRevoke", &LeaseRequest { id: 7 })
+            .await;
+        assert_eq!(revoked.unwrap_err().1, text);
+    }
+    server.stop().await;
+}

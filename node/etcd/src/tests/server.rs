@@ -13,7 +13,7 @@ use handle::testing::status;
 use handle::{Handle, LeaseStatus, ReadFreshness, Request, Status};
 use prost::Message;
 use rt::{Env, TaskGroup};
-use state::command::Limits as StateLimits;
+use state::command::{Limits as StateLimits, Outcome};
 use state::{Batch, Entry, Genesis, Memory, genesis};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -35,6 +35,8 @@ pub(super) struct Reads {
     pub(super) of_history: AtomicUsize,
     /// The next reads of keys get these errors.
     pub(super) errors: Mutex<Vec<base::error::Error>>,
+    /// The next commands get these answers, the last one first, and are not applied.
+    pub(super) outcomes: Mutex<Vec<Result<Outcome, base::error::Error>>>,
 }
 
 impl TestServer {
@@ -112,6 +114,10 @@ async fn replica(
         // A client that has gone does not matter.
         match request {
             Request::Propose { command, reply, .. } => {
+                if let Some(outcome) = reads.outcomes.lock().unwrap().pop() {
+                    reply.send(outcome).ok();
+                    continue;
+                }
                 let mut batch = Batch::new(&memory).unwrap();
                 let entry = Entry {
                     index: Index(batch.applied_index().0 + 1),
