@@ -132,19 +132,19 @@ impl Client {
     }
 
     /// Deletes a range: at one revision or, if the range is too large for that, in several steps.
-    /// After an error some keys may be left.
+    /// After an error some keys may be left. If others were deleted, its outcome is unknown.
     pub async fn delete_range(&self, range: &Range, prev: bool) -> Result<DeleteAnswer, Error> {
-        match self.delete_batch(range, prev, None).await {
-            Err(error) if error.code == Code::TooLarge => {}
+        let is_unknown = match self.delete_batch(range, prev, None).await {
+            Err(error) if error.code == Code::TooLarge => error.outcome_unknown,
             answer => return answer,
-        }
-        let mut whole = self
-            .delete_batch(range, prev, Some(DELETE_BATCH_LEN))
-            .await?;
+        };
+        let next_part = || self.delete_batch(range, prev, Some(DELETE_BATCH_LEN));
+        let mut whole = next_part().await.map_err(|mut error| {
+            error.outcome_unknown |= is_unknown;
+            error
+        })?;
         while whole.done.more {
-            let part = self
-                .delete_batch(range, prev, Some(DELETE_BATCH_LEN))
-                .await?;
+            let part = next_part().await.map_err(Error::with_unknown_outcome)?;
             whole.place = part.place;
             whole.done.deleted += part.done.deleted;
             whole.done.prev.extend(part.done.prev);

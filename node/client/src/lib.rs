@@ -24,6 +24,8 @@ mod leader_discovery;
 pub mod watch;
 
 #[cfg(test)]
+mod retry_tests;
+#[cfg(test)]
 mod tests;
 
 pub use calls::{Page, Range, ReadOptions, WriteOptions};
@@ -48,6 +50,7 @@ use rt::{Clock, Env, Net, TaskGroup};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -312,10 +315,7 @@ impl Client {
     async fn send_as<O: Operation>(&self, request: ClientRequest) -> Result<ResponseOf<O>, Error> {
         let writes = request.is_write();
         let raw = self.send(request).await?;
-        O::Response::decode(&raw.body).map_err(|mut broken| {
-            broken.outcome_unknown = writes;
-            broken
-        })
+        decode::<O>(&raw, writes)
     }
 
     /// Sends a request, in a session if necessary, with retries.
@@ -344,6 +344,9 @@ impl Client {
     }
 
     /// Sends the request as the next write of `session`.
+    ///
+    /// The session stores the refusal of a read-only cluster, and repeats it for the same sequence
+    /// number. So the next attempt takes a new number, unless an earlier one may have been applied.
     async fn send_in_session(
         &self,
         request: &mut ClientRequest,
@@ -351,7 +354,23 @@ impl Client {
     ) -> Result<RawResponse, Error> {
         session.seq += 1;
         request.session = Some((session.id, session.seq));
-        self.send_with_retries(request).await
+        let (id, request) = (session.id, &*request);
+        let (seq, is_unknown) = (&AtomicU64::new(session.seq), &AtomicBool::new(false));
+        let attempts = self.with_retries(request, |endpoint, limit| async move {
+            let mut request = request.clone();
+            request.session = Some((id, seq.load(Relaxed)));
+            let result = self.attempt(&endpoint, &request, limit).await;
+            if let Err(error) | Ok(Err(error)) = &result {
+                is_unknown.fetch_or(error.outcome_unknown, Relaxed);
+                if error.code == Code::ReadOnly && !is_unknown.load(Relaxed) {
+                    seq.fetch_add(1, Relaxed);
+                }
+            }
+            result
+        });
+        let result = attempts.await;
+        session.seq = seq.load(Relaxed);
+        result
     }
 
     /// An idle session, or a new one.
@@ -368,13 +387,23 @@ impl Client {
     /// attempts.
     async fn send_with_retries(&self, request: &ClientRequest) -> Result<RawResponse, Error> {
         self.with_retries(request, |endpoint, limit| async move {
-            let raw = self.send_once(&endpoint, request, limit).await?;
-            Ok(match raw.status.is_success() {
-                true => Ok(raw),
-                false => Err(response_error(&endpoint, &raw, request.is_write())),
-            })
+            self.attempt(&endpoint, request, limit).await
         })
         .await
+    }
+
+    /// One attempt at one endpoint. The inner error is the node's.
+    async fn attempt(
+        &self,
+        endpoint: &str,
+        request: &ClientRequest,
+        limit: Duration,
+    ) -> Result<Result<RawResponse, Error>, Error> {
+        let raw = self.send_once(endpoint, request, limit).await?;
+        Ok(match raw.status.is_success() {
+            true => Ok(raw),
+            false => Err(response_error(endpoint, &raw, request.is_write())),
+        })
     }
 
     /// Makes attempts at one endpoint after the other, until one succeeds, or until the retry
@@ -406,7 +435,7 @@ impl Client {
         loop {
             let endpoint = match next.take() {
                 Some(endpoint) => endpoint,
-                None => self.endpoint()?,
+                None => self.endpoint().map_err(|error| tries.final_error(error))?,
             };
             let is_last = retry.needs_response && self.is_last_endpoint(&endpoint, &silent);
             let limit = match is_last || deadline.is_none() {
@@ -428,7 +457,7 @@ impl Client {
                     let reasons: Vec<String> = silent.into_values().collect();
                     let mut error = Error::new(Code::Unreachable, reasons.join("; "));
                     error.hint = self.0.options.no_response_hint.map(str::to_owned);
-                    return Err(error);
+                    return Err(tries.final_error(error));
                 }
                 Err(error) => {
                     silent.insert(endpoint.clone(), error.message.clone());
@@ -598,8 +627,9 @@ impl Client {
         endpoint: &str,
         call: Call<O>,
     ) -> Result<ResponseOf<O>, Error> {
-        let raw = self.send_at(endpoint, &call.into()).await?;
-        O::Response::decode(&raw.body)
+        let request = ClientRequest::from(call);
+        let raw = self.send_at(endpoint, &request).await?;
+        decode::<O>(&raw, request.is_write())
     }
 
     async fn exchange(
@@ -644,6 +674,14 @@ impl Client {
         checked.map_err(|error| error.to_string())?;
         Connection::over(stream, tasks).await
     }
+}
+
+/// Parses a successful response. If that fails, a write has probably been applied.
+fn decode<O: Operation>(raw: &RawResponse, writes: bool) -> Result<ResponseOf<O>, Error> {
+    O::Response::decode(&raw.body).map_err(|mut broken| {
+        broken.outcome_unknown = writes;
+        broken
+    })
 }
 
 /// True when a write was certainly not applied because its session no longer exists.

@@ -22,13 +22,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-fn client(world: &TestServer, options: Options) -> Client {
+pub(super) fn client(world: &TestServer, options: Options) -> Client {
     let endpoints = vec![world.address.clone()];
     Client::with_options(&world.env, &world.tasks, endpoints, options)
 }
 
 /// Options with short pauses and without sessions.
-fn plain() -> Options {
+pub(super) fn plain() -> Options {
     Options {
         sessions: false,
         retry: Retry {
@@ -41,11 +41,11 @@ fn plain() -> Options {
 }
 
 /// The first line of each request that a scripted server received.
-type Seen = Arc<Mutex<Vec<String>>>;
+pub(super) type Seen = Arc<Mutex<Vec<String>>>;
 
 /// A server that responds to one request per connection with the next text, then closes the
 /// connection. An empty text closes it without a response.
-async fn scripted(env: &Env, tasks: &TaskGroup, answers: Vec<String>) -> (String, Seen) {
+pub(super) async fn scripted(env: &Env, tasks: &TaskGroup, answers: Vec<String>) -> (String, Seen) {
     let mut listener = env.net.listen("127.0.0.1:0").await.unwrap();
     let address = listener.local_address();
     let seen = Seen::default();
@@ -71,7 +71,7 @@ async fn scripted(env: &Env, tasks: &TaskGroup, answers: Vec<String>) -> (String
 }
 
 /// A complete HTTP response.
-fn answer(status: &str, body: &str) -> String {
+pub(super) fn answer(status: &str, body: &str) -> String {
     let length = body.len();
     format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}")
 }
@@ -693,7 +693,10 @@ async fn watch_resumes_within_a_revision_without_gap_or_repetition() {
         "id: 2\neve".to_owned(),
     ]
     .concat();
+    // The second node has not applied revision 2 at first.
+    let behind = "id: 1\nevent: progress\ndata: {\"revision\":1}\n\n";
     let second = [put("b", 2, false), put("c", 2, true), put("d", 3, true)].concat();
+    let second = format!("{behind}{second}");
     let answers = vec![format!("{head}{first}"), format!("{head}{second}")];
     let (address, seen) = scripted(&world.env, &world.tasks, answers).await;
     let client = Client::with_options(&world.env, &world.tasks, vec![address], plain());

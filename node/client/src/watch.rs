@@ -39,6 +39,8 @@ pub struct Watch {
     /// First revision to request, if known.
     from: Option<Revision>,
     stream: Option<Stream>,
+    /// The current revision: that of the last change that was received.
+    revision: Revision,
     /// Number of events of the current revision that were returned.
     returned: usize,
     /// Number of events of the current revision that this stream has received. Events up to
@@ -79,6 +81,7 @@ impl Watch {
             call,
             from,
             stream: None,
+            revision: Revision(0),
             returned: 0,
             position: 0,
         };
@@ -174,11 +177,21 @@ impl Watch {
             "compacted" | "error" => return Err(parse(&event.data)?),
             _ => return Ok(None), // A kind from a newer version.
         };
+        if let Some(id) = event.id {
+            self.from = Some(Revision(id.saturating_add(1)));
+        }
+        match &item {
+            // A new stream has not reached the current revision yet, and will repeat its events.
+            WatchUpdate::Progress(revision) if *revision < self.revision => return Ok(Some(item)),
+            WatchUpdate::Progress(_) => {}
+            WatchUpdate::Put(change) | WatchUpdate::Delete(change) => {
+                self.revision = change.record.mod_revision;
+            }
+        }
         self.position += 1;
         let known = self.position <= self.returned;
         self.returned = self.returned.max(self.position);
-        if let Some(id) = event.id {
-            self.from = Some(Revision(id.saturating_add(1)));
+        if event.id.is_some() {
             (self.returned, self.position) = (0, 0);
         }
         Ok((!known).then_some(item))

@@ -120,12 +120,11 @@ impl Attempts {
     pub fn final_error(&self, mut error: Error) -> Error {
         // These errors come from the applied state and are the same for each attempt of one write
         // in a session, so they settle the outcome. All other errors only describe the last
-        // attempt.
+        // attempt. That includes `InvalidArgument` and `TooLarge`: a node also returns them by its
+        // own limits and version, before it looks at the session.
         let settled = matches!(
             error.code,
-            Code::InvalidArgument
-                | Code::TooLarge
-                | Code::NotFound
+            Code::NotFound
                 | Code::PreconditionFailed
                 | Code::Compacted
                 | Code::FutureRevision
@@ -188,6 +187,8 @@ mod tests {
             (Code::SessionUnknown, true),
             (Code::SessionStale, true),
             (Code::Unreachable, true),
+            (Code::InvalidArgument, true),
+            (Code::TooLarge, true),
             (Code::PreconditionFailed, false),
             (Code::LeaseNotFound, false),
         ] {
