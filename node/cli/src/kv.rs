@@ -161,6 +161,7 @@ async fn delete_in_parts(call: Call<DeleteRange>, remote: &Remote) -> Result<Val
                 "{deleted} keys were deleted before this error: {}",
                 error.message
             );
+            error.outcome_unknown |= deleted > 0;
             error
         })?;
         deleted += json.get("deleted").and_then(Value::as_u64).unwrap_or(0);

@@ -98,6 +98,8 @@ mod http_tests;
 #[cfg(test)]
 mod mentioned_commands_tests;
 #[cfg(test)]
+mod outcome_tests;
+#[cfg(test)]
 mod pin_tests;
 #[cfg(test)]
 mod runbook_tests;

@@ -61,7 +61,11 @@ pub(super) async fn run(
         }
         Err(error) => {
             context.err(&text);
-            Err(error)
+            Err(match error {
+                // A script that repeats the command would write these records twice.
+                Error::Remote(error) if producer.written > 0 => error.with_unknown_outcome().into(),
+                error => error,
+            })
         }
     }
 }

@@ -44,21 +44,28 @@ impl Response {
 }
 
 /// The JSON of a successful response; null if it is empty.
-fn json_of(raw: &RawResponse) -> Result<Value, Error> {
+fn json_of(raw: &RawResponse, writes: bool) -> Result<Value, Error> {
     if raw.body.is_empty() {
         return Ok(Value::Null);
     }
-    serde_json::from_slice(&raw.body)
-        .map_err(|_| Error::new(Code::Internal, "the response is not JSON"))
+    serde_json::from_slice(&raw.body).map_err(|_| unreadable("the response is not JSON", writes))
 }
 
-fn decode<O: Operation>(json: &Value) -> Result<ResponseOf<O>, Error>
+/// The error of a successful response that cannot be read. A write has probably been applied.
+fn unreadable(message: impl Into<String>, writes: bool) -> Error {
+    Error {
+        outcome_unknown: writes,
+        ..Error::new(Code::Internal, message)
+    }
+}
+
+fn decode<O: Operation>(json: &Value, writes: bool) -> Result<ResponseOf<O>, Error>
 where
     ResponseOf<O>: DeserializeOwned,
 {
     ResponseOf::<O>::deserialize(json).map_err(|error| {
         let message = format!("cannot decode the response of the cluster: {error}");
-        Error::new(Code::Internal, message)
+        unreadable(message, writes)
     })
 }
 
@@ -191,8 +198,12 @@ impl Remote {
     where
         ResponseOf<O>: DeserializeOwned,
     {
-        let json = self.send(call).await?;
-        Ok((decode::<O>(&json)?, json))
+        let (writes, sending) = {
+            let request = ClientRequest::from(call);
+            (request.is_write(), self.send(request))
+        };
+        let json = sending.await?;
+        Ok((decode::<O>(&json, writes)?, json))
     }
 
     /// Calls an operation that returns a list, and collects all of its pages.
@@ -208,14 +219,17 @@ impl Remote {
             let page = self.send(call.clone().with(&CONTINUE, next)).await?;
             append_page(&mut whole, page);
         }
-        Ok((decode::<O>(&whole)?, whole))
+        Ok((decode::<O>(&whole, false)?, whole))
     }
 
     /// Sends a request to the cluster. Returns the JSON of the response.
     pub async fn send(&self, request: impl Into<ClientRequest>) -> Result<Value, Error> {
-        // On the heap: the futures of commands contain many of these, and would fill the stack.
-        let raw = Box::pin(self.client.send(self.prepare(request))).await;
-        json_of(&raw?)
+        let (writes, sending) = {
+            let request = self.prepare(request);
+            // On the heap: the futures of commands contain many of these, and would fill the stack.
+            (request.is_write(), Box::pin(self.client.send(request)))
+        };
+        json_of(&sending.await?, writes)
     }
 
     /// Opens an event stream.
@@ -249,7 +263,8 @@ impl Remote {
         request: impl Into<ClientRequest>,
     ) -> Result<Value, Error> {
         let request = request.into().within(self.timeout);
-        json_of(&self.client.send_at(address, &request).await?)
+        let raw = self.client.send_at(address, &request).await?;
+        json_of(&raw, request.is_write())
     }
 
     /// The cluster and its members as the leader reports them, because only the leader knows the

@@ -317,7 +317,8 @@ async fn remove(
     }
     let deadline = remote.clock.now().plus(wait.wait_timeout);
     for name in names.iter().filter(|_| wait.wait) {
-        wait_until_removed(name, deadline, remote).await?;
+        let waited = wait_until_removed(name, deadline, remote).await;
+        waited.map_err(|error| failed_wait(name, error))?;
     }
     let json = one_or_all(answers);
     context.print(output, &CommandOutput { json, text })?;
@@ -341,6 +342,23 @@ pub(super) async fn wait_until_removed(
             }
             Ok(_) => remote.clock.sleep(POLL_INTERVAL).await,
         }
+    }
+}
+
+/// The error of a wait after a write. The exit code of an unavailable cluster would say that
+/// nothing has changed, and a repeated restart or rollback is not harmless.
+fn failed_wait(name: &str, error: Error) -> Error {
+    match &error {
+        Error::Remote(cause) if error.exit() == Exit::Unavailable => Error::local(
+            format!(
+                "{name} was changed, but its state cannot be read: {}",
+                cause.message
+            ),
+            format!(
+                "do not repeat the change; to see its progress run: seaworthy service ps {name}"
+            ),
+        ),
+        _ => error,
     }
 }
 
@@ -370,7 +388,8 @@ async fn print_and_wait(
     context.print(output, &CommandOutput { json, text })?;
     let deadline = remote.clock.now().plus(wait.wait_timeout);
     for (name, version) in names.iter().zip(versions).filter(|_| wait.wait) {
-        wait_until_converged(name, version, deadline, remote, context).await?;
+        let waited = wait_until_converged(name, version, deadline, remote, context).await;
+        waited.map_err(|error| failed_wait(name, error))?;
     }
     Ok(Exit::Ok)
 }

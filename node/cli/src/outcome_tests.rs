@@ -1,0 +1,69 @@
+//! Tests that a command does not claim that nothing has changed after it has written.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "tests run in the real world: #[tokio::test] builds a runtime"
+)]
+
+use super::test_terminal::TestTerminal;
+use base::error::{Code, Error};
+use serde_json::json;
+use std::sync::Mutex;
+
+/// A terminal whose requests get `answers`, one each.
+async fn scripted(answers: Vec<(u16, String)>) -> TestTerminal {
+    let answers = Mutex::new(answers.into_iter());
+    TestTerminal::new(move |_| answers.lock().unwrap().next().unwrap()).await
+}
+
+/// An error that the command line does not retry.
+fn refused(code: Code) -> (u16, String) {
+    let error = Error {
+        retryable: false,
+        ..Error::new(code, "refused")
+    };
+    (code.http_status(), json!(error).to_string())
+}
+
+#[tokio::test]
+async fn a_deletion_that_fails_after_its_first_part_has_an_unknown_outcome() {
+    let part = (200, json!({"deleted": 5, "more": true}).to_string());
+    let (large, down) = (refused(Code::TooLarge), refused(Code::NoLeader));
+    let terminal = scripted(vec![large.clone(), down.clone(), large, part, down]).await;
+    for code in [5, 6] {
+        let run = terminal.run("kv delete a --prefix").await;
+        assert_eq!(run.code, code, "{run:?}");
+    }
+}
+
+#[tokio::test]
+async fn producing_that_fails_after_some_records_has_an_unknown_outcome() {
+    let server = api::test_server::TestServer::with_streams().await;
+    let create = r#"{"name":"t","partitions":1}"#;
+    server.json("POST", "/v1/topics", create).await;
+    let topic = server.request("GET", "/v1/topics/t", b"").await;
+    let written = json!({"topic": "t", "partition": 0, "offset": 0, "count": 1});
+    let answers = vec![topic, (200, written.to_string()), refused(Code::NoLeader)];
+    let mut terminal = scripted(answers).await;
+    // The last line has no end, so it is sent later.
+    terminal.files.insert("-".to_owned(), "a\nb".to_owned());
+    let run = terminal.run("topic produce t").await;
+    assert_eq!(run.code, 6, "{run:?}");
+    assert!(run.err.contains("1 record written"), "{run:?}");
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_failed_wait_says_that_the_service_was_changed() {
+    let written = json!({"id": 1, "name": "web", "version": 2, "revision": 1, "index": 1});
+    let terminal = scripted(vec![(200, written.to_string()), refused(Code::NoLeader)]).await;
+    let run = terminal.run("service rollback web --wait").await;
+    assert_eq!(run.code, 1, "{run:?}");
+    assert!(run.err.contains("web was changed"), "{run:?}");
+}
+
+#[tokio::test]
+async fn a_write_with_an_unreadable_response_has_an_unknown_outcome() {
+    let terminal = scripted(vec![(200, "<html>".to_owned()); 2]).await;
+    assert_eq!(terminal.run("kv put a 1").await.code, 6);
+    assert_eq!(terminal.run("kv get a").await.code, 1);
+}
