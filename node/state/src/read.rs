@@ -670,3 +670,37 @@ pub fn history(
         through,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Selects from three keys, with a budget for two.
+    fn select(limit: u64, count_only: bool) -> Result<(u64, bool), ReadError> {
+        let get = Get {
+            limit,
+            count_only,
+            selection: Some(Selection::default()),
+            ..Get::default()
+        };
+        let mut budget = ReadBudget {
+            records: 2,
+            ..TXN_READ_BUDGET
+        };
+        let mut answer = GetBuilder::new(&get, &mut budget);
+        for _ in 0..3 {
+            if answer.charge_record(1) {
+                answer.push(KeyValue::default());
+            }
+        }
+        answer.done().map(|done| (done.count, done.more))
+    }
+
+    #[test]
+    fn a_range_that_uses_up_its_budget_is_incomplete_but_a_count_is_not() {
+        assert_eq!(select(0, false), Err(ReadError::RangeTooLarge));
+        assert_eq!(select(0, true), Ok((2, true)));
+        // After its limit, a selection only counts.
+        assert_eq!(select(1, false), Ok((2, true)));
+    }
+}
