@@ -289,6 +289,10 @@ const FILES: &[(&str, &str)] = &[
         include_str!("../files/streams-rebalance.toml"),
     ),
     (
+        "streams-long-stall",
+        include_str!("../files/streams-long-stall.toml"),
+    ),
+    (
         "streams-slow-disk",
         include_str!("../files/streams-slow-disk.toml"),
     ),

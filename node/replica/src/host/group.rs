@@ -120,6 +120,13 @@ impl<M: StateMachine> Group<M> {
         None
     }
 
+    /// Tells the replica whether its log is behind. Must precede messages of peers.
+    pub(super) fn check_log(&mut self, host: &Host) {
+        let bytes = host.log_of(self.id).map_or(0, |log| log.unsynced_bytes());
+        let bytes_max = host.shared.knobs.uncommitted_bytes_max;
+        self.replica.set_log_behind(bytes > bytes_max);
+    }
+
     /// How far the state is behind the log.
     pub(super) fn backlog(&self) -> Backlog {
         let (len, bytes) = self.applier.backlog();

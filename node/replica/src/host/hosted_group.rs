@@ -574,6 +574,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> HostedGroup 
                 read_only,
                 has_memory,
             } => {
+                self.group.check_log(host);
                 if !has_memory {
                     self.refuse_entries(host, &mut messages);
                 }

@@ -148,6 +148,7 @@ impl EventLoop {
                 mut messages,
                 read_only,
             } => {
+                self.control.group.check_log(host);
                 messages.retain(|message| backlog.accepts_message(knobs, message));
                 Inbound::Raft {
                     from,

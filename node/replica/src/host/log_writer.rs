@@ -20,6 +20,9 @@ use wal::{Record, SlowEntries, SlowGroups, SnapshotMark, Wal};
 /// Number of the write that removes a group, which is its last one.
 pub(super) const REMOVAL: u64 = u64::MAX;
 
+/// Memory of a write with entries besides them, bytes: mostly the response that waits for it.
+const WRITE_OVERHEAD: usize = 1 << 10;
+
 /// Records of a group that are not durable yet.
 struct PendingWrite {
     group: GroupId,
@@ -81,6 +84,10 @@ pub(crate) struct LogWriter {
     /// Waits for the next batch.
     queue: VecDeque<PendingWrite>,
     running: Option<RunningWrite>,
+    /// Memory of the entries in the queue, bytes.
+    queued_bytes: u64,
+    /// The same for the running batch.
+    running_bytes: u64,
     /// True after a write has failed: nothing later may be reported as durable.
     has_failed: bool,
     /// Start of the running write.
@@ -112,6 +119,8 @@ impl LogWriter {
             clock,
             queue: VecDeque::new(),
             running: None,
+            queued_bytes: 0,
+            running_bytes: 0,
             has_failed: false,
             write_started: Instant::default(),
             paused_until: None,
@@ -134,6 +143,9 @@ impl LogWriter {
             records.push(Record::SnapshotMark { group, mark });
         }
         if !write.entries.is_empty() {
+            let size = |entry: &Entry| size_of::<Entry>() + entry.context.len() + entry.data.len();
+            let bytes = WRITE_OVERHEAD + write.entries.iter().map(size).sum::<usize>();
+            self.queued_bytes += bytes as u64;
             let entries = write.entries.into_iter().map(to_wal).collect();
             records.push(Record::Entries { group, entries });
         }
@@ -214,6 +226,11 @@ impl LogWriter {
         self.queue.is_empty() && self.running.is_none()
     }
 
+    /// Memory of the entries that are not durable yet, bytes.
+    pub(super) fn unsynced_bytes(&self) -> u64 {
+        self.queued_bytes + self.running_bytes
+    }
+
     /// Duration of the running write so far.
     pub(crate) fn running_for(&self, now: Instant) -> Option<Duration> {
         self.running.as_ref().map(|_| now.since(self.write_started))
@@ -235,6 +252,7 @@ impl LogWriter {
             return None;
         }
         self.paused_until = None;
+        self.running_bytes = std::mem::take(&mut self.queued_bytes);
         let mut batch: Vec<PendingWrite> = self.queue.drain(..).collect();
         let records: Vec<Record> = batch
             .iter_mut()
@@ -278,6 +296,7 @@ impl LogWriter {
         };
         let (result, batch) = running.await;
         self.running = None;
+        let bytes = std::mem::take(&mut self.running_bytes);
         match result {
             Ok(synced) => {
                 self.bare = synced.needs_spare;
@@ -286,6 +305,7 @@ impl LogWriter {
                 WriteResult::Done(merge_batch(batch, synced.took))
             }
             Err(error) if error.is_full() => {
+                self.queued_bytes += bytes;
                 for one in batch.into_iter().rev() {
                     self.queue.push_front(one);
                 }

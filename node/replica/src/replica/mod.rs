@@ -104,6 +104,10 @@ pub struct Replica<M: StateMachine> {
     catch_ups: CatchUps,
     /// What becomes binding or is sent when a write is durable.
     unsynced: VecDeque<Unsynced>,
+    /// Writes without records since the last one that became durable.
+    empty_writes: usize,
+    /// True if too many entries wait for the log on disk.
+    is_log_behind: bool,
     /// First entries of the ranges that are being read from the disk for followers.
     reading: BTreeSet<Index>,
     /// Index and term of the last applied entry.
@@ -156,6 +160,8 @@ impl<M: StateMachine> Replica<M> {
             catch_ups: CatchUps::default(),
             core,
             unsynced: VecDeque::new(),
+            empty_writes: 0,
+            is_log_behind: false,
             reading: BTreeSet::new(),
             applied: (setup.applied, Term(0)),
             durable: None,
@@ -384,7 +390,7 @@ impl<M: StateMachine> Replica<M> {
                 // Raft needs nothing of this message.
             } else if message.get_msg_type() == MessageType::MsgSnapshot {
                 self.on_snapshot_offered(from, message);
-            } else {
+            } else if !self.must_refuse(&message) {
                 self.core.step(message);
             }
         }

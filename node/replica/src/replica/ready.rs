@@ -8,13 +8,20 @@
 //! - *Entries are applied when they are committed and durable here.*
 //! - *A requester gets its answer after its entry is applied*, so that it can read its own write on
 //!   this node.
+//! - *A slow log does not fill the memory.* The member refuses appends, and keeps only the newest
+//!   of the messages that wait. Raft repeats both. Heartbeats are handled as always.
 
 use super::{Effect, MEMORY_SHARE, Notice, Replica, Write};
 use crate::raft::Ready;
 use crate::state_machine::{Applied, Committed, StateMachine};
 use base::types::{Index, NodeId, Term};
+use raft::ReadState;
 use raft::eraftpb::{ConfChange, Entry, EntryType, Message, MessageType};
 use rt::{Event, Instant};
+
+/// Writes without records that a member queues during one sync. They only keep the order of its
+/// messages, and each heartbeat causes one.
+pub(super) const EMPTY_WRITES_MAX: usize = 256;
 
 /// What becomes binding or is sent when a write is durable.
 pub(super) struct Unsynced {
@@ -27,7 +34,30 @@ pub(super) struct Unsynced {
     vote: Option<(Term, NodeId)>,
 }
 
+impl Unsynced {
+    /// Adds a message. It replaces earlier ones of its kind to the same member.
+    fn replace_message(&mut self, message: Message) {
+        let kind = |one: &Message| (one.to, one.msg_type, one.reject);
+        self.messages.retain(|one| kind(one) != kind(&message));
+        self.messages.push(message);
+    }
+}
+
 impl<M: StateMachine> Replica<M> {
+    /// Reports whether too many entries, of any group, wait for the log on disk.
+    pub fn set_log_behind(&mut self, is_behind: bool) {
+        self.is_log_behind = is_behind;
+    }
+
+    /// Whether `message` is an append that the leader must send again, because the log is behind.
+    /// Each group gets one append for each sync, so that busy groups cannot starve another one.
+    pub(super) fn must_refuse(&self, message: &Message) -> bool {
+        self.is_log_behind
+            && message.get_msg_type() == MessageType::MsgAppend
+            && !message.entries.is_empty()
+            && self.core.has_unsynced_entries()
+    }
+
     /// Takes the next work from Raft, if there is any.
     pub(super) fn advance(&mut self, now: Instant) {
         if self.core.can_read_index()
@@ -35,14 +65,38 @@ impl<M: StateMachine> Replica<M> {
         {
             self.core.read_index(context);
         }
-        if self.core.has_ready() {
+        if self.empty_writes >= EMPTY_WRITES_MAX
+            && let Some(last) = self.unsynced.back_mut()
+            && let Some(ready) = self.core.ready_without_write()
+        {
+            for message in ready.persisted_messages {
+                last.replace_message(message);
+            }
+            self.send(ready.messages);
+            if !ready.reads.is_empty() {
+                self.quiet.set_busy(now);
+                self.confirm_reads(ready.reads, now);
+            }
+        } else if self.core.has_ready() {
             let ready = self.core.ready();
             self.process_ready(ready, now);
         }
     }
 
+    fn confirm_reads(&mut self, reads: Vec<ReadState>, now: Instant) {
+        for read in reads {
+            self.reads
+                .confirmed(&read.request_ctx, Index(read.index), now);
+        }
+        self.reads.applied(self.applied.0, &mut self.effects);
+    }
+
     /// Carries out a `Ready`, in the order that safety requires.
-    fn process_ready(&mut self, ready: Ready, now: Instant) {
+    fn process_ready(&mut self, mut ready: Ready, now: Instant) {
+        if !ready.must_persist() {
+            self.empty_writes += 1;
+            ready.persisted_messages.shrink_to_fit();
+        }
         let is_settled = ready.committed.is_empty() && ready.reads.is_empty();
         if ready.must_persist() || ready.role_changed || !is_settled {
             self.quiet.set_busy(now);
@@ -61,11 +115,7 @@ impl<M: StateMachine> Replica<M> {
             snapshot = Some((Index(meta.index), Term(meta.term)));
             self.on_snapshot_accepted(ready.number, Index(meta.index));
         }
-        for read in ready.reads {
-            self.reads
-                .confirmed(&read.request_ctx, Index(read.index), now);
-        }
-        self.reads.applied(self.applied.0, &mut self.effects);
+        self.confirm_reads(ready.reads, now);
         let last = ready.entries.last();
         self.unsynced.push_back(Unsynced {
             number: ready.number,
@@ -116,6 +166,7 @@ impl<M: StateMachine> Replica<M> {
     /// Everything up to the write with this number is durable: sends what waited for it.
     pub(super) fn on_persisted(&mut self, number: u64) {
         let group = self.group;
+        self.empty_writes = 0;
         let (mut messages, mut last) = (Vec::new(), None);
         while let Some(unsynced) = self.unsynced.pop_front_if(|one| one.number <= number) {
             if let Some((term, candidate)) = unsynced.vote {

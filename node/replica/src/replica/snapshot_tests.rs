@@ -3,6 +3,7 @@
 
 mod files;
 mod quiet;
+mod slow_log;
 
 use super::{Effect, Input, NotTaken, Replica, Setup};
 use crate::raft::Log;
@@ -103,6 +104,8 @@ struct Group<const SAVES: bool> {
     /// Number of snapshots that the leader has begun.
     snapshots: usize,
     is_disk_full: bool,
+    /// A node whose log hangs, and the numbers of its writes.
+    stalled: Option<(u64, Vec<u64>)>,
     /// The size that the states report.
     saved_bytes: u64,
 }
@@ -145,6 +148,7 @@ impl<const SAVES: bool> Group<SAVES> {
             updates: 0,
             snapshots: 0,
             is_disk_full: false,
+            stalled: None,
             saved_bytes: 0,
         };
         while !group.replica(1).leads() {
@@ -181,7 +185,10 @@ impl<const SAVES: bool> Group<SAVES> {
             Effect::Persist(write) => {
                 let entries = write.entries.into_iter();
                 self.entries.extend(entries.map(|one| (one.index, one)));
-                Input::Persisted(write.number)
+                match &mut self.stalled {
+                    Some((node, numbers)) if *node == id => return numbers.push(write.number),
+                    _ => Input::Persisted(write.number),
+                }
             }
             Effect::ReadEntries { first, last } => {
                 let entries = self.entries.range(first.0..=last.0);

@@ -417,3 +417,28 @@ async fn a_held_log_requests_no_save_from_a_state_machine_that_needs_snapshots()
     }
     assert!(!was_asked());
 }
+
+#[tokio::test]
+async fn a_follower_refuses_appends_while_too_many_entries_wait_for_its_log() {
+    let mut node = ManualNode::follower().await;
+    node.inner.host.shared.knobs.uncommitted_bytes_max = 250_000;
+    let mut last = node.append(1, false).await;
+    for _ in 0..2 {
+        // The loop learns of the end of a sync only in `settle`.
+        for index in last..last + 10 {
+            let mut append = message(MessageType::MsgAppend, 2);
+            (append.index, append.log_term) = (index, TERM);
+            append.entries = vec![Entry {
+                index: index + 1,
+                term: TERM,
+                data: vec![0; 100_000].into(),
+                ..Entry::default()
+            }];
+            node.receive(append);
+            node.inner.process();
+        }
+        last += 3;
+        assert_eq!(node.status().last_index.0, last);
+        node.settle().await;
+    }
+}
