@@ -88,6 +88,8 @@ pub(super) struct Snapshots {
     /// True if the older snapshot must be removed, provided that the newest is intact: there is no
     /// space for the next one, or the log must become shorter.
     must_remove_older: bool,
+    /// True if the only snapshot was damaged, until there is another one.
+    must_replace: bool,
     /// True if an older snapshot may have stayed because it was being sent.
     has_held_older: bool,
     /// The last check of the disk; none if the group shares its log.
@@ -117,6 +119,7 @@ impl Snapshots {
             transfers: Transfers::default(),
             verifying: false,
             must_remove_older: false,
+            must_replace: false,
             has_held_older: false,
             disk: None,
         }
@@ -135,8 +138,9 @@ impl<M: StateMachine> Replica<M> {
 
     /// Takes a snapshot if one is due.
     pub(super) fn take_snapshot_if_due(&mut self, now: Instant) {
-        let is_due = (self.is_large_due())
-            .unwrap_or_else(|| is_due(self.log_growth(), &self.knobs))
+        let is_due =
+            (self.is_large_due()).unwrap_or_else(|| is_due(self.log_growth(), &self.knobs));
+        let is_due = (is_due || self.snapshots.must_replace)
             && self.applied.0 >= self.snapshots.commit_at_start;
         if is_due && now >= self.snapshots.paused_until {
             self.take_snapshot();
@@ -501,6 +505,7 @@ impl<M: StateMachine> Replica<M> {
         }
         self.snapshots.newest = info.index;
         self.snapshots.newest_bytes = info.bytes;
+        self.snapshots.must_replace = false;
         let mut offered = Snapshot::default();
         let meta = offered.mut_metadata();
         meta.index = info.index.0;
@@ -644,6 +649,7 @@ impl<M: StateMachine> Replica<M> {
         match is_damaged {
             Some(true) => {
                 self.core.log_mut().clear_snapshot();
+                self.snapshots.must_replace = self.snapshots.previous == index;
                 self.snapshots.newest = self.snapshots.previous;
                 self.take_snapshot();
             }

@@ -129,3 +129,29 @@ fn a_later_save_trims_the_log_and_removes_a_file_only_if_there_is_one() {
         assert_eq!(offered(&replica), None);
     }
 }
+
+#[test]
+fn the_only_file_is_replaced_after_damage_even_if_the_first_attempt_fails() {
+    let mut replica = restarted::<false>();
+    on_disk(&mut replica, found(&[(7, 1), (4, 1)]));
+    on_disk(&mut replica, Input::FreeSpace);
+    for is_damaged in [Some(false), Some(true)] {
+        let index = Index(7);
+        on_disk(&mut replica, Input::SnapshotVerified { index, is_damaged });
+    }
+    on_disk(&mut replica, Input::SnapshotTaken(Err(NotTaken::Failed)));
+    let position = (Index(7), Term(1));
+    let freezes_after = |replica: &mut Replica<Position<false>>, seconds| {
+        let applied = Applied {
+            position,
+            ..Applied::default()
+        };
+        let now = NOW.plus(Duration::from_secs(seconds));
+        let effects = replica.step(Input::Applied(applied), now);
+        effects.iter().any(|one| matches!(one, Effect::Freeze))
+    };
+    assert!(!freezes_after(&mut replica, 4));
+    assert!(freezes_after(&mut replica, 5));
+    on_disk(&mut replica, Input::SnapshotTaken(Ok(meta(position))));
+    assert!(!freezes_after(&mut replica, 6));
+}
