@@ -324,9 +324,9 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         }
     }
 
-    /// Lets the state machine save its state, unless that is lost.
+    /// Lets the state machine save its state, unless that is lost, or about to be replaced.
     fn save(&mut self) {
-        if self.group.replica.raft().has_state() {
+        if self.group.replica.raft().has_installed_state() {
             self.group.applier.push(ApplyTask::Answer(()));
         }
     }

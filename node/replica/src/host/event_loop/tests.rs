@@ -232,6 +232,28 @@ impl ManualNode {
         self.status().last_index.0
     }
 
+    /// Raft accepts a snapshot whose file does not exist. Its mark is not durable yet.
+    fn accept_snapshot(&mut self) {
+        let mut message = message(MessageType::MsgSnapshot, 2);
+        let snapshot = message.snapshot.get_or_insert_default();
+        let meta = snapshot.metadata.get_or_insert_default();
+        (meta.index, meta.term) = (20, TERM);
+        meta.conf_state = Some(ConfState::from((vec![1, 2, 3], Vec::new())));
+        let result = Ok("never read".into());
+        let fetched = GroupResult::SnapshotFetched(FetchResult { message, result });
+        self.deliver(GroupEvent::Result(fetched));
+        self.inner.process();
+    }
+
+    async fn wait_for_copy_problem(&mut self) {
+        while self.inner.host.copy_problem(self.clock.now()).is_none() {
+            let input = self.clock.real.timeout(WAIT_TIMEOUT, self.inner.next());
+            let input = input.await.expect("the shortage is reported in time");
+            self.inner.handle_input(input);
+            self.inner.process();
+        }
+    }
+
     fn call<T>(
         &mut self,
         call: impl FnOnce(handle::Reply<T>) -> GroupCall,
@@ -369,21 +391,8 @@ async fn no_earlier_job_can_write_to_a_log_of_groups_that_was_closed() {
 async fn an_installation_that_lacks_space_is_reported_and_gets_the_space_of_unread_files() {
     let mut node = ManualNode::follower_with_shortages(1).await;
     let (written_at, now) = (node.clock.now(), node.pass(Duration::from_secs(1_000)));
-    let mut message = message(MessageType::MsgSnapshot, 2);
-    let snapshot = message.snapshot.get_or_insert_default();
-    let meta = snapshot.metadata.get_or_insert_default();
-    (meta.index, meta.term) = (20, TERM);
-    meta.conf_state = Some(ConfState::from((vec![1, 2, 3], Vec::new())));
-    let result = Ok("never read".into());
-    let fetched = GroupResult::SnapshotFetched(FetchResult { message, result });
-    node.deliver(GroupEvent::Result(fetched));
-    node.inner.process();
-    while node.inner.host.copy_problem(now).is_none() {
-        let input = node.clock.real.timeout(WAIT_TIMEOUT, node.inner.next());
-        let input = input.await.expect("the shortage is reported in time");
-        node.inner.handle_input(input);
-        node.inner.process();
-    }
+    node.accept_snapshot();
+    node.wait_for_copy_problem().await;
     let problem = node.inner.host.copy_problem(now).unwrap();
     assert!(problem.contains("cannot be installed: the disk is full"));
     let demand = SnapshotDemand {
@@ -441,4 +450,21 @@ async fn a_follower_refuses_appends_while_too_many_entries_wait_for_its_log() {
         assert_eq!(node.status().last_index.0, last);
         node.settle().await;
     }
+}
+
+#[tokio::test]
+async fn a_state_that_a_snapshot_is_about_to_replace_is_not_saved() {
+    let mut node = ManualNode::start().await;
+    let prepare = |map: &mut TextMap| {
+        map.lack_space(1);
+        map.fail_next_read();
+    };
+    let machine = node.open_group(prepare).await;
+    node.accept_snapshot();
+    node.deliver(GroupEvent::Call(GroupCall::Save));
+    // A request to save is a question. The applier starts it before the sync ends.
+    node.inner.process();
+    node.wait_for_copy_problem().await;
+    let answer = machine.lock().unwrap().answer(()).unwrap();
+    assert!(answer.unanswered.is_some(), "only the first question fails");
 }
