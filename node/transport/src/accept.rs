@@ -248,10 +248,11 @@ fn check(shared: &Shared, caller: &Caller, hello: &Hello) -> Result<Purpose, Rej
 /// one in turn. Snapshot connections are not replaced: several groups may transfer snapshots at the
 /// same time, and a dead one ends by itself because it always writes.
 fn replace_connection(shared: &Shared, from: NodeId, purpose: Purpose) -> CancellationToken {
-    let end = CancellationToken::new();
     if purpose == Purpose::Snapshot {
-        return end;
+        let mut incoming = shared.incoming();
+        return incoming.entry((from, purpose)).or_default().clone();
     }
+    let end = CancellationToken::new();
     let older = shared.incoming().insert((from, purpose), end.clone());
     if let Some(older) = older {
         older.cancel();

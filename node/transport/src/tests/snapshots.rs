@@ -124,3 +124,33 @@ async fn failing_disk_ends_the_transfer() {
         .await;
     assert!(matches!(got, Err(FetchError::Sink(_))));
 }
+
+#[tokio::test]
+async fn snapshot_connections_of_a_removed_peer_end() {
+    let net = TestNet::default();
+    let knobs = Knobs {
+        snapshot_timeout: Duration::from_secs(3_600),
+        ..patient_knobs()
+    };
+    let one = start(&net, 1, knobs.clone(), 64).await;
+    let mut two = start(&net, 2, knobs, 64).await;
+    one.call(2);
+    let mut replies = Vec::new();
+    for _ in 0..2 {
+        let sink =
+            |_: u64, _: Bytes| -> BoxFuture<'static, io::Result<()>> { Box::pin(async { Ok(()) }) };
+        let fetch = (one.transport).fetch_snapshot(NodeId(2), request(0), file(10), sink);
+        one.tasks.spawn(async move { drop(fetch.await) });
+        loop {
+            if let Inbound::Snapshot { reply, .. } = two.next().await {
+                break replies.push(reply);
+            }
+        }
+    }
+    assert!(!replies[0].is_closed(), "the second does not replace it");
+    two.transport.set_peers(BTreeMap::new());
+    for mut reply in replies {
+        let closed = two.env.clock.timeout(SOON, reply.closed());
+        closed.await.expect("the connection ends");
+    }
+}
