@@ -25,6 +25,8 @@ pub(crate) enum GroupResult {
     SnapshotFetched(FetchResult),
     /// Entries from this one on were read for followers; none if that failed.
     EntriesRead(Index, Vec<Entry>),
+    /// Entries from this one on cannot be read now: memory or file descriptors ran out.
+    EntriesNotRead(Index),
     /// A read found the stored state damaged; with the generation of the state.
     StateDamaged(u64, String),
 }
@@ -187,6 +189,7 @@ impl<M: StateMachine> Group<M> {
                 Input::SnapshotVerified { index, is_damaged }
             }
             GroupResult::EntriesRead(first, entries) => Input::EntriesRead { first, entries },
+            GroupResult::EntriesNotRead(first) => Input::EntriesNotRead(first),
             GroupResult::SnapshotFetched(mut fetched) => {
                 if let Err(reason) = &mut fetched.result {
                     host.send_queue.on_fetch_failed(now);

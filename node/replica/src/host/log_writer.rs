@@ -330,19 +330,18 @@ impl LogWriter {
         range: (Index, Index),
         bytes_max: u64,
         files_thread: IoThread,
-    ) -> BoxFuture<'static, Result<Vec<Entry>, String>> {
+    ) -> BoxFuture<'static, Result<Vec<Entry>, wal::Error>> {
         let wal = Arc::clone(&self.wal);
         let located = self
             .io_thread
             .run(move || lock(&wal).read_job(group, range, bytes_max));
         Box::pin(async move {
-            let job = located.await.map_err(|closed| closed.to_string())?;
-            let Some(job) = job.map_err(|error| error.to_string())? else {
+            let job = located.await;
+            let Some(job) = job.map_err(|closed| wal::Error::poisoned(closed.to_string()))?? else {
                 return Ok(Vec::new());
             };
             let entries = files_thread.run(move || job.run()).await;
-            let entries = entries.map_err(|closed| closed.to_string())?;
-            let entries = entries.map_err(|error| error.to_string())?;
+            let entries = entries.map_err(|closed| wal::Error::poisoned(closed.to_string()))??;
             Ok(entries.into_iter().map(from_wal).collect())
         })
     }

@@ -24,6 +24,7 @@ mod snapshot_files;
 mod snapshot_transfer;
 
 use crate::{Ended, Shared, datadir};
+use base::disk_error::is_shortage;
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, GroupId, Index, NodeId};
 use disk::DiskState;
@@ -34,7 +35,7 @@ use groups_log::{GroupsLog, NotOpened};
 use handle::{LogEntries, Reply};
 use log_writer::LogWriter;
 use prost::Message as _;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Entry, Message};
 use rt::{Event, Instant, IoThread};
 use send_queue::SendQueue;
 use std::collections::BTreeMap;
@@ -177,12 +178,10 @@ impl Host {
         let read = log.read_entries(group, range, bytes_max, files_thread);
         let results = self.results.clone();
         self.shared.tasks.spawn(async move {
-            let entries = read.await.unwrap_or_else(|reason| {
-                // The follower asks again.
+            let read = read.await.inspect_err(|reason| {
                 tracing::warn!(%group, %reason, "entries for a follower cannot be read");
-                Vec::new()
             });
-            let result = GroupResult::EntriesRead(range.0, entries);
+            let result = read_result(range.0, read);
             drop(results.send(TaskResult::Group(group, result)).await);
         });
     }
@@ -248,5 +247,32 @@ impl Host {
             }
             self.shared.env.clock.sleep(RECORD_RETRY_PAUSE).await;
         }
+    }
+}
+
+/// The result of a read from the entry `first` on. A shortage says nothing about the log.
+fn read_result(first: Index, read: Result<Vec<Entry>, wal::Error>) -> GroupResult {
+    match read {
+        Err(wal::Error::Open { source, .. }) if is_shortage(&source) => {
+            GroupResult::EntriesNotRead(first)
+        }
+        read => GroupResult::EntriesRead(first, read.unwrap_or_default()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_that_cannot_be_read_now_are_not_taken_for_damaged_ones() {
+        const EIO: i32 = 5;
+        const EMFILE: i32 = 24;
+        let result = |code| {
+            let (doing, source) = (String::new(), std::io::Error::from_raw_os_error(code));
+            read_result(Index(3), Err(wal::Error::Open { doing, source }))
+        };
+        assert!(matches!(result(EMFILE), GroupResult::EntriesNotRead(_)));
+        assert!(matches!(result(EIO), GroupResult::EntriesRead(_, read) if read.is_empty()));
     }
 }

@@ -71,6 +71,8 @@ pub enum Input<M: StateMachine> {
     Applied(Applied<M>),
     /// Entries from `first` on were read for followers; empty if that failed.
     EntriesRead { first: Index, entries: Vec<Entry> },
+    /// Entries from this one on cannot be read now: memory or file descriptors ran out.
+    EntriesNotRead(Index),
     /// Memory is short: the replica keeps only entries in memory that it needs itself.
     ReleaseMemory,
     /// Answers configuration changes that are confirmed. For the end of a turn.

@@ -215,6 +215,8 @@ impl<M: StateMachine> Replica<M> {
                 }
                 self.core.send_read_back(entries);
             }
+            // The follower asks again.
+            Input::EntriesNotRead(first) => _ = self.reading.remove(&first),
             Input::ReleaseMemory => self.core.release_entries(0),
             Input::AnswerChanges => self.answer_changes(),
             Input::SendCommit => self.core.broadcast_commit(),

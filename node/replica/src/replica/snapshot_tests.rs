@@ -104,6 +104,8 @@ struct Group<const SAVES: bool> {
     /// Number of snapshots that the leader has begun.
     snapshots: usize,
     is_disk_full: bool,
+    /// So many reads of old entries will lack a file descriptor.
+    read_shortages: usize,
     /// A node whose log hangs, and the numbers of its writes.
     stalled: Option<(u64, Vec<u64>)>,
     /// The size that the states report.
@@ -148,6 +150,7 @@ impl<const SAVES: bool> Group<SAVES> {
             updates: 0,
             snapshots: 0,
             is_disk_full: false,
+            read_shortages: 0,
             stalled: None,
             saved_bytes: 0,
         };
@@ -189,6 +192,10 @@ impl<const SAVES: bool> Group<SAVES> {
                     Some((node, numbers)) if *node == id => return numbers.push(write.number),
                     _ => Input::Persisted(write.number),
                 }
+            }
+            Effect::ReadEntries { first, .. } if self.read_shortages > 0 => {
+                self.read_shortages -= 1;
+                Input::EntriesNotRead(first)
             }
             Effect::ReadEntries { first, last } => {
                 let entries = self.entries.range(first.0..=last.0);
@@ -350,6 +357,16 @@ fn a_save_keeps_the_entries_of_a_follower_that_is_a_little_behind() {
     };
     assert!(catches_up(3));
     assert!(!catches_up(5));
+}
+
+#[test]
+fn a_read_of_old_entries_is_repeated_after_a_shortage() {
+    let mut group = Group::<true>::new();
+    group.link = Link::NoEntries;
+    group.write(3);
+    group.read_shortages = 2;
+    assert!(group.has_caught_up());
+    assert_eq!((group.read_shortages, group.snapshots), (0, 0));
 }
 
 #[test]
