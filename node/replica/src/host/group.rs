@@ -25,6 +25,8 @@ pub(crate) enum GroupResult {
     SnapshotFetched(FetchResult),
     /// Entries from this one on were read for followers; none if that failed.
     EntriesRead(Index, Vec<Entry>),
+    /// Entries from this one on cannot be read now: memory or file descriptors ran out.
+    EntriesNotRead(Index),
     /// A read found the stored state damaged; with the generation of the state.
     StateDamaged(u64, String),
 }
@@ -120,6 +122,13 @@ impl<M: StateMachine> Group<M> {
         None
     }
 
+    /// Tells the replica whether its log is behind. Must precede messages of peers.
+    pub(super) fn check_log(&mut self, host: &Host) {
+        let bytes = host.log_of(self.id).map_or(0, |log| log.unsynced_bytes());
+        let bytes_max = host.shared.knobs.uncommitted_bytes_max;
+        self.replica.set_log_behind(bytes > bytes_max);
+    }
+
     /// How far the state is behind the log.
     pub(super) fn backlog(&self) -> Backlog {
         let (len, bytes) = self.applier.backlog();
@@ -180,6 +189,7 @@ impl<M: StateMachine> Group<M> {
                 Input::SnapshotVerified { index, is_damaged }
             }
             GroupResult::EntriesRead(first, entries) => Input::EntriesRead { first, entries },
+            GroupResult::EntriesNotRead(first) => Input::EntriesNotRead(first),
             GroupResult::SnapshotFetched(mut fetched) => {
                 if let Err(reason) = &mut fetched.result {
                     host.send_queue.on_fetch_failed(now);

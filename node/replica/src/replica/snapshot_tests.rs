@@ -3,6 +3,7 @@
 
 mod files;
 mod quiet;
+mod slow_log;
 
 use super::{Effect, Input, NotTaken, Replica, Setup};
 use crate::raft::Log;
@@ -103,6 +104,10 @@ struct Group<const SAVES: bool> {
     /// Number of snapshots that the leader has begun.
     snapshots: usize,
     is_disk_full: bool,
+    /// So many reads of old entries will lack a file descriptor.
+    read_shortages: usize,
+    /// A node whose log hangs, and the numbers of its writes.
+    stalled: Option<(u64, Vec<u64>)>,
     /// The size that the states report.
     saved_bytes: u64,
 }
@@ -145,6 +150,8 @@ impl<const SAVES: bool> Group<SAVES> {
             updates: 0,
             snapshots: 0,
             is_disk_full: false,
+            read_shortages: 0,
+            stalled: None,
             saved_bytes: 0,
         };
         while !group.replica(1).leads() {
@@ -181,7 +188,14 @@ impl<const SAVES: bool> Group<SAVES> {
             Effect::Persist(write) => {
                 let entries = write.entries.into_iter();
                 self.entries.extend(entries.map(|one| (one.index, one)));
-                Input::Persisted(write.number)
+                match &mut self.stalled {
+                    Some((node, numbers)) if *node == id => return numbers.push(write.number),
+                    _ => Input::Persisted(write.number),
+                }
+            }
+            Effect::ReadEntries { first, .. } if self.read_shortages > 0 => {
+                self.read_shortages -= 1;
+                Input::EntriesNotRead(first)
             }
             Effect::ReadEntries { first, last } => {
                 let entries = self.entries.range(first.0..=last.0);
@@ -343,6 +357,16 @@ fn a_save_keeps_the_entries_of_a_follower_that_is_a_little_behind() {
     };
     assert!(catches_up(3));
     assert!(!catches_up(5));
+}
+
+#[test]
+fn a_read_of_old_entries_is_repeated_after_a_shortage() {
+    let mut group = Group::<true>::new();
+    group.link = Link::NoEntries;
+    group.write(3);
+    group.read_shortages = 2;
+    assert!(group.has_caught_up());
+    assert_eq!((group.read_shortages, group.snapshots), (0, 0));
 }
 
 #[test]
