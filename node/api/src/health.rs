@@ -204,13 +204,16 @@ fn raft(status: &Status) -> Component {
                 format!("no leader: writes and linearizable reads are blocked{refused}"),
             )
         }
-        Condition::Running => component(
-            HealthStatus::Healthy,
-            format!(
-                "{} in term {}, leader {}",
-                status.role, status.term, status.leader
+        Condition::Running => match &status.older_cluster {
+            Some(warning) => component(HealthStatus::Degraded, warning.clone()),
+            None => component(
+                HealthStatus::Healthy,
+                format!(
+                    "{} in term {}, leader {}",
+                    status.role, status.term, status.leader
+                ),
             ),
-        ),
+        },
     }
 }
 

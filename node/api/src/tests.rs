@@ -372,6 +372,9 @@ async fn a_removed_manager_responds_only_to_requests_about_itself() {
 fn health_names_the_unhealthy_component() {
     let mut picture = status();
     assert!(not_ready(&picture).is_none());
+    picture.older_cluster = Some("n2 calls".to_owned());
+    assert_eq!(check_health(&picture).status, HealthStatus::Degraded);
+    assert!(not_ready(&picture).is_none());
     picture.read_only = true;
     assert_eq!(
         check_health(&picture).components.storage.status,

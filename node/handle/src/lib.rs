@@ -163,6 +163,10 @@ pub struct Status {
     /// Why the last snapshot could not be written or fetched from the leader; none if all is well.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_snapshot: Option<String>,
+    /// Why an older cluster may have this node as a member, if the callers that suggest it have
+    /// proven nothing. Unlike [`Condition::Contested`], this stops no writes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub older_cluster: Option<String>,
     /// Elections since the start of this node.
     pub elections: u64,
     /// Digest of the state at `applied_index`, hex.

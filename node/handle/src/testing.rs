@@ -55,6 +55,7 @@ pub fn status() -> Status {
         members: vec![member(1, Role::Leader), member(2, Role::Learner)],
         read_only: false,
         no_snapshot: None,
+        older_cluster: None,
         elections: 1,
         state_hash: "00".to_owned(),
     }

@@ -9,9 +9,11 @@ use base::error::{Code, Error};
 use base::feature_level::Release;
 use base::types::{ClusterId, ClusterOrigin, Incarnation, NodeId};
 use handle::{Condition, Request};
+use identity::JoinToken;
 use prost::Message;
 use rt::Event;
 use state::command::Member;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use transport::wire::{Join, ProbeAnswer};
@@ -19,6 +21,10 @@ use transport::{Identity, Inbound};
 
 /// Pause between two rounds of probes to the other founding members.
 const PROBE_PAUSE: Duration = Duration::from_millis(200);
+
+/// What to do with a node without data that cannot verify its callers.
+const HOW_TO_JOIN: &str = "If this node has lost its disk, list the other managers in cluster.members, set cluster.join = true, \
+     and restart it with a token (seaworthy cluster token create --role manager)";
 
 /// The identity of a node in a cluster.
 pub(super) struct ClusterIdentity {
@@ -75,6 +81,8 @@ pub(super) async fn bootstrap_or_join(
     let founders = founding_members(shared);
     let others: Vec<&MemberConfig> = founders.iter().filter(|one| one.name != me.name).collect();
     let founds_from = shared.env.clock.now().plus(caller_timeout(shared, &others));
+    // By peer address: whether a caller has ever answered that this node is one of its members.
+    let mut is_listed_by: BTreeMap<String, bool> = BTreeMap::new();
     loop {
         let callers = callers(shared, &others);
         let mut answers = Vec::new();
@@ -87,12 +95,23 @@ pub(super) async fn bootstrap_or_join(
             }
         }
         for caller in &callers {
+            // A caller that is starting does not know its members yet.
+            let has_members = |one: &ProbeAnswer| one.cluster_id != 0 && !one.members.is_empty();
+            let Some(mut answer) = probe(shared, caller).await.ok().filter(has_members) else {
+                continue;
+            };
+            if config.requires_auth() {
+                // Anybody can answer a probe: only a join, which is verified, gives an identity.
+                answer.founders.clear();
+            }
             // Some nodes only call this address because another node had it before: use the answer
             // only if it lists this node as a member.
-            if let Ok(answer) = probe(shared, caller).await
-                && answer.members.iter().any(|one| one.name == me.name)
-            {
+            let is_listed = answer.members.iter().any(|one| one.name == me.name);
+            *is_listed_by.entry(caller.peer.clone()).or_default() |= is_listed;
+            if is_listed && may_join_callers(shared) {
                 answers.push((caller, answer));
+            } else if is_listed {
+                refusals.push(needs_token(caller));
             }
         }
         for (other, answer) in answers.iter().filter(|(_, answer)| answer.cluster_id != 0) {
@@ -108,20 +127,26 @@ pub(super) async fn bootstrap_or_join(
             }
         }
         let all_fresh = answers.len() == others.len()
+            && refusals.is_empty()
             && answers.iter().all(|(_, answer)| answer.cluster_id == 0);
         let objection = all_fresh
             .then(|| bootstrap_obstacle(&founders, &answers))
             .flatten();
         // A directory that had data must not bootstrap a cluster: its old cluster may still exist.
         let may_found = all_fresh && !config.cluster.join && lost.is_none() && objection.is_none();
-        if may_found && shared.env.clock.now() >= founds_from {
+        let old_cluster = (may_found && others.is_empty())
+            .then(|| sign_of_old_cluster(shared, &is_listed_by))
+            .flatten();
+        if may_found && old_cluster.is_none() && shared.env.clock.now() >= founds_from {
             let now_ms = shared.env.clock.wall_ms();
             let mut identity = compute_identity(&founders, &me.name, incarnation, &answers, now_ms);
             identity.origin.requires_auth = config.requires_auth();
             return Ok(identity);
         }
         let waiting_for = match objection {
-            _ if may_found => "a check whether this node belongs to an existing cluster".to_owned(),
+            _ if may_found => old_cluster.unwrap_or_else(|| {
+                "a check whether this node belongs to an existing cluster".to_owned()
+            }),
             _ if all_fresh && lost.is_some() => no_member_with_data(),
             Some(objection) if !config.cluster.join => objection,
             _ => waiting_for(&silent, &refusals),
@@ -144,6 +169,42 @@ fn caller_timeout(shared: &Shared, others: &[&MemberConfig]) -> Duration {
         true => shared.knobs.connect_timeout + shared.knobs.reconnect_max,
         false => Duration::ZERO,
     }
+}
+
+/// What a node that would bootstrap a cluster alone waits for instead, because it may be a member
+/// of one. A caller that has fallen silent still counts: it may only be restarting.
+fn sign_of_old_cluster(shared: &Shared, is_listed_by: &BTreeMap<String, bool>) -> Option<String> {
+    let mut callers = callers(shared, &[]).into_iter();
+    let caller = callers.find(|one| is_listed_by.get(&one.peer) != Some(&false));
+    let tls_calls = shared.peer_policy.tls_calls();
+    let sign = match caller {
+        Some(caller) if !may_join_callers(shared) => needs_token(&caller),
+        Some(MemberConfig { name, peer, .. }) => {
+            format!("{name} at {peer} has called this node as a member, and does not respond now")
+        }
+        // Members of an earlier version that require TLS do not say who they are.
+        None if tls_calls.count > 0 => format!(
+            "{} has called this node with TLS, as the members of a cluster do. {HOW_TO_JOIN}",
+            tls_calls.last_host
+        ),
+        None => return None,
+    };
+    Some(format!(
+        "the cluster that this node may belong to: {sign}. \
+         To create a new cluster instead, stop those callers or change listen.peer, and restart this node"
+    ))
+}
+
+/// Whether this node may join the cluster of a caller that its configuration does not list. Anybody
+/// can call, so a node that requires authentication must be able to verify that cluster.
+fn may_join_callers(shared: &Shared) -> bool {
+    let token = config_token(shared).parse::<JoinToken>();
+    !shared.config.requires_auth() || token.is_ok_and(|token| token.authority().is_some())
+}
+
+fn needs_token(caller: &MemberConfig) -> String {
+    let (name, peer) = (&caller.name, &caller.peer);
+    format!("{name} at {peer} has called this node as a member, which is not proven. {HOW_TO_JOIN}")
 }
 
 /// Nodes that have called this node as a member of their cluster, except `others`, which are probed
@@ -175,7 +236,7 @@ pub(super) async fn find_older_cluster(shared: &Shared, me: &Identity) -> Option
             return Some(format!(
                 "this node started without data and created cluster {ours}, but {other} at {peer} has '{name}' as a member of cluster {theirs}. \
                  To return to the older cluster: save what was written here since, stop this node, move its data directory away, set cluster.join = true, \
-                 list {other} in cluster.members, and start it. \
+                 list {other} in cluster.members, and start it, with a manager token if that cluster requires authentication. \
                  To keep the new cluster: remove '{name}' from the older one or stop its members, and restart this node"
             ));
         }

@@ -63,6 +63,8 @@ mod level;
 mod level_tests;
 #[cfg(test)]
 mod loop_tests;
+#[cfg(test)]
+mod lost_founder_tests;
 pub mod raft;
 mod recovered_log;
 #[cfg(test)]
@@ -149,6 +151,18 @@ impl Shared {
                 log_condition(&status.name, &condition);
             }
             status.condition = condition;
+            changed
+        });
+    }
+
+    /// Publishes why an older cluster may have this node as a member, or that nothing suggests it.
+    fn set_older_cluster_warning(&self, warning: Option<String>) {
+        self.status.send_if_modified(|status| {
+            let changed = status.older_cluster != warning;
+            if let Some(warning) = warning.as_ref().filter(|_| changed) {
+                tracing::error!(node = status.name, "{warning}");
+            }
+            status.older_cluster = warning;
             changed
         });
     }
@@ -405,6 +419,7 @@ fn initial_status(config: &Config) -> Status {
         members: Vec::new(),
         read_only: false,
         no_snapshot: None,
+        older_cluster: None,
         elections: 0,
         state_hash: String::new(),
     }

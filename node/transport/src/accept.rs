@@ -9,7 +9,7 @@ use super::security::Caller;
 use super::{Inbound, Shared, serve, snapshot};
 use crate::wire::frame;
 use crate::wire::frame::{Frame, Kind};
-use crate::wire::{Hello, Invalid, Purpose, RaftMessage, Reason, Reject, Welcome};
+use crate::wire::{Hello, Invalid, Probe, Purpose, RaftMessage, Reason, Reject, Welcome};
 use base::feature_level::Release;
 use base::types::{GroupId, NodeId};
 use raft::eraftpb::Message;
@@ -109,6 +109,9 @@ async fn connection(shared: Arc<Shared>, stream: Stream, address: String, anonym
     let accepted = match clock.timeout(limit, accepting).await {
         Ok(Ok(accepted)) => accepted,
         Ok(Err(error)) => {
+            if error.lacks_expected_certificate() {
+                shared.policy.note_tls_call(&address);
+            }
             if error.is_refusal() {
                 shared.log_refusal(&describe_caller(&address), &error.to_string());
             }
@@ -154,7 +157,13 @@ async fn handle_first_frame(
             let hello: Hello = frame.open(Kind::Hello, "a hello")?;
             serve_member(shared, link, caller, hello, anonymous).await
         }
-        Kind::Probe => serve::probe(shared, link).await,
+        Kind::Probe => {
+            let probe: Probe = frame.open(Kind::Probe, "a probe")?;
+            if let Some(hello) = &probe.caller {
+                shared.policy.note_caller(hello);
+            }
+            serve::probe(shared, link).await
+        }
         Kind::Join => {
             let join = frame.open(Kind::Join, "a join")?;
             match shared.security.check_join(caller) {

@@ -3,7 +3,7 @@
 
 use super::address_book::Greeting;
 use super::security::is_refusal;
-use super::{Addresses, PeerAddress, Shared};
+use super::{Addresses, Identity, PeerAddress, Shared};
 use crate::wire::frame;
 use crate::wire::frame::{FrameReader, FrameWriter, Kind};
 use crate::wire::request::error_from_json;
@@ -13,7 +13,7 @@ use crate::wire::{
 use base::error::{Code, Error as ClientError};
 use base::feature_level::Release;
 use base::types::NodeId;
-use identity::{Expected, JoinToken};
+use identity::{Expected, JoinToken, Rejection};
 use rand_chacha::ChaCha8Rng;
 use rt::clock::Elapsed;
 use rt::net::Stream;
@@ -58,6 +58,16 @@ impl Error {
             Error::Tls(error) => is_refusal(error),
             Error::Timeout(_) | Error::Closed | Error::NotReady => false,
         }
+    }
+
+    /// True if the peer may have lost its certificate with its disk: it has ended the TLS
+    /// handshake, or has the certificate of another authority.
+    pub(super) fn may_be_lost_identity(&self) -> bool {
+        use identity::tls::Error::{Failed, Rejected};
+        matches!(
+            self,
+            Error::Tls(Failed(_) | Rejected(Rejection::UnknownAuthority))
+        )
     }
 
     /// True if no other address of the peer would help.
@@ -169,15 +179,7 @@ async fn handshake(
 ) -> Result<(Connection, Greeting), Error> {
     let me = shared.policy.identity().ok_or(Error::NotReady)?;
     let mut connection = connect(shared, at, Expected::Manager(id)).await?;
-    let hello = Hello {
-        cluster_id: me.cluster_id.0,
-        from: me.id.0,
-        incarnation: me.incarnation.0,
-        to: id.0,
-        purpose: purpose.into(),
-        name: me.name,
-        peer: shared.advertise.peer.clone(),
-    };
+    let hello = hello(shared, me, id, purpose);
     connection.send(shared, Kind::Hello, &hello).await?;
     let frame = connection.recv().await?;
     if frame.kind == Kind::Reject {
@@ -198,6 +200,34 @@ async fn handshake(
         },
     };
     Ok((connection, greeting))
+}
+
+fn hello(shared: &Shared, me: Identity, id: NodeId, purpose: Purpose) -> Hello {
+    Hello {
+        cluster_id: me.cluster_id.0,
+        from: me.id.0,
+        incarnation: me.incarnation.0,
+        to: id.0,
+        purpose: purpose.into(),
+        name: me.name,
+        peer: shared.advertise.peer.clone(),
+    }
+}
+
+/// Tells the node at the addresses of the member `id`, which this node cannot verify, that this
+/// cluster takes it for that member. A node that has lost its disk learns in no other way whom to
+/// ask. This needs no TLS: the answer to any probe contains the same data.
+pub(super) async fn announce(shared: &Shared, id: NodeId, address: &PeerAddress) {
+    let Some(me) = shared.policy.identity() else {
+        return;
+    };
+    let request = Probe {
+        caller: Some(hello(shared, me, id, Purpose::Raft)),
+    };
+    for at in shared.address_book.candidates(id, address) {
+        // It is repeated after the next failed handshake.
+        drop(probe(shared, &at, &request).await);
+    }
 }
 
 /// Checks that the peer has the expected id and incarnation.
@@ -245,10 +275,14 @@ async fn open(shared: &Shared, address: &str) -> Result<Stream, Error> {
 }
 
 /// Requests the identity of the node at `address`.
-pub(super) async fn probe(shared: &Shared, address: &str) -> Result<ProbeAnswer, ClientError> {
+pub(super) async fn probe(
+    shared: &Shared,
+    address: &str,
+    request: &Probe,
+) -> Result<ProbeAnswer, ClientError> {
     let work = async {
         let mut link = Connection::over(open(shared, address).await?, shared);
-        link.send(shared, Kind::Probe, &Probe {}).await?;
+        link.send(shared, Kind::Probe, request).await?;
         let frame = link.recv().await?;
         Ok::<ProbeAnswer, Error>(frame.open(Kind::ProbeAnswer, "a probe response")?)
     };

@@ -45,13 +45,13 @@ mod tests;
 pub mod wire;
 
 pub use address_book::Addresses;
-pub use peer_policy::{Identity, MembershipPolicy, PeerPolicy};
+pub use peer_policy::{Identity, MembershipPolicy, PeerPolicy, TlsCalls};
 pub use security::{Issuer, Security};
 pub use snapshot::{FetchError, ReadPiece, SnapshotSource};
 
 use crate::wire::{
-    Hello, Join, Joined, PeerRequest, PeerResponse, ProbeAnswer, Purpose, Reject, SnapshotFile,
-    SnapshotRequest,
+    Hello, Join, Joined, PeerRequest, PeerResponse, Probe, ProbeAnswer, Purpose, Reject,
+    SnapshotFile, SnapshotRequest,
 };
 use base::error::Error;
 use base::feature_level::Release;
@@ -362,7 +362,7 @@ impl Transport {
 
     /// Asks the node at `address`, whichever it is, whether there is a cluster already.
     pub async fn probe(&self, address: &str) -> Result<ProbeAnswer, Error> {
-        dial::probe(&self.shared, address).await
+        dial::probe(&self.shared, address, &Probe::default()).await
     }
 
     /// Asks the node at `address` to add this node to the cluster. Returns by `deadline`.

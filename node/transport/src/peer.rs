@@ -52,6 +52,12 @@ pub(super) async fn run(shared: Arc<Shared>, id: NodeId, address: PeerAddress, m
             }
             Err(error) => {
                 report_refusal(&shared, id, &error, &mut complaint);
+                if error.may_be_lost_identity() {
+                    // In a task of its own, so that the next attempt does not wait for it.
+                    let (world, address) = (Arc::clone(&shared), address.clone());
+                    let announcing = async move { dial::announce(&world, id, &address).await };
+                    shared.tasks.spawn(announcing);
+                }
                 if drop_queued(&mut queues) {
                     shared.reports.unreachable(id);
                 }

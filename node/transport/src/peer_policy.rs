@@ -26,6 +26,12 @@ pub trait PeerPolicy: Send + Sync {
     fn identity(&self) -> Option<Identity>;
     /// Checks whether the caller may use the connection.
     fn admit(&self, hello: &Hello) -> Result<(), Reject>;
+    /// Reports a caller that takes this node for a member of its cluster, but cannot verify it.
+    /// Nothing in `hello` is proven.
+    fn note_caller(&self, hello: &Hello);
+    /// Reports that a caller at `address` has begun a TLS handshake, and expected a certificate
+    /// that this node does not have.
+    fn note_tls_call(&self, address: &str);
 }
 
 /// Accepts the members of the cluster. The replica keeps the list of members up to date.
@@ -36,6 +42,19 @@ pub struct MembershipPolicy {
 
 /// Maximum number of stored callers from other clusters.
 const CALLERS_MAX: usize = 16;
+
+/// Maximum length of the name and of the address of a stored caller, bytes.
+const CALLER_TEXT_BYTES_MAX: usize = 300;
+
+/// TLS handshakes that have failed because this node lacks the certificate that the caller
+/// expected. The callers are not known: they may be members of a cluster, or anybody else.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TlsCalls {
+    /// Their number since the start of this node.
+    pub count: u64,
+    /// The host from which the last one came.
+    pub last_host: String,
+}
 
 /// The state of a [`MembershipPolicy`].
 #[derive(Default)]
@@ -48,12 +67,17 @@ struct Known {
     /// Members of other clusters that tried to connect to this node, also before it belonged to a
     /// cluster: names by peer address.
     callers: BTreeMap<String, String>,
+    tls_calls: TlsCalls,
 }
 
 impl Known {
     /// Stores a caller that takes this node for a member of its own cluster.
     fn note_caller(&mut self, hello: &Hello) {
-        if self.callers.len() < CALLERS_MAX && !hello.peer.is_empty() {
+        // Strangers choose these texts, and they appear in the log and in `/health`.
+        let is_plain =
+            |text: &str| text.len() <= CALLER_TEXT_BYTES_MAX && !text.contains(char::is_control);
+        let is_valid = !hello.peer.is_empty() && is_plain(&hello.peer) && is_plain(&hello.name);
+        if self.callers.len() < CALLERS_MAX && is_valid {
             let (peer, name) = (hello.peer.clone(), hello.name.clone());
             self.callers.insert(peer, name);
         }
@@ -68,6 +92,10 @@ impl MembershipPolicy {
         callers
             .map(|(peer, name)| (name.clone(), peer.clone()))
             .collect()
+    }
+
+    pub fn tls_calls(&self) -> TlsCalls {
+        self.known().tls_calls.clone()
     }
 
     /// Sets the identity of this node.
@@ -102,6 +130,20 @@ impl MembershipPolicy {
 impl PeerPolicy for MembershipPolicy {
     fn identity(&self) -> Option<Identity> {
         self.known().me.clone()
+    }
+
+    fn note_caller(&self, hello: &Hello) {
+        let mut known = self.known();
+        if known.me.as_ref().map(|me| me.cluster_id) != Some(hello.cluster()) {
+            known.note_caller(hello);
+        }
+    }
+
+    fn note_tls_call(&self, address: &str) {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let calls = &mut self.known().tls_calls;
+        calls.count += 1;
+        host.clone_into(&mut calls.last_host);
     }
 
     fn admit(&self, hello: &Hello) -> Result<(), Reject> {

@@ -13,7 +13,8 @@ use crate::wire::{Join, Reason, Reject};
 use base::error::Error as ClientError;
 use base::types::NodeId;
 use fleet::Fleet;
-use identity::tls::Error;
+use identity::first_bytes::FirstBytes;
+use identity::tls::{Error, Refused};
 use identity::{AcceptPolicy, Callers, Expected, Peer, Subject, Tls};
 use rt::Stream;
 use rt::net::BoxFuture;
@@ -72,6 +73,9 @@ impl Security {
             callers: Callers::Anyone, // What a caller must prove depends on its first frame.
             allow_plaintext: true,
         };
+        // Read here, to tell a failed handshake from a connection that ends without data.
+        let stream = FirstBytes::read(stream).await;
+        let stream = Box::new(stream.map_err(AcceptError::NoData)?);
         let accepted = self.tls.accept(stream, policy).await?;
         Ok(AcceptedPeer {
             stream: accepted.stream,
@@ -122,13 +126,28 @@ impl Security {
 
 /// A connection that was not accepted.
 #[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub(super) struct AcceptError(#[from] Error);
+pub(super) enum AcceptError {
+    #[error(transparent)]
+    NoData(std::io::Error),
+    #[error(transparent)]
+    Handshake(#[from] Error),
+}
 
 impl AcceptError {
     /// True if an operator should know about it.
     pub(super) fn is_refusal(&self) -> bool {
-        is_refusal(&self.0)
+        matches!(self, AcceptError::Handshake(error) if is_refusal(error))
+    }
+
+    /// True if this node has no certificate, or the caller has ended the handshake, as it does if
+    /// it does not know the authority. The alert that says so does not always arrive.
+    pub(super) fn lacks_expected_certificate(&self) -> bool {
+        matches!(
+            self,
+            AcceptError::Handshake(
+                Error::NotReady | Error::Failed(_) | Error::Refused(Refused::UnknownAuthority)
+            )
+        )
     }
 }
 

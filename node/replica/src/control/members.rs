@@ -14,20 +14,19 @@
 //! record contains the token, so that any leader promotes it to voter when it has caught up. If the
 //! token is revoked between the two entries, the node is not admitted.
 
+mod older_cluster;
 #[cfg(test)]
 mod promotion_tests;
 
 use super::Control;
 use super::responder::{Responder, failure_error, respond_with_error};
 use crate::host::Host;
-use crate::host::event_loop::TaskResult;
 use crate::raft::core::Progress;
 use crate::replica::{Failure, Input};
 use base::error::{Code, Error};
 use base::types::{Incarnation, NodeId, Role};
 use fleet::access::AuthMode;
 use fleet::token_hash;
-use handle::Condition;
 use prost::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeType};
 use rt::Instant;
@@ -43,10 +42,6 @@ use transport::{Addresses, PeerAddress};
 /// Timeout of changes that this node proposes by itself.
 const OWN_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Age up to which a cluster of one node counts as new. Members of an older cluster that this node
-/// belonged to should have started by then.
-const NEW_CLUSTER_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-
 /// The members, and the nodes that ask to become members.
 pub(super) struct Members {
     /// Members in the applied state.
@@ -61,6 +56,8 @@ pub(super) struct Members {
     next_address_update: Instant,
     /// Next check for callers that have this node as a member of another cluster.
     next_caller_check: Instant,
+    /// Number of failed TLS calls at the last such check.
+    tls_calls: u64,
     /// Why this node refuses writes: an older cluster has it as a member.
     older_cluster: Option<String>,
 }
@@ -75,6 +72,7 @@ impl Members {
             waiting: Vec::new(),
             next_address_update: Instant::default(),
             next_caller_check: Instant::default(),
+            tls_calls: 0,
             older_cluster: None,
         }
     }
@@ -361,12 +359,6 @@ impl Control {
             }
             let created = host.shared.status.borrow().created.clone();
             let created = created.unwrap_or_default();
-            // Until the new member has applied the log, it follows this.
-            let access = Arc::clone(&host.shared.fleet.fleet().access);
-            let requires_auth = match access.is_set {
-                true => access.mode == AuthMode::Required,
-                false => created.requires_auth,
-            };
             let joined = Joined {
                 cluster_id: host.identity.cluster_id.0,
                 id: known.id,
@@ -374,7 +366,8 @@ impl Control {
                 created_ms: created.at_ms,
                 created_by: created.by,
                 certificate: String::new(),
-                requires_auth,
+                // Until the new member has applied the log, it follows this.
+                requires_auth: requires_auth(host),
             };
             return drop(reply.send(Ok(joined)));
         }
@@ -397,44 +390,6 @@ impl Control {
         self.promote_learners(host, now);
         self.update_addresses(host, now);
         self.check_older_cluster(host, now);
-    }
-
-    /// Checks whether an older cluster has this node as a member, if this node bootstrapped a new
-    /// cluster of its own recently. An old cluster is not stopped by calls of unrelated nodes, and
-    /// neither is one that an operator has restored beside the old one.
-    fn check_older_cluster(&mut self, host: &mut Host, now: Instant) {
-        let created = host.shared.status.borrow().created.clone();
-        let created_ms = created.map_or(0, |created| created.at_ms);
-        let age_ms = host.shared.env.clock.wall_ms().saturating_sub(created_ms);
-        let is_new = self.members.founders.len() == 1
-            && self.members.all.len() == 1
-            && host.shared.fleet.fleet().backup.restored.is_none()
-            && u128::from(age_ms) < NEW_CLUSTER_AGE_MAX.as_millis();
-        if !is_new || self.members.older_cluster.is_some() || now < self.members.next_caller_check {
-            return;
-        }
-        self.members.next_caller_check = now.plus(OWN_CHANGE_TIMEOUT);
-        if host.shared.peer_policy.callers().is_empty() {
-            return;
-        }
-        let (shared, me, results) = (
-            host.shared.clone(),
-            host.identity.clone(),
-            host.results.clone(),
-        );
-        host.shared.tasks.spawn(async move {
-            if let Some(reason) = crate::bootstrap::find_older_cluster(&shared, &me).await {
-                // The replica may have ended.
-                drop(results.send(TaskResult::OlderCluster(reason)).await);
-            }
-        });
-    }
-
-    /// Stops writes: an older cluster has this node as a member, and would not get what is written
-    /// here.
-    pub(crate) fn on_older_cluster(&mut self, host: &mut Host, reason: String) {
-        self.members.older_cluster = Some(reason.clone());
-        host.shared.set_condition(Condition::Contested { reason });
     }
 
     /// Records new addresses of members: this leader's own, and those that other members advertise
@@ -649,6 +604,17 @@ impl Control {
             }
         };
         named.map(place).find(|id| *id != 0).unwrap_or(0)
+    }
+}
+
+/// Whether the cluster requires authentication. Until that is in its state, the configuration with
+/// which it was created decides.
+fn requires_auth(host: &Host) -> bool {
+    let access = Arc::clone(&host.shared.fleet.fleet().access);
+    let created = host.shared.status.borrow().created.clone();
+    match access.is_set {
+        true => access.mode == AuthMode::Required,
+        false => created.is_some_and(|created| created.requires_auth),
     }
 }
 

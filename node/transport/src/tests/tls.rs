@@ -34,7 +34,11 @@ struct TestAuthority {
 
 impl TestAuthority {
     fn new() -> Self {
-        let mut rng = Rngs::from_seed([3; 32]).stream("test");
+        Self::with_seed(3)
+    }
+
+    fn with_seed(seed: u8) -> Self {
+        let mut rng = Rngs::from_seed([seed; 32]).stream("test");
         let authority = Authority::new(PrivateKey::generate(&mut rng));
         let record = authority.seal(&DataKey::generate(&mut rng), &mut rng);
         TestAuthority {
@@ -195,4 +199,39 @@ async fn required_refuses_join_tokens_on_connections_without_tls() {
         .join("node2:1", Join::default(), one.deadline(1_000));
     let refused = joining.await.unwrap_err();
     assert!(refused.message.contains("requires TLS"), "{refused}");
+}
+
+/// Node 2 has lost its disk. It waits, or has created a cluster with another authority.
+#[tokio::test]
+async fn a_node_that_a_member_cannot_verify_learns_who_calls_it() {
+    for has_cluster in [false, true] {
+        let net = TestNet::default();
+        let advertise = Addresses {
+            peer: address(1),
+            ..Addresses::default()
+        };
+        let on = Net::new(net.clone());
+        let one = start_as(on, &address(1), 1, patient_knobs(), 64, advertise).await;
+        let two = start(&net, 2, patient_knobs(), 64).await;
+        TestAuthority::new().install(&one, Subject::Manager(NodeId(1)));
+        set_mode(&one, AuthMode::Required);
+        two.policy.reset();
+        if has_cluster {
+            two.policy.set_identity(Identity {
+                cluster_id: ClusterId(0xdef),
+                ..identity(1, 99)
+            });
+            TestAuthority::with_seed(4).install(&two, Subject::Manager(NodeId(1)));
+            set_mode(&two, AuthMode::Required);
+        }
+        call_two(&one);
+        let clock = &one.env.clock;
+        let noted = clock.timeout(SOON, async {
+            while two.policy.callers().is_empty() || two.policy.tls_calls().count == 0 {
+                clock.sleep(Duration::from_millis(2)).await;
+            }
+        });
+        noted.await.expect("both calls are noted");
+        assert_eq!(two.policy.callers(), [("n1".to_owned(), address(1))]);
+    }
 }

@@ -136,8 +136,14 @@ impl Reject {
 }
 
 /// Sent by a starting node to find out who the receiver is, and whether there is a cluster already.
+/// Also sent by a member that cannot verify the receiver.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Probe {}
+pub struct Probe {
+    /// Set by a member that takes the receiver for a member of its cluster, but cannot verify its
+    /// certificate. It proves nothing. Earlier versions ignore it.
+    #[prost(message, optional, tag = "1")]
+    pub caller: Option<Hello>,
+}
 
 /// Response to a [`Probe`].
 #[derive(Clone, PartialEq, Message)]

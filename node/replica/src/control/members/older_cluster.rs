@@ -1,0 +1,122 @@
+//! A new cluster of one node that an older cluster has as a member: the node had lost its disk, and
+//! started while the other members were off.
+//!
+//! The node has nothing left with which it could verify those members, so anybody can pose as one.
+//! Their calls stop writes only where anybody may write. Otherwise they cause a warning.
+
+use super::requires_auth;
+use crate::bootstrap::find_older_cluster;
+use crate::control::Control;
+use crate::host::Host;
+use crate::host::event_loop::TaskResult;
+use handle::Condition;
+use rt::Instant;
+use std::time::Duration;
+
+/// Age up to which a cluster of one node counts as new. Members of an older cluster that this node
+/// belonged to should have started by then.
+const NEW_CLUSTER_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Time between two checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Number of failed TLS calls between two checks that causes a warning. A member calls more often.
+const TLS_CALLS_MIN: u64 = 3;
+
+impl Control {
+    /// Checks whether an older cluster has this node as a member, if this node bootstrapped a new
+    /// cluster of its own recently. An old cluster is not stopped by calls of unrelated nodes, and
+    /// neither is one that an operator has restored beside the old one.
+    pub(super) fn check_older_cluster(&mut self, host: &mut Host, now: Instant) {
+        let created = host.shared.status.borrow().created.clone();
+        let created_ms = created.map_or(0, |created| created.at_ms);
+        let age_ms = host.shared.env.clock.wall_ms().saturating_sub(created_ms);
+        let is_new = self.members.founders.len() == 1
+            && self.members.all.len() == 1
+            && host.shared.fleet.fleet().backup.restored.is_none()
+            && u128::from(age_ms) < NEW_CLUSTER_AGE_MAX.as_millis();
+        if !is_new || self.members.older_cluster.is_some() {
+            return host.shared.set_older_cluster_warning(None);
+        }
+        // A new leader has a pending change until it has applied its log, with the auth mode.
+        if now < self.members.next_caller_check || self.raft().has_pending_change() {
+            return;
+        }
+        self.members.next_caller_check = now.plus(CHECK_INTERVAL);
+        let tls_warning = self.check_tls_calls(host);
+        if host.shared.peer_policy.callers().is_empty() {
+            return host.shared.set_older_cluster_warning(tls_warning);
+        }
+        let (shared, me, results) = (
+            host.shared.clone(),
+            host.identity.clone(),
+            host.results.clone(),
+        );
+        host.shared.tasks.spawn(async move {
+            match find_older_cluster(&shared, &me).await {
+                // The replica may have ended.
+                Some(reason) => drop(results.send(TaskResult::OlderCluster(reason)).await),
+                None => shared.set_older_cluster_warning(tls_warning),
+            }
+        });
+    }
+
+    /// Handles a caller that says that its cluster has this node as a member. That cluster would
+    /// not get what is written here.
+    pub(crate) fn on_older_cluster(&mut self, host: &mut Host, reason: String) {
+        if requires_auth(host) {
+            let warning = format!("accepts writes, because it cannot verify this report: {reason}");
+            return host.shared.set_older_cluster_warning(Some(warning));
+        }
+        self.members.older_cluster = Some(reason.clone());
+        host.shared.set_condition(Condition::Contested { reason });
+    }
+
+    /// A warning if callers keep expecting another certificate. That is all that this node sees of
+    /// members of an earlier version that require TLS.
+    fn check_tls_calls(&mut self, host: &Host) -> Option<String> {
+        let calls = host.shared.peer_policy.tls_calls();
+        let before = std::mem::replace(&mut self.members.tls_calls, calls.count);
+        (calls.count - before >= TLS_CALLS_MIN).then(|| {
+            "this node started without data and created a cluster, but callers at its peer address expect the certificate of another one. \
+             If it was a member of an older cluster: save what was written here since, stop this node, move its data directory away, \
+             list the other managers in cluster.members, set cluster.join = true, and start it with a manager token"
+                .to_owned()
+        })
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "tests build their runtime")]
+mod tests {
+    use super::*;
+    use crate::host::event_loop::tests::ManualNode;
+    use transport::PeerPolicy;
+
+    #[tokio::test]
+    async fn a_caller_cannot_stop_the_writes_of_a_cluster_that_requires_auth() {
+        let mut node = ManualNode::start().await;
+        let (control, host) = node.parts();
+        host.shared.status.send_modify(|status| {
+            status.created.get_or_insert_default().requires_auth = true;
+        });
+        control.on_older_cluster(host, "n2 calls".to_owned());
+        assert_eq!(control.members.check_uncontested(), Ok(()));
+        let status = host.shared.status.borrow().clone();
+        assert!(!matches!(status.condition, Condition::Contested { .. }));
+        assert!(status.older_cluster.unwrap().contains("n2 calls"));
+    }
+
+    #[tokio::test]
+    async fn failed_tls_calls_cause_a_warning_while_they_go_on() {
+        let mut node = ManualNode::start().await;
+        for (calls, warns) in [(1, false), (TLS_CALLS_MIN, true), (0, false)] {
+            let now = node.pass(CHECK_INTERVAL);
+            let (control, host) = node.parts();
+            (0..calls).for_each(|_| host.shared.peer_policy.note_tls_call("n2:1"));
+            control.check_older_cluster(host, now);
+            assert_eq!(host.shared.status.borrow().older_cluster.is_some(), warns);
+            assert_eq!(control.members.check_uncontested(), Ok(()));
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The first manager of a grown cluster has lost its disk, and its configuration lists no other
+//! node. The tests play its callers, which it cannot tell from strangers.
+#![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
+
+use crate::cluster_tests::{free, stop, wait_for_status};
+use crate::testing::{self, Running};
+use base::config::{Config, NewClusterAuth, TokenText};
+use base::knobs::Knobs;
+use base::types::Role;
+use handle::{Condition, Status};
+use identity::{JoinToken, PrivateKey};
+use rt::{TaskGroup, real};
+use state::command::Member;
+use std::path::Path;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use transport::wire::{FrameReader, FrameWriter, Hello, Kind, Probe, ProbeAnswer};
+
+/// The time for which the node waits for calls is this and `Knobs::reconnect_max`.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Starts n1. It accepts calls while it still opens its data directory.
+async fn start(home: &Path, peer: &str, auth: NewClusterAuth) -> Running {
+    start_with(Config::single_node(home), peer, auth).await
+}
+
+async fn start_with(mut config: Config, peer: &str, auth: NewClusterAuth) -> Running {
+    config.name = "n1".to_owned();
+    config.listen.peer = peer.to_owned();
+    config.cluster.auth = Some(auth);
+    let knobs = Knobs {
+        connect_timeout: CONNECT_TIMEOUT,
+        reconnect_max: Duration::from_millis(20),
+        ..Knobs::default()
+    };
+    let env = real::env("n1").unwrap();
+    testing::start(env, config, knobs).await.unwrap()
+}
+
+/// Sends the first bytes of a TLS handshake to `peer`, and waits until it closes the connection.
+async fn call_with_tls(peer: &str) {
+    let mut stream = real::env("n2").unwrap().net.connect(peer).await.unwrap();
+    stream.write_all(&[0x16, 3, 1]).await.unwrap();
+    stream.read_u8().await.unwrap_err();
+}
+
+/// Tells `peer` that n2 at `own` takes it for a member of cluster 7. Returns the answer.
+async fn announce(peer: &str, own: &str) -> Option<ProbeAnswer> {
+    let stream = real::env("n2").unwrap().net.connect(peer).await.unwrap();
+    let caller = Some(Hello {
+        cluster_id: 7,
+        name: "n2".to_owned(),
+        peer: own.to_owned(),
+        ..Hello::default()
+    });
+    let (read, write) = tokio::io::split(stream);
+    let mut writer = FrameWriter::new(write, 1 << 20);
+    writer.push(Kind::Probe, &Probe { caller }).unwrap();
+    writer.flush(std::future::pending).await.unwrap();
+    let frame = FrameReader::new(read, 1 << 20).next().await.ok()??;
+    frame.open(Kind::ProbeAnswer, "a probe response").ok()
+}
+
+/// Answers probes as a member of cluster 7, which has the founding member `name` with the data
+/// directory `incarnation`. Returns the address.
+async fn answer_probes(tasks: &TaskGroup, name: &str, incarnation: u64) -> String {
+    let env = real::env("n2").unwrap();
+    let mut listener = env.net.listen("127.0.0.1:0").await.unwrap();
+    let address = listener.local_address();
+    let members = vec![Member {
+        id: 1,
+        name: name.to_owned(),
+        incarnation,
+        ..Member::default()
+    }];
+    let answer = ProbeAnswer {
+        cluster_id: 7,
+        founders: members.clone(),
+        members,
+        ..ProbeAnswer::default()
+    };
+    tasks.spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (read, write) = tokio::io::split(stream);
+            let first = FrameReader::new(read, 1 << 20).next().await;
+            if first.is_ok_and(|frame| frame.is_some_and(|frame| frame.kind == Kind::Probe)) {
+                let mut writer = FrameWriter::new(write, 1 << 20);
+                writer.push(Kind::ProbeAnswer, &answer).unwrap();
+                writer.flush(std::future::pending).await.ok();
+            }
+        }
+    });
+    address
+}
+
+/// Asserts that `node` comes to wait with `words`, and has no cluster after its time for calls.
+async fn assert_waits(node: &Running, words: &str) {
+    let is_decided = |status: &Status| match &status.condition {
+        Condition::Starting { waiting_for } => waiting_for.contains(words),
+        _ => true,
+    };
+    wait_for_status(node, is_decided).await;
+    let clock = real::env("clock").unwrap().clock;
+    clock.sleep(CONNECT_TIMEOUT * 2).await;
+    let status = node.handle.status();
+    assert!(status.created.is_none(), "{:?}", status.condition);
+}
+
+/// Members of an earlier version that require TLS send nothing else.
+#[tokio::test]
+async fn a_tls_call_holds_back_the_bootstrap() {
+    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let n1 = start(home.path(), &peer, NewClusterAuth::Required).await;
+    call_with_tls(&peer).await;
+    assert_waits(&n1, "with TLS").await;
+    stop(n1).await;
+}
+
+#[tokio::test]
+async fn a_caller_that_has_stopped_holds_back_the_bootstrap() {
+    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let n2 = TaskGroup::default();
+    let own = answer_probes(&n2, "n1", 0).await;
+    let n1 = start(home.path(), &peer, NewClusterAuth::Off).await;
+    announce(&peer, &own).await;
+    let has_asked = |status: &Status| format!("{:?}", status.condition).contains("n2 reports");
+    wait_for_status(&n1, has_asked).await;
+    n2.stop().await;
+    assert_waits(&n1, "does not respond now").await;
+    stop(n1).await;
+}
+
+#[tokio::test]
+async fn a_caller_of_an_unrelated_cluster_does_not_hold_back_the_bootstrap() {
+    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let n2 = TaskGroup::default();
+    let own = answer_probes(&n2, "n9", 0).await;
+    let n1 = start(home.path(), &peer, NewClusterAuth::Off).await;
+    announce(&peer, &own).await;
+    wait_for_status(&n1, |status| status.role == Role::Leader).await;
+    stop(n1).await;
+    n2.stop().await;
+}
+
+#[tokio::test]
+async fn a_node_that_requires_auth_does_not_ask_a_caller_to_admit_it() {
+    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let n2 = TaskGroup::default();
+    let own = answer_probes(&n2, "n1", 0).await;
+    let n1 = start(home.path(), &peer, NewClusterAuth::Required).await;
+    announce(&peer, &own).await;
+    assert_waits(&n1, "not proven").await;
+    stop(n1).await;
+    n2.stop().await;
+}
+
+#[tokio::test]
+async fn a_node_with_a_token_takes_no_identity_from_the_answer_to_a_probe() {
+    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let mut rng = real::env("n2").unwrap().rngs.stream("test");
+    let token = JoinToken::generate(PrivateKey::generate(&mut rng).fingerprint(), &mut rng);
+    let mut config = Config::single_node(home.path());
+    config.cluster.join = true;
+    config.cluster.token = Some(TokenText(token.reveal().to_string()));
+    let n1 = start_with(config, &peer, NewClusterAuth::Required).await;
+    let incarnation = loop {
+        if let Some(answer) = announce(&peer, "").await {
+            break answer.incarnation;
+        }
+    };
+    let n2 = TaskGroup::default();
+    announce(&peer, &answer_probes(&n2, "n1", incarnation).await).await;
+    assert_waits(&n1, "n2 reports: cannot reach").await;
+    stop(n1).await;
+    n2.stop().await;
+}
