@@ -39,8 +39,7 @@ impl Control {
         }
         if self.raft().has_pending_change() || !self.raft().is_change_confirmed() {
             // Also true for a moment after each election.
-            let error = conflict("another membership change is in progress".to_owned());
-            return Err(retryable(error.hint("retry in a moment")));
+            return Err(change_in_progress());
         }
         self.check_majority_without(host, id)?;
         if id == host.identity.id {
@@ -78,6 +77,11 @@ pub(super) fn check_caught_up(
         format!("only {ready} of the {all} remaining voters have caught up: writes would stop");
     let hint = "see LAG in `seaworthy cluster members`; retry when it is below 100";
     Err(retryable(Error::new(Code::Conflict, message).hint(hint)))
+}
+
+pub(super) fn change_in_progress() -> Error {
+    let error = Error::new(Code::Conflict, "another membership change is in progress");
+    retryable(error.hint("retry in a moment"))
 }
 
 fn retryable(error: Error) -> Error {

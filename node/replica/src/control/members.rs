@@ -275,6 +275,11 @@ impl Control {
     }
 
     pub(super) fn member(&self, id: NodeId) -> Result<&Member, Error> {
+        if id.0 >= self.members.next_id && self.raft().has_pending_change() {
+            // A new leader may not have applied an addition that was reported as done. A caller
+            // that removes that member would take "not found" for done.
+            return Err(super::demotion::change_in_progress());
+        }
         let known = self.members.all.iter().find(|one| one.id == id.0);
         known.ok_or_else(|| {
             Error::new(Code::NotFound, format!("there is no member {id}"))

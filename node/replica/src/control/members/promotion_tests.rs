@@ -63,3 +63,18 @@ async fn a_learner_is_promoted_when_it_has_caught_up_and_its_older_id_is_removed
         assert_eq!(promote(&mut node, &[2, 4]).await, (vec![1, 4], vec![2]));
     }
 }
+
+#[tokio::test]
+async fn a_member_whose_addition_is_not_applied_yet_is_not_reported_as_unknown() {
+    let mut node = ManualNode::start().await;
+    let (control, host) = node.parts();
+    let add = control.plan_add("n2".into(), "127.0.0.1:1".into(), "n2:1".into());
+    let deadline = host.now().plus(OWN_CHANGE_TIMEOUT);
+    control.propose_change(host, add.unwrap(), None, deadline);
+    let error = control.plan_remove(host, NodeId(2)).unwrap_err();
+    assert_eq!((error.code, error.retryable), (Code::Conflict, true));
+    node.settle().await;
+    let (control, host) = node.parts();
+    let error = control.plan_remove(host, NodeId(3)).unwrap_err();
+    assert_eq!(error.code, Code::NotFound);
+}
