@@ -138,6 +138,14 @@ const FILES: &[(&str, &str)] = &[
         include_str!("../files/grown-from-one.toml"),
     ),
     (
+        "first-disk-lost",
+        include_str!("../files/first-disk-lost.toml"),
+    ),
+    (
+        "first-disk-lost-auth",
+        include_str!("../files/first-disk-lost-auth.toml"),
+    ),
+    (
         "replaced-but-on",
         include_str!("../files/replaced-but-on.toml"),
     ),

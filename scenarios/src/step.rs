@@ -111,6 +111,9 @@ pub enum Action {
         who: Target,
         /// Time until the restart, seconds.
         down_s: Span,
+        /// No operator adds the other managers to a configuration that lists only one.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        keeps_config: bool,
     },
     /// Clocks drift apart.
     ClockDrift {

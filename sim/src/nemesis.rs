@@ -173,8 +173,13 @@ impl Faults {
                 self.corrupt(self.resolve_target(who), span(down_s, 0))
                     .await
             }
-            Action::Wipe { who, down_s } => {
-                self.wipe(self.resolve_target(who), span(down_s, 0)).await
+            Action::Wipe {
+                who,
+                down_s,
+                keeps_config,
+            } => {
+                let names = self.resolve_target(who);
+                self.wipe(names, span(down_s, 0), *keeps_config).await
             }
             Action::ClockDrift { who, ppm } => self.drift(self.resolve_target(who), ppm),
             Action::ClockJump { who, by_s } => {

@@ -270,6 +270,7 @@ fn fault(family: Family, rng: &mut ChaCha8Rng) -> Action {
             true => Action::Wipe {
                 who: one,
                 down_s: for_s,
+                keeps_config: false,
             },
             false => Action::BitRot {
                 who: one,

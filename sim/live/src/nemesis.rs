@@ -131,7 +131,7 @@ impl Faults {
                     .await
             }
             Action::StoreDamage { who } => self.damage_store(self.resolve_target(who).await).await,
-            Action::Wipe { who, down_s } => {
+            Action::Wipe { who, down_s, .. } => {
                 self.wipe(self.resolve_target(who).await, span(down_s, 0))
                     .await
             }

@@ -254,7 +254,7 @@ impl Faults {
     }
 
     /// Replaces disks by empty ones.
-    pub(super) async fn wipe(&self, names: Vec<String>, down: Duration) {
+    pub(super) async fn wipe(&self, names: Vec<String>, down: Duration, keeps_config: bool) {
         for name in names {
             if self.cluster.is_stopped(&name) {
                 continue;
@@ -267,7 +267,9 @@ impl Faults {
             self.cluster.recorder.sometimes("a disk was replaced");
             disk(&name).wipe();
             self.cluster.recorder.clear_id(&name);
-            self.cluster.write_member_list(&name);
+            if !keeps_config {
+                self.cluster.write_member_list(&name);
+            }
             madsim::time::sleep(down).await;
             self.cluster.start_process(&name);
         }
