@@ -17,7 +17,7 @@ use addr2line::gimli::{Dwarf, EndianSlice, LittleEndian};
 use anyhow::{Context, Result};
 use clap::Args;
 use object::{Object, ObjectSection, ObjectSymbol};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Folder with the crates of the node.
@@ -59,9 +59,8 @@ pub(crate) fn coverage(args: &CoverageArgs) -> Result<bool> {
         .map(|(place, turn)| Job::new(&scenarios[place], 1 + turn, None));
     let mut runs = 0;
     run_all(jobs, crate::cli::parallel_runs(args.jobs), |_| runs += 1);
-    let reached: BTreeSet<isize> = edges::reached().into_iter().collect();
     let program = std::fs::read(std::env::current_exe()?).context("reading this program")?;
-    let lines = lines_of(&program, &reached).context("looking for edges in this program")?;
+    let lines = lines_of(&program).context("looking for edges in this program")?;
     print!("{}", Summary::of(&lines, args)?.text(runs, args.lines));
     Ok(true)
 }
@@ -90,8 +89,8 @@ impl NodeFile {
     }
 }
 
-/// All edges in `program`, by file and line. Addresses in `reached` are relative to the callback.
-fn lines_of(program: &[u8], reached: &BTreeSet<isize>) -> Result<Lines> {
+/// All edges in `program`, which is this one, by file and line.
+fn lines_of(program: &[u8]) -> Result<Lines> {
     let file = object::File::parse(program)?;
     let callback = file
         .symbols()
@@ -107,7 +106,9 @@ fn lines_of(program: &[u8], reached: &BTreeSet<isize>) -> Result<Lines> {
     let mut lines = Lines::new();
     let code = file.section_by_name(".text").context("no code")?;
     for end in calls(code.data()?, code.address(), callback) {
-        let is_reached = reached.contains(&(end.wrapping_sub(callback) as isize));
+        let is_reached = edges::is_reached(end.wrapping_sub(callback) as isize).context(
+            "the program is larger than the map of edges: raise MAP_BYTES in sim/src/edges.rs",
+        )?;
         let mut frames = places.find_frames(end - 1).skip_all_loads()?;
         // An edge that was inlined from elsewhere belongs to the innermost line of the node.
         while let Some(frame) = frames.next()? {

@@ -13,8 +13,8 @@
 use std::arch::global_asm;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Size of the map: code is at most half as far before or behind the callback.
-const MAP_BYTES: usize = 64 << 20;
+/// Size of the map. It covers code that is at most half as far before or behind the callback.
+const MAP_BYTES: usize = 256 << 20;
 
 global_asm!(
     r#"
@@ -108,13 +108,10 @@ pub(crate) fn share_map() {
     assert_ne!(place, libc::MAP_FAILED, "no memory for the map of edges");
 }
 
-/// The marked addresses, relative to the callback.
-pub(crate) fn reached() -> Vec<isize> {
-    let map = storm_edge_map_at();
-    let half = (MAP_BYTES / 2) as isize;
-    let marked = (0..MAP_BYTES).filter(|at| {
-        // SAFETY: within the map, which is static memory.
-        unsafe { map.add(*at).read_volatile() != 0 }
-    });
-    marked.map(|at| at as isize - half).collect()
+/// Whether the address at `distance` from the callback is marked; none if it is outside the map.
+pub fn is_reached(distance: isize) -> Option<bool> {
+    let at = (MAP_BYTES / 2).checked_add_signed(distance);
+    let at = at.filter(|at| *at < MAP_BYTES)?;
+    // SAFETY: within the map, which is static memory.
+    Some(unsafe { storm_edge_map_at().add(at).read_volatile() != 0 })
 }

@@ -1,6 +1,16 @@
 //! How `storm coverage` finds edges in a program and functions in sources.
 
 use sim::coverage::{NodeFile, calls, functions_in};
+use sim::edges::is_reached;
+
+#[test]
+fn an_edge_outside_the_map_does_not_count_as_unreached() {
+    // The build that counts edges has 70 MB of code, nearly all of it behind the callback.
+    assert_eq!(is_reached(100 << 20), Some(false));
+    assert_eq!(is_reached(-(100 << 20)), Some(false));
+    assert_eq!(is_reached(128 << 20), None);
+    assert_eq!(is_reached(isize::MIN), None);
+}
 
 #[test]
 fn calls_are_found_by_their_target() {
