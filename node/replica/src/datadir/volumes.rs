@@ -44,8 +44,14 @@ impl Volumes {
             wal: find(&dirs.wal)?,
             store: find(&dirs.store)?,
             snapshots: find(&dirs.snapshots)?,
-            groups: find(&dirs.groups)?,
+            // The control group goes on if this volume has failed.
+            groups: find(&dirs.groups).unwrap_or_else(|_| dirs.groups.clone()),
         })
+    }
+
+    /// Whether the log of the control group is on the volume of the other groups.
+    pub(crate) fn is_log_with_groups(&self) -> bool {
+        self.wal == self.groups
     }
 
     /// The free space, and the size of the volume that has the least. Reads each volume once.
@@ -100,5 +106,15 @@ mod tests {
         assert_eq!(is_full_with(Some("wal")), [free, full, free]);
         assert_eq!(is_full_with(Some("store")), [full, free, free]);
         assert_eq!(is_full_with(Some("snapshots")), [full, None, free]);
+    }
+
+    #[test]
+    fn a_failed_volume_of_the_groups_is_no_error() {
+        let home = tempfile::tempdir().unwrap();
+        let dirs = Dirs::new(home.path());
+        std::os::unix::fs::symlink(&dirs.groups, &dirs.groups).unwrap();
+        let volumes = Volumes::find(&dirs).unwrap();
+        assert!(!volumes.is_log_with_groups());
+        assert_eq!(volumes.free_space().unwrap().0.groups, None);
     }
 }

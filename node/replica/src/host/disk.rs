@@ -259,6 +259,14 @@ impl Host {
         self.set_read_only(true);
     }
 
+    /// The same for a write to the log of the control group.
+    pub(super) fn on_log_disk_full(&mut self) {
+        if self.disk.volumes.is_log_with_groups() {
+            self.disk.groups_free = Some(0);
+        }
+        self.on_disk_full();
+    }
+
     /// Starts to free the space of deleted records.
     fn reclaim_space(&mut self) {
         self.disk.is_reclaiming = true;

@@ -235,7 +235,7 @@ impl EventLoop {
                 inbound.into_iter().for_each(|one| self.handle_inbound(one));
             }
             LoopInput::Written(WriteResult::Done(persisted)) => self.on_persisted(&persisted),
-            LoopInput::Written(WriteResult::DiskFull) => host.on_disk_full(),
+            LoopInput::Written(WriteResult::DiskFull) => host.on_log_disk_full(),
             LoopInput::Written(WriteResult::Failed(reason)) => host.fail(&format!("log: {reason}")),
             LoopInput::GroupsWritten(WriteResult::Done(persisted)) => {
                 self.groups.on_persisted(host, &persisted);

@@ -121,3 +121,15 @@ async fn a_full_volume_stops_only_what_is_written_to_it() {
     assert!(host.accepts_entries() && !host.is_short_for_groups());
     assert_eq!(host.disk.free(), Some(0));
 }
+
+#[tokio::test]
+async fn a_full_log_leaves_no_space_for_the_groups_on_its_volume() {
+    let mut node = ManualNode::start().await;
+    let (_, host) = node.parts();
+    // As if the store had a volume of its own.
+    host.disk.groups_free = Some(u64::MAX);
+    host.on_disk_full();
+    assert!(host.has_reserve_space_for_groups());
+    host.on_log_disk_full();
+    assert!(!host.has_reserve_space_for_groups());
+}
