@@ -366,11 +366,17 @@ pub(super) fn find_member_traces(
         let reason = format!("there is no log, but {whose}: snapshots/{name}");
         return Ok(Some(loss(reason, None)));
     }
-    let store = entry_names(&dirs.store)?.first().map(|_| {
+    if !entry_names(&dirs.store)?.is_empty() {
         let reason = "there is no log, but a store with a member's state".to_owned();
+        return Ok(Some(loss(reason, None)));
+    }
+    // It may be a volume of its own, and all that is left.
+    let mut groups = entry_names(&dirs.groups)?.into_iter();
+    let found = groups.find(|name| !name.starts_with(QUARANTINE_PREFIX));
+    Ok(found.map(|name| {
+        let reason = format!("there is no log, but the partitions of a member: groups/{name}");
         loss(reason, None)
-    });
-    Ok(store)
+    }))
 }
 
 /// Gives up a member's data: the directory gets the new `incarnation`, with which it can only

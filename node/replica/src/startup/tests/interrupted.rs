@@ -196,6 +196,42 @@ fn a_member_that_returns_after_a_join_misses_the_log_of_its_partitions_until_tha
 }
 
 #[test]
+fn a_join_keeps_a_link_to_the_volume_of_the_partitions() {
+    let mut dir = full_member(false);
+    let volume = dir.dirs.root.join("volume");
+    fs::rename(&dir.dirs.groups, &volume).unwrap();
+    std::os::unix::fs::symlink(&volume, &dir.dirs.groups).unwrap();
+    dir.remove("wal");
+    let (incarnation, _) = dir.start_without_data();
+    dir.become_member(incarnation, 4, true);
+    assert!(dir.dirs.groups.is_symlink());
+    let aside = volume.join(format!("damaged-{incarnation}"));
+    assert_eq!(entry_names(&aside).unwrap(), ["5", "log"]);
+}
+
+#[test]
+fn the_partitions_of_a_member_are_enough_to_prevent_a_bootstrap() {
+    let (old, mut dir) = (full_member(false), full_member(false));
+    fs::remove_dir_all(&dir.dirs.root).unwrap();
+    fs::create_dir(&dir.dirs.root).unwrap();
+    fs::rename(&old.dirs.groups, &dir.dirs.groups).unwrap();
+    let refusal = dir.start_as("n1", true).err().expect("it must be refused");
+    assert!(refusal.contains("groups/5"), "{refusal}");
+    dir.start_without_data();
+    assert_eq!(entry_names(&dir.dirs.groups).unwrap(), ["5", "log"]);
+}
+
+#[test]
+fn a_volume_for_partitions_without_any_is_no_trace_of_a_member() {
+    let mut dir = TestDir::new();
+    for name in ["lost+found", "damaged-1"] {
+        fs::create_dir_all(dir.dirs.groups.join(name)).unwrap();
+    }
+    let opened = dir.start_as("n1", true);
+    assert!(matches!(opened, Ok(OpenedDir::New { lost: None, .. })));
+}
+
+#[test]
 fn failed_quarantines_leave_one_directory() {
     let mut dir = full_member(false);
     flip_log(&dir.dirs);
