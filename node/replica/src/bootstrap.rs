@@ -80,7 +80,9 @@ pub(super) async fn bootstrap_or_join(
     let me = shared.config.as_member();
     let founders = founding_members(shared);
     let others: Vec<&MemberConfig> = founders.iter().filter(|one| one.name != me.name).collect();
-    let founds_from = shared.env.clock.now().plus(caller_timeout(shared, &others));
+    let wait = caller_timeout(shared, &others);
+    let mut founds_from = shared.env.clock.now().plus(wait);
+    let mut has_tls_call = false;
     // By peer address: whether a caller has ever answered that this node is one of its members.
     let mut is_listed_by: BTreeMap<String, bool> = BTreeMap::new();
     loop {
@@ -134,6 +136,11 @@ pub(super) async fn bootstrap_or_join(
             .flatten();
         // A directory that had data must not bootstrap a cluster: its old cluster may still exist.
         let may_found = all_fresh && !config.cluster.join && lost.is_none() && objection.is_none();
+        // One TLS call may be the check of a load balancer. A member repeats it in this time.
+        if !has_tls_call && shared.peer_policy.tls_calls().count > 0 {
+            has_tls_call = true;
+            founds_from = shared.env.clock.now().plus(wait * 2);
+        }
         let old_cluster = (may_found && others.is_empty())
             .then(|| sign_of_old_cluster(shared, &is_listed_by))
             .flatten();
@@ -183,7 +190,7 @@ fn sign_of_old_cluster(shared: &Shared, is_listed_by: &BTreeMap<String, bool>) -
             format!("{name} at {peer} has called this node as a member, and does not respond now")
         }
         // Members of an earlier version that require TLS do not say who they are.
-        None if tls_calls.count > 0 => format!(
+        None if tls_calls.count > 1 => format!(
             "{} has called this node with TLS, as the members of a cluster do. {HOW_TO_JOIN}",
             tls_calls.last_host
         ),

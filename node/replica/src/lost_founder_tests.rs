@@ -101,18 +101,27 @@ async fn assert_waits(node: &Running, words: &str) {
     };
     wait_for_status(node, is_decided).await;
     let clock = real::env("clock").unwrap().clock;
-    clock.sleep(CONNECT_TIMEOUT * 2).await;
+    clock.sleep(CONNECT_TIMEOUT * 3).await;
     let status = node.handle.status();
     assert!(status.created.is_none(), "{:?}", status.condition);
 }
 
 /// Members of an earlier version that require TLS send nothing else.
 #[tokio::test]
-async fn a_tls_call_holds_back_the_bootstrap() {
+async fn repeated_tls_calls_hold_back_the_bootstrap() {
     let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
     let n1 = start(home.path(), &peer, NewClusterAuth::Required).await;
-    call_with_tls(&peer).await;
+    tokio::join!(call_with_tls(&peer), call_with_tls(&peer));
     assert_waits(&n1, "with TLS").await;
+    stop(n1).await;
+}
+
+#[tokio::test]
+async fn a_single_tls_call_does_not_prevent_the_bootstrap() {
+    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let n1 = start(home.path(), &peer, NewClusterAuth::Off).await;
+    call_with_tls(&peer).await;
+    wait_for_status(&n1, |status| status.role == Role::Leader).await;
     stop(n1).await;
 }
 

@@ -78,10 +78,13 @@ impl Control {
         let calls = host.shared.peer_policy.tls_calls();
         let before = std::mem::replace(&mut self.members.tls_calls, calls.count);
         (calls.count - before >= TLS_CALLS_MIN).then(|| {
-            "this node started without data and created a cluster, but callers at its peer address expect the certificate of another one. \
-             If it was a member of an older cluster: save what was written here since, stop this node, move its data directory away, \
-             list the other managers in cluster.members, set cluster.join = true, and start it with a manager token"
-                .to_owned()
+            let caller = &calls.last_host;
+            format!(
+                "this node started without data and created a cluster, but callers at its peer address expect the certificate of another one, last {caller}. \
+                 If that is a manager with a token of another cluster, give it a token of this one. \
+                 If this node was a member of an older cluster: save what was written here since, stop this node, move its data directory away, \
+                 list the other managers in cluster.members, set cluster.join = true, and start it with a manager token"
+            )
         })
     }
 }
