@@ -235,3 +235,24 @@ async fn a_node_that_a_member_cannot_verify_learns_who_calls_it() {
         assert_eq!(two.policy.callers(), [("n1".to_owned(), address(1))]);
     }
 }
+
+#[tokio::test]
+async fn a_node_that_requires_certificates_notes_a_caller_of_another_cluster_without_one() {
+    let net = TestNet::default();
+    let advertise = Addresses {
+        peer: address(1),
+        ..Addresses::default()
+    };
+    let on = Net::new(net.clone());
+    let mut one = start_as(on, &address(1), 1, patient_knobs(), 64, advertise).await;
+    let two = start(&net, 2, patient_knobs(), 64).await;
+    two.policy.set_identity(Identity {
+        cluster_id: ClusterId(0xdef),
+        ..identity(1, 99)
+    });
+    set_mode(&two, AuthMode::Required);
+    call_two(&one);
+    let reject = wait_for_refusal(&mut one).await;
+    assert_eq!(reject.reason(), Reason::NotProven, "{}", reject.text);
+    assert_eq!(two.policy.callers(), [("n1".to_owned(), address(1))]);
+}
