@@ -35,9 +35,18 @@ pub(super) struct Unsynced {
 }
 
 impl Unsynced {
-    /// Adds a message. It replaces earlier ones of its kind to the same member.
+    /// Adds a message. It replaces earlier ones of its kind to the same member, unless it
+    /// acknowledges less than they do.
     fn replace_message(&mut self, message: Message) {
-        let kind = |one: &Message| (one.to, one.msg_type, one.reject);
+        // Only its context tells an offer of entries from the rejection of a pre-vote.
+        let kind = |one: &Message| (one.to, one.msg_type, one.reject, one.context.is_empty());
+        let is_ack = message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject;
+        let is_higher = |one: &Message| {
+            kind(one) == kind(&message) && one.term == message.term && one.index > message.index
+        };
+        if is_ack && self.messages.iter().any(is_higher) {
+            return;
+        }
         self.messages.retain(|one| kind(one) != kind(&message));
         self.messages.push(message);
     }
@@ -273,5 +282,48 @@ impl<M: StateMachine> Replica<M> {
         if !messages.is_empty() {
             self.effects.push(Effect::Send(messages));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The indexes of the messages that still wait after all of `messages` were added.
+    fn kept(kind: MessageType, reject: bool, messages: &[(u64, u64, &'static str)]) -> Vec<u64> {
+        let mut unsynced = Unsynced {
+            number: 1,
+            messages: Vec::new(),
+            last: None,
+            vote: None,
+        };
+        for &(term, index, context) in messages {
+            let mut message = Message {
+                term,
+                index,
+                reject,
+                context: context.into(),
+                ..Message::default()
+            };
+            message.set_msg_type(kind);
+            unsynced.replace_message(message);
+        }
+        unsynced.messages.iter().map(|one| one.index).collect()
+    }
+
+    #[test]
+    fn the_rejection_of_a_pre_vote_does_not_replace_an_offer_of_entries() {
+        let messages = [(1, 7, "offer"), (1, 0, ""), (1, 8, "offer"), (1, 0, "")];
+        let kind = MessageType::MsgRequestPreVoteResponse;
+        assert_eq!(kept(kind, true, &messages), [8, 0]);
+    }
+
+    #[test]
+    fn the_highest_acknowledgement_of_a_term_stays() {
+        let kind = MessageType::MsgAppendResponse;
+        let messages = [(1, 95, ""), (1, 100, ""), (1, 90, "")];
+        assert_eq!(kept(kind, false, &messages), [100]);
+        assert_eq!(kept(kind, true, &messages), [90]);
+        assert_eq!(kept(kind, false, &[(1, 100, ""), (2, 90, "")]), [90]);
     }
 }
