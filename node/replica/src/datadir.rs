@@ -372,7 +372,10 @@ pub(super) fn find_member_traces(
     }
     // It may be a volume of its own, and all that is left.
     let mut groups = entry_names(&dirs.groups)?.into_iter();
-    let found = groups.find(|name| !name.starts_with(QUARANTINE_PREFIX));
+    // An empty directory may be a mount point.
+    let is_empty =
+        |name: &str| entry_names(&dirs.groups.join(name)).is_ok_and(|in_it| in_it.is_empty());
+    let found = groups.find(|name| !name.starts_with(QUARANTINE_PREFIX) && !is_empty(name));
     Ok(found.map(|name| {
         let reason = format!("there is no log, but the partitions of a member: groups/{name}");
         loss(reason, None)

@@ -224,7 +224,7 @@ fn the_partitions_of_a_member_are_enough_to_prevent_a_bootstrap() {
 #[test]
 fn a_volume_for_partitions_without_any_is_no_trace_of_a_member() {
     let mut dir = TestDir::new();
-    for name in ["lost+found", "damaged-1"] {
+    for name in ["lost+found/1", "damaged-1/5", "log/lost+found"] {
         fs::create_dir_all(dir.dirs.groups.join(name)).unwrap();
     }
     let opened = dir.start_as("n1", true);
