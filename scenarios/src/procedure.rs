@@ -21,6 +21,8 @@ pub enum Procedure {
         /// Time from the restore to the adoption, seconds.
         adopt_after_s: Span,
     },
+    /// The logs of all managers are deleted, and the managers are started several times.
+    LostLogs,
     /// `cluster recover` from the disks of a minority or of a majority.
     Recover,
     /// A spare replaces a voter that is lost, but not one that is only cut off from the leader.

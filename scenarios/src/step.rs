@@ -36,6 +36,8 @@ pub enum Trigger {
     ManagerAdmitted,
     /// A new manager is a learner and not a voter yet.
     LearnerAdded,
+    /// A manager has the file of the leader's snapshot, and has not accepted it yet.
+    SnapshotReceived,
 }
 
 fn always() -> f64 {

@@ -6,6 +6,7 @@ mod disks;
 use crate::access;
 use crate::cluster::Cluster;
 use crate::join;
+use crate::oracle::durable_logs::newest_snapshot;
 use crate::plan::{PlannedStep, seconds};
 use crate::streams::StreamObserver;
 use crate::timeline::FaultKind;
@@ -23,6 +24,13 @@ use workloads::targets::Nodes;
 
 /// Longest time that a power loss waits for a sync to interrupt.
 const SYNC_WAIT: Duration = Duration::from_millis(60);
+
+/// Commands that change the voters.
+const CHANGES: [&str; 3] = [
+    "cluster members promote",
+    "cluster members demote",
+    "cluster members remove",
+];
 
 /// A command that an operator ran.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
@@ -72,6 +80,14 @@ impl Host for Faults {
                 recorder.read(|recorded| recorded.situations.learner_catches_up())
             }
             Trigger::ManagerAdmitted => self.cluster.is_manager_joining(),
+            Trigger::SnapshotReceived => {
+                // A node takes snapshots only of entries that it knows to be committed.
+                let commit = |name: &str| recorder.read(|it| it.situations.highest_commit(name));
+                let names = self.cluster.running_managers();
+                names
+                    .iter()
+                    .any(|name| newest_snapshot(name) > commit(name))
+            }
         }
     }
 
@@ -563,7 +579,12 @@ impl Faults {
     async fn run_command(&self, line: &str, exit: Option<u8>) {
         let at = self.cluster.recorder.now().saturating_sub(self.start);
         let asked = self.cluster.recorder.now();
+        let recorder = &self.cluster.recorder;
+        let last_change = recorder.read(|recorded| recorded.oracle.last_change());
         let (code, output) = crate::operator::run(&self.cluster, line).await;
+        if code == 0 && CHANGES.iter().any(|change| line.starts_with(change)) {
+            recorder.change_reported(last_change);
+        }
         let took = self.cluster.recorder.now() - asked;
         self.cluster.recorder.log(
             "operator",

@@ -28,6 +28,8 @@ pub struct SituationTracker {
     learning: bool,
     /// A leader whose process is paused, and whether another node has led since.
     paused_leader: Option<(String, bool)>,
+    /// The highest commit index of each node: so far, and when it last finished a snapshot.
+    commits: BTreeMap<String, (Index, Index)>,
 }
 
 impl SituationTracker {
@@ -41,6 +43,13 @@ impl SituationTracker {
         self.learning
     }
 
+    /// The highest entry that the node on `name` has ever known to be committed.
+    pub fn highest_commit(&self, name: &str) -> Index {
+        self.commits
+            .get(name)
+            .map_or(Index(0), |(commit, _)| *commit)
+    }
+
     /// `name` records `event`; returns the probe that it hits.
     pub fn on_event(&mut self, name: &str, event: &Event) -> Option<&'static str> {
         match event {
@@ -49,6 +58,9 @@ impl SituationTracker {
             } => {
                 self.ids.insert(name.to_owned(), *id);
                 self.transfers.remove(name);
+                if let Some((_, at_snapshot)) = self.commits.get_mut(name) {
+                    *at_snapshot = Index(0);
+                }
                 let is_rebuilt = self.rebuilt.remove(name);
                 // An empty log means a new disk.
                 if last.0 == 0 {
@@ -77,6 +89,22 @@ impl SituationTracker {
                     false => "a stalled leader transferred leadership",
                 };
                 (!full && !reason.contains("stopping")).then_some(probe)
+            }
+            Event::Committed { index, .. } => {
+                let (commit, _) = self.commits.entry(name.to_owned()).or_default();
+                *commit = (*commit).max(*index);
+                None
+            }
+            Event::SnapshotTaken { .. } => {
+                let (commit, at_snapshot) = self.commits.get_mut(name)?;
+                *at_snapshot = *commit;
+                None
+            }
+            // The commit index reaches that of the leader's snapshot when Raft accepts it.
+            Event::SnapshotInstalled { index, .. } => {
+                let (_, at_snapshot) = self.commits.get(name)?;
+                (at_snapshot >= index)
+                    .then_some("a node finished a snapshot while it installed the leader's")
             }
             Event::ReadOnly { on: false, .. } => {
                 self.transfers.remove(name);

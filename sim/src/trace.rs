@@ -204,6 +204,13 @@ impl Recorder {
         broken.into_iter().for_each(|what| self.fail(what));
     }
 
+    /// An operator was told that a change of the members after the entry `before` is done.
+    pub fn change_reported(&self, before: base::types::Index) {
+        self.sometimes("an operator changed the voters");
+        let broken = self.lock().oracle.check_reported_change(before);
+        broken.into_iter().for_each(|what| self.fail(what));
+    }
+
     /// The node on `name` connected to a peer and was refused.
     pub fn connection_refused(&self, name: &str, hello: &Hello, reject: &Reject) {
         if reject.reason() == transport::wire::Reason::WrongCluster {

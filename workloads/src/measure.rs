@@ -39,6 +39,7 @@ pub fn compute(
     let events = seen.journal;
     match measure {
         "leaders_per_term" => Some(leaders_per_term(events)),
+        "halts_without_io_error" => Some(events.iter().filter(is_needless_halt).count() as f64),
         "new_leader_ms" => {
             let (begin, _) = span?;
             let before = term_before(events, begin);
@@ -59,6 +60,12 @@ pub fn compute(
         }
         _ => None,
     }
+}
+
+/// Whether a node halts although its disk has not returned EIO. Its supervisor starts it again, so
+/// no other check notices that.
+fn is_needless_halt(entry: &&JournalEvent) -> bool {
+    matches!(&entry.event, NodeEvent::Poisoned { reason } if !reason.contains("(os error 5)"))
 }
 
 /// Converts a time to nanoseconds, as in client histories.
@@ -194,7 +201,7 @@ fn millis(span: Duration) -> f64 {
 
 /// Names of the measures that are available in every run. Those of tasks are in
 /// [`crate::service_measures::MEASURES`].
-pub const MEASURES: [&str; 18] = [
+pub const MEASURES: [&str; 19] = [
     "leaders_per_term",
     "new_leader_ms",
     "write_gap_ms",
@@ -204,6 +211,7 @@ pub const MEASURES: [&str; 18] = [
     "voters_restored_ms",
     "new_voter_ms",
     "elections_between",
+    "halts_without_io_error",
     "converged_ms",
     "acknowledged_writes_lost",
     "revisions_out_of_order",

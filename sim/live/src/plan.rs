@@ -330,6 +330,9 @@ fn unsupported_reason(planned: &PlannedStep) -> Option<&'static str> {
     if let Some(Trigger::ManagerAdmitted | Trigger::LearnerAdded) = planned.step.when {
         return Some(MACHINES);
     }
+    if planned.step.when == Some(Trigger::SnapshotReceived) {
+        return Some("a real manager does not report that it has received a snapshot");
+    }
     let who = match &planned.step.action {
         Action::Crash { who, how, .. } if supported_crashes(who, how).is_empty() => {
             return Some(

@@ -23,6 +23,13 @@ const HEADER: usize = 40;
 /// Supported version of the format.
 const VERSION: u8 = 1;
 
+/// The last entry of the newest durable snapshot on the disk of `name`; zero if there is none.
+pub fn newest_snapshot(name: &str) -> Index {
+    let files = disk(name).durable_files(SNAPSHOTS);
+    let ends = files.iter().filter_map(|file| file.get(..20)?.parse().ok());
+    ends.map(Index).max().unwrap_or_default()
+}
+
 /// Durable contents of a log.
 #[derive(Clone, Debug, Default)]
 pub struct DurableLog {
@@ -32,6 +39,8 @@ pub struct DurableLog {
     pub term: Term,
     /// The vote in the current term; zero for none.
     pub vote: NodeId,
+    /// The highest entry that the log records as committed.
+    pub commit: Index,
     /// Last entry of the newest snapshot.
     pub snapshot_mark: (Index, Term),
     /// A snapshot mark without a durable snapshot.
@@ -61,6 +70,7 @@ impl DurableLog {
             Record::Genesis(genesis) => self.id = genesis.node_id,
             Record::HardState { group, state } if group == CONTROL_GROUP => {
                 (self.term, self.vote) = (state.term, state.vote);
+                self.commit = self.commit.max(state.commit);
             }
             Record::Entries { group, entries } if group == CONTROL_GROUP => {
                 if let Some(first) = entries.first() {
@@ -76,6 +86,7 @@ impl DurableLog {
                     self.terms.clear();
                 }
                 self.snapshot_mark = (mark.index, mark.term);
+                self.commit = self.commit.max(mark.index);
             }
             Record::Restart { group } if group == CONTROL_GROUP => self.terms.clear(),
             _ => {}
@@ -243,10 +254,7 @@ impl DiskLog {
         self.durable.apply(record);
         let mark = self.durable.snapshot_mark.0;
         if mark > before && mark > FOUNDING {
-            let files = disk(name).durable_files(SNAPSHOTS);
-            let ends = files.iter().filter_map(|file| file.get(..20)?.parse().ok());
-            let newest = ends.map(Index).max().unwrap_or_default();
-            self.durable.missing_snapshot = (newest < mark).then_some(mark);
+            self.durable.missing_snapshot = (newest_snapshot(name) < mark).then_some(mark);
         }
     }
 

@@ -79,6 +79,36 @@ impl RaftChecker {
         &self.violations
     }
 
+    /// The entry of the last change of the members.
+    pub fn last_change(&self) -> Index {
+        let known = self.configurations.get(&CONTROL_GROUP);
+        let last = known.and_then(|known| known.keys().next_back());
+        last.copied().unwrap_or_default()
+    }
+
+    /// An operator was told that a change after the entry `before` is done. A majority of its
+    /// voters must have on disk that it is committed: otherwise they still need the previous voters
+    /// after a power loss. Returns the failure.
+    pub fn check_reported_change(&mut self, before: Index) -> Option<String> {
+        let known = self.configurations.get(&CONTROL_GROUP)?;
+        let disks = &mut self.durability.disks;
+        let mut failure = None;
+        for (index, voters) in known.range(Index(before.0 + 1)..) {
+            let knows = |id: &&NodeId| {
+                let held = disks.log_of_member(**id);
+                held.is_some_and(|held| held.commit >= *index)
+            };
+            let (held, all) = (voters.iter().filter(knows).count(), voters.len());
+            if held * 2 > all {
+                return None;
+            }
+            failure = Some(format!(
+                "change_not_durable: entry {index} is reported as done, but only {held} of {all} voters have its commit on disk"
+            ));
+        }
+        failure
+    }
+
     pub fn check(&mut self, node: NodeId, event: &Event) {
         match event {
             Event::Started { applied, .. } => {

@@ -38,7 +38,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Measures of these runs.
-pub(crate) const MEASURES: [&str; 10] = [
+pub(crate) const MEASURES: [&str; 11] = [
     "backup_ms",
     "restore_ms",
     "restore_voters_ms",
@@ -49,6 +49,7 @@ pub(crate) const MEASURES: [&str; 10] = [
     "restart_pause_ms",
     "read_only_ms",
     "repair_ms",
+    "diagnosis_ms",
 ];
 pub(crate) const OTHER_CLUSTER_REFUSED: &str = "a member of another cluster was refused";
 /// Longest wait for something that must happen without faults.
@@ -139,6 +140,7 @@ impl Run {
                 let delay = crate::plan::seconds(&adopt_after_s, self.state().rng.random());
                 restore::with_workers(self, &load, delay).await
             }
+            Procedure::LostLogs => restore::without_logs(self, &load).await,
             Procedure::Recover => recover::from_disks(self, &load).await,
             Procedure::Repair => repair::repair(self, &load).await,
             Procedure::Restart => restart::restart(self, &load).await,

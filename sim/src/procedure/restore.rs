@@ -326,6 +326,22 @@ fn promise(before: Duration, new: &NewCluster) -> Promise {
     }
 }
 
+/// Managers that have lost their logs must remember that over any number of starts.
+pub(super) async fn without_logs(run: &Run, load: &Load) -> Result<(), String> {
+    run.step("All managers lose power.");
+    run.end_cluster(load).await;
+    restore_by_old_runbook(run, load).await?;
+    let names = run.cluster.manager_names();
+    for _ in 0..run.draw(1..3) {
+        run.step("All managers are started again.");
+        for name in &names {
+            run.cluster.start_process(name);
+        }
+        expect_no_cluster(run, load, &names).await?;
+    }
+    Ok(())
+}
+
 /// U-3: deletes the log of each manager. U-2: also deletes its store, and gives all the snapshots
 /// of one. Then all are started. They must accept no write, and say why.
 #[expect(clippy::disallowed_methods, reason = "the disks are simulated")]
@@ -354,8 +370,14 @@ async fn restore_by_old_runbook(run: &Run, load: &Load) -> Result<(), String> {
         run.recorder.clear_id(name);
         run.cluster.start_process(name);
     }
+    expect_no_cluster(run, load, &names).await
+}
+
+/// The managers `names` run without their logs. They must accept no write, and say why. Then they
+/// lose power.
+async fn expect_no_cluster(run: &Run, load: &Load, names: &[String]) -> Result<(), String> {
     run.pause(3_000..5_000).await;
-    for name in &names {
+    for name in names {
         let condition = run.cluster.handle(name).map(|one| one.status().condition);
         let reason = match condition {
             Some(Condition::Rejoining { reason }) => Some(reason),
@@ -375,7 +397,9 @@ async fn restore_by_old_runbook(run: &Run, load: &Load) -> Result<(), String> {
     }
     run.recorder
         .sometimes("managers without their logs created no cluster");
+    let asked = run.now();
     run.expect_refusal("cluster health", "log").await?;
-    run.power_off(&names).await;
+    run.measure("diagnosis_ms", run.now() - asked);
+    run.power_off(names).await;
     Ok(())
 }

@@ -92,6 +92,21 @@ impl ProcessLog {
         }
     }
 
+    /// The worker of `host` has stopped gracefully. Its watchdogs now kill the single writers, so
+    /// each one that it has `started` before its own signal must have had a stop signal.
+    pub fn check_stop_signals(&self, host: &str, started: std::ops::Range<Duration>) {
+        for run in self.runs() {
+            let is_own = run.host == host && started.contains(&run.started);
+            let is_unaware = run.ended.is_none() && run.stop_requested.is_none();
+            if is_own && is_unaware && !run.volumes.is_empty() {
+                self.recorder.fail(format!(
+                    "no_grace_period: the worker of {host} has stopped, but {} got no stop signal",
+                    describe(&run)
+                ));
+            }
+        }
+    }
+
     /// The newest process of a task.
     pub fn newest_process(&self, task: TaskId) -> Option<TaskProcess> {
         let runs = self.lock();

@@ -179,6 +179,7 @@ impl WorkerProcess {
         self.cluster
             .recorder
             .state_changed(&self.name, State::Follower);
+        let started = self.cluster.recorder.now();
         let mut steps = self.cluster.plan.steps.iter();
         let has_shutdown = steps.any(|it| matches!(it.step.action, Action::Shutdown { .. }));
         // The check asks the worker all the time, which other runs do not pay for.
@@ -194,6 +195,7 @@ impl WorkerProcess {
             () = self.sigterm.notified() => {}
             () = check => {}
         }
+        let signalled = self.cluster.recorder.now();
         if self.machine.is_shutting_down() {
             running.stop_with_tasks(SHUTDOWN_GRACE_MAX).await;
             let probe = "a worker stopped with its tasks";
@@ -201,6 +203,8 @@ impl WorkerProcess {
         } else {
             running.stop().await;
         }
+        let log = &self.cluster.process_log;
+        log.check_stop_signals(&self.name, started..signalled);
         "as requested".to_owned()
     }
 }
