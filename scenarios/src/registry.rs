@@ -165,6 +165,28 @@ const FILES: &[(&str, &str)] = &[
         include_str!("../files/removed-while-elected.toml"),
     ),
     (
+        "removed-on-slow-disks",
+        include_str!("../files/removed-on-slow-disks.toml"),
+    ),
+    (
+        "snapshots-overlap",
+        include_str!("../files/snapshots-overlap.toml"),
+    ),
+    ("single-voter", include_str!("../files/single-voter.toml")),
+    (
+        "deposed-leader",
+        include_str!("../files/deposed-leader.toml"),
+    ),
+    (
+        "join-with-disk-errors",
+        include_str!("../files/join-with-disk-errors.toml"),
+    ),
+    (
+        "join-over-slow-link",
+        include_str!("../files/join-over-slow-link.toml"),
+    ),
+    ("lost-logs", include_str!("../files/lost-logs.toml")),
+    (
         "untrusted-but-votes",
         include_str!("../files/untrusted-but-votes.toml"),
     ),
