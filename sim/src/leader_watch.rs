@@ -1,10 +1,11 @@
-//! Gives the state of the cluster to the leadership checker, ten times a second, and checks that
-//! nodes which have lost entries do not vote.
+//! Gives the state of the cluster to the leadership checker, ten times a second. Checks that nodes
+//! which have lost entries do not vote, and that no node halts without a fault of its disk.
 
 use crate::cluster::Cluster;
 use crate::oracle::leadership::{LeadershipChecker, ManagerState, bound};
 use base::types::{CONTROL_GROUP, Index, NodeId, Role};
 use rt::Event;
+use scenarios::Action;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -57,6 +58,18 @@ pub async fn check_repeatedly(cluster: Cluster, founders: Vec<NodeId>, watch: Le
     }
 }
 
+/// Whether a node halts because its disk has returned EIO, or the run damages data directories.
+fn is_halt_justified(cluster: &Cluster, reason: &str) -> bool {
+    let damages = |action: &Action| {
+        matches!(
+            action,
+            Action::StoreDamage { .. } | Action::BitRot { .. } | Action::CopyDataDir { .. }
+        )
+    };
+    let mut steps = cluster.plan.steps.iter();
+    reason.contains("Input/output error") || steps.any(|one| damages(&one.step.action))
+}
+
 impl WatchState {
     /// Makes one check; returns the failures.
     fn check(&mut self, cluster: &Cluster) -> Vec<String> {
@@ -105,6 +118,11 @@ impl WatchState {
                     } => self.checker.configuration_applied(entry.at, *id, *index, voters),
                     Event::Poisoned { .. } if cluster.has_lying_disk(&entry.place) => {
                         self.distrusted.insert(*id);
+                    }
+                    // Its supervisor starts it again, so no other check notices that.
+                    Event::Poisoned { reason } if !is_halt_justified(cluster, reason) => {
+                        let name = &entry.place;
+                        wrong.push(format!("halts_without_io_error: {name} halts: {reason}"));
                     }
                     Event::Voted {
                         term, candidate, ..

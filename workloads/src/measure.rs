@@ -39,7 +39,6 @@ pub fn compute(
     let events = seen.journal;
     match measure {
         "leaders_per_term" => Some(leaders_per_term(events)),
-        "halts_without_io_error" => Some(events.iter().filter(is_needless_halt).count() as f64),
         "new_leader_ms" => {
             let (begin, _) = span?;
             let before = term_before(events, begin);
@@ -60,12 +59,6 @@ pub fn compute(
         }
         _ => None,
     }
-}
-
-/// Whether a node halts although its disk has not returned EIO. Its supervisor starts it again, so
-/// no other check notices that.
-fn is_needless_halt(entry: &&JournalEvent) -> bool {
-    matches!(&entry.event, NodeEvent::Poisoned { reason } if !reason.contains("(os error 5)"))
 }
 
 /// Converts a time to nanoseconds, as in client histories.
@@ -201,7 +194,7 @@ fn millis(span: Duration) -> f64 {
 
 /// Names of the measures that are available in every run. Those of tasks are in
 /// [`crate::service_measures::MEASURES`].
-pub const MEASURES: [&str; 19] = [
+pub const MEASURES: [&str; 18] = [
     "leaders_per_term",
     "new_leader_ms",
     "write_gap_ms",
@@ -211,7 +204,6 @@ pub const MEASURES: [&str; 19] = [
     "voters_restored_ms",
     "new_voter_ms",
     "elections_between",
-    "halts_without_io_error",
     "converged_ms",
     "acknowledged_writes_lost",
     "revisions_out_of_order",
