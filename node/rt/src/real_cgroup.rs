@@ -318,9 +318,17 @@ fn find_v2(mount: &Path, own: &str) -> Result<Groups, String> {
 /// error.
 fn enable(parent: &Path) -> Result<(), Failed> {
     let (control, enabled) = (parent.join("cgroup.subtree_control"), enabled(parent));
-    let missing = ["memory", "cpu"].into_iter();
+    let mut missing = vec!["memory", "cpu"];
+    missing.retain(|one| !enabled.split_whitespace().any(|known| known == *one));
+    // In a group with processes the kernel refuses `+memory`, but accepts `+cpu`. That makes the
+    // group threaded, and no process can enter a group below it. The root of the hierarchy is
+    // exempt; only it has no type.
+    let has_processes = || fs::read(parent.join("cgroup.procs")).is_ok_and(|pids| !pids.is_empty());
+    if !missing.is_empty() && parent.join("cgroup.type").exists() && has_processes() {
+        return Err((control, io::ErrorKind::ResourceBusy.into()));
+    }
     missing
-        .filter(|one| !enabled.split_whitespace().any(|known| known == *one))
+        .iter()
         .map(|one| write(&control, &format!("+{one}")))
         .fold(Ok(()), Result::and)
 }
@@ -678,5 +686,20 @@ mod tests {
         let text = "under_oom 0\noom_kill 2\n";
         fs::write(root.path().join("memory.oom_control"), text).unwrap();
         assert!(cgroup.was_oom());
+    }
+
+    #[test]
+    fn no_controller_is_enabled_in_a_group_with_processes() {
+        let home = tempfile::tempdir().unwrap();
+        let (group, file) = (home.path(), |name| home.path().join(name));
+        fs::write(file("cgroup.subtree_control"), "").unwrap();
+        fs::write(file("cgroup.procs"), "7\n").unwrap();
+        fs::write(file("cgroup.type"), "domain\n").unwrap();
+        assert!(enable(group).is_err());
+        assert_eq!(enabled(group), "");
+        // The root of the hierarchy.
+        fs::remove_file(file("cgroup.type")).unwrap();
+        enable(group).unwrap();
+        assert!(enabled(group).contains("cpu"));
     }
 }
