@@ -6,6 +6,7 @@
 )]
 
 use crate::restore::{NewCluster, from_snapshot, no_log};
+use crate::testing::put_command;
 use crate::testing::{self, Running};
 use base::config::{Config, MemberConfig};
 use base::error::Code;
@@ -13,7 +14,7 @@ use base::knobs::Knobs;
 use base::types::{NodeId, Revision, Role};
 use handle::{Condition, Consistency, Status};
 use rt::{TaskGroup, real};
-use state::command::{Command, Get, Op, Put};
+use state::command::Get;
 use state::{HistoryQuery, MemberChange};
 use std::path::Path;
 use std::time::Duration;
@@ -75,17 +76,6 @@ pub(super) async fn wait_for_status(node: &Running, wanted: impl FnMut(&Status) 
     let clock = real::env("until").unwrap().clock;
     let met = clock.timeout(WAIT_TIMEOUT, status.wait_for(wanted)).await;
     met.expect("the status is reached in time").unwrap().clone()
-}
-
-fn put() -> Command {
-    let put = Put {
-        key: "a".into(),
-        ..Put::default()
-    };
-    Command {
-        op: Some(Op::Put(put)),
-        ..Command::default()
-    }
 }
 
 pub(super) async fn stop(node: Running) {
@@ -155,7 +145,7 @@ async fn a_new_cluster_next_to_an_older_one_refuses_writes_with_the_reason() {
         message.contains("n2 at") && !message.contains("  "),
         "{message}"
     );
-    let error = n1.handle.propose(put(), None).await.unwrap_err();
+    let error = n1.handle.propose(put_command(), None).await.unwrap_err();
     assert_eq!(error.code, Code::ReadOnly);
 
     let third = free().await;
@@ -200,7 +190,7 @@ async fn a_restored_cluster_next_to_the_old_one_accepts_writes() {
     let n2 = start(home.path(), ("n2", &second), &[founder("n1", &first)], true).await;
     // Longer than n1 needs to find out that n2 has it as a member of another cluster.
     env.clock.sleep(Duration::from_secs(8)).await;
-    n1.handle.propose(put(), None).await.unwrap();
+    n1.handle.propose(put_command(), None).await.unwrap();
     stop(n1).await;
     stop(n2).await;
 }
@@ -314,7 +304,11 @@ async fn a_manager_that_removes_itself_gets_the_response_and_then_refuses_reques
     let id = leaves.handle.status().id;
     remove(leaves, id).await;
     wait_for_status(leaves, is_removed).await;
-    let error = leaves.handle.propose(put(), None).await.unwrap_err();
+    let error = leaves
+        .handle
+        .propose(put_command(), None)
+        .await
+        .unwrap_err();
     assert!(error.message.contains("was removed"), "{error}");
     assert!(error.retryable && !error.outcome_unknown, "{error:?}");
     let read = leaves
@@ -377,7 +371,7 @@ async fn a_mistaken_peer_does_not_take_out_a_member() {
     for node in &nodes {
         wait_for_status(node, |status| status.leader.0 != 0).await;
         wait_for_status(node, |status| status.condition == Condition::Running).await;
-        node.handle.propose(put(), None).await.unwrap();
+        node.handle.propose(put_command(), None).await.unwrap();
     }
     // Alone it believes the refusal, but keeps its vote.
     stop(nodes.pop().unwrap()).await;
@@ -389,7 +383,7 @@ async fn a_mistaken_peer_does_not_take_out_a_member() {
             status.leader.0 != 0 && status.condition == Condition::Running
         })
         .await;
-        node.handle.propose(put(), None).await.unwrap();
+        node.handle.propose(put_command(), None).await.unwrap();
     }
     wrong.stop().await;
     for node in nodes {
@@ -407,7 +401,11 @@ async fn a_write_without_a_leader_was_not_executed() {
     }
     wait_for_status(&alone, |status| status.leader.0 == 0).await;
     let limit = Some(Duration::from_secs(1));
-    let error = alone.handle.propose(put(), limit).await.unwrap_err();
+    let error = alone
+        .handle
+        .propose(put_command(), limit)
+        .await
+        .unwrap_err();
     assert_eq!((error.code, error.outcome_unknown), (Code::NoLeader, false));
     stop(alone).await;
 }

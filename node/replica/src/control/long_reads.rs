@@ -365,13 +365,7 @@ mod tests {
         let node = crate::testing::start(env, config, Knobs::default());
         let node = node.await.unwrap();
         wait_for_status(&node, |status| status.role == Role::Leader).await;
-        let put = Command {
-            op: Some(Op::Put(Put {
-                key: "a".into(),
-                ..Put::default()
-            })),
-            ..Command::default()
-        };
+        let put = crate::testing::put_command();
         node.handle.propose(put, None).await.unwrap();
         // A key is unique again when the node has dropped both requests that have it.
         let mut keys: Vec<bytes::Bytes> = Vec::new();
