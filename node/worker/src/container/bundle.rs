@@ -490,6 +490,22 @@ mod tests {
     }
 
     #[test]
+    fn args_keep_the_entrypoint_and_a_command_replaces_it() {
+        let image_config = ImageConfig {
+            entrypoint: words(&["/entry"]),
+            cmd: words(&["serve"]),
+            ..ImageConfig::default()
+        };
+        let argv = |command: &[&str]| {
+            let mut spec = Spec::new("web", command);
+            spec.container.args = vec!["postgres".to_owned(), "-c".to_owned()];
+            config(spec, &image_config, 0).unwrap()["process"]["args"].clone()
+        };
+        assert_eq!(argv(&[]), json!(["/entry", "postgres", "-c"]));
+        assert_eq!(argv(&["mine"]), json!(["mine", "postgres", "-c"]));
+    }
+
+    #[test]
     fn only_a_container_with_secrets_has_their_directory_and_its_variable() {
         let mut spec = Spec::new("web", &["x"]);
         let variable = json!(format!("{VARIABLE}={IN_CONTAINER}"));

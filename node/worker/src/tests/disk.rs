@@ -81,6 +81,25 @@ fn file_of_version(version: u32, payload: &str) -> Vec<u8> {
     bytes
 }
 
+/// A worker that goes back a version must keep its tasks.
+#[test]
+fn unknown_fields_of_a_newer_version_are_ignored() {
+    for path in [
+        "",
+        "/identity",
+        "/tasks/2",
+        "/tasks/2/assignment",
+        "/tasks/2/assignment/spec",
+        "/tasks/2/assignment/spec/volumes/0",
+        "/reports",
+    ] {
+        let mut payload = serde_json::to_value(full()).unwrap();
+        payload.pointer_mut(path).expect(path)["from_the_future"] = serde_json::json!([1, null]);
+        let decoded = decode(&file_of_version(2, &payload.to_string()));
+        assert_eq!(decoded, Decoded::Good(Box::new(full())), "{path}");
+    }
+}
+
 /// In version 1, some fields had other names. The worker must not start without its tasks, and must
 /// not move the file aside.
 #[tokio::test]
