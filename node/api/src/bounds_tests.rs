@@ -15,8 +15,9 @@ use fleet::access::AuthMode;
 use fleet::{EVENTS_MAX, Event};
 use rt::Stream;
 use scheduler::model::{Service, Status, Task, Worker};
-use serde_json::json;
+use serde_json::{Value, json};
 use service::Spec;
+use service::spec::Mode;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -159,6 +160,25 @@ async fn worker_with_4000_tasks_can_report_all() {
     // Other routes have the ordinary limit.
     let (status, _) = world.request("PUT", "/v1/kv/a", report.as_bytes()).await;
     assert_eq!(status, 413);
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn worker_with_4000_tasks_can_register() {
+    let world = TestServer::new().await;
+    let (path, body) = sample(Id::RegisterWorker);
+    let mut body: Value = serde_json::from_str(&body).unwrap();
+    let task = json!({"state": "running", "attempts": 1, "message": "m".repeat(500)});
+    let tasks = (1..=4_000).map(|id| (id.to_string(), task.clone()));
+    body["worker_state"]["tasks"] = tasks.collect();
+    let body = body.to_string();
+    assert!(body.len() > Limits::default().body_bytes_max);
+    let (status, answer) = world.json("POST", &path, &body).await;
+    assert_eq!(status, 200, "{answer}");
+    // Callers without a certificate have their own limit. This one lacks TLS, but is not too large.
+    set_up(&world, AuthMode::Required, &["read"]);
+    let (status, answer) = world.json("POST", &path, &body).await;
+    assert_eq!(status, 403, "{answer}");
     world.stop().await;
 }
 
@@ -310,6 +330,43 @@ async fn lists_do_not_scan_all_tasks_for_each_row() {
         let spent = thread_cpu_time().saturating_sub(began);
         assert!(spent < Duration::from_secs(1), "{path}: {spent:?}");
     }
+    world.stop().await;
+}
+
+/// A worker that is down counts for a global service only if it has one of its tasks.
+#[tokio::test]
+async fn global_service_does_not_scan_its_tasks_for_each_worker() {
+    let world = TestServer::new().await;
+    world.fleet(|fleet| {
+        let mut spec = Spec::new("agent", &["a"]);
+        spec.mode = Mode::Global;
+        let service = Service::new(ServiceId(1_000), spec);
+        fleet.view.services.insert(service.id, service);
+        for id in 1_000..21_000 {
+            let worker = Worker {
+                id: WorkerId(id),
+                status: Status::Down,
+                ..Worker::default()
+            };
+            fleet.view.workers.insert(worker.id, worker);
+        }
+        for id in 1_000..11_000 {
+            let task = Task {
+                id: TaskId(id),
+                service: ServiceId(1_000),
+                slot: id,
+                worker: Some(WorkerId(id)),
+                ..Task::default()
+            };
+            fleet.view.tasks.insert(task.id, task);
+        }
+    });
+    let began = thread_cpu_time();
+    let (status, answer) = world.json("GET", "/v1/services", "").await;
+    let spent = thread_cpu_time().saturating_sub(began);
+    assert_eq!(status, 200, "{answer}");
+    assert_eq!(answer["services"][0]["desired_tasks"], 10_000, "{answer}");
+    assert!(spent < Duration::from_secs(1), "{spent:?}");
     world.stop().await;
 }
 
