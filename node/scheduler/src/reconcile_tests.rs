@@ -83,6 +83,28 @@ fn each_replica_returns_to_its_own_volume() {
 }
 
 #[test]
+fn global_service_has_a_volume_of_its_own_on_each_worker() {
+    let mut world = SimulatedCluster::new(7, 3);
+    let mut agent = with_volume(spec("agent", 1), "data");
+    agent.mode = Mode::Global;
+    agent.volumes[0].per_replica = true;
+    world.create(agent);
+    let check = |world: &mut SimulatedCluster, workers: &[u64]| {
+        world.converge(120_000);
+        assert_eq!(homes(world), workers);
+        for task in world.view.tasks.values().filter(|task| task.is_live()) {
+            let own = format!("data-{}", task.worker.unwrap().0);
+            assert_eq!(task.volumes[0].volume, own);
+        }
+    };
+    check(&mut world, &[1, 2, 3]);
+    world.join(WorkerId(7));
+    check(&mut world, &[1, 2, 3, 7]);
+    world.revise(WEB, |spec| spec.restarts += 1);
+    check(&mut world, &[1, 2, 3, 7]);
+}
+
+#[test]
 fn setting_the_clock_ahead_neither_fails_nor_proves_a_task() {
     let mut world = web(3, 3);
     world.revise(WEB, |spec| {
