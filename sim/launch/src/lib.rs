@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn only_crates_of_the_node_are_instrumented() {
+    fn all_crates_of_the_node_but_two_are_instrumented_and_no_others() {
         let is_counted = |file: &str| {
             assert!(root().join(file).is_file(), "{file}");
             let mut compiler = Command::new(count_edges(&root()));
@@ -277,10 +277,17 @@ mod tests {
             assert!(text.contains(file));
             text.contains("sancov-module")
         };
-        assert!(is_counted("node/base/src/lib.rs"));
-        assert!(is_counted("node/replica/src/lib.rs"));
-        assert!(!is_counted("node/raft-proto/src/lib.rs"));
-        assert!(!is_counted("node/registry/src/lib.rs"));
+        let mut uncounted = Vec::new();
+        for entry in root().join("node").read_dir().expect("node is a folder") {
+            let entry = entry.expect("node can be read");
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let is_crate = entry.path().join("Cargo.toml").is_file();
+            if is_crate && !is_counted(&format!("node/{name}/src/lib.rs")) {
+                uncounted.push(name);
+            }
+        }
+        uncounted.sort();
+        assert_eq!(uncounted, ["raft-proto", "registry"]);
         assert!(!is_counted("sim/src/lib.rs"));
     }
 
