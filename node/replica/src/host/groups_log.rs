@@ -375,9 +375,7 @@ fn open(
         sync_dir(&dirs.root).map_err(failed)?;
     }
     if !is_own || !dirs.groups_log_owner.exists() {
-        let temporary = dirs.groups_log_owner.with_extension("new");
-        base::files::replace(&dirs.groups_log_owner, &temporary, incarnation.as_bytes())
-            .map_err(failed)?;
+        write_owner(dirs, me.incarnation).map_err(failed)?;
     }
     Ok(OpenedLog {
         wal,
@@ -423,6 +421,12 @@ fn copy(group: GroupId, log: &GroupLog) -> Vec<Record> {
     let state = log.hard_state;
     records.extend(state.map(|state| Record::HardState { group, state }));
     records
+}
+
+/// Records, durably, that the member `incarnation` has a log here. That log must be durable.
+pub(crate) fn write_owner(dirs: &Dirs, incarnation: Incarnation) -> std::io::Result<()> {
+    let (path, text) = (&dirs.groups_log_owner, incarnation.to_string());
+    base::files::replace(path, &path.with_extension("new"), text.as_bytes())
 }
 
 /// The incarnation of the member that has a log here.

@@ -1,19 +1,21 @@
 //! Clusters of one manager that are created from the state of another one, on real files.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
-use super::{ArchivedLog, NewCluster, RestoreEnd, compare, from_snapshot, no_log};
+use super::{ArchivedLog, NewCluster, RestoreEnd, Unfinished, compare, from_snapshot, no_log};
 use crate::datadir::{Dirs, read_identity_file, write_identity_file};
+use crate::host::groups_log::{NotOpened, is_used, open_as};
 use crate::testing::{Running, start};
 use base::config::Config;
 use base::feature_level::MAX;
 use base::knobs::Knobs;
-use base::types::{CONTROL_GROUP, Index, Role};
+use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, Role, Term};
 use handle::{Consistency, Handle};
 use prost::Message;
 use raft::eraftpb::{ConfChange, Entry, EntryType};
 use rand_chacha::ChaCha8Rng;
 use rt::{Rngs, real};
 use state::command::{Command, Get, Op, Put, RaiseLevel};
+use std::collections::BTreeMap;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -419,4 +421,47 @@ fn empty_mount_points_are_no_use_of_a_directory() {
     assert!(super::claim(&dirs).is_ok());
     std::fs::create_dir(&dirs.groups_log).unwrap();
     assert!(super::claim(&dirs).is_err());
+}
+
+/// Begins to restore an empty state, and adds a partition.
+fn begin_with_partition(config: &Config, group: GroupId) -> Unfinished {
+    let (backup, knobs) = (tempfile::tempdir().unwrap(), Knobs::default());
+    let mut memory = state::Memory::default();
+    memory.write(&state::genesis(&state::Genesis {
+        cluster_id: ClusterId(7),
+        members: Vec::new(),
+        limits: state::command::Limits::default(),
+        position: (Index(1), Term(1)),
+    }));
+    store::snapshot::write(backup.path(), CONTROL_GROUP, 0, &memory, 0).unwrap();
+    let file = backup.path().join(store::snapshot::file_name(1, 1));
+    let mut parts = std::iter::empty();
+    let begun = super::begin_from_snapshot(&file, no_log(&mut parts), new(config, &knobs));
+    let (mut unfinished, _) = begun.unwrap();
+    let partition = fleet::streams::Partition::default();
+    unfinished.streams.partitions.insert(group, partition);
+    unfinished.group_dir(group).unwrap();
+    unfinished
+}
+
+#[test]
+fn the_first_start_after_a_restore_misses_the_volume_of_the_partitions() {
+    let home = tempfile::tempdir().unwrap();
+    let (config, group) = (Config::single_node(home.path()), GroupId(5));
+    let unfinished = begin_with_partition(&config, group);
+    let me = transport::Identity {
+        cluster_id: unfinished.identity.cluster,
+        id: unfinished.identity.id,
+        incarnation: unfinished.incarnation,
+        name: config.name.clone(),
+    };
+    unfinished.finish().unwrap();
+    let (dirs, volume) = (Dirs::new(&config.data_dir), home.path().join("volume"));
+    let open = || open_as(&dirs, me.clone(), &BTreeMap::new());
+    std::fs::rename(&dirs.groups, &volume).unwrap();
+    assert!(is_used(&dirs));
+    assert!(matches!(open(), Err(NotOpened::Lost(_))));
+    std::fs::remove_dir_all(&dirs.groups).unwrap();
+    std::fs::rename(&volume, &dirs.groups).unwrap();
+    assert!(open().unwrap().contains_key(&group));
 }

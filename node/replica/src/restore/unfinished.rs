@@ -6,6 +6,7 @@ use crate::bootstrap::ClusterIdentity;
 use crate::datadir::{
     DirLock, Dirs, IdentityFile, create_dir_durably, sync_dir, write_identity_file,
 };
+use crate::host::groups_log::write_owner;
 use crate::startup::{BOOTSTRAP_POSITION, persist_identity};
 use base::types::{GroupId, Incarnation, Index, NodeId, Term};
 use fleet::streams::Streams;
@@ -114,6 +115,9 @@ impl Unfinished {
         let (mut wal, _) = Wal::open(&self.dirs.groups_log, self.options).map_err(to_text)?;
         wal.append_and_sync(&records).map_err(to_text)?;
         let dir = &self.dirs.groups;
-        sync_dir(dir).map_err(|error| format!("syncing {}: {error}", dir.display()))
+        sync_dir(dir).map_err(|error| format!("syncing {}: {error}", dir.display()))?;
+        // Otherwise a first start without the volume of the groups would found empty partitions.
+        write_owner(&self.dirs, self.incarnation)
+            .map_err(|error| format!("writing {}: {error}", self.dirs.groups_log_owner.display()))
     }
 }
