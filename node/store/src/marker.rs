@@ -9,9 +9,9 @@
     reason = "the store's files are written on the storage I/O thread; the simulator replaces the system calls"
 )]
 
+use base::disk_error::is_unreadable;
 use base::files::sync_dir;
 use base::format_version::refusal;
-use rustix::io::Errno;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -73,10 +73,14 @@ fn read(path: &Path) -> io::Result<Option<String>> {
     });
     match read {
         Ok(bytes) => Ok(String::from_utf8(bytes).ok()),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) if error.raw_os_error() == Some(Errno::IO.raw_os_error()) => Ok(None),
+        Err(error) if is_lost(&error) => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Whether a later read of the marker would fail, too.
+pub(super) fn is_lost(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::NotFound || is_unreadable(error)
 }
 
 /// Removes the marker of the store at `path`, durably: the store is not opened again.

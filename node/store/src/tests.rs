@@ -654,3 +654,14 @@ fn a_store_of_a_newer_format_is_not_changed() {
         assert!(matches!(opened, Err(Error::OtherFormat { .. })));
     }
 }
+
+#[test]
+fn a_marker_that_the_file_system_cannot_read_is_lost() {
+    use rustix::io::Errno;
+    for errno in [Errno::NOENT, Errno::IO, Errno::BADMSG, Errno::UCLEAN] {
+        assert!(marker::is_lost(&errno.into()), "{errno}");
+    }
+    for errno in [Errno::MFILE, Errno::ACCESS] {
+        assert!(!marker::is_lost(&errno.into()), "{errno}");
+    }
+}
