@@ -122,16 +122,38 @@ pub(super) fn names(dir: &Path) -> io::Result<Vec<String>> {
 /// Removes all stores in `dir`, and creates the directory of a new one. Its name is synced
 /// immediately, so that no later store gets the same number.
 pub(super) fn replace_all(dir: &Path) -> io::Result<PathBuf> {
-    let last = numbers(dir)?.last().copied().unwrap_or(0);
-    remove_all(dir)?;
+    let old = empty_all(dir)?;
+    let last = old.last().copied().unwrap_or(0);
     let path = dir.join(directory(last.saturating_add(1)));
     fs::create_dir_all(&path)?;
+    // Only now: if the creation fails, the next attempt must still find their numbers.
+    for number in old {
+        fs::remove_dir_all(dir.join(directory(number)))?;
+    }
     sync_dir(dir)?;
     // `dir` may be new, too.
     if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
         sync_dir(parent)?;
     }
     Ok(path)
+}
+
+/// Frees the space of every store in `dir`, but keeps their directories. Returns their numbers, in
+/// ascending order.
+pub(super) fn empty_all(dir: &Path) -> io::Result<Vec<u64>> {
+    let numbers = numbers(dir)?;
+    for number in &numbers {
+        let path = dir.join(directory(*number));
+        remove(&path)?;
+        for name in names(&path)? {
+            let below = path.join(name);
+            match fs::symlink_metadata(&below)?.is_dir() {
+                true => fs::remove_dir_all(&below)?,
+                false => fs::remove_file(&below)?,
+            }
+        }
+    }
+    Ok(numbers)
 }
 
 /// Removes every store in `dir`: first its marker, durably, and then its files.

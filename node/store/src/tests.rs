@@ -665,3 +665,17 @@ fn a_marker_that_the_file_system_cannot_read_is_lost() {
         assert!(!marker::is_lost(&errno.into()), "{errno}");
     }
 }
+
+/// A view of the old store may still delete its merged tables by their paths.
+#[test]
+fn a_failed_creation_does_not_free_the_number_of_the_old_store() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(filled(dir.path(), 10));
+    // All that happens before the new directory is created.
+    marker::empty_all(dir.path()).unwrap();
+    assert_eq!(fs::read_dir(dir.path().join("db-1")).unwrap().count(), 0);
+    let opened = Store::open(dir.path(), &small());
+    assert!(matches!(opened, Err(Error::Unusable { .. })));
+    let _store = Store::create(dir.path(), &small()).unwrap();
+    assert_eq!(marker::names(dir.path()).unwrap(), ["db-2"]);
+}
