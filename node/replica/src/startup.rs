@@ -494,7 +494,7 @@ pub(crate) fn recover(
     let meta = state::meta(&store).map_err(to_text)?;
     // The identity file lacks the level if it was damaged.
     let level = meta.as_ref().map_or(1, |meta| meta.level());
-    crate::level::record(&dirs.store, level).map_err(|error| error.to_string())?;
+    crate::level::record(&dirs.store, level).map_err(|error| excuse(&store, error.to_string()))?;
     let members = match &meta {
         Some(_) => state::members(&store).map_err(to_text)?,
         None => founding.members.clone(),
@@ -513,7 +513,7 @@ pub(crate) fn recover(
         wal,
         groups: recovered.groups,
         has_groups_log: groups_log::is_used(dirs),
-        volumes: Volumes::find(dirs)?,
+        volumes: Volumes::find(dirs).map_err(|error| excuse(&store, error))?,
         log,
         store,
         applied: applied.0,
@@ -523,6 +523,12 @@ pub(crate) fn recover(
         next_id,
         term,
     })
+}
+
+/// The start fails for a `reason` that is no damage of `store`, so it does not count against it.
+fn excuse(store: &Store, reason: String) -> RecoveryError {
+    drop(store.excuse_start()); // The first error is the one to return.
+    RecoveryError::Failed(reason)
 }
 
 /// Opens the store at its last flush, or fills a new one from the newest intact snapshot that the
@@ -542,8 +548,10 @@ fn open_store(
     let reason = match Store::open(&dirs.store, knobs) {
         Ok(store) => {
             let applied = state::applied(&store).ok().flatten().unwrap_or_default();
-            log.load_from(Index(applied.index))?;
-            if let Some(reason) = find_lost_entries(dirs, &store, genesis, &log.group)? {
+            let lost = log
+                .load_from(Index(applied.index))
+                .and_then(|()| find_lost_entries(dirs, &store, genesis, &log.group));
+            if let Some(reason) = lost.map_err(|error| excuse(&store, error))? {
                 return Err(RecoveryError::Lost(reason));
             }
             match check_store(&store, genesis, &log.group, last) {

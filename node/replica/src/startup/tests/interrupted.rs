@@ -320,3 +320,42 @@ fn the_feature_level_outlives_the_data() {
     dir.start_without_data();
     assert_eq!(dir.note().feature_level, 2);
 }
+
+#[test]
+fn starts_that_fail_for_other_reasons_do_not_count_against_a_large_store() {
+    let mut dir = TestDir::member();
+    // It creates the store.
+    recover_from_bootstrap(&mut dir);
+    let knobs = Knobs {
+        store_verify_first_bytes: 0,
+        ..Knobs::default()
+    };
+    let journal = Journal::new(EventLog::default());
+    for fails_in_log in [true, false] {
+        for _ in 0..3 {
+            let Ok(OpenedDir::Existing(mut known)) = dir.start() else {
+                panic!("it is a member");
+            };
+            let mut dirs = dir.dirs.clone();
+            if fails_in_log {
+                // An entry that cannot be read again.
+                let group = known.recovered.groups.get_mut(&CONTROL_GROUP).unwrap();
+                group.entries.push(wal::Entry {
+                    index: Index(3),
+                    ..wal::Entry::default()
+                });
+                known.recovered.skipped.push(wal::SkippedEntry {
+                    term: Term(1),
+                    payload_bytes: 0,
+                });
+            } else {
+                // Its volume cannot be found.
+                dirs.wal = dirs.identity.join("wal");
+            }
+            let failed = recover(&dirs, &knobs, *known, &journal);
+            assert!(matches!(failed, Err(RecoveryError::Failed(_))));
+        }
+        assert!(Store::open(&dir.dirs.store, &Knobs::default()).is_ok());
+        assert_eq!(entry_names(&dir.dirs.store).unwrap(), ["db-1"]);
+    }
+}
