@@ -82,8 +82,8 @@ fn move_part(dirs: &Dirs, part: &Path, incarnation: Incarnation) -> io::Result<(
     if !part.try_exists()? || to.try_exists()? {
         return Ok(());
     }
-    // Without the link, new partitions would be on the volume of the root.
-    if part == dirs.groups && part.is_symlink() {
+    // Without the link, the new member's files would be on the volume of the root.
+    if part.is_symlink() {
         return move_contents(dirs, part, incarnation);
     }
     let of_a_volume = [ErrorKind::ResourceBusy, ErrorKind::CrossesDevices];

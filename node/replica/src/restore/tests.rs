@@ -465,3 +465,21 @@ fn the_first_start_after_a_restore_misses_the_volume_of_the_partitions() {
     std::fs::rename(&volume, &dirs.groups).unwrap();
     assert!(open().unwrap().contains_key(&group));
 }
+
+#[test]
+fn a_cancelled_restore_keeps_links_and_empties_their_volumes() {
+    let home = tempfile::tempdir().unwrap();
+    let config = Config::single_node(home.path());
+    std::fs::create_dir(&config.data_dir).unwrap();
+    let parts = ["groups", "snapshots", "store"];
+    for part in parts {
+        let volume = home.path().join(part);
+        std::fs::create_dir_all(volume.join("lost+found")).unwrap();
+        std::os::unix::fs::symlink(volume, config.data_dir.join(part)).unwrap();
+    }
+    begin_with_partition(&config, GroupId(5)).cancel().unwrap();
+    for link in parts.map(|part| config.data_dir.join(part)) {
+        assert!(link.is_symlink() && link.join("lost+found").exists());
+        assert_eq!(std::fs::read_dir(link).unwrap().count(), 1);
+    }
+}

@@ -210,6 +210,30 @@ fn a_join_keeps_a_link_to_the_volume_of_the_partitions() {
 }
 
 #[test]
+fn a_quarantine_keeps_the_links_to_all_volumes() {
+    let mut dir = full_member(false);
+    let (root, parts) = (
+        dir.dirs.root.clone(),
+        ["wal", "groups", "snapshots", "store"],
+    );
+    for part in parts {
+        let volume = root.join(format!("volume-{part}"));
+        fs::rename(root.join(part), &volume).unwrap();
+        std::os::unix::fs::symlink(volume, root.join(part)).unwrap();
+    }
+    flip_log(&dir.dirs);
+    let (incarnation, _) = dir.start_without_data();
+    assert_eq!(files_in_place(&dir.dirs), 0);
+    assert_eq!(dir.start_without_data().0, incarnation);
+    dir.become_member(incarnation, 4, true);
+    assert_eq!(dir.start_as_member(), incarnation);
+    for link in parts.map(|part| root.join(part)) {
+        let aside = entry_names(&link.join(format!("damaged-{incarnation}"))).unwrap();
+        assert!(link.is_symlink() && !aside.is_empty(), "{}", link.display());
+    }
+}
+
+#[test]
 fn the_partitions_of_a_member_are_enough_to_prevent_a_bootstrap() {
     let (old, mut dir) = (full_member(false), full_member(false));
     fs::remove_dir_all(&dir.dirs.root).unwrap();
