@@ -577,6 +577,8 @@ fn open_store(
     let mut found = None;
     for file in snapshot::list(&dirs.snapshots).map_err(|error| error.to_string())? {
         let filled = match file.meta {
+            // It could not be read when the others were renamed.
+            Ok(meta) if meta.cluster_id != genesis.cluster_id => continue,
             Ok(meta) => match term_at(group, meta.index) {
                 None if continues_snapshot(group, &meta) => load_snapshot(dirs, knobs, &file.path),
                 // The log does not continue this snapshot.

@@ -383,3 +383,22 @@ fn starts_that_fail_for_other_reasons_do_not_count_against_a_large_store() {
         assert_eq!(entry_names(&dir.dirs.store).unwrap(), ["db-1"]);
     }
 }
+
+/// A shortage of file descriptors hides the file from `rename_foreign_snapshots`.
+#[test]
+fn a_snapshot_of_another_cluster_that_was_not_renamed_is_not_loaded() {
+    let mut dir = TestDir::member();
+    snapshot_of(&dir.dirs.snapshots, ClusterId(8), 1, 1);
+    let Ok(OpenedDir::Existing(mut known)) = dir.start() else {
+        panic!("it is a member");
+    };
+    let mut log = ControlLog {
+        wal: &known.wal,
+        group: known.recovered.groups.remove(&CONTROL_GROUP).unwrap(),
+        skipped: Vec::new(),
+    };
+    let (knobs, founding) = (Knobs::default(), BootstrapRecord::default());
+    let (genesis, journal) = (&known.genesis, Journal::new(EventLog::default()));
+    let opened = open_store(&dir.dirs, &knobs, genesis, &founding, &mut log, &journal);
+    assert!(opened.is_ok_and(|store| store.belongs_to(CLUSTER).unwrap()));
+}
