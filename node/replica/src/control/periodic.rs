@@ -5,7 +5,7 @@ use super::Control;
 use super::control_state::Question;
 use crate::host::Host;
 use crate::replica::Input;
-use base::types::Role;
+use base::types::{CONTROL_GROUP, Role};
 use rt::Instant;
 use state::command::{Compact, LeaseExpire, Op};
 
@@ -38,7 +38,7 @@ impl Control {
     fn remove_compacted_history(&mut self, host: &mut Host) {
         let leads = self.raft().role() == Role::Leader;
         let is_idle = self.raft().log().last().0 == self.group.replica.applied().0;
-        let can_free = host.disk.read_only && host.has_reserve_space();
+        let can_free = host.disk.read_only && host.has_reserve_space(CONTROL_GROUP);
         if self.has_compacted_history && leads && is_idle && can_free {
             let revision = self.status.compacted.0;
             // Raft may refuse it: the next run tries again.
@@ -52,7 +52,7 @@ impl Control {
             return;
         }
         let leads = self.raft().role() == Role::Leader;
-        if leads && host.disk.read_only && !host.has_reserve_space() {
+        if leads && host.disk.read_only && !host.has_reserve_space(CONTROL_GROUP) {
             // No client can renew its lease: each lease gets its full time again when there is
             // space.
             return self.leases.reset(true);

@@ -11,7 +11,7 @@ use crate::host::event_loop::TaskResult;
 use crate::host::group::GroupResult;
 use crate::replica::{Input, RequestId};
 use base::error::{Code, Error};
-use base::types::{Index, NodeId, Role};
+use base::types::{CONTROL_GROUP, Index, NodeId, Role};
 use fleet::worker_protocol::Call;
 use handle::{LogEntries, QueuedCall, Reply, Request};
 use prost::Message as _;
@@ -387,7 +387,9 @@ impl Control {
         if let Err(error) = self.members.check_uncontested() {
             return respond_with_error(responder, error);
         }
-        if host.disk.read_only && !(is_allowed_when_full(&command) && host.has_reserve_space()) {
+        if host.disk.read_only
+            && !(is_allowed_when_full(&command) && host.has_reserve_space(CONTROL_GROUP))
+        {
             let missing = host.disk.missing.div_ceil(1 << 20);
             let reason = format!(
                 "the leader's disk is nearly full, so it refuses writes until {missing} MiB more are free"

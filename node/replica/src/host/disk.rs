@@ -162,6 +162,14 @@ impl DiskState {
         self.groups_free.or(self.free)
     }
 
+    /// Free space for `group`, bytes.
+    fn free_for(&self, group: GroupId) -> Option<u64> {
+        match group {
+            CONTROL_GROUP => self.free,
+            _ => self.groups_free(),
+        }
+    }
+
     /// Whether to free the space of deletions now: at best when no more follow.
     fn is_reclaim_due(&mut self, now: Instant) -> bool {
         let pending = self.keeper.pending();
@@ -220,7 +228,7 @@ impl Host {
         let (spare, enough) = (found.spare(), low + low / 4);
         self.disk.missing = found.missing(enough);
         // Temporary files are no space for writes, should they stay for long.
-        if spare < low || !self.has_reserve_space() {
+        if spare < low || !self.has_reserve_space(CONTROL_GROUP) {
             self.set_read_only(true);
         } else if spare >= enough {
             self.set_read_only(false);
@@ -232,7 +240,7 @@ impl Host {
         let must_remove = self.disk.read_only
             && (self.disk.deletions.0 == 0
                 || self.disk.reclaim_failed
-                || !self.has_reserve_space())
+                || !self.has_reserve_space(CONTROL_GROUP))
             && now >= self.disk.next_removal;
         if must_remove {
             self.disk.next_removal = now.plus(RECLAIM_PAUSE);
@@ -319,17 +327,11 @@ impl Host {
         }
     }
 
-    /// Whether a nearly full disk has space for commands that free space: a quarter of
+    /// Whether the nearly full disk of `group` has space for commands that free space: a quarter of
     /// `disk_low_bytes` is never used for them.
-    pub(crate) fn has_reserve_space(&self) -> bool {
+    pub(crate) fn has_reserve_space(&self, group: GroupId) -> bool {
         let least = self.shared.knobs.disk_low_bytes / 4;
-        self.disk.free.is_some_and(|free| free >= least)
-    }
-
-    /// The same for groups besides the control group.
-    pub(super) fn has_reserve_space_for_groups(&self) -> bool {
-        let least = self.shared.knobs.disk_low_bytes / 4;
-        self.disk.groups_free().is_some_and(|free| free >= least)
+        self.disk.free_for(group).is_some_and(|free| free >= least)
     }
 
     /// Disk space that all groups leave to the control group, bytes: a leader of streams accepts no
@@ -349,10 +351,7 @@ impl Host {
     /// Disk space for a copy of entries that hold back a log, bytes. The trim frees more than that.
     pub(super) fn space_for_trim(&self, group: GroupId) -> u64 {
         let least = self.shared.knobs.disk_low_bytes / 2;
-        let free = match group {
-            CONTROL_GROUP => self.disk.free,
-            _ => self.disk.groups_free(),
-        };
+        let free = self.disk.free_for(group);
         free.unwrap_or(u64::MAX).saturating_sub(least)
     }
 

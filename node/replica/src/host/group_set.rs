@@ -330,7 +330,7 @@ impl GroupSet {
         let has_space = host.accepts_entries();
         // A full group must still commit, to elect leaders and to remove data. The reserve is not
         // for a member that only catches up.
-        let has_reserve = self.full.contains(&group) && host.has_reserve_space_for_groups();
+        let has_reserve = self.full.contains(&group) && host.has_reserve_space(group);
         messages.retain(|message| {
             let is_append = super::backlog::is_for_log(message);
             let last = message.entries.last().filter(|_| is_append);

@@ -110,13 +110,13 @@ async fn a_full_volume_stops_only_what_is_written_to_it() {
         !host.disk.read_only,
         "no copy of the state is next to the log"
     );
-    assert!(!host.accepts_entries() && !host.has_reserve_space_for_groups());
+    assert!(!host.accepts_entries() && !host.has_reserve_space(group));
     assert!(host.is_short_for_groups() && host.space_for_trim(group) == 0);
-    assert!(host.has_reserve_space() && host.space_for_trim(CONTROL_GROUP) > 0);
+    assert!(host.has_reserve_space(CONTROL_GROUP) && host.space_for_trim(CONTROL_GROUP) > 0);
     assert_eq!(host.disk.free(), Some(0));
 
     host.on_disk_checked(Some(disk(0, plenty)));
-    assert!(host.disk.read_only && !host.has_reserve_space());
+    assert!(host.disk.read_only && !host.has_reserve_space(CONTROL_GROUP));
     assert_eq!(host.disk.missing, low + low / 4);
     assert!(host.accepts_entries() && !host.is_short_for_groups());
     assert_eq!(host.disk.free(), Some(0));
@@ -128,8 +128,9 @@ async fn a_full_log_leaves_no_space_for_the_groups_on_its_volume() {
     let (_, host) = node.parts();
     // As if the store had a volume of its own.
     host.disk.groups_free = Some(u64::MAX);
+    let group = GroupId(5);
     host.on_disk_full();
-    assert!(host.has_reserve_space_for_groups());
+    assert!(host.has_reserve_space(group));
     host.on_log_disk_full();
-    assert!(!host.has_reserve_space_for_groups());
+    assert!(!host.has_reserve_space(group));
 }
