@@ -210,6 +210,30 @@ fn a_join_keeps_a_link_to_the_volume_of_the_partitions() {
 }
 
 #[test]
+fn a_quarantine_keeps_the_links_to_all_volumes() {
+    let mut dir = full_member(false);
+    let (root, parts) = (
+        dir.dirs.root.clone(),
+        ["wal", "groups", "snapshots", "store"],
+    );
+    for part in parts {
+        let volume = root.join(format!("volume-{part}"));
+        fs::rename(root.join(part), &volume).unwrap();
+        std::os::unix::fs::symlink(volume, root.join(part)).unwrap();
+    }
+    flip_log(&dir.dirs);
+    let (incarnation, _) = dir.start_without_data();
+    assert_eq!(files_in_place(&dir.dirs), 0);
+    assert_eq!(dir.start_without_data().0, incarnation);
+    dir.become_member(incarnation, 4, true);
+    assert_eq!(dir.start_as_member(), incarnation);
+    for link in parts.map(|part| root.join(part)) {
+        let aside = entry_names(&link.join(format!("damaged-{incarnation}"))).unwrap();
+        assert!(link.is_symlink() && !aside.is_empty(), "{}", link.display());
+    }
+}
+
+#[test]
 fn the_partitions_of_a_member_are_enough_to_prevent_a_bootstrap() {
     let (old, mut dir) = (full_member(false), full_member(false));
     fs::remove_dir_all(&dir.dirs.root).unwrap();
@@ -319,4 +343,62 @@ fn the_feature_level_outlives_the_data() {
     mark_log_unusable(&dir.dirs, &me(Incarnation(1)), "it lost entry 9").unwrap();
     dir.start_without_data();
     assert_eq!(dir.note().feature_level, 2);
+}
+
+#[test]
+fn starts_that_fail_for_other_reasons_do_not_count_against_a_large_store() {
+    let mut dir = TestDir::member();
+    // It creates the store.
+    recover_from_bootstrap(&mut dir);
+    let knobs = Knobs {
+        store_verify_first_bytes: 0,
+        ..Knobs::default()
+    };
+    let journal = Journal::new(EventLog::default());
+    for fails_in_log in [true, false] {
+        for _ in 0..3 {
+            let Ok(OpenedDir::Existing(mut known)) = dir.start() else {
+                panic!("it is a member");
+            };
+            let mut dirs = dir.dirs.clone();
+            if fails_in_log {
+                // An entry that cannot be read again.
+                let group = known.recovered.groups.get_mut(&CONTROL_GROUP).unwrap();
+                group.entries.push(wal::Entry {
+                    index: Index(3),
+                    ..wal::Entry::default()
+                });
+                known.recovered.skipped.push(wal::SkippedEntry {
+                    term: Term(1),
+                    payload_bytes: 0,
+                });
+            } else {
+                // Its volume cannot be found.
+                dirs.wal = dirs.identity.join("wal");
+            }
+            let failed = recover(&dirs, &knobs, *known, &journal);
+            assert!(matches!(failed, Err(RecoveryError::Failed(_))));
+        }
+        assert!(Store::open(&dir.dirs.store, &Knobs::default()).is_ok());
+        assert_eq!(entry_names(&dir.dirs.store).unwrap(), ["db-1"]);
+    }
+}
+
+/// A shortage of file descriptors hides the file from `rename_foreign_snapshots`.
+#[test]
+fn a_snapshot_of_another_cluster_that_was_not_renamed_is_not_loaded() {
+    let mut dir = TestDir::member();
+    snapshot_of(&dir.dirs.snapshots, ClusterId(8), 1, 1);
+    let Ok(OpenedDir::Existing(mut known)) = dir.start() else {
+        panic!("it is a member");
+    };
+    let mut log = ControlLog {
+        wal: &known.wal,
+        group: known.recovered.groups.remove(&CONTROL_GROUP).unwrap(),
+        skipped: Vec::new(),
+    };
+    let (knobs, founding) = (Knobs::default(), BootstrapRecord::default());
+    let (genesis, journal) = (&known.genesis, Journal::new(EventLog::default()));
+    let opened = open_store(&dir.dirs, &knobs, genesis, &founding, &mut log, &journal);
+    assert!(opened.is_ok_and(|store| store.belongs_to(CLUSTER).unwrap()));
 }
