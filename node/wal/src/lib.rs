@@ -77,7 +77,7 @@
 //!
 //! `sector` and `record` (encoding), `retention` (which records are still needed), `scan` (reading
 //! and damage detection), `recover` (opening), this file (writing), `read` (reading entries back),
-//! `trim`, `tail`, `anchor`, `segment`, `disk`, `inspect`.
+//! `trim`, `slow_entries`, `tail`, `anchor`, `segment`, `disk`, `inspect`.
 //!
 //! # Caveats
 //!
@@ -107,6 +107,7 @@ mod retention;
 mod scan;
 mod sector;
 mod segment;
+mod slow_entries;
 mod tail;
 mod trim;
 

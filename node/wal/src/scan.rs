@@ -121,16 +121,16 @@ pub(super) fn scan(
 
 /// Reads the segments from the beginning of `start` to the segment `through`, and passes every
 /// record to `visit`. Ends early at the first missing file, and after a segment if `is_done`. Does
-/// not look for damage: the log was checked when it was opened.
+/// not look for damage: the log was checked when it was opened. `bytes` is a buffer.
 pub(super) fn read_segments(
     dir: &Dir,
     start: Claim,
     through: u64,
+    bytes: &mut Vec<u8>,
     visit: &mut dyn FnMut(BatchLocation, Record) -> Result<(), String>,
     is_done: &dyn Fn() -> bool,
 ) -> Result<(), Error> {
     let mut scanner = Scanner::new(start, visit);
-    let mut bytes = Vec::new();
     let mut number = start.first_segment;
     // A chain may continue in later segments.
     while (number <= through || scanner.chain.is_some()) && !is_done() {
@@ -138,9 +138,8 @@ pub(super) fn read_segments(
         let Some(file) = opened.map_err(Error::reading("a segment"))? else {
             return Ok(());
         };
-        file.read_all(&mut bytes)
-            .map_err(Error::reading("a segment"))?;
-        scanner.segment(number, &bytes)?;
+        file.read_all(bytes).map_err(Error::reading("a segment"))?;
+        scanner.segment(number, bytes)?;
         number += 1;
     }
     Ok(())

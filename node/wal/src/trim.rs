@@ -5,18 +5,20 @@
 //! the anchor no longer requires and that the next opening removes.
 //!
 //! Entries of slow groups must be read for that. [`SlowGroups::read`] does it without access to the
-//! log, on another I/O thread, and reads only the segments that have them.
+//! log, on another I/O thread, in one pass for all groups. [`Wal::trim_with`] makes a second pass
+//! over the segments that have got entries of these groups meanwhile.
 //!
 //! A group with long entries is asked for a snapshot first. It may never take one: it is closed, or
 //! waits for its state. So its entries are written again, too, when they are *overdue*: the log
 //! after them is [`OVERDUE_FACTOR`] times as long as the entries of all slow groups. This bounds
 //! the log by what it needs, and the bytes written again by a share of the new ones.
 
-use super::read::ReadJob;
+use super::disk::Dir;
 use super::retention::SlowGroup;
 use super::segment::{self, Prepared, Segment};
+use super::slow_entries::{Selection, Starts, read_pass};
 use super::{Entry, Error, Record, Wal};
-use base::types::{GroupId, Index};
+use base::types::GroupId;
 use std::io;
 
 /// Entries of any length are written again when the log after them has this multiple of the bytes
@@ -25,6 +27,9 @@ const OVERDUE_FACTOR: u64 = 4;
 
 /// One trim takes no further overdue group when it has entries for so many segments.
 const OVERDUE_SEGMENTS_MAX: u64 = 4;
+
+/// Bytes that an entry counts for besides its data and context.
+pub(super) const ENTRY_OVERHEAD: u64 = 16;
 
 /// Result of a trim.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,77 +49,52 @@ pub struct Trimmed {
 /// Groups whose entries keep old segments alive.
 #[derive(Debug, Default)]
 pub struct SlowGroups {
-    /// Jobs that read the entries which may be short enough to be written again.
-    jobs: Vec<(SlowGroup, ReadJob)>,
-    /// Jobs that read overdue entries, oldest first.
-    overdue: Vec<(SlowGroup, ReadJob)>,
-    /// Groups with longer entries, or with short ones if those of all groups are long.
-    too_long: Vec<GroupId>,
-    /// Most bytes to write again, of short and of overdue entries.
-    bytes_max: (u64, u64),
+    /// Where to read; `None` if there is nothing to read.
+    source: Option<(Dir, Starts)>,
+    /// Nothing is read yet.
+    entries: SlowEntries,
 }
 
 impl SlowGroups {
     /// Whether there is nothing to read.
     pub fn is_empty(&self) -> bool {
-        self.jobs.is_empty() && self.overdue.is_empty()
+        self.source.is_none()
     }
 
     /// Leaves these entries where they are, until a later trim.
     pub fn without_reading(self) -> SlowEntries {
         SlowEntries {
-            held_by: self.too_long,
+            too_long: self.entries.too_long,
             ..SlowEntries::default()
         }
     }
 
-    /// Reads the entries. Needs no access to the log.
+    /// Reads the entries. Needs no access to the log. If those of a group cannot be read, it holds
+    /// the log until its next snapshot.
     pub fn read(self) -> SlowEntries {
-        let mut found = SlowEntries {
-            held_by: self.too_long,
-            ..SlowEntries::default()
+        let Some((dir, starts)) = &self.source else {
+            return self.without_reading();
         };
-        found.entries = read_within(self.jobs, self.bytes_max.0, &mut found.held_by);
-        found.overdue = read_within(self.overdue, self.bytes_max.1, &mut found.held_by);
+        let mut found = self.entries;
+        read_pass(dir, starts, [&mut found.short, &mut found.overdue]);
         found
     }
-}
-
-/// Reads the entries of groups, as long as they fit into `budget`. Adds the others to `held_by`.
-fn read_within(
-    jobs: Vec<(SlowGroup, ReadJob)>,
-    mut budget: u64,
-    held_by: &mut Vec<GroupId>,
-) -> Vec<(GroupId, Vec<Entry>)> {
-    let mut found = Vec::new();
-    for (slow, job) in jobs {
-        // If they cannot be read, the group holds the log until its next snapshot.
-        let read = (slow.bytes_min <= budget).then(|| job.run().ok());
-        let entries = read.flatten().unwrap_or_default();
-        let bytes = entries.iter().map(entry_bytes).sum::<u64>();
-        if entries.last().map(|entry| entry.index) != Some(slow.entries.1) || bytes > budget {
-            held_by.push(slow.group);
-        } else {
-            budget -= bytes;
-            found.push((slow.group, entries));
-        }
-    }
-    found
 }
 
 /// What [`SlowGroups::read`] has found.
 #[derive(Debug, Default)]
 pub struct SlowEntries {
-    /// All needed entries of some groups.
-    entries: Vec<(GroupId, Vec<Entry>)>,
-    /// The same for overdue groups.
-    overdue: Vec<(GroupId, Vec<Entry>)>,
-    held_by: Vec<GroupId>,
+    /// All needed entries of groups for which they are short enough to be written again.
+    short: Selection,
+    /// The same for overdue groups, oldest first.
+    overdue: Selection,
+    /// Groups with longer entries, or with short ones if those of all groups are long.
+    too_long: Vec<GroupId>,
 }
 
 /// Bytes that an entry counts for.
 pub(super) fn entry_bytes(entry: &Entry) -> u64 {
-    (entry.data.len() + entry.context.len() + 16) as u64
+    (entry.data.len() + entry.context.len()) as u64 + ENTRY_OVERHEAD
 }
 
 impl Wal {
@@ -130,39 +110,40 @@ impl Wal {
     /// Overdue entries may use `space_bytes` of the disk.
     pub fn slow_groups(&self, space_bytes: u64) -> SlowGroups {
         let bytes_max = self.options.rewritten_bytes_max;
-        let mut slow = SlowGroups {
-            bytes_max: (bytes_max, space_bytes),
-            ..SlowGroups::default()
-        };
         let keep = self
             .segments
             .len()
             .checked_sub(self.options.segments_held_max);
         // A single group cannot hold back others.
         let Some(keep) = keep.filter(|keep| *keep > 0 && self.retention.has_many_groups()) else {
-            return slow;
+            return SlowGroups::default();
         };
         let groups = self.retention.slow_groups(self.segments[keep].number);
         let overdue = self.overdue_groups(&groups, space_bytes);
-        // Without a file descriptor for a job, a later trim does it.
-        let job = |one: SlowGroup, bytes_max: u64| {
-            let job = self.read_job(one.group, one.entries, bytes_max.saturating_add(1));
-            Some((one, job.ok()??))
-        };
         // Together they would fill the new segments, and so be written again and again.
         let sizes = groups.iter().map(|one| one.bytes_min);
         let short_bytes: u64 = sizes.filter(|bytes| *bytes <= bytes_max).sum();
         let held_bytes = self.options.segments_held_max as u64 * self.options.segment_bytes;
         let are_too_many = short_bytes > held_bytes / 2;
-        for one in groups.into_iter().filter(|one| !overdue.contains(one)) {
-            match are_too_many || one.bytes_min > bytes_max {
-                true => slow.too_long.push(one.group),
-                false => slow.jobs.extend(job(one, bytes_max)),
-            }
-        }
-        let jobs = overdue.into_iter().filter_map(|one| job(one, space_bytes));
-        slow.overdue = jobs.collect();
-        slow
+        let (too_long, short): (Vec<_>, Vec<_>) = groups
+            .into_iter()
+            .filter(|one| !overdue.contains(one))
+            .partition(|one| are_too_many || one.bytes_min > bytes_max);
+        let entries = SlowEntries {
+            short: Selection::new(&self.retention, &short, bytes_max),
+            overdue: Selection::new(&self.retention, &overdue, space_bytes),
+            too_long: too_long.iter().map(|one| one.group).collect(),
+        };
+        let must_read = !entries.short.is_empty() || !entries.overdue.is_empty();
+        // Without a file descriptor, a later trim does it.
+        let dir = must_read.then(|| self.dir.reopen().ok()).flatten();
+        let source = dir.map(|dir| (dir, self.starts()));
+        SlowGroups { source, entries }
+    }
+
+    fn starts(&self) -> Starts {
+        let whole = self.segments.iter().filter(|one| !one.chained);
+        whole.map(|one| (one.number, one.first_batch)).collect()
     }
 
     /// The overdue ones of `slow` that this trim writes again, oldest first.
@@ -184,18 +165,13 @@ impl Wal {
         overdue
     }
 
-    /// Adds the entries that `group` has got since `entries` were read. Otherwise a group that gets
+    /// Adds the entries that the groups have got since `slow` was read. Otherwise a group that gets
     /// entries all the time would always be left to the next trim.
-    fn read_later_entries(&self, group: GroupId, entries: &mut Vec<Entry>) {
-        let Some(last) = entries.last() else { return };
-        let read = self.retention.locate(group, last.index, last.index);
-        if read.first().is_none_or(|range| range.term != last.term) {
-            return;
-        }
-        let later = (Index(last.index.0 + 1), Index(u64::MAX));
-        if let Ok(Some(job)) = self.read_job(group, later, u64::MAX) {
-            entries.extend(job.run().unwrap_or_default());
-        }
+    fn read_later_entries(&self, slow: &mut SlowEntries) {
+        slow.short.continue_to_end(&self.retention);
+        slow.overdue.continue_to_end(&self.retention);
+        let selections = [&mut slow.short, &mut slow.overdue];
+        read_pass(&self.dir, &self.starts(), selections);
     }
 
     /// Writes all needed entries of a group again, as one batch: replayed, the first ones replace
@@ -213,18 +189,20 @@ impl Wal {
         Ok(true)
     }
 
-    /// Like [`Wal::trim`], with entries that were read before. Groups that have changed since are
-    /// left to the next trim. Everything must be synced.
-    pub fn trim_with(&mut self, slow: SlowEntries) -> Result<Trimmed, Error> {
+    /// Like [`Wal::trim`], with entries that were read before. Groups whose entries were replaced
+    /// since are left to the next trim. Everything must be synced.
+    pub fn trim_with(&mut self, mut slow: SlowEntries) -> Result<Trimmed, Error> {
         self.check_not_poisoned()?;
-        let (mut moved, held_by) = (0, slow.held_by);
-        for (group, mut entries) in slow.overdue {
-            self.read_later_entries(group, &mut entries);
+        self.read_later_entries(&mut slow);
+        let (mut moved, mut held_by) = (0, slow.too_long);
+        held_by.append(&mut slow.short.left_out);
+        held_by.append(&mut slow.overdue.left_out);
+        for (group, entries) in slow.overdue.into_entries() {
             let rewritten = self.rewrite_entries(group, entries);
             self.payload = Vec::new(); // It may be far larger than other batches.
             moved += usize::from(rewritten?);
         }
-        for (group, entries) in slow.entries {
+        for (group, entries) in slow.short.into_entries() {
             moved += usize::from(self.rewrite_entries(group, entries)?);
         }
         let Some(first) = self.first_to_keep() else {

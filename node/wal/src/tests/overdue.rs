@@ -168,3 +168,74 @@ fn a_crash_while_overdue_entries_are_moved_loses_none() {
         assert_eq!(open(dir.path()).1.groups[&GroupId(5)], closed, "{name}");
     }
 }
+
+/// Bytes that this thread has read from files, in whole segments.
+fn segments_read_by<T>(segment_bytes: u64, work: impl FnOnce() -> T) -> (T, u64) {
+    let read = || {
+        let text = fs::read_to_string("/proc/thread-self/io").unwrap();
+        let bytes = text.lines().find_map(|line| line.strip_prefix("rchar: "));
+        bytes.unwrap().parse::<u64>().unwrap()
+    };
+    let before = read();
+    let result = work();
+    (result, (read() - before) / segment_bytes)
+}
+
+#[test]
+fn a_trim_reads_the_log_once_for_all_slow_groups() {
+    const GROUPS: u64 = 50;
+    let options = Options {
+        segment_bytes: 16 << 10,
+        segments_held_max: 4,
+        rewritten_bytes_max: 16 << 10,
+    };
+    // One segment: an entry of each slow group, and a long one of the busy group.
+    let write = |wal: &mut Wal, index: u64| {
+        let mut records = Vec::from_iter((1..=GROUPS).map(|group| entries(group, index, 1, 1, 1)));
+        records.extend([entries(BUSY, index, 1, 1, 9_000), mark(BUSY, index, 1)]);
+        wal.append_and_sync(&records).unwrap();
+        wal.release(GroupId(BUSY), Index(index));
+    };
+    // Overdue entries, and short ones.
+    for segments in [20, 8] {
+        let dir = temp_dir();
+        let (mut wal, _) = Wal::open(dir.path(), options).unwrap();
+        (1..=segments).for_each(|index| write(&mut wal, index));
+        let size = options.segment_bytes;
+        let (read, first) = segments_read_by(size, || wal.slow_groups(u64::MAX).read());
+        (1..=2).for_each(|later| write(&mut wal, segments + later));
+        let (trimmed, second) = segments_read_by(size, || wal.trim_with(read).unwrap());
+        assert_eq!((first, second), (segments, 2), "segments read");
+        assert!(trimmed.segments as u64 > segments, "{trimmed:?}");
+        drop(wal);
+        let (_, recovered) = Wal::open(dir.path(), options).unwrap();
+        let all = Vec::from_iter((1..=segments + 2).map(|index| entry(index, 1, 1)));
+        for group in 1..=GROUPS {
+            assert_eq!(recovered.groups[&GroupId(group)].entries, all, "{group}");
+        }
+    }
+}
+
+#[test]
+fn a_trim_reads_no_segment_without_entries_of_slow_groups() {
+    let dir = temp_dir();
+    let mut wal = slow_log(dir.path(), &[entry_of(5, 1, 100)]);
+    wal.append_and_sync(&[entry_of(5, 2, 100)]).unwrap();
+    let (trimmed, read) = segments_read_by(SEGMENT, || wal.trim().unwrap());
+    assert_eq!((read, trimmed.segments), (2, 6));
+}
+
+#[test]
+fn entries_that_arrive_during_a_trim_count_for_its_budget() {
+    let max = options().rewritten_bytes_max;
+    // The last group gives way, unless the first one is too long by itself.
+    for (later, held_by) in [(max - 200, None), (max - 199, Some(5)), (max, Some(4))] {
+        let dir = temp_dir();
+        let mut wal = slow_log(dir.path(), &[entry_of(4, 1, 100), entry_of(5, 1, 100)]);
+        let read = wal.slow_groups(u64::MAX).read();
+        wal.append_and_sync(&[entry_of(4, 2, later)]).unwrap();
+        let trimmed = wal.trim_with(read).unwrap();
+        assert_eq!(trimmed.held_by, Vec::from_iter(held_by.map(GroupId)));
+        assert_eq!(trimmed.segments > 0, held_by.is_none(), "{later}");
+    }
+}
