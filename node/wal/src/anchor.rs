@@ -30,6 +30,8 @@ pub(super) struct Claim {
     pub(super) newest_segment: u64,
     /// Every batch up to this one was synced when the claim was written.
     pub(super) synced: u64,
+    /// Length of the file of `newest_segment`, bytes. Zero if unknown: earlier commits wrote none.
+    pub(super) newest_bytes: u64,
 }
 
 impl Claim {
@@ -53,6 +55,7 @@ impl Claim {
             self.first_batch,
             self.newest_segment,
             self.synced,
+            self.newest_bytes,
         ];
         for (place, number) in numbers.iter().enumerate() {
             slot[16 + 8 * place..24 + 8 * place].copy_from_slice(&number.to_le_bytes());
@@ -79,6 +82,7 @@ impl Claim {
             first_batch: u64_at(slot, 32),
             newest_segment: u64_at(slot, 40),
             synced: u64_at(slot, 48),
+            newest_bytes: u64_at(slot, 56),
         }))
     }
 }

@@ -34,9 +34,9 @@
 //!    stops below the floor, synced data is missing: damage. If it stops at or above the floor, it
 //!    found a torn tail, in whatever order the sectors after it reached the disk, even if a later
 //!    unsynced batch is complete and an earlier one is not.
-//! 3. The anchor records which segments must exist, and raises the floor. It is synced before the
-//!    first sync in a new segment is reported, and before a trimmed segment is deleted, so the loss
-//!    of any segment is detected.
+//! 3. The anchor records which segments must exist and how long the newest one is, and raises the
+//!    floor. It is synced before the first sync in a new segment is reported, and before a trimmed
+//!    segment is deleted. So the loss of any segment is detected, and so is a file that was cut.
 //!
 //! A torn tail is overwritten with zeros and synced before anything is written after it. Its batch
 //! numbers can then be reused, because no sectors are left that could be mistaken for the new
@@ -84,7 +84,8 @@
 //! - The loss of the last synced batch cannot be detected as long as nothing was written after it
 //!   and the log was not opened since. If the disk acknowledged it but lost every sector, the log
 //!   opens clean and shorter. If only some sectors arrived, that looks like a torn tail. No log
-//!   without a second copy can do better.
+//!   without a second copy can do better. Likewise, zeros or old sectors over the end of the newest
+//!   segment hide the loss of all batches there: one page has up to eight.
 //! - Two damaged places can hide each other in rare cases (both anchor slots stale and the newest
 //!   segment missing).
 //! - Opening reads the whole log and keeps all entries in memory; entries share the memory of their
@@ -615,6 +616,7 @@ impl Wal {
             first_batch: first.map_or(old.first_batch, |one| one.first_batch),
             newest_segment: self.segments.back().map_or(0, |one| one.number),
             synced: self.synced,
+            newest_bytes: self.segments.back().map_or(0, |one| one.bytes),
         })
     }
 

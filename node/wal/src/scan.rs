@@ -227,6 +227,7 @@ impl<'a> Scanner<'a> {
     }
 
     fn segment(&mut self, number: u64, bytes: &[u8]) -> Result<(), Error> {
+        self.check_length(number, bytes.len() as u64);
         let sectors = bytes.len() / SECTOR;
         let mut at = 0;
         while at < sectors {
@@ -247,6 +248,16 @@ impl<'a> Scanner<'a> {
             }
         }
         Ok(())
+    }
+
+    /// If the newest segment loses its end, no sector is left that proves the batches there.
+    fn check_length(&mut self, segment: u64, bytes: u64) {
+        let expected = self.claim.newest_bytes;
+        if segment == self.claim.newest_segment && bytes < expected {
+            let sector = bytes / SECTOR as u64;
+            let detail = format!("the file was cut short: it has {bytes} of {expected} bytes");
+            self.damage(Position { segment, sector }, &detail);
+        }
     }
 
     /// True if the next batch belongs here: directly after the last one, or at the start of the

@@ -171,12 +171,56 @@ fn the_loss_of_any_segment_is_damage() {
         open_or_damage(&damaged).expect_err("a zeroed segment was not detected");
         image.insert(name.clone(), good[name][..SECTOR].to_vec());
         restore(&damaged, &image);
-        // Without its newest batches, a log looks as it did before they were written.
-        let is_last = live.last().is_some_and(|(last, _)| last == name);
-        if !is_last && good[name][SECTOR..2 * SECTOR].iter().any(|byte| *byte != 0) {
+        if good[name][SECTOR..2 * SECTOR].iter().any(|byte| *byte != 0) {
             open_or_damage(&damaged).expect_err("a truncated segment was not detected");
         }
     }
+}
+
+/// Opens the log with segments of `bytes`, and appends until a new one has three batches.
+fn continue_with_segments_of(path: &Path, bytes: u64) -> String {
+    let (mut wal, _) = Wal::open(path, Options::new(bytes)).unwrap();
+    let last = wal.stats().last_segment;
+    while wal.stats().last_segment == last {
+        wal.append_and_sync(&[hard_state(1, 1, 0)]).unwrap();
+    }
+    for term in [2, 3] {
+        wal.append_and_sync(&[hard_state(1, term, 0)]).unwrap();
+    }
+    wal.prepare_spare().unwrap();
+    segment::name(last + 1)
+}
+
+#[test]
+fn a_newest_segment_that_was_cut_short_is_damage() {
+    let (dir, damaged) = (temp_dir(), temp_dir());
+    trimmed_log(dir.path());
+    // A recycled file, then new ones of other sizes.
+    for bytes in [SEGMENT, 2 * SEGMENT, SEGMENT] {
+        let name = continue_with_segments_of(dir.path(), bytes);
+        let written = image(dir.path());
+        // Another setting does not change the length that the anchor requires.
+        drop(Wal::open(dir.path(), Options::new(4 * SEGMENT)).unwrap());
+        for good in [written, image(dir.path())] {
+            restore(damaged.path(), &good);
+            open_or_damage(damaged.path()).unwrap();
+            for length in [SECTOR, 2 * SECTOR + 100, bytes as usize - 1] {
+                let mut image = good.clone();
+                image.get_mut(&name).unwrap().truncate(length);
+                restore(damaged.path(), &image);
+                let found = open_or_damage(damaged.path()).expect_err("a cut was not detected");
+                assert_eq!(segment::name(found.segment), name);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_spare_that_was_cut_short_is_no_damage() {
+    let dir = temp_dir();
+    continue_with_segments_of(dir.path(), SEGMENT);
+    fs::write(dir.path().join(segment::name(2)), [0; SECTOR]).unwrap();
+    open_or_damage(dir.path()).unwrap();
 }
 
 #[test]
