@@ -1,14 +1,15 @@
-//! The anchor: a file of 1,024 bytes next to the segments that records which segments must exist.
+//! The anchor: a small file next to the segments that records which segments must exist.
 //!
 //! Sectors prove what is present; the anchor proves what must be present. Without it, a directory
 //! that lost its newest segments would look like a shorter, healthy log. The file has two slots,
-//! written alternately, so one of them is always intact. An older claim is weaker but never false:
-//! it requires segments that existed and batches that were synced. So one damaged slot is
-//! tolerated; two are damage.
+//! which get new claims alternately. An older claim is weaker but never false: it requires segments
+//! that existed and batches that were synced. A bad sector makes a whole page unreadable, so a
+//! second page has a copy of both slots. It is damage only if no slot is intact.
 
-use super::disk::{Dir, FileHandle};
+use super::disk::{Dir, FileHandle, PAGE_BYTES};
 use super::sector::{SECTOR, u64_at};
 use super::{Error, sector};
+use base::disk_error::is_shortage;
 use std::io;
 
 const NAME: &str = "anchor";
@@ -16,6 +17,10 @@ const NAME: &str = "anchor";
 const TEMPORARY: &str = "anchor.tmp";
 /// First bytes of a slot; the format version follows.
 const MAGIC: &[u8; 7] = b"swanchr";
+/// Length of both slots, and of the file that earlier commits create.
+const SLOTS_BYTES: usize = 2 * SECTOR;
+/// Length of the file: two equal pages that begin with the slots.
+const FILE_BYTES: usize = 2 * PAGE_BYTES;
 
 /// Which segments and batches must exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -92,7 +97,7 @@ impl Claim {
 pub(super) enum AnchorFile {
     /// The file does not exist.
     Missing,
-    /// The file exists, but neither slot is readable.
+    /// The file exists, but no slot is readable.
     Unreadable,
     /// The newest readable claim.
     Claim(Claim),
@@ -108,7 +113,8 @@ pub(super) fn read(dir: &Dir) -> Result<AnchorFile, Error> {
     file.read_all(&mut bytes)
         .map_err(Error::reading("the anchor"))?;
     let mut newest = AnchorFile::Unreadable;
-    for slot in bytes.chunks_exact(SECTOR).take(2) {
+    let pages = bytes.chunks(PAGE_BYTES).take(2);
+    for slot in pages.flat_map(|page| page.chunks_exact(SECTOR).take(2)) {
         if let Some(claim) = Claim::decode(slot)? {
             newest = match newest {
                 AnchorFile::Claim(other) if other.sequence > claim.sequence => newest,
@@ -119,9 +125,34 @@ pub(super) fn read(dir: &Dir) -> Result<AnchorFile, Error> {
     Ok(newest)
 }
 
+/// The contents of a file with `newest` in its slot, and `other` in the other one.
+fn contents(newest: &Claim, other: &Claim) -> Vec<u8> {
+    let slots = match newest.sequence % 2 {
+        0 => [newest.encode(), other.encode()],
+        _ => [other.encode(), newest.encode()],
+    };
+    let mut page = slots.concat();
+    page.resize(PAGE_BYTES, 0);
+    page.repeat(2)
+}
+
+/// Extends the file of an earlier commit, so that later writes need no space. Returns how many
+/// bytes they may write: on a full disk, the log opens without the copy.
+fn make_room_for_copy(file: &FileHandle) -> io::Result<usize> {
+    let length = file.len()?;
+    let missing = FILE_BYTES.saturating_sub(usize::try_from(length).unwrap_or(FILE_BYTES));
+    match file.write_at(&vec![0; missing], length) {
+        Ok(()) => Ok(FILE_BYTES),
+        Err(error) if is_shortage(&error) => Ok(SLOTS_BYTES),
+        Err(error) => Err(error),
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Anchor {
     file: FileHandle,
+    /// How much of the file is written, bytes.
+    bytes: usize,
     /// The newest claim in the file.
     claim: Claim,
 }
@@ -131,18 +162,19 @@ impl Anchor {
     pub(super) fn create(dir: &Dir) -> io::Result<Self> {
         let file = dir.create(TEMPORARY)?;
         let claim = Claim::new_log();
-        file.write_at(&claim.encode(), 0)?;
-        file.write_at(&claim.encode(), SECTOR as u64)?;
+        file.write_at(&contents(&claim, &claim), 0)?;
         file.sync_all()?;
         dir.rename(TEMPORARY, NAME)?;
         dir.sync()?;
-        Ok(Anchor { file, claim })
+        let bytes = FILE_BYTES;
+        Ok(Anchor { file, bytes, claim })
     }
 
     /// Opens the existing anchor, whose newest claim is `claim`.
     pub(super) fn open(dir: &Dir, claim: Claim) -> io::Result<Self> {
         let file = dir.file(NAME, true)?.ok_or(io::ErrorKind::NotFound)?;
-        Ok(Anchor { file, claim })
+        let bytes = make_room_for_copy(&file)?;
+        Ok(Anchor { file, bytes, claim })
     }
 
     pub(super) fn claim(&self) -> Claim {
@@ -150,12 +182,12 @@ impl Anchor {
     }
 
     /// Overwrites the older of the two slots with `claim` (the sequence number is set here) and
-    /// syncs.
+    /// syncs. Writes whole pages, as an unreadable one requires; the other slot stays the same.
     pub(super) fn write(&mut self, claim: Claim) -> io::Result<()> {
         let sequence = self.claim.sequence + 1;
         let claim = Claim { sequence, ..claim };
-        let slot = sequence % 2 * SECTOR as u64;
-        self.file.write_at(&claim.encode(), slot)?;
+        let contents = contents(&claim, &self.claim);
+        self.file.write_at(&contents[..self.bytes], 0)?;
         self.file.sync()?;
         self.claim = claim;
         Ok(())
@@ -172,5 +204,19 @@ mod tests {
         assert!(matches!(Claim::decode(&slot), Ok(Some(_))));
         slot[24] ^= 1;
         assert!(matches!(Claim::decode(&slot), Ok(None)));
+    }
+
+    /// Earlier commits read only these two slots, and overwrite the one of the next number.
+    #[test]
+    fn a_claim_is_in_the_slot_of_its_sequence_number() {
+        let claim = |sequence| Claim {
+            sequence,
+            ..Claim::new_log()
+        };
+        for (newest, slots) in [(2, [2, 1]), (3, [2, 3])] {
+            let file = contents(&claim(newest), &claim(newest - 1));
+            let expected = slots.map(|sequence| claim(sequence).encode()).concat();
+            assert_eq!(file[..SLOTS_BYTES], expected);
+        }
     }
 }

@@ -54,7 +54,7 @@ impl FileHandle {
 }
 
 /// The kernel reads at least one page at a time, so one bad sector makes a whole page unreadable.
-const PAGE_BYTES: usize = 4 << 10;
+pub(super) const PAGE_BYTES: usize = 4 << 10;
 
 /// Fills `into` by one `read`, or page by page if the disk reports unreadable data.
 fn read_by_pages(

@@ -2,6 +2,7 @@
 //! torn tail.
 
 use super::*;
+use crate::disk::PAGE_BYTES;
 
 fn open_or_damage(path: &Path) -> Result<Recovered, Damage> {
     match Wal::open(path, options()) {
@@ -223,6 +224,53 @@ fn a_spare_that_was_cut_short_is_no_damage() {
     open_or_damage(dir.path()).unwrap();
 }
 
+/// Flips a bit in both copies of a slot of the anchor.
+fn damage_slot(anchor: &mut [u8], slot: usize) {
+    for page in anchor.chunks_mut(PAGE_BYTES) {
+        page[slot * SECTOR + 20] ^= 1;
+    }
+}
+
+#[test]
+fn one_unreadable_page_of_the_anchor_is_no_damage() {
+    let dir = temp_dir();
+    trimmed_log(dir.path());
+    let mut good = image(dir.path());
+    for is_from_earlier_commit in [false, true] {
+        if is_from_earlier_commit {
+            good.get_mut("anchor").unwrap().truncate(2 * SECTOR);
+            restore(dir.path(), &good);
+            open_or_damage(dir.path()).unwrap();
+            good = image(dir.path());
+        }
+        for page in 0..2 {
+            let mut damaged = good.clone();
+            // As `read_all` returns it.
+            damaged.get_mut("anchor").unwrap()[page * PAGE_BYTES..][..PAGE_BYTES].fill(0xff);
+            restore(dir.path(), &damaged);
+            open_or_damage(dir.path()).unwrap();
+            let repaired = &image(dir.path())["anchor"];
+            assert!(repaired[..PAGE_BYTES] == repaired[PAGE_BYTES..], "{page}");
+        }
+    }
+}
+
+/// An earlier commit writes only the first page.
+#[test]
+fn an_outdated_copy_of_the_anchor_does_not_count_and_hides_no_trim() {
+    let dir = temp_dir();
+    drop(open(dir.path()));
+    let outdated = image(dir.path())["anchor"][PAGE_BYTES..].to_vec();
+    trimmed_log(dir.path());
+    let mut mixed = image(dir.path());
+    mixed.get_mut("anchor").unwrap()[PAGE_BYTES..].copy_from_slice(&outdated);
+    restore(dir.path(), &mixed);
+    open_or_damage(dir.path()).unwrap();
+    mixed.get_mut("anchor").unwrap()[..PAGE_BYTES].fill(0xff);
+    restore(dir.path(), &mixed);
+    open_or_damage(dir.path()).expect_err("the copy requires trimmed segments");
+}
+
 #[test]
 fn a_lost_anchor_is_damage_and_one_bad_slot_is_not() {
     let dir = temp_dir();
@@ -243,7 +291,7 @@ fn a_lost_anchor_is_damage_and_one_bad_slot_is_not() {
     open_or_damage(&damaged_dir).expect_err("a zeroed anchor was not detected");
     for slot in 0..2 {
         let mut bytes = good["anchor"].clone();
-        bytes[slot * SECTOR + 20] ^= 1;
+        damage_slot(&mut bytes, slot);
         image.insert("anchor".to_owned(), bytes);
         restore(&damaged_dir, &image);
         let recovered = open_or_damage(&damaged_dir).unwrap();
@@ -271,7 +319,7 @@ fn one_bad_slot_of_the_anchor_is_no_damage_after_a_trim() {
     let good = image(dir.path());
     for slot in 0..2 {
         let mut image = good.clone();
-        image.get_mut("anchor").unwrap()[slot * SECTOR + 20] ^= 1;
+        damage_slot(image.get_mut("anchor").unwrap(), slot);
         restore(dir.path(), &image);
         open_or_damage(dir.path()).unwrap();
     }
