@@ -2,6 +2,7 @@
 //! torn tail.
 
 use super::*;
+use crate::disk::PAGE_BYTES;
 
 fn open_or_damage(path: &Path) -> Result<Recovered, Damage> {
     match Wal::open(path, options()) {
@@ -171,12 +172,103 @@ fn the_loss_of_any_segment_is_damage() {
         open_or_damage(&damaged).expect_err("a zeroed segment was not detected");
         image.insert(name.clone(), good[name][..SECTOR].to_vec());
         restore(&damaged, &image);
-        // Without its newest batches, a log looks as it did before they were written.
-        let is_last = live.last().is_some_and(|(last, _)| last == name);
-        if !is_last && good[name][SECTOR..2 * SECTOR].iter().any(|byte| *byte != 0) {
+        if good[name][SECTOR..2 * SECTOR].iter().any(|byte| *byte != 0) {
             open_or_damage(&damaged).expect_err("a truncated segment was not detected");
         }
     }
+}
+
+/// Opens the log with segments of `bytes`, and appends until a new one has three batches.
+fn continue_with_segments_of(path: &Path, bytes: u64) -> String {
+    let (mut wal, _) = Wal::open(path, Options::new(bytes)).unwrap();
+    let last = wal.stats().last_segment;
+    while wal.stats().last_segment == last {
+        wal.append_and_sync(&[hard_state(1, 1, 0)]).unwrap();
+    }
+    for term in [2, 3] {
+        wal.append_and_sync(&[hard_state(1, term, 0)]).unwrap();
+    }
+    wal.prepare_spare().unwrap();
+    segment::name(last + 1)
+}
+
+#[test]
+fn a_newest_segment_that_was_cut_short_is_damage() {
+    let (dir, damaged) = (temp_dir(), temp_dir());
+    trimmed_log(dir.path());
+    // A recycled file, then new ones of other sizes.
+    for bytes in [SEGMENT, 2 * SEGMENT, SEGMENT] {
+        let name = continue_with_segments_of(dir.path(), bytes);
+        let written = image(dir.path());
+        // Another setting does not change the length that the anchor requires.
+        drop(Wal::open(dir.path(), Options::new(4 * SEGMENT)).unwrap());
+        for good in [written, image(dir.path())] {
+            restore(damaged.path(), &good);
+            open_or_damage(damaged.path()).unwrap();
+            for length in [SECTOR, 2 * SECTOR + 100, bytes as usize - 1] {
+                let mut image = good.clone();
+                image.get_mut(&name).unwrap().truncate(length);
+                restore(damaged.path(), &image);
+                let found = open_or_damage(damaged.path()).expect_err("a cut was not detected");
+                assert_eq!(segment::name(found.segment), name);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_spare_that_was_cut_short_is_no_damage() {
+    let dir = temp_dir();
+    continue_with_segments_of(dir.path(), SEGMENT);
+    fs::write(dir.path().join(segment::name(2)), [0; SECTOR]).unwrap();
+    open_or_damage(dir.path()).unwrap();
+}
+
+/// Flips a bit in both copies of a slot of the anchor.
+fn damage_slot(anchor: &mut [u8], slot: usize) {
+    for page in anchor.chunks_mut(PAGE_BYTES) {
+        page[slot * SECTOR + 20] ^= 1;
+    }
+}
+
+#[test]
+fn one_unreadable_page_of_the_anchor_is_no_damage() {
+    let dir = temp_dir();
+    trimmed_log(dir.path());
+    let mut good = image(dir.path());
+    for is_from_earlier_commit in [false, true] {
+        if is_from_earlier_commit {
+            good.get_mut("anchor").unwrap().truncate(2 * SECTOR);
+            restore(dir.path(), &good);
+            open_or_damage(dir.path()).unwrap();
+            good = image(dir.path());
+        }
+        for page in 0..2 {
+            let mut damaged = good.clone();
+            // As `read_all` returns it.
+            damaged.get_mut("anchor").unwrap()[page * PAGE_BYTES..][..PAGE_BYTES].fill(0xff);
+            restore(dir.path(), &damaged);
+            open_or_damage(dir.path()).unwrap();
+            let repaired = &image(dir.path())["anchor"];
+            assert!(repaired[..PAGE_BYTES] == repaired[PAGE_BYTES..], "{page}");
+        }
+    }
+}
+
+/// An earlier commit writes only the first page.
+#[test]
+fn an_outdated_copy_of_the_anchor_does_not_count_and_hides_no_trim() {
+    let dir = temp_dir();
+    drop(open(dir.path()));
+    let outdated = image(dir.path())["anchor"][PAGE_BYTES..].to_vec();
+    trimmed_log(dir.path());
+    let mut mixed = image(dir.path());
+    mixed.get_mut("anchor").unwrap()[PAGE_BYTES..].copy_from_slice(&outdated);
+    restore(dir.path(), &mixed);
+    open_or_damage(dir.path()).unwrap();
+    mixed.get_mut("anchor").unwrap()[..PAGE_BYTES].fill(0xff);
+    restore(dir.path(), &mixed);
+    open_or_damage(dir.path()).expect_err("the copy requires trimmed segments");
 }
 
 #[test]
@@ -199,7 +291,7 @@ fn a_lost_anchor_is_damage_and_one_bad_slot_is_not() {
     open_or_damage(&damaged_dir).expect_err("a zeroed anchor was not detected");
     for slot in 0..2 {
         let mut bytes = good["anchor"].clone();
-        bytes[slot * SECTOR + 20] ^= 1;
+        damage_slot(&mut bytes, slot);
         image.insert("anchor".to_owned(), bytes);
         restore(&damaged_dir, &image);
         let recovered = open_or_damage(&damaged_dir).unwrap();
@@ -227,7 +319,7 @@ fn one_bad_slot_of_the_anchor_is_no_damage_after_a_trim() {
     let good = image(dir.path());
     for slot in 0..2 {
         let mut image = good.clone();
-        image.get_mut("anchor").unwrap()[slot * SECTOR + 20] ^= 1;
+        damage_slot(image.get_mut("anchor").unwrap(), slot);
         restore(dir.path(), &image);
         open_or_damage(dir.path()).unwrap();
     }
