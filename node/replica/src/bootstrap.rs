@@ -22,9 +22,10 @@ use transport::{Identity, Inbound};
 /// Pause between two rounds of probes to the other founding members.
 const PROBE_PAUSE: Duration = Duration::from_millis(200);
 
-/// What to do with a node without data that cannot verify its callers.
-const HOW_TO_JOIN: &str = "If this node has lost its disk, list the other managers in cluster.members, set cluster.join = true, \
-     and restart it with a token (seaworthy cluster token create --role manager)";
+/// What to do with a node that started without data, and that an older cluster calls.
+pub(super) const HOW_TO_REJOIN: &str = "If this node has lost its disk: stop it, list the other managers in cluster.members, set cluster.join = true, \
+     and start it, with a token if their cluster requires authentication (seaworthy cluster token create --role manager). \
+     If it has created a new cluster meanwhile, save what was written there before the stop, and move its data directory away before the start";
 
 /// The identity of a node in a cluster.
 pub(super) struct ClusterIdentity {
@@ -191,7 +192,7 @@ fn sign_of_old_cluster(shared: &Shared, is_listed_by: &BTreeMap<String, bool>) -
         }
         // Members of an earlier version that require TLS do not say who they are.
         None if tls_calls.count > 1 => format!(
-            "{} has called this node with TLS, as the members of a cluster do. {HOW_TO_JOIN}",
+            "{} has called this node with TLS, as the members of a cluster do. {HOW_TO_REJOIN}",
             tls_calls.last_host
         ),
         None => return None,
@@ -211,7 +212,9 @@ fn may_join_callers(shared: &Shared) -> bool {
 
 fn needs_token(caller: &MemberConfig) -> String {
     let (name, peer) = (&caller.name, &caller.peer);
-    format!("{name} at {peer} has called this node as a member, which is not proven. {HOW_TO_JOIN}")
+    format!(
+        "{name} at {peer} has called this node as a member, which is not proven. {HOW_TO_REJOIN}"
+    )
 }
 
 /// Nodes that have called this node as a member of their cluster, except `others`, which are probed
@@ -242,9 +245,8 @@ pub(super) async fn find_older_cluster(shared: &Shared, me: &Identity) -> Option
             let (ours, name, other, peer) = (me.cluster_id, &me.name, &caller.name, &caller.peer);
             return Some(format!(
                 "this node started without data and created cluster {ours}, but {other} at {peer} has '{name}' as a member of cluster {theirs}. \
-                 To return to the older cluster: save what was written here since, stop this node, move its data directory away, set cluster.join = true, \
-                 list {other} in cluster.members, and start it, with a manager token if that cluster requires authentication. \
-                 To keep the new cluster: remove '{name}' from the older one or stop its members, and restart this node"
+                 {HOW_TO_REJOIN}. \
+                 To keep the new cluster: remove '{name}' from the older cluster or stop its members, and restart this node"
             ));
         }
     }

@@ -5,7 +5,7 @@
 //! Their calls stop writes only where anybody may write. Otherwise they cause a warning.
 
 use super::requires_auth;
-use crate::bootstrap::find_older_cluster;
+use crate::bootstrap::{HOW_TO_REJOIN, find_older_cluster};
 use crate::control::Control;
 use crate::host::Host;
 use crate::host::event_loop::TaskResult;
@@ -82,8 +82,7 @@ impl Control {
             format!(
                 "this node started without data and created a cluster, but callers at its peer address expect the certificate of another one, last {caller}. \
                  If that is a manager with a token of another cluster, give it a token of this one. \
-                 If this node was a member of an older cluster: save what was written here since, stop this node, move its data directory away, \
-                 list the other managers in cluster.members, set cluster.join = true, and start it with a manager token"
+                 {HOW_TO_REJOIN}"
             )
         })
     }
