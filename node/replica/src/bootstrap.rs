@@ -213,7 +213,7 @@ fn may_join_callers(shared: &Shared) -> bool {
 fn needs_token(caller: &MemberConfig) -> String {
     let (name, peer) = (&caller.name, &caller.peer);
     format!(
-        "{name} at {peer} has called this node as a member, which is not proven. {HOW_TO_REJOIN}"
+        "{name} at {peer} has called this node as a member, which cannot be verified. {HOW_TO_REJOIN}"
     )
 }
 

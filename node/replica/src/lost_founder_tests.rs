@@ -158,7 +158,7 @@ async fn a_node_that_requires_auth_does_not_ask_a_caller_to_admit_it() {
     let own = answer_probes(&n2, "n1", 0).await;
     let n1 = start(home.path(), &peer, NewClusterAuth::Required).await;
     announce(&peer, &own).await;
-    assert_waits(&n1, "not proven").await;
+    assert_waits(&n1, "cannot be verified").await;
     stop(n1).await;
     n2.stop().await;
 }
