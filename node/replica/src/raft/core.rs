@@ -317,9 +317,12 @@ impl Core {
                 "another membership change is in progress".to_owned(),
             ));
         }
-        self.raw
-            .propose_conf_change(context, change)
-            .map_err(convert_error)?;
+        let pending = self.raw.raft.pending_conf_index;
+        if let Err(error) = self.raw.propose_conf_change(context, change) {
+            // raft-rs marks the change as pending before it checks `max_uncommitted_size`.
+            self.raw.raft.pending_conf_index = pending;
+            return Err(convert_error(error));
+        }
         Ok(Index(self.raw.raft.raft_log.last_index()))
     }
 

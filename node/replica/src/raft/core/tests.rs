@@ -330,3 +330,24 @@ fn a_member_without_state_reports_a_candidate_that_its_log_does_not_reach() {
         assert_eq!(member.lagging_candidate(), lagging);
     }
 }
+
+#[test]
+fn a_change_that_is_dropped_for_its_size_does_not_block_the_next_one() {
+    let mut cores = [core(1), core(2), core(3)];
+    while cores[0].role() != Role::Leader {
+        cores[0].tick();
+        run_until_idle(&mut cores);
+    }
+    let mut change = raft::eraftpb::ConfChange {
+        node_id: 4,
+        ..Default::default()
+    };
+    change.set_change_type(ConfChangeType::AddLearnerNode);
+    let filler = vec![0; 1 << 20];
+    cores[0].propose(encode_context(7, 1), filler).unwrap();
+    let dropped = cores[0].propose_change(encode_context(7, 2), change.clone());
+    assert!(matches!(dropped, Err(Error::Dropped)), "{dropped:?}");
+    run_until_idle(&mut cores);
+    let index = cores[0].propose_change(encode_context(7, 3), change);
+    assert_eq!(index.unwrap(), Index(4));
+}
