@@ -23,11 +23,7 @@ impl Control {
         let conflict = |message: String| Error::new(Code::Conflict, message);
         let voters = self.raft().configuration().voters;
         if !voters.contains(&id.0) {
-            return Err(match self.raft().is_change_confirmed() {
-                true => conflict(format!("member {id} is already a learner")),
-                // A caller that repeats a demotion takes the conflict for done.
-                false => failure_error(Failure::Unconfirmed, self.leader_info()),
-            });
+            return Err(self.same_role_error(id, "learner"));
         }
         if voters.len() == 1 {
             let error = conflict(format!("member {id} is the last voter"));
@@ -56,6 +52,19 @@ impl Control {
             ..member
         };
         Ok(conf_change(ConfChangeType::AddLearnerNode, &learner))
+    }
+
+    /// The response to a promotion or demotion of a member that has `role` in the applied
+    /// configuration. A caller that repeats its change takes the final conflict for done.
+    pub(super) fn same_role_error(&self, id: NodeId, role: &str) -> Error {
+        if !self.raft().is_change_confirmed() {
+            failure_error(Failure::Unconfirmed, self.leader_info())
+        } else if self.raft().has_pending_change() {
+            // A new leader may not have applied the opposite change, which was reported as done.
+            change_in_progress()
+        } else {
+            Error::new(Code::Conflict, format!("member {id} is already a {role}"))
+        }
     }
 }
 

@@ -213,11 +213,7 @@ impl Control {
     fn plan_promote(&self, host: &Host, id: NodeId) -> Result<ConfChange, Error> {
         let member = self.member(id)?;
         if !self.raft().configuration().learners.contains(&id.0) {
-            return Err(match self.raft().is_change_confirmed() {
-                true => Error::new(Code::Conflict, format!("member {id} is already a voter")),
-                // A caller that repeats a promotion takes the conflict for done.
-                false => failure_error(Failure::Unconfirmed, self.leader_info()),
-            });
+            return Err(self.same_role_error(id, "voter"));
         }
         let progress = self.progress(host).get(&id).copied();
         if !progress.is_some_and(|one| self.has_caught_up(&one)) {

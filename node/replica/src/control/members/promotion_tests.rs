@@ -78,3 +78,26 @@ async fn a_member_whose_addition_is_not_applied_yet_is_not_reported_as_unknown()
     let error = control.plan_remove(host, NodeId(3)).unwrap_err();
     assert_eq!(error.code, Code::NotFound);
 }
+
+#[tokio::test]
+async fn no_member_already_has_a_role_while_a_change_is_not_applied() {
+    let mut node = ManualNode::start().await;
+    let add = |node: &mut ManualNode, name: &str, peer: &str| {
+        let (control, host) = node.parts();
+        let add = control.plan_add(name.into(), peer.into(), "http:1".into());
+        let deadline = host.now().plus(OWN_CHANGE_TIMEOUT);
+        control.propose_change(host, add.unwrap(), None, deadline);
+    };
+    add(&mut node, "n2", "127.0.0.1:1");
+    node.settle().await;
+    add(&mut node, "n3", "127.0.0.1:2");
+    for is_pending in [true, false] {
+        let (control, host) = node.parts();
+        let promoted = control.plan_promote(host, NodeId(1)).unwrap_err();
+        let demoted = control.plan_demote(host, NodeId(2)).unwrap_err();
+        for error in [promoted, demoted] {
+            assert_eq!((error.code, error.retryable), (Code::Conflict, is_pending));
+        }
+        node.settle().await;
+    }
+}
