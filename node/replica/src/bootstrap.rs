@@ -15,7 +15,7 @@ use rt::Event;
 use state::command::Member;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use transport::wire::{Join, ProbeAnswer};
 use transport::{Identity, Inbound};
 
@@ -26,6 +26,10 @@ const PROBE_PAUSE: Duration = Duration::from_millis(200);
 pub(super) const HOW_TO_REJOIN: &str = "If this node has lost its disk: stop it, list the other managers in cluster.members, set cluster.join = true, \
      and start it, with a token if their cluster requires authentication (seaworthy cluster token create --role manager). \
      If it has created a new cluster meanwhile, save what was written there before the stop, and move its data directory away before the start";
+
+/// The callers that have answered a probe, by peer address. Each has the cluster of which it has
+/// ever listed this node as a member, or none.
+type Listings = BTreeMap<String, Option<ClusterId>>;
 
 /// The identity of a node in a cluster.
 pub(super) struct ClusterIdentity {
@@ -59,23 +63,33 @@ pub(super) async fn find_cluster(
         });
     }
     let early = startup_probe_answer(shared, incarnation, lost.as_deref());
-    let seek = bootstrap_or_join(shared, incarnation, lost);
+    let listings = watch::Sender::new(Listings::new());
+    let answer = || {
+        let mut answer = early.clone();
+        if answer.lost.is_empty() {
+            // The other founding members may not have been called yet.
+            answer.lost = sign_of_old_cluster(shared, &listings.borrow()).unwrap_or_default();
+        }
+        answer
+    };
+    let seek = bootstrap_or_join(shared, incarnation, lost, &listings);
     tokio::pin!(seek);
     loop {
         tokio::select! {
             biased; // The result first; then requests, which include a stop; then peers.
             identity = &mut seek => return identity.map_err(StartupAborted::Failed),
             request = requests.recv() => reject_during_startup(request)?,
-            inbound = inbox.recv() => respond_during_startup(&early, inbound),
+            inbound = inbox.recv() => respond_during_startup(answer, inbound),
         }
     }
 }
 
 /// Probes other nodes until this node has bootstrapped or joined a cluster.
-pub(super) async fn bootstrap_or_join(
+async fn bootstrap_or_join(
     shared: &Shared,
     incarnation: Incarnation,
     lost: Option<String>,
+    listings: &watch::Sender<Listings>,
 ) -> Result<ClusterIdentity, String> {
     let config = &shared.config;
     let me = shared.config.as_member();
@@ -84,8 +98,6 @@ pub(super) async fn bootstrap_or_join(
     let wait = caller_timeout(shared, &others);
     let mut founds_from = shared.env.clock.now().plus(wait);
     let mut has_tls_call = false;
-    // By peer address: whether a caller has ever answered that this node is one of its members.
-    let mut is_listed_by: BTreeMap<String, bool> = BTreeMap::new();
     loop {
         let callers = callers(shared, &others);
         let mut answers = Vec::new();
@@ -110,7 +122,12 @@ pub(super) async fn bootstrap_or_join(
             // Some nodes only call this address because another node had it before: use the answer
             // only if it lists this node as a member.
             let is_listed = answer.members.iter().any(|one| one.name == me.name);
-            *is_listed_by.entry(caller.peer.clone()).or_default() |= is_listed;
+            listings.send_modify(|listings| {
+                let listing = listings.entry(caller.peer.clone()).or_default();
+                *listing = is_listed
+                    .then_some(ClusterId(answer.cluster_id))
+                    .or(*listing);
+            });
             if is_listed && may_join_callers(shared) {
                 answers.push((caller, answer));
             } else if is_listed {
@@ -122,6 +139,10 @@ pub(super) async fn bootstrap_or_join(
             // decided.
             let own = own_identity(shared, incarnation, answer);
             if let Some(identity) = own.filter(|_| lost.is_none()) {
+                // The others have bootstrapped before this node knew of its older cluster.
+                if is_listed_elsewhere(shared, &listings.borrow(), identity.cluster) {
+                    continue;
+                }
                 return Ok(identity);
             }
             match join(shared, incarnation, &other.peer).await {
@@ -138,25 +159,22 @@ pub(super) async fn bootstrap_or_join(
         // A directory that had data must not bootstrap a cluster: its old cluster may still exist.
         let may_found = all_fresh && !config.cluster.join && lost.is_none() && objection.is_none();
         // One TLS call may be the check of a load balancer. A member repeats it in this time.
-        if !has_tls_call && shared.peer_policy.tls_calls().count > 0 {
+        if others.is_empty() && !has_tls_call && shared.peer_policy.tls_calls().count > 0 {
             has_tls_call = true;
             founds_from = shared.env.clock.now().plus(wait * 2);
         }
-        let old_cluster = (may_found && others.is_empty())
-            .then(|| sign_of_old_cluster(shared, &is_listed_by))
-            .flatten();
+        let old_cluster = sign_of_old_cluster(shared, &listings.borrow());
         if may_found && old_cluster.is_none() && shared.env.clock.now() >= founds_from {
             let now_ms = shared.env.clock.wall_ms();
             let mut identity = compute_identity(&founders, &me.name, incarnation, &answers, now_ms);
             identity.origin.requires_auth = config.requires_auth();
             return Ok(identity);
         }
-        let waiting_for = match objection {
-            _ if may_found => old_cluster.unwrap_or_else(|| {
-                "a check whether this node belongs to an existing cluster".to_owned()
-            }),
+        let waiting_for = match (old_cluster, objection) {
             _ if all_fresh && lost.is_some() => no_member_with_data(),
-            Some(objection) if !config.cluster.join => objection,
+            (Some(sign), _) if all_fresh && !config.cluster.join => sign,
+            _ if may_found => "a check whether this node belongs to an existing cluster".to_owned(),
+            (_, Some(objection)) if !config.cluster.join => objection,
             _ => waiting_for(&silent, &refusals),
         };
         shared.set_condition(match &lost {
@@ -169,21 +187,21 @@ pub(super) async fn bootstrap_or_join(
     }
 }
 
-/// How long this node waits for calls before it bootstraps a cluster. A node that does so on its
-/// own has no other node to probe: it may have been the first member of a cluster that grew, and
-/// have lost its disk. The members of that cluster call it all the time.
+/// How long this node waits for calls before it bootstraps a cluster. The founding members of a
+/// cluster that grew may all have lost their disks. The other members call them all the time.
 fn caller_timeout(shared: &Shared, others: &[&MemberConfig]) -> Duration {
     match others.is_empty() {
         true => shared.knobs.connect_timeout + shared.knobs.reconnect_max,
-        false => Duration::ZERO,
+        // A call to any of them is enough, and the wait of the first one serves for all.
+        false => shared.knobs.reconnect_max,
     }
 }
 
-/// What a node that would bootstrap a cluster alone waits for instead, because it may be a member
-/// of one. A caller that has fallen silent still counts: it may only be restarting.
-fn sign_of_old_cluster(shared: &Shared, is_listed_by: &BTreeMap<String, bool>) -> Option<String> {
-    let mut callers = callers(shared, &[]).into_iter();
-    let caller = callers.find(|one| is_listed_by.get(&one.peer) != Some(&false));
+/// What a node that would bootstrap a cluster waits for instead, because it may be a member of
+/// one. A caller that has fallen silent still counts: it may only be restarting.
+fn sign_of_old_cluster(shared: &Shared, listings: &Listings) -> Option<String> {
+    let mut callers = outside_callers(shared).into_iter();
+    let caller = callers.find(|one| listings.get(&one.peer) != Some(&None));
     let tls_calls = shared.peer_policy.tls_calls();
     let sign = match caller {
         Some(caller) if !may_join_callers(shared) => needs_token(&caller),
@@ -191,7 +209,8 @@ fn sign_of_old_cluster(shared: &Shared, is_listed_by: &BTreeMap<String, bool>) -
             format!("{name} at {peer} has called this node as a member, and does not respond now")
         }
         // Members of an earlier version that require TLS do not say who they are.
-        None if tls_calls.count > 1 => format!(
+        // With several founding members, the calls may be those of one that is ahead.
+        None if tls_calls.count > 1 && founding_members(shared).len() == 1 => format!(
             "{} has called this node with TLS, as the members of a cluster do. {HOW_TO_REJOIN}",
             tls_calls.last_host
         ),
@@ -201,6 +220,23 @@ fn sign_of_old_cluster(shared: &Shared, is_listed_by: &BTreeMap<String, bool>) -
         "the cluster that this node may belong to: {sign}. \
          To create a new cluster instead, stop those callers or change listen.peer, and restart this node"
     ))
+}
+
+/// Whether a caller has listed this node as a member of another cluster than `cluster`.
+fn is_listed_elsewhere(shared: &Shared, listings: &Listings, cluster: ClusterId) -> bool {
+    let listing = |one: MemberConfig| *listings.get(&one.peer)?;
+    let mut clusters = outside_callers(shared).into_iter().filter_map(listing);
+    clusters.any(|theirs| theirs != cluster)
+}
+
+/// Callers besides the other founding members, which may spell their addresses differently.
+fn outside_callers(shared: &Shared) -> Vec<MemberConfig> {
+    let founders = founding_members(shared);
+    let others = founders.iter().filter(|one| one.name != shared.config.name);
+    let others: Vec<&MemberConfig> = others.collect();
+    let mut callers = callers(shared, &others);
+    callers.retain(|caller| !others.iter().any(|one| one.name == caller.name));
+    callers
 }
 
 /// Whether this node may join the cluster of a caller that its configuration does not list. Anybody
@@ -232,10 +268,19 @@ fn callers(shared: &Shared, others: &[&MemberConfig]) -> Vec<MemberConfig> {
 }
 
 /// Checks whether members of an older cluster still call this node, although it bootstrapped a new
-/// cluster on its own. Returns what that means and what to do. It happens if the node's disk was
+/// cluster of `founders`. Returns what that means and what to do. It happens if their disks were
 /// lost and the other members started later.
-pub(super) async fn find_older_cluster(shared: &Shared, me: &Identity) -> Option<String> {
-    for caller in callers(shared, &[]) {
+pub(super) async fn find_older_cluster(
+    shared: &Shared,
+    me: &Identity,
+    founders: &[Member],
+) -> Option<String> {
+    // Another founding member can have another cluster id after an interrupted bootstrap.
+    let is_other_founder =
+        |name: &str| name != me.name && founders.iter().any(|one| one.name == name);
+    let mut callers = callers(shared, &[]);
+    callers.retain(|one| !is_other_founder(&one.name));
+    for caller in callers {
         let Ok(answer) = probe(shared, &caller).await else {
             continue;
         };
@@ -501,9 +546,9 @@ fn startup_probe_answer(
 }
 
 /// Answers a peer during startup.
-fn respond_during_startup(answer: &ProbeAnswer, inbound: Option<Inbound>) {
+fn respond_during_startup(answer: impl FnOnce() -> ProbeAnswer, inbound: Option<Inbound>) {
     match inbound {
-        Some(Inbound::Probe { reply }) => drop(reply.send(answer.clone())),
+        Some(Inbound::Probe { reply }) => drop(reply.send(answer())),
         Some(Inbound::Join { reply, .. }) => {
             let error = Error::new(Code::NoLeader, "this node is still starting");
             drop(reply.send(Err(error)));

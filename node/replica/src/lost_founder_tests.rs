@@ -1,8 +1,8 @@
-//! The first manager of a grown cluster has lost its disk, and its configuration lists no other
-//! node. The tests play its callers, which it cannot tell from strangers.
+//! The founding members of a grown cluster have lost their disks, and their configurations list no
+//! other node. The tests play their callers, which they cannot tell from strangers.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
-use crate::cluster_tests::{free, stop, wait_for_status};
+use crate::cluster_tests::{founder, free, stop, wait_for_status};
 use crate::testing::{self, Running};
 use base::config::{Config, NewClusterAuth, TokenText};
 use base::knobs::Knobs;
@@ -24,8 +24,27 @@ async fn start(home: &Path, peer: &str, auth: NewClusterAuth) -> Running {
     start_with(Config::single_node(home), peer, auth).await
 }
 
-async fn start_with(mut config: Config, peer: &str, auth: NewClusterAuth) -> Running {
-    config.name = "n1".to_owned();
+async fn start_with(config: Config, peer: &str, auth: NewClusterAuth) -> Running {
+    start_as("n1", config, peer, auth).await
+}
+
+/// Starts one of the founding members n1 and n3, which are at `peers`.
+async fn start_founder(
+    home: &Path,
+    peers: &[String; 2],
+    place: usize,
+    auth: NewClusterAuth,
+) -> Running {
+    let members = vec![founder("n1", &peers[0]), founder("n3", &peers[1])];
+    let name = members[place].name.clone();
+    let mut config = Config::single_node(home);
+    config.data_dir = home.join(&name);
+    config.cluster.members = members;
+    start_as(&name, config, &peers[place], auth).await
+}
+
+async fn start_as(name: &str, mut config: Config, peer: &str, auth: NewClusterAuth) -> Running {
+    config.name = name.to_owned();
     config.listen.peer = peer.to_owned();
     config.cluster.auth = Some(auth);
     let knobs = Knobs {
@@ -33,7 +52,7 @@ async fn start_with(mut config: Config, peer: &str, auth: NewClusterAuth) -> Run
         reconnect_max: Duration::from_millis(20),
         ..Knobs::default()
     };
-    let env = real::env("n1").unwrap();
+    let env = real::env(name).unwrap();
     testing::start(env, config, knobs).await.unwrap()
 }
 
@@ -61,11 +80,29 @@ async fn announce(peer: &str, own: &str) -> Option<ProbeAnswer> {
     frame.open(Kind::ProbeAnswer, "a probe response").ok()
 }
 
+async fn incarnation_at(peer: &str) -> u64 {
+    loop {
+        if let Some(answer) = announce(peer, "").await {
+            return answer.incarnation;
+        }
+    }
+}
+
 /// Answers probes as a member of cluster 7, which has the founding member `name` with the data
 /// directory `incarnation`. Returns the address.
 async fn answer_probes(tasks: &TaskGroup, name: &str, incarnation: u64) -> String {
+    answer_probes_at(tasks, "127.0.0.1:0", 7, name, incarnation).await
+}
+
+async fn answer_probes_at(
+    tasks: &TaskGroup,
+    at: &str,
+    cluster_id: u64,
+    name: &str,
+    incarnation: u64,
+) -> String {
     let env = real::env("n2").unwrap();
-    let mut listener = env.net.listen("127.0.0.1:0").await.unwrap();
+    let mut listener = env.net.listen(at).await.unwrap();
     let address = listener.local_address();
     let members = vec![Member {
         id: 1,
@@ -74,7 +111,7 @@ async fn answer_probes(tasks: &TaskGroup, name: &str, incarnation: u64) -> Strin
         ..Member::default()
     }];
     let answer = ProbeAnswer {
-        cluster_id: 7,
+        cluster_id,
         founders: members.clone(),
         members,
         ..ProbeAnswer::default()
@@ -172,14 +209,82 @@ async fn a_node_with_a_token_takes_no_identity_from_the_answer_to_a_probe() {
     config.cluster.join = true;
     config.cluster.token = Some(TokenText(token.reveal().to_string()));
     let n1 = start_with(config, &peer, NewClusterAuth::Required).await;
-    let incarnation = loop {
-        if let Some(answer) = announce(&peer, "").await {
-            break answer.incarnation;
-        }
-    };
+    let incarnation = incarnation_at(&peer).await;
     let n2 = TaskGroup::default();
     announce(&peer, &answer_probes(&n2, "n1", incarnation).await).await;
     assert_waits(&n1, "n2 reports: cannot reach").await;
     stop(n1).await;
+    n2.stop().await;
+}
+
+#[tokio::test]
+async fn a_call_to_one_founder_holds_back_all() {
+    let (home, peers) = (tempfile::tempdir().unwrap(), [free().await, free().await]);
+    let n2 = TaskGroup::default();
+    let n1 = start_founder(home.path(), &peers, 0, NewClusterAuth::Required).await;
+    announce(&peers[0], &answer_probes(&n2, "n1", 0).await).await;
+    n2.stop().await;
+    let n3 = start_founder(home.path(), &peers, 1, NewClusterAuth::Required).await;
+    tokio::join!(
+        assert_waits(&n1, "cannot be verified"),
+        assert_waits(&n3, "n1 reports")
+    );
+    stop(n1).await;
+    stop(n3).await;
+}
+
+#[tokio::test]
+async fn tls_calls_do_not_hold_back_several_founders() {
+    let (home, peers) = (tempfile::tempdir().unwrap(), [free().await, free().await]);
+    let n1 = start_founder(home.path(), &peers, 0, NewClusterAuth::Off).await;
+    tokio::join!(call_with_tls(&peers[0]), call_with_tls(&peers[0]));
+    let n3 = start_founder(home.path(), &peers, 1, NewClusterAuth::Off).await;
+    wait_for_status(&n1, |status| status.created.is_some()).await;
+    stop(n1).await;
+    stop(n3).await;
+}
+
+/// The test also plays n3, which has bootstrapped. The caller n2 has joined it, or is older.
+#[tokio::test]
+async fn a_late_founder_takes_its_identity_unless_another_cluster_lists_it() {
+    for cluster in [7, 9] {
+        let (home, peers) = (tempfile::tempdir().unwrap(), [free().await, free().await]);
+        let others = TaskGroup::default();
+        let n1 = start_founder(home.path(), &peers, 0, NewClusterAuth::Required).await;
+        let incarnation = incarnation_at(&peers[0]).await;
+        announce(&peers[0], &answer_probes(&others, "n1", 0).await).await;
+        let is_listed = |status: &Status| format!("{:?}", status.condition).contains("n2 at");
+        wait_for_status(&n1, is_listed).await;
+        answer_probes_at(&others, &peers[1], cluster, "n1", incarnation).await;
+        if cluster == 7 {
+            wait_for_status(&n1, |status| status.created.is_some()).await;
+        } else {
+            assert_waits(&n1, "cannot be verified").await;
+        }
+        stop(n1).await;
+        others.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_new_cluster_of_several_founders_is_contested_by_a_later_caller() {
+    let (home, peers) = (tempfile::tempdir().unwrap(), [free().await, free().await]);
+    let n2 = TaskGroup::default();
+    let n1 = start_founder(home.path(), &peers, 0, NewClusterAuth::Off).await;
+    let n3 = start_founder(home.path(), &peers, 1, NewClusterAuth::Off).await;
+    for node in [&n1, &n3] {
+        wait_for_status(node, |status| status.created.is_some()).await;
+    }
+    for (name, peer) in ["n1", "n3"].into_iter().zip(&peers) {
+        announce(peer, &answer_probes(&n2, name, 0).await).await;
+    }
+    let is_contested = |status: &Status| matches!(status.condition, Condition::Contested { .. });
+    tokio::select! {
+        biased; // Either may lead.
+        _ = wait_for_status(&n1, is_contested) => {}
+        _ = wait_for_status(&n3, is_contested) => {}
+    }
+    stop(n1).await;
+    stop(n3).await;
     n2.stop().await;
 }

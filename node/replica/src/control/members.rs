@@ -81,8 +81,8 @@ impl Members {
         self.all.iter().find(|one| one.id == id.0)
     }
 
-    /// Refuses commands and new members if an older cluster has this node as a member. With a
-    /// second member, this node would not check for that cluster again after a restart.
+    /// Refuses commands and new members if an older cluster has this node as a member. With one
+    /// more member, this node would not check for that cluster again after a restart.
     pub(super) fn check_uncontested(&self) -> Result<(), Error> {
         match &self.older_cluster {
             Some(reason) => Err(Error::new(Code::ReadOnly, reason.as_str())),
@@ -385,6 +385,8 @@ impl Control {
     pub(super) fn run_membership_tasks(&mut self, host: &mut Host, now: Instant) {
         if self.raft().role() != Role::Leader || self.stopping.is_some() {
             self.members.waiting.clear();
+            // Only a leader checks whether its cause has ended.
+            host.shared.set_older_cluster_warning(None);
             return;
         }
         self.advance_joins(host);

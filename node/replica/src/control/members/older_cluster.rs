@@ -1,5 +1,5 @@
-//! A new cluster of one node that an older cluster has as a member: the node had lost its disk, and
-//! started while the other members were off.
+//! A new cluster whose leader is a member of an older cluster: the founding members had lost their
+//! disks, and started while the other members were off.
 //!
 //! The node has nothing left with which it could verify those members, so anybody can pose as one.
 //! Their calls stop writes only where anybody may write. Otherwise they cause a warning.
@@ -13,7 +13,7 @@ use handle::Condition;
 use rt::Instant;
 use std::time::Duration;
 
-/// Age up to which a cluster of one node counts as new. Members of an older cluster that this node
+/// Age up to which a cluster counts as new. Members of an older cluster that this node
 /// belonged to should have started by then.
 const NEW_CLUSTER_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -25,14 +25,18 @@ const TLS_CALLS_MIN: u64 = 3;
 
 impl Control {
     /// Checks whether an older cluster has this node as a member, if this node bootstrapped a new
-    /// cluster of its own recently. An old cluster is not stopped by calls of unrelated nodes, and
-    /// neither is one that an operator has restored beside the old one.
+    /// cluster recently, which still has only its founding members. An old cluster is not stopped
+    /// by calls of unrelated nodes, and neither is one that an operator has restored beside the old
+    /// one.
     pub(super) fn check_older_cluster(&mut self, host: &mut Host, now: Instant) {
         let created = host.shared.status.borrow().created.clone();
         let created_ms = created.map_or(0, |created| created.at_ms);
         let age_ms = host.shared.env.clock.wall_ms().saturating_sub(created_ms);
-        let is_new = self.members.founders.len() == 1
-            && self.members.all.len() == 1
+        let (founders, all) = (&self.members.founders, &self.members.all);
+        let is_new = all
+            .iter()
+            .map(|one| one.id)
+            .eq(founders.iter().map(|one| one.id))
             && host.shared.fleet.fleet().backup.restored.is_none()
             && u128::from(age_ms) < NEW_CLUSTER_AGE_MAX.as_millis();
         if !is_new || self.members.older_cluster.is_some() {
@@ -43,7 +47,9 @@ impl Control {
             return;
         }
         self.members.next_caller_check = now.plus(CHECK_INTERVAL);
-        let tls_warning = self.check_tls_calls(host);
+        // Several founding members call each other before all have their certificates.
+        let is_alone = self.members.founders.len() == 1;
+        let tls_warning = self.check_tls_calls(host).filter(|_| is_alone);
         if host.shared.peer_policy.callers().is_empty() {
             return host.shared.set_older_cluster_warning(tls_warning);
         }
@@ -52,8 +58,9 @@ impl Control {
             host.identity.clone(),
             host.results.clone(),
         );
+        let founders = self.members.founders.clone();
         host.shared.tasks.spawn(async move {
-            match find_older_cluster(&shared, &me).await {
+            match find_older_cluster(&shared, &me, &founders).await {
                 // The replica may have ended.
                 Some(reason) => drop(results.send(TaskResult::OlderCluster(reason)).await),
                 None => shared.set_older_cluster_warning(tls_warning),
