@@ -79,7 +79,8 @@ impl<S: Source> FleetStream<S> {
         if self.ended {
             return None;
         }
-        let mut tick = self.api.clock.sleep(self.api.options.watch_progress);
+        let due = self.api.clock.now().plus(self.api.options.watch_progress);
+        let mut tick = self.api.clock.sleep_until(due);
         loop {
             match self.new_events() {
                 Ok(events) if events.is_empty() => {}
@@ -88,6 +89,10 @@ impl<S: Source> FleetStream<S> {
             }
             if is_stopping(&self.status.borrow_and_update()) {
                 return Some(self.end_with_node());
+            }
+            // The fleet may change during each look at it. Then `tick` is never polled.
+            if self.api.clock.now() >= due {
+                break;
             }
             let gone = tokio::select! {
                 biased; // Events first: a client that receives events needs no progress event.

@@ -242,6 +242,18 @@ async fn watch_sends_history_then_progress() {
     world.stop().await;
 }
 
+#[tokio::test]
+async fn watch_of_a_quiet_key_sends_progress_while_other_keys_change() {
+    let world = TestServer::new().await;
+    world.json("PUT", "/v1/kv/busy", "1").await;
+    // As in a busy cluster, there is a newer revision after each read of history.
+    (world.status).send_modify(|status| status.revision = base::types::Revision(1_000));
+    let head = "GET /v1/watch?from=1&key=quiet HTTP/1.1\r\nhost: x\r\n\r\n";
+    let progress = "id: 1\nevent: progress";
+    read_watch(&world, head, |text| text.matches(progress).count() > 1).await;
+    world.stop().await;
+}
+
 /// The status of a node that has just started shows revision 0.
 #[tokio::test]
 async fn watch_without_from_sends_no_history() {

@@ -4,8 +4,8 @@
 //! slow client holds at most one batch in memory. If it is too slow, the history that it needs is
 //! compacted, and the stream ends with an error event. Only the last event of a revision carries an
 //! `id`: a client that disconnects within a revision resumes (`Last-Event-ID`) with the whole
-//! revision and misses nothing. When there are no changes, `progress` events are sent, which
-//! advance the `id` too.
+//! revision and misses nothing. While the watched keys do not change, `progress` events are sent,
+//! which advance the `id` too. Only a write finds out that a client has gone.
 
 use super::Api;
 use super::kv::key_range;
@@ -23,6 +23,7 @@ use futures::{Stream, StreamExt};
 use handle::{Condition, Status};
 use http::header::CACHE_CONTROL;
 use http::{HeaderValue, StatusCode};
+use rt::Instant;
 use serde::Serialize;
 use state::command::KeyEvent;
 use state::{HistoryQuery, WatchBatch};
@@ -126,20 +127,21 @@ impl Watch {
         if let Some(first) = self.first.take() {
             return Some(first);
         }
+        // Changes of other keys do not postpone the progress event.
+        let due = self.api.clock.now().plus(self.api.options.watch_progress);
         loop {
             if self.ended {
                 return None;
             }
-            let has_changed = self.wait_for_change().await;
+            let has_changed = self.wait_for_change(due).await;
             if let Some(error) = self.shutdown_error() {
                 return Some(self.end(&error));
             }
             match self.history().await {
                 Err(error) => return Some(self.end(&error)),
                 Ok(batch) => {
-                    // Without changes the client gets a progress event. After a status change
-                    // without events it gets nothing.
-                    let text = self.format_events(batch, !has_changed);
+                    let is_due = !has_changed || self.api.clock.now() >= due;
+                    let text = self.format_events(batch, is_due);
                     if !text.is_empty() {
                         return Some(text);
                     }
@@ -149,9 +151,8 @@ impl Watch {
     }
 
     /// Waits for a new revision (true) or until a progress event is due (false).
-    async fn wait_for_change(&mut self) -> bool {
-        let silence = self.api.options.watch_progress;
-        let mut tick = self.api.clock.sleep(silence);
+    async fn wait_for_change(&mut self, due: Instant) -> bool {
+        let mut tick = self.api.clock.sleep_until(due);
         loop {
             {
                 let status = self.status.borrow_and_update();
@@ -160,7 +161,7 @@ impl Watch {
                 }
             }
             tokio::select! {
-                biased; // Changes first: a busy watch needs no progress events.
+                biased; // Changes first: their events make a progress event unnecessary.
                 changed = self.status.changed() => {
                     if changed.is_err() {
                         return true; // The replica has ended; the next request to it returns the error.

@@ -430,13 +430,15 @@ impl Watches {
         let latest = self.revision();
         let mut silent = Vec::new();
         for (id, watch) in &mut self.all {
-            if watch.reports_progress && watch.is_silent && watch.is_at(latest) {
-                silent.push(*id);
+            // In a busy cluster there is a newer revision after each read.
+            let reached = latest.min(Revision(watch.next.0 - 1));
+            if watch.reports_progress && watch.is_silent && watch.is_at(reached) {
+                silent.push((*id, reached));
             }
             watch.is_silent = true;
         }
-        for id in silent {
-            answer.send(&self.response(id, latest)).await?;
+        for (id, reached) in silent {
+            answer.send(&self.response(id, reached)).await?;
         }
         Ok(())
     }

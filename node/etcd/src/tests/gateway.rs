@@ -156,6 +156,21 @@ async fn a_watch_of_a_future_revision_gets_no_earlier_progress_or_events() {
 }
 
 #[tokio::test]
+async fn a_watch_of_a_quiet_key_reports_its_progress_while_other_keys_change() {
+    let server = TestServer::new().await;
+    post(&server, "kv/put", json!({ "key": "Yg==" })).await;
+    // As in a busy cluster, there is a newer revision after each read of history.
+    (server.status).send_modify(|status| status.revision = base::types::Revision(1_000));
+    let create = json!({ "key": "YQ==", "start_revision": 1, "progress_notify": true });
+    let mut watch = open(&server, "watch", json!({ "create_request": create })).await;
+    assert_eq!(watch.next().await["result"]["created"], true);
+    let progress = watch.next().await;
+    assert_eq!(progress["result"]["header"]["revision"], "1");
+    assert!(progress["result"]["events"].is_null());
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_lock_goes_to_the_oldest_contender_that_still_waits_and_has_its_lease() {
     let server = TestServer::new().await;
     let mut contenders = Vec::new();
