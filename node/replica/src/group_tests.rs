@@ -1,6 +1,7 @@
 //! Tests of whole nodes with several groups, over real sockets and disks.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
+mod entry_size;
 mod install;
 
 use crate::BOOTSTRAP_POSITION;

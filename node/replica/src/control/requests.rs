@@ -121,6 +121,9 @@ impl Control {
                 deadline,
                 reply,
             } => {
+                if let Err(error) = host.check_command_size(command.encoded_len()) {
+                    return respond_error(reply, error);
+                }
                 let (request, responder) =
                     (PeerRequest::Propose(command), Responder::Command(reply));
                 self.handle_or_forward(host, request, responder, deadline);
@@ -270,6 +273,12 @@ impl Control {
         let responder = Responder::Remote(reply);
         if let PeerRequest::Dispatch(call) = ask {
             return self.call_manager(host, *call, responder);
+        }
+        // Earlier versions forward whatever fits into a frame.
+        if let PeerRequest::Propose(command) = &ask
+            && let Err(error) = host.check_command_size(command.encoded_len())
+        {
+            return respond_with_error(responder, error);
         }
         if self.raft().role() == Role::Leader {
             self.handle_as_leader(host, ask, responder, deadline);

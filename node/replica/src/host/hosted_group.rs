@@ -269,10 +269,13 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
                 command,
                 deadline,
                 reply,
-            } => Input::Propose {
-                request: Some(self.add(Requester::Command(reply))),
-                command,
-                deadline,
+            } => match host.check_command_size(command.len()) {
+                Ok(()) => Input::Propose {
+                    request: Some(self.add(Requester::Command(reply))),
+                    command,
+                    deadline,
+                },
+                Err(error) => return drop(reply.send(Err(error))),
             },
             GroupCall::Change {
                 change,

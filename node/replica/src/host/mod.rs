@@ -43,6 +43,9 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use transport::Identity;
 
+/// Part of a frame that is kept for the leader's additions to a command, and for the headers of its
+/// entry and message. They need less than 300 bytes.
+pub(crate) const APPEND_OVERHEAD_BYTES: usize = 1 << 10;
 /// Pause between attempts to record that this node's log must not be used again.
 const RECORD_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -166,6 +169,20 @@ impl Host {
                     .await,
             );
         });
+    }
+
+    /// Refuses a command of `bytes` that no frame could take to a follower. Its entry would never
+    /// commit, and neither would any after it.
+    pub(crate) fn check_command_size(&self, bytes: usize) -> Result<(), Error> {
+        let bytes_max = (self.shared.knobs.frame_bytes_max).saturating_sub(APPEND_OVERHEAD_BYTES);
+        if bytes <= bytes_max {
+            return Ok(());
+        }
+        let message = format!(
+            "the command has {bytes} bytes, but an entry of the log can have at most {bytes_max}"
+        );
+        let hint = "the command was not executed; split it into smaller requests";
+        Err(Error::new(Code::TooLarge, message).hint(hint))
     }
 
     /// Reads entries of a group from the log on disk, for followers.
