@@ -88,6 +88,8 @@ const UNDONE_BYTES_MAX: usize = 64 << 20;
 const HISTORY_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of events that one history page reads, whether they match or not.
 const HISTORY_SCAN_MAX: usize = 10_000;
+/// As [`HISTORY_SCAN_MAX`], in bytes.
+const HISTORY_SCAN_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
@@ -616,7 +618,8 @@ impl HistoryQuery {
 }
 
 /// Events of a key range, in whole revisions, about `events_max` of them. One call may not reach
-/// the latest revision: continue after `through` until it does.
+/// the latest revision, even if it returns no events: continue after `through` until it does. Each
+/// call reads at least one revision.
 pub fn history(
     view: &dyn View,
     query: &HistoryQuery,
@@ -632,13 +635,14 @@ pub fn history(
     }
     let span = KeyRange::new(&query.key, &query.range_end);
     let (mut events, mut previous) = (Vec::new(), Vec::new());
-    let (mut looked_at, mut bytes, mut last) = (0, 0, from - 1);
+    let (mut looked_at, mut scanned_bytes, mut bytes, mut last) = (0, 0, 0, from - 1);
     let (start, end) = keys::history_range(from, 0, u64::MAX);
     for record in view.scan(&start, &end) {
         let (key, raw) = record.map_err(ReadError::State)?;
         let (revision, _) = keys::history_position(&key);
         let full = events.len() >= events_max.max(1)
             || looked_at >= HISTORY_SCAN_MAX
+            || scanned_bytes >= HISTORY_SCAN_BYTES_MAX
             || bytes >= HISTORY_BYTES_MAX;
         if full && revision != last {
             return Ok(WatchBatch {
@@ -649,6 +653,7 @@ pub fn history(
         }
         last = revision;
         looked_at += 1;
+        scanned_bytes += raw.len();
         let past: StoredEvent = decode("event", raw)?;
         if span.contains(&past.event.kv.key) {
             bytes += past.event.encoded_len();

@@ -462,3 +462,28 @@ fn the_ranges_of_a_transaction_pass_each_deleted_key_once() {
     assert_eq!(counts.collect::<Vec<_>>(), [10, 5, 20, 0, 17, 16]);
     assert_eq!(view.count.get(), 1);
 }
+
+#[test]
+fn a_page_of_history_ends_after_large_values_of_other_keys() {
+    let mut m = TestState::new();
+    let large = |key: &'static str| {
+        TxnStep::Put(Put {
+            key: key.into(),
+            value: vec![0; 8 << 20].into(),
+            ..Put::default()
+        })
+    };
+    let last = TxnStep::Put(put("d", "1"));
+    assert_eq!(
+        refusal(&m.op(txn(vec![large("b"), large("c"), last]))),
+        None
+    );
+    m.op(Op::Put(put("a", "1")));
+    let page = |from, key: &'static str| {
+        let batch = history(&m.0, &HistoryQuery::new(Revision(from), key, ""), 9).unwrap();
+        (batch.events.len(), batch.through.0)
+    };
+    assert_eq!(page(1, "a"), (0, 1));
+    assert_eq!(page(2, "a"), (1, 2));
+    assert_eq!(page(1, "d"), (1, 1), "a page has whole revisions");
+}
