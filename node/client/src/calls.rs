@@ -145,7 +145,9 @@ impl Client {
         })?;
         while whole.done.more {
             let part = next_part().await.map_err(Error::with_unknown_outcome)?;
+            let was_partial = whole.place.partial;
             whole.place = part.place;
+            whole.place.partial |= was_partial;
             whole.done.deleted += part.done.deleted;
             whole.done.prev.extend(part.done.prev);
             whole.done.more = part.done.more;

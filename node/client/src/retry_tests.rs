@@ -7,7 +7,7 @@
 use super::tests::{answer, client, plain, scripted};
 use super::{Client, Options, Range, Retry, WriteOptions};
 use api::test_server::{TestServer, WriteFault, refused};
-use base::error::{Code, Refusal};
+use base::error::{Code, Error, Refusal};
 use state::command::{DeleteDone, Done};
 
 const SESSION: &str = r#"{"revision":1,"index":1,"replayed":false,"id":1}"#;
@@ -85,5 +85,24 @@ async fn a_write_in_a_session_succeeds_when_the_read_only_mode_ends() {
     world.replica.lock().unwrap().write_faults.push_back(lost);
     let error = put().await.unwrap_err();
     assert_eq!((error.code, error.outcome_unknown), (Code::ReadOnly, true));
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn a_deletion_is_partial_if_one_of_its_parts_is() {
+    let world = TestServer::new().await;
+    let too_large = serde_json::to_string(&Error::new(Code::TooLarge, "too many keys")).unwrap();
+    let first =
+        r#"{"revision":1,"index":1,"replayed":true,"partial":true,"deleted":2,"more":true}"#;
+    let last = r#"{"revision":2,"index":2,"replayed":false,"deleted":1}"#;
+    let answers = vec![
+        answer("413 Content Too Large", &too_large),
+        answer("200 OK", first),
+        answer("200 OK", last),
+    ];
+    let (address, _) = scripted(&world.env, &world.tasks, answers).await;
+    let client = Client::with_options(&world.env, &world.tasks, vec![address], plain());
+    let whole = client.delete_range(&Range::All, true).await.unwrap();
+    assert_eq!((whole.done.deleted, whole.place.partial), (3, true));
     world.stop().await;
 }
