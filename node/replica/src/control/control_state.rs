@@ -505,6 +505,13 @@ fn record_effects(data: &Bytes, outcome: &Outcome, leases: &mut Vec<LeaseId>, me
             Some(Op::MemberUpdate(_)) => *members = true,
             _ => {}
         },
+        // The site may be the primary again at the end of this batch: the timers must restart.
+        Some(Done::Refused(refused)) if refused.reason() == base::error::Refusal::NotPrimary => {
+            if let Ok(Some(Op::LeaseExpire(many))) = Command::decode(data.clone()).map(|one| one.op)
+            {
+                leases.extend(many.leases.iter().map(|one| LeaseId(one.id)));
+            }
+        }
         _ => {}
     }
 }
@@ -522,6 +529,7 @@ fn all_leases(store: &Store) -> Result<Vec<LeaseChange>, store::Error> {
 
 #[cfg(test)]
 mod tests {
+    mod refused_expiry;
     mod shortage;
 
     use super::*;

@@ -52,9 +52,9 @@ impl Control {
             return;
         }
         let leads = self.raft().role() == Role::Leader;
-        if leads && host.disk.read_only && !host.has_reserve_space() {
-            // No client can renew its lease: each lease gets its full time again when there is
-            // space.
+        let is_full = host.disk.read_only && !host.has_reserve_space();
+        if leads && (is_full || self.members.check_uncontested().is_err()) {
+            // No client can renew its lease: each lease gets its full time again afterwards.
             return self.leases.reset(true);
         }
         // The applier's queue keeps the order: the leases are read after all previous entries.
@@ -286,5 +286,25 @@ mod tests {
         });
         assert!(ended.await.is_ok(), "the lease has no timer");
         node.handle.stop("test").await;
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn a_contested_leader_expires_no_leases() {
+        let mut node = crate::host::event_loop::tests::ManualNode::start().await;
+        let due = [crate::control::control_state::LeaseChange {
+            id: base::types::LeaseId(1),
+            alive: Some((Duration::ZERO, 0)),
+        }];
+        for expires in [true, false] {
+            let (control, host) = node.parts();
+            let (before, now) = (control.raft().commit(), host.now());
+            control.leases.update(&due, false, now);
+            control.expire_leases(host, now);
+            node.settle().await;
+            let (control, host) = node.parts();
+            assert_eq!(control.raft().commit() > before, expires);
+            control.on_older_cluster(host, "n2 calls".to_owned());
+        }
     }
 }
