@@ -85,7 +85,11 @@ impl AddressBook {
 
     /// Stores the result of a failed attempt to connect to `id`.
     pub(super) fn failed(&self, id: NodeId, refusal: Option<String>) {
-        self.lock().entry(id).or_default().refusal = refusal;
+        let mut book = self.lock();
+        let place = book.entry(id).or_default();
+        place.refusal = refusal;
+        // It may be from a connection for requests or snapshots, whose end is not reported.
+        place.release = None;
     }
 
     /// Why peers cannot be connected to although they are reached.
@@ -185,6 +189,9 @@ mod tests {
         book.record(PEER, "old", greeting("old"));
         assert_eq!(book.releases(), [(PEER, Release::own(3))].into());
         book.disconnected(PEER);
+        assert!(book.releases().is_empty());
+        book.record(PEER, "old", greeting("old"));
+        book.failed(PEER, None);
         assert!(book.releases().is_empty());
     }
 }
