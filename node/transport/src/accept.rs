@@ -8,7 +8,7 @@ use super::dial::Connection;
 use super::security::Caller;
 use super::{Inbound, Shared, serve, snapshot};
 use crate::wire::frame;
-use crate::wire::frame::{Frame, Kind};
+use crate::wire::frame::{Frame, Kind, Received};
 use crate::wire::{Hello, Invalid, Probe, Purpose, RaftMessage, Reason, Reject, Welcome};
 use base::feature_level::Release;
 use base::types::{GroupId, NodeId};
@@ -281,15 +281,20 @@ async fn receive(
     let every = shared.knobs.peer_idle_timeout / 4;
     let mut due = Deadline::new(&shared.env.clock);
     loop {
-        let frame = tokio::select! {
+        let received = tokio::select! {
             biased; // Messages first: a due acknowledgement is checked after each of them.
-            frame = connection.reader.next() => frame?,
+            received = connection.reader.receive() => received?,
             () = due.passed() => {
                 connection.send(shared, Kind::Ack, &()).await?;
                 continue;
             }
         };
-        let Some(frame) = frame else { return Ok(()) };
+        let frame = match received {
+            Received::Frame(frame) => Some(frame),
+            // Acknowledged too, or the peer would close a slow connection within each long frame.
+            Received::Part => None,
+            Received::End => return Ok(()),
+        };
         // Acknowledged before delivery, so that the peer does not take a replica with a full queue
         // for a dead one, unless that lasts.
         due.set_once(every);
@@ -297,7 +302,9 @@ async fn receive(
             connection.send(shared, Kind::Ack, &()).await?;
             due.clear();
         }
-        deliver_batch(shared, connection, frame, from, me).await?;
+        if let Some(frame) = frame {
+            deliver_batch(shared, connection, frame, from, me).await?;
+        }
     }
 }
 

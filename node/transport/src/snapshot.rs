@@ -8,6 +8,7 @@
 use super::accept::Error;
 use super::dial::{self, Connection, Pauses};
 use super::{Inbound, PeerAddress, Shared};
+use crate::wire::frame::Received;
 use crate::wire::request::{error_from_json, error_to_json};
 use crate::wire::{Kind, Purpose, SnapshotChunk, SnapshotFile, SnapshotRequest, frame};
 use base::error::{Code, Error as ClientError};
@@ -184,21 +185,24 @@ where
     }
 }
 
-/// Receives the next chunk.
+/// Receives the next chunk. It may take any time, as long as parts of it arrive.
 async fn recv_chunk(
     shared: &Shared,
     connection: &mut Connection,
 ) -> Result<SnapshotChunk, AttemptError> {
     let limit = shared.knobs.peer_idle_timeout;
-    let heard = shared
-        .env
-        .clock
-        .timeout(limit, connection.reader.next())
-        .await;
-    let heard = heard.map_err(|error| AttemptError::Retry(error.to_string()))?;
     let closed = || AttemptError::Retry("the peer closed the connection".to_owned());
-    let frame = heard?.ok_or_else(closed)?;
-    Ok(frame.open(Kind::SnapshotChunk, "a snapshot chunk")?)
+    loop {
+        let heard = shared.env.clock.timeout(limit, connection.reader.receive());
+        let heard = heard.await;
+        match heard.map_err(|error| AttemptError::Retry(error.to_string()))?? {
+            Received::Frame(frame) => {
+                return Ok(frame.open(Kind::SnapshotChunk, "a snapshot chunk")?);
+            }
+            Received::Part => {}
+            Received::End => return Err(closed()),
+        }
+    }
 }
 
 /// Handles one snapshot request.

@@ -1,6 +1,8 @@
 //! An in-memory network for tests, whose addresses can refuse connections and whose connections can
 //! be reset or silenced.
 
+use rt::Clock;
+use rt::clock::Sleep;
 use rt::net::{BoxFuture, Listener, NetDriver, Stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -8,13 +10,17 @@ use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// Bytes in transit in one direction before writers wait.
 const WINDOW: usize = 64 << 10;
+
+/// A slow connection delivers so many bytes, and then pauses for so long.
+const SLOW_READ: (usize, Duration) = (4 << 10, Duration::from_millis(10));
 
 /// New connections for a listener, with the address of the caller.
 type Calls = mpsc::Sender<(Stream, String)>;
@@ -31,6 +37,8 @@ struct State {
     refusing: BTreeSet<String>,
     /// Addresses where a connect never completes.
     hanging: BTreeSet<String>,
+    /// Set if new connections are slow.
+    slow: Option<Clock>,
     /// Connections so far: the listener's address, a token that resets the connection, and whether
     /// it is silenced.
     made: Vec<(String, CancellationToken, Arc<AtomicBool>)>,
@@ -54,6 +62,11 @@ impl TestNet {
     /// Makes all later connects to `address` hang.
     pub(super) fn hang(&self, address: &str) {
         self.state().hanging.insert(address.to_owned());
+    }
+
+    /// Limits all later connections to 400 KiB/s.
+    pub(super) fn slow_down(&self, clock: &Clock) {
+        self.state().slow = Some(clock.clone());
     }
 
     /// Resets all connections to `address`.
@@ -94,6 +107,7 @@ impl TestNet {
             cut: Box::pin(cut.clone().cancelled_owned()),
             is_cut: cut.clone(),
             silent: Arc::clone(&silent),
+            slow: (state.slow.as_ref()).map(|clock| (clock.clone(), clock.sleep(Duration::ZERO))),
         });
         state.made.push((address.to_owned(), cut, silent));
         let [near, far] = ends;
@@ -150,6 +164,8 @@ struct TestStream {
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
     is_cut: CancellationToken,
     silent: Arc<AtomicBool>,
+    /// The pause before the next read, if the connection is slow.
+    slow: Option<(Clock, Sleep)>,
 }
 
 impl TestStream {
@@ -171,7 +187,17 @@ impl AsyncRead for TestStream {
         if self.silent.load(Ordering::SeqCst) {
             return Poll::Pending;
         }
-        Pin::new(&mut self.inner).poll_read(context, to)
+        let TestStream { inner, slow, .. } = &mut *self;
+        let Some((clock, pause)) = slow else {
+            return Pin::new(inner).poll_read(context, to);
+        };
+        ready!(Pin::new(&mut *pause).poll(context));
+        *pause = clock.sleep(SLOW_READ.1);
+        let mut bytes = vec![0; to.remaining().min(SLOW_READ.0)];
+        let mut part = ReadBuf::new(&mut bytes);
+        ready!(Pin::new(inner).poll_read(context, &mut part))?;
+        to.put_slice(part.filled());
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -248,6 +248,30 @@ async fn dead_peer_is_noticed_only_after_a_message() {
 }
 
 #[tokio::test]
+async fn an_append_that_takes_longer_than_the_idle_timeout_arrives() {
+    let net = TestNet::default();
+    let mut one = start(&net, 1, knobs(), 64).await;
+    let mut two = start(&net, 2, knobs(), 64).await;
+    let clock = one.env.clock.clone();
+    net.slow_down(&clock);
+    one.call(2);
+    let arrives = async {
+        loop {
+            let message = append(2, 200 << 10);
+            one.transport.send(NodeId(2), GROUP, vec![message]);
+            tokio::select! {
+                biased;
+                arrived = two.inbound.recv() => return arrived,
+                // A stall of the test has ended the connection.
+                _ = one.inbound.recv() => {}
+            }
+        }
+    };
+    let arrived = clock.timeout(SOON * 4, arrives).await;
+    assert!(matches!(arrived, Ok(Some(Inbound::Raft { .. }))));
+}
+
+#[tokio::test]
 async fn full_replica_queue_makes_the_peer_wait_without_loss() {
     let net = TestNet::default();
     let one = start(&net, 1, knobs(), 64).await;

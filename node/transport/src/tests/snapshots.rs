@@ -78,6 +78,27 @@ async fn interrupted_snapshot_transfer_resumes() {
 }
 
 #[tokio::test]
+async fn a_chunk_that_takes_longer_than_the_idle_timeout_arrives() {
+    const TOTAL: u64 = 200 << 10;
+    let net = TestNet::default();
+    let knobs = Knobs {
+        snapshot_chunk_bytes: 256 << 10,
+        // After a stall of the test, the chunk is requested again.
+        snapshot_timeout: SOON * 4,
+        ..knobs()
+    };
+    let one = start(&net, 1, knobs.clone(), 64).await;
+    let two = start(&net, 2, knobs, 64).await;
+    net.slow_down(&one.env.clock);
+    one.call(2);
+    one.tasks.spawn(give_snapshots(two, TOTAL, Arc::default()));
+    let sink =
+        |_: u64, _: Bytes| -> BoxFuture<'static, io::Result<()>> { Box::pin(async { Ok(()) }) };
+    let fetch = (one.transport).fetch_snapshot(NodeId(2), request(0), file(TOTAL), sink);
+    fetch.await.unwrap();
+}
+
+#[tokio::test]
 async fn unavailable_snapshot_is_an_error_with_a_reason() {
     let (net, one, mut two) = pair().await;
     let sink =

@@ -38,6 +38,10 @@ const READ_LEN: usize = 64 << 10;
 /// A reader reserves another [`READ_LEN`] when its buffer has less free space than this, bytes.
 const READ_LEN_MIN: usize = READ_LEN / 4;
 
+/// So many bytes of an incomplete frame count as progress. Single bytes do not: after a corrupted
+/// length, all later heartbeats look like parts of one frame, and only a timeout ends that.
+const PART_LEN: usize = 16 << 10;
+
 /// A writer keeps its buffer between flushes unless the buffer is larger than this, bytes.
 const KEEP_LEN_MAX: usize = 1 << 20;
 
@@ -53,7 +57,7 @@ pub enum Kind {
     Reject = 3,
     /// [`super::RaftMessage`].
     Raft = 4,
-    /// No payload: everything sent so far on this connection has arrived.
+    /// No payload: bytes have arrived on this connection since the last acknowledgement.
     Ack = 5,
     /// [`super::Forward`].
     Forward = 6,
@@ -238,6 +242,16 @@ pub fn decode(from: &mut BytesMut, max: usize) -> Result<Option<Frame>, Error> {
     Ok(Some(Frame { kind, payload }))
 }
 
+/// The result of [`FrameReader::receive`].
+#[derive(Debug)]
+pub enum Received {
+    Frame(Frame),
+    /// Another 16 KiB of a frame that is not complete yet.
+    Part,
+    /// The peer closed the connection between frames.
+    End,
+}
+
 pub struct FrameReader<R> {
     stream: R,
     /// Received bytes that are not part of a complete frame yet.
@@ -270,8 +284,24 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// loses no data.
     pub async fn next(&mut self) -> Result<Option<Frame>, Error> {
         loop {
+            match self.receive().await? {
+                Received::Frame(frame) => return Ok(Some(frame)),
+                Received::Part => {}
+                Received::End => return Ok(None),
+            }
+        }
+    }
+
+    /// Like [`FrameReader::next`], but also returns after a part of a frame: on a slow link, a
+    /// whole frame can take longer than any timeout. Dropping the future loses no data.
+    pub async fn receive(&mut self) -> Result<Received, Error> {
+        let parts = self.buffer.len() / PART_LEN;
+        loop {
             if let Some(frame) = self.ready()? {
-                return Ok(Some(frame));
+                return Ok(Received::Frame(frame));
+            }
+            if self.buffer.len() / PART_LEN > parts {
+                return Ok(Received::Part);
             }
             // Not before each read: payloads in use keep the old buffer, so a short message would
             // cost a whole new one.
@@ -286,7 +316,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if came == 0 {
                 let have = self.buffer.len();
                 return if have == 0 {
-                    Ok(None)
+                    Ok(Received::End)
                 } else {
                     Err(Error::Truncated { have })
                 };
