@@ -98,7 +98,9 @@ impl<M: StateMachine> Group<M> {
                 from,
                 file,
                 message,
+                unused_after,
             } => {
+                self.files.remove_unused(host, self.id, unused_after);
                 let offer = Offer::new(host, self.id, from, file, message);
                 self.files.fetch(host, self.id, offer);
             }

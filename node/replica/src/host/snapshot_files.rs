@@ -283,6 +283,19 @@ impl SnapshotFiles {
         });
     }
 
+    /// Removes the complete files after the entry `last`. The same thread completes all files, so
+    /// no later one is removed. A fetch does not wait for this: without space, it is repeated.
+    pub(super) fn remove_unused(&mut self, host: &Host, group: GroupId, last: Index) {
+        self.fetched.retain(|at, _| *at <= last);
+        let dir = self.dir.clone();
+        let removed = (host.snapshot_thread_of(group)).run(move || remove_after(&dir, last));
+        host.shared.tasks.spawn(async move {
+            if let Ok(Err(error)) = removed.await {
+                tracing::warn!(%error, "unused snapshots could not be removed; retrying at the next fetch");
+            }
+        });
+    }
+
     /// Verifies the snapshot file with this index and term. Removes it if it is damaged: otherwise
     /// it would count as a kept snapshot.
     pub(super) fn verify(&self, host: &Host, group: GroupId, (index, term): (Index, Term)) {
@@ -356,6 +369,16 @@ pub(super) fn existing_snapshots(
     let mut metas = readable(snapshot::list(dir)).map_err(|error| error.to_string())?;
     metas.retain(|meta| (meta.cluster_id, meta.group) == (cluster, group));
     Ok(metas)
+}
+
+/// Removes the readable snapshots in `dir` after the entry `last`. Blocks on the disk.
+fn remove_after(dir: &Path, last: Index) -> Result<(), snapshot::Error> {
+    for file in snapshot::list(dir)? {
+        if file.meta.is_ok_and(|meta| meta.index > last) {
+            snapshot::discard(&file.path)?;
+        }
+    }
+    Ok(())
 }
 
 /// The listed files that are not damaged. An error if memory or file descriptors ran out: the file

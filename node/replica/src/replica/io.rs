@@ -166,6 +166,8 @@ pub enum Effect<M: StateMachine> {
         from: NodeId,
         file: SnapshotFile,
         message: Message,
+        /// Remove the complete files after this entry, before any other file is completed.
+        unused_after: Index,
     },
     /// If the fetch still waits for its turn, fetch the file of this later offer instead.
     UpdateOffer {

@@ -555,10 +555,12 @@ impl<M: StateMachine> Replica<M> {
         };
         if self.snapshots.fetching.is_none() {
             self.snapshots.fetching = Some(index);
+            let unused_after = self.forget_unused_files();
             self.effects.push(Effect::FetchSnapshot {
                 from,
                 file,
                 message,
+                unused_after,
             });
         } else {
             self.effects.push(Effect::UpdateOffer {
@@ -567,6 +569,18 @@ impl<M: StateMachine> Replica<M> {
                 message,
             });
         }
+    }
+
+    /// Gives up files that were fetched but not accepted, because the leader changed or the node
+    /// crashed: they may have the space that the next one needs. Returns the last entry at which a
+    /// file may be needed.
+    fn forget_unused_files(&mut self) -> Index {
+        // Raft commits a snapshot when it accepts it, before the log has it. After a crash, the
+        // newest file of this node can be after the mark and the commit index, but is in the log.
+        let accepted = self.snapshots.marked.max(self.core.commit());
+        let last = accepted.max(self.core.log().last().0);
+        self.snapshots.fetched.retain(|at| *at <= last);
+        last
     }
 
     /// Handles the result of a fetch. If it failed, the leader sends the message again, because it

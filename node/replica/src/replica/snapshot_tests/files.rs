@@ -155,3 +155,58 @@ fn the_only_file_is_replaced_after_damage_even_if_the_first_attempt_fails() {
     on_disk(&mut replica, Input::SnapshotTaken(Ok(meta(position))));
     assert!(!freezes_after(&mut replica, 6));
 }
+
+/// The offer of a snapshot at `index` by the leader of `term`.
+fn offer(term: u64, index: u64) -> Message {
+    let mut message = Message {
+        from: 2 + term % 2,
+        to: 1,
+        term,
+        ..Message::default()
+    };
+    message.set_msg_type(MessageType::MsgSnapshot);
+    let snapshot = message.snapshot.get_or_insert_default();
+    let (size, checksum) = (SNAPSHOT_BYTES, 0);
+    snapshot.data = transport::wire::SnapshotFile { size, checksum }.to_data();
+    let meta = snapshot.mut_metadata();
+    (meta.index, meta.term) = (index, 2);
+    meta.set_conf_state(voters());
+    message
+}
+
+/// If `message` starts a fetch, the entry after which files are removed.
+fn unused_after(replica: &mut Replica<Position<false>>, message: Message) -> Option<u64> {
+    let input = Input::Messages {
+        from: NodeId(message.from),
+        messages: vec![message],
+        read_only: false,
+    };
+    let mut effects = replica.step(input, NOW).into_iter();
+    effects.find_map(|effect| match effect {
+        Effect::FetchSnapshot { unused_after, .. } => Some(unused_after.0),
+        _ => None,
+    })
+}
+
+#[test]
+fn a_fetch_removes_a_file_that_raft_has_ignored_but_none_that_it_has_accepted() {
+    let mut replica = restarted::<false>();
+    let fetched = |message| {
+        let is_here = true;
+        Input::SnapshotFetched { message, is_here }
+    };
+    assert_eq!(unused_after(&mut replica, offer(2, 20)), Some(10));
+    let mut heartbeat = offer(3, 0);
+    heartbeat.set_msg_type(MessageType::MsgHeartbeat);
+    replica.core.step(heartbeat);
+    replica.step(fetched(offer(2, 20)), NOW);
+    assert_eq!(unused_after(&mut replica, offer(3, 30)), Some(10));
+    let (message, is_here) = (offer(3, 30), false);
+    replica.step(Input::SnapshotFetched { message, is_here }, NOW);
+    assert_eq!(unused_after(&mut replica, offer(3, 20)), Some(10), "again");
+    // Accepted, but not even queued for the log.
+    replica.step(fetched(offer(3, 20)), NOW);
+    assert_eq!(unused_after(&mut replica, offer(3, 40)), Some(20));
+    let effects = replica.step(Input::Advance, NOW);
+    assert!(!effects.iter().any(|one| matches!(one, Effect::Fail(_))));
+}
