@@ -633,7 +633,8 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> HostedGroup 
 
     fn is_quiet(&self) -> bool {
         // An applier that lacks disk space is started again by the next tick.
-        self.group.replica.is_quiet() && self.group.applier.is_idle()
+        // A leader that has failed repeats the transfer of its leadership at the regular checks.
+        self.failure.is_none() && self.group.replica.is_quiet() && self.group.applier.is_idle()
     }
 
     fn backlog(&self) -> Backlog {

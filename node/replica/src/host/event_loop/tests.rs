@@ -9,7 +9,7 @@ use crate::host::group::GroupResult;
 use crate::host::send_queue::Turn;
 use crate::host::snapshot_files::FetchResult;
 use crate::replica::SnapshotDemand;
-use crate::state_machine::StateMachine;
+use crate::state_machine::{SnapshotTarget, StateMachine};
 use crate::text_map::TextMap;
 use crate::{BOOTSTRAP_POSITION, Groups, Setup, prepare, startup};
 use base::config::Config;
@@ -310,6 +310,65 @@ async fn a_member_that_ends_answers_all_requests_and_only_reads_have_a_known_out
         let read = read.try_recv().unwrap().unwrap_err();
         assert_eq!((read.code, read.outcome_unknown), (code, false));
     }
+}
+
+#[tokio::test]
+async fn a_leader_that_has_failed_does_not_become_quiet_when_its_transfers_are_lost() {
+    let mut node = ManualNode::leader().await;
+    node.acknowledge(3).await;
+    while node.status().applied_index < node.status().last_index {
+        let input = node.clock.real.timeout(WAIT_TIMEOUT, node.inner.next());
+        let input = input.await.expect("the entry is applied in time");
+        node.inner.handle_input(input);
+        node.inner.process();
+    }
+    node.deliver(GroupEvent::Call(GroupCall::Damaged("a test".to_owned())));
+    let tick = node.inner.host.shared.config.profile.timing().tick;
+    // Only a leader that is awake notices that nobody responds. Then it has a role again.
+    for responders in [&[2, 3][..], &[]] {
+        for _ in 0..10 * node.election_ticks() {
+            node.pass(tick);
+            for from in responders {
+                node.receive(message(MessageType::MsgHeartbeatResponse, *from));
+            }
+            node.inner.groups.tick(&mut node.inner.host, Vec::new);
+            node.inner.process();
+            node.inner.groups.check(&mut node.inner.host, None);
+            node.inner.process();
+        }
+        let has_role = node.groups.subscribe_roles().borrow().contains_key(&GROUP);
+        assert_eq!(has_role, responders.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_fetch_removes_the_files_after_the_log() {
+    let mut node = ManualNode::follower().await;
+    let last = node.append(3, false).await;
+    let host = &node.inner.host;
+    let target = SnapshotTarget {
+        dir: crate::datadir::Dirs::new(&host.shared.config.data_dir).snapshots_of(GROUP),
+        group: GROUP,
+        time_ms: 0,
+        spare: 0,
+    };
+    let conf = ConfState::from((vec![1, 2, 3], Vec::new()));
+    for index in [last, last + 1] {
+        let position = (base::types::Index(index), base::types::Term(TERM));
+        let mut map = TextMap::new(host.identity.cluster_id, position, conf.clone());
+        TextMap::write(&map.freeze().unwrap().view.unwrap(), &target).unwrap();
+    }
+    let mut offer = message(MessageType::MsgSnapshot, 2);
+    let (snapshot, size, checksum) = (offer.snapshot.get_or_insert_default(), 1_000, 0);
+    snapshot.data = transport::wire::SnapshotFile { size, checksum }.to_data();
+    let meta = snapshot.mut_metadata();
+    (meta.index, meta.term, meta.conf_state) = (20, TERM, Some(conf));
+    node.receive(offer);
+    let list = move || store::snapshot::list(&target.dir).unwrap();
+    let left = node.inner.host.snapshot_thread_of(GROUP).run(list).await;
+    let left = left.unwrap().into_iter();
+    let left = Vec::from_iter(left.map(|file| file.meta.unwrap().index.0));
+    assert_eq!(left, [last]);
 }
 
 #[tokio::test]
