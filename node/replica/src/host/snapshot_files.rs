@@ -291,7 +291,7 @@ impl SnapshotFiles {
         let removed = (host.snapshot_thread_of(group)).run(move || remove_after(&dir, last));
         host.shared.tasks.spawn(async move {
             if let Ok(Err(error)) = removed.await {
-                tracing::warn!(%error, "unused snapshots could not be removed; retrying at the next fetch");
+                tracing::warn!(%error, "unused snapshots stay until the next fetch");
             }
         });
     }

@@ -322,6 +322,8 @@ async fn a_leader_that_has_failed_does_not_become_quiet_when_its_transfers_are_l
         node.inner.handle_input(input);
         node.inner.process();
     }
+    node.deliver(GroupEvent::SendCommit);
+    node.settle().await;
     node.deliver(GroupEvent::Call(GroupCall::Damaged("a test".to_owned())));
     let tick = node.inner.host.shared.config.profile.timing().tick;
     // Only a leader that is awake notices that nobody responds. Then it has a role again.
