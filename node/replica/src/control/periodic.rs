@@ -4,6 +4,7 @@
 use super::Control;
 use super::control_state::Question;
 use crate::host::Host;
+use crate::host::stall::{Pace, STALLED};
 use crate::replica::Input;
 use base::types::Role;
 use rt::Instant;
@@ -21,16 +22,21 @@ impl Control {
         self.retry_pending(host, now);
         self.expire_leases(host, now);
         self.remove_compacted_history(host);
-        let yield_reason = match self.is_stopping() {
-            // The transfer that began with the shutdown may have failed.
-            true => Some("the node is stopping"),
-            false => host.unhealthy_reason(now),
-        };
-        if let Some(reason) = yield_reason {
+        if let Some(reason) = self.yield_reason(host, now) {
             self.step(host, Input::YieldLeadership { reason });
         }
         self.run_membership_tasks(host, now);
         self.step(host, Input::CheckSnapshots);
+    }
+
+    /// Why this node should not lead the control group; none if it may.
+    pub(crate) fn yield_reason(&self, host: &Host, now: Instant) -> Option<&'static str> {
+        let has_stalled = self.group.applier.pace(now) == Pace::Stalled;
+        match self.is_stopping() {
+            // The transfer that began with the shutdown may have failed.
+            true => Some("the node is stopping"),
+            false => (host.unhealthy_reason(now)).or(has_stalled.then_some(STALLED)),
+        }
     }
 
     /// Frees space on a nearly full disk. Otherwise later commands remove compacted history, but

@@ -3,6 +3,7 @@
 //! While one batch is being applied, the next one is collected. Entries, snapshots to install and
 //! snapshots to take share one queue, so that each is applied to exactly the entries before it.
 
+use super::stall::{Pace, StallTimer};
 use crate::state_machine::{Applied, Committed, StateMachine};
 use base::knobs::Knobs;
 use rt::net::BoxFuture;
@@ -72,6 +73,8 @@ pub(crate) struct Applier<M: StateMachine> {
     paused_until: Option<Instant>,
     /// True after a failed batch: the state lacks its entries, so nothing may follow.
     failed: bool,
+    /// Does not count installations, which take minutes.
+    stall: StallTimer,
 }
 
 impl<M: StateMachine> Applier<M> {
@@ -97,6 +100,7 @@ impl<M: StateMachine> Applier<M> {
             is_taken: false,
             paused_until: None,
             failed: false,
+            stall: StallTimer::default(),
         }
     }
 
@@ -122,6 +126,7 @@ impl<M: StateMachine> Applier<M> {
     /// The state is lost: nothing may follow before [`Applier::restart`].
     pub(crate) fn stop(&mut self) {
         self.failed = true;
+        self.stall.cancel();
         self.queue.clear();
         self.bytes = 0;
     }
@@ -151,6 +156,10 @@ impl<M: StateMachine> Applier<M> {
         self.queue.is_empty() && !self.is_running()
     }
 
+    pub(crate) fn pace(&self, now: Instant) -> Pace {
+        self.stall.pace(now)
+    }
+
     fn is_running(&self) -> bool {
         self.running.is_some() || self.is_taken
     }
@@ -169,6 +178,10 @@ impl<M: StateMachine> Applier<M> {
             Some(ApplyTask::Install(file)) => Some(file.clone()),
             _ => None,
         };
+        match self.installing {
+            Some(_) => self.stall.cancel(),
+            None => self.stall.start(self.clock.now()),
+        }
         let (machine, clock) = (Arc::clone(&self.machine), self.clock.clone());
         let (io_thread, install_job) = match self.installing {
             Some(_) => (&self.install_thread, Some(Arc::clone(&self.install_job))),
@@ -214,6 +227,9 @@ impl<M: StateMachine> Applier<M> {
             Ok((applied, _)) => {
                 if installing.is_none() {
                     applied.installed = None; // It may have begun before a restart.
+                }
+                if applied.shortage.is_none() {
+                    self.stall.complete(self.clock.now());
                 }
                 self.pause_after(applied.shortage.as_deref());
                 if let Some(file) = installing
@@ -403,6 +419,8 @@ mod tests {
         drop(thread.run(move || paused.recv()));
         applier.push(ApplyTask::Install(PathBuf::new()));
         applier.start();
+        let much_later = env.clock.now().plus(Duration::from_secs(1_000));
+        assert_eq!(applier.pace(much_later), Pace::Normal);
         let job = applier.install_job();
         drop(applier);
         assert_eq!(job.strong_count(), 1);

@@ -10,6 +10,7 @@ use super::hosted_group::{GroupEvent, HostedGroup};
 use super::log_writer::{Persisted, REMOVAL};
 use super::node_heartbeats::NodeHeartbeats;
 use super::restore::StoredGroup;
+use super::stall::{Pace, STALLED};
 use crate::datadir::{Dirs, remove_group_files};
 use crate::groups::{GroupCall, GroupRequest, Opening, StartingGroup};
 use crate::startup::BOOTSTRAP_POSITION;
@@ -51,6 +52,9 @@ pub(crate) struct GroupSet {
     /// Groups whose followers do not know the commit index yet.
     unsent_commits: BTreeSet<GroupId>,
     backlogs: Backlogs,
+    /// The worst pace of an applier at the last check, if the shared budget was used up. Then no
+    /// group accepts commands, so it counts for all of them.
+    shared_pace: Pace,
     /// I/O thread of the state machines; opened with the first group.
     io_thread: Option<IoThread>,
 }
@@ -72,6 +76,7 @@ impl GroupSet {
             heartbeats: NodeHeartbeats::new(start),
             unsent_commits: BTreeSet::new(),
             backlogs: Backlogs::default(),
+            shared_pace: Pace::Normal,
             io_thread: None,
         }
     }
@@ -323,9 +328,11 @@ impl GroupSet {
         if group == NODE_GROUP {
             return self.on_heartbeats(host, from, &messages);
         }
-        if !self.running.contains_key(&group) {
+        let Some(running) = self.running.get(&group) else {
             return tracing::debug!(%group, %from, "refused messages of an unknown group");
-        }
+        };
+        let pace = running.pace(host.now()).max(self.shared_pace);
+        messages.retain(|message| pace.accepts_message(message));
         let (backlog, knobs) = (self.backlogs.total(), &host.shared.knobs);
         let has_space = host.accepts_entries();
         // A full group must still commit, to elect leaders and to remove data. The reserve is not
@@ -420,6 +427,14 @@ impl GroupSet {
 
     /// Regular checks. `yield_reason` says why this node should lead no group.
     pub(super) fn check(&mut self, host: &mut Host, yield_reason: Option<&'static str>) {
+        self.shared_pace = Pace::Normal;
+        if !self.backlogs.total().accepts_commands(&host.shared.knobs) {
+            let now = host.now();
+            let paces = self.running.values().map(|group| group.pace(now));
+            self.shared_pace = paces.max().unwrap_or_default();
+        }
+        let has_stalled = self.shared_pace == Pace::Stalled;
+        let yield_reason = yield_reason.or(has_stalled.then_some(STALLED));
         let check = || GroupEvent::Check(yield_reason);
         match yield_reason {
             Some(_) => self.deliver_all(host, check),

@@ -11,6 +11,7 @@ use super::event_loop::TaskResult;
 use super::group::{Group, GroupResult};
 use super::send_queue::Turn;
 use super::snapshot_files::SnapshotFiles;
+use super::stall::{Pace, STALLED};
 use crate::Shared;
 use crate::control::failure_error;
 use crate::datadir::Dirs;
@@ -98,6 +99,8 @@ pub(crate) trait HostedGroup: Send {
     fn is_quiet(&self) -> bool;
 
     fn backlog(&self) -> Backlog;
+
+    fn pace(&self, now: Instant) -> Pace;
 
     /// See [`Applier::install_job`].
     fn install_job(&self) -> Weak<()>;
@@ -379,7 +382,8 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         let closed = requesters.filter(|(_, requester)| requester.is_closed());
         let abandoned: Vec<RequestId> = closed.map(|(request, _)| *request).collect();
         self.step(host, Input::Expire { abandoned });
-        if let Some(reason) = yield_reason {
+        let has_stalled = self.group.applier.pace(host.now()) == Pace::Stalled;
+        if let Some(reason) = yield_reason.or(has_stalled.then_some(STALLED)) {
             self.step(host, Input::YieldLeadership { reason });
         }
         let is_short = host.is_short_for_groups();
@@ -642,6 +646,10 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> HostedGroup 
             true => backlog.while_installing(),
             false => backlog,
         }
+    }
+
+    fn pace(&self, now: Instant) -> Pace {
+        self.group.applier.pace(now)
     }
 
     fn install_job(&self) -> Weak<()> {

@@ -15,6 +15,7 @@ use crate::groups::GroupRequest;
 use base::error::{Code, Error};
 use base::types::CONTROL_GROUP;
 use handle::Request;
+use state::MemberChange;
 use tokio::sync::watch;
 use transport::Inbound;
 use transport::wire::PeerRequest;
@@ -150,6 +151,8 @@ impl EventLoop {
             } => {
                 self.control.group.check_log(host);
                 messages.retain(|message| backlog.accepts_message(knobs, message));
+                let pace = self.control.group.applier.pace(host.now());
+                messages.retain(|message| pace.accepts_message(message));
                 Inbound::Raft {
                     from,
                     group,
@@ -157,6 +160,11 @@ impl EventLoop {
                     read_only,
                 }
             }
+            // It needs no entry, and is the remedy for a leader that is behind.
+            transfer @ Inbound::Forward {
+                ask: PeerRequest::Change(MemberChange::Transfer { .. }),
+                ..
+            } => transfer,
             Inbound::Forward {
                 ask: PeerRequest::Propose(_) | PeerRequest::Change(_),
                 reply,

@@ -3,7 +3,8 @@
 //! Reading order: [`Host`], here; `event_loop`; `inputs`, the order of its inputs; `log_writer`;
 //! `group`, a replica with its `applier` and `snapshot_files`; `group_set` with `hosted_group` and
 //! `restore`, the groups besides the control group; `groups_log`, their log; `node_heartbeats`,
-//! which lets them be quiet; `backlog`, `fetch_queue`, `send_queue` and `disk`, the limits.
+//! which lets them be quiet; `backlog`, `fetch_queue`, `send_queue`, `disk` and `stall`, the
+//! limits.
 
 pub(crate) mod applier;
 pub(crate) mod backlog;
@@ -22,6 +23,7 @@ mod send_queue;
 mod snapshot_fetch;
 mod snapshot_files;
 mod snapshot_transfer;
+pub(crate) mod stall;
 
 use crate::{Ended, Shared, datadir};
 use base::disk_error::is_shortage;

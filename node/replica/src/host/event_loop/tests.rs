@@ -2,6 +2,8 @@
 //! group. The test plays the other members.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
+mod stalls;
+
 use super::*;
 use crate::cluster_tests::WAIT_TIMEOUT;
 use crate::groups::{GroupCall, GroupStatus};
@@ -180,19 +182,23 @@ impl ManualNode {
     /// This node as the leader of `GROUP`. Member 2 has its whole log; member 3 is silent.
     async fn leader() -> Self {
         let mut node = ManualNode::follower().await;
-        for _ in 0..node.election_ticks() {
-            node.deliver(GroupEvent::Tick);
+        node.win_election().await;
+        node
+    }
+
+    async fn win_election(&mut self) {
+        for _ in 0..self.election_ticks() {
+            self.deliver(GroupEvent::Tick);
         }
         for kind in [
             MessageType::MsgRequestPreVoteResponse,
             MessageType::MsgRequestVoteResponse,
         ] {
-            node.receive(message(kind, 2));
-            node.settle().await;
+            self.receive(message(kind, 2));
+            self.settle().await;
         }
-        node.acknowledge(2).await;
-        assert_eq!(node.status().role, Role::Leader);
-        node
+        self.acknowledge(2).await;
+        assert_eq!(self.status().role, Role::Leader);
     }
 
     fn deliver(&mut self, event: GroupEvent) {

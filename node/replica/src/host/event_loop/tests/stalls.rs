@@ -1,0 +1,67 @@
+//! What the event loop does if an I/O thread hangs, or if it is never idle.
+
+use super::*;
+use crate::host::applier::ApplyTask;
+use crate::host::stall::STALLED;
+
+const LONG: Duration = Duration::from_secs(5);
+
+#[tokio::test]
+async fn a_node_whose_store_hangs_should_not_lead() {
+    let mut node = ManualNode::start().await;
+    // The loop learns of the end of a batch only when it takes an input.
+    let applier = &mut node.inner.control.group.applier;
+    applier.push(ApplyTask::Freeze);
+    applier.start();
+    for (span, reason) in [(LONG / 2, None), (LONG / 2, Some(STALLED))] {
+        let now = node.pass(span);
+        let (control, host) = node.parts();
+        assert_eq!(control.yield_reason(host, now), reason);
+    }
+}
+
+#[tokio::test]
+async fn a_leader_that_is_behind_considers_a_forwarded_transfer() {
+    let mut node = ManualNode::start().await;
+    node.inner.host.shared.knobs.apply_backlog_max = 0;
+    let (reply, mut answer) = oneshot::channel();
+    let transfer = state::MemberChange::Transfer { to: NodeId(0) };
+    node.inner.handle_inbound(Inbound::Forward {
+        from: NodeId(2),
+        ask: transport::wire::PeerRequest::Change(transfer),
+        deadline: node.clock.now().plus(WAIT_TIMEOUT),
+        reply,
+    });
+    let error = answer.try_recv().unwrap().unwrap_err();
+    assert_eq!(error.code, Code::Conflict, "there is no other voter");
+}
+
+#[tokio::test]
+async fn a_leader_whose_applier_stalls_transfers_its_leadership() {
+    let mut node = ManualNode::follower_with_shortages(u32::MAX).await;
+    node.win_election().await;
+    let deadline = node.clock.now().plus(WAIT_TIMEOUT);
+    for (span, is_transferring) in [(LONG / 2, false), (LONG / 2, true)] {
+        node.pass(span);
+        node.acknowledge(2).await;
+        node.inner.groups.check(&mut node.inner.host, None);
+        let mut answer = node.call(|reply| GroupCall::Propose {
+            command: "a=1".into(),
+            deadline,
+            reply,
+        });
+        let refusal = answer.try_recv().ok().map(|one| one.unwrap_err().code);
+        assert_eq!(refusal, is_transferring.then_some(Code::Overloaded));
+    }
+}
+
+#[tokio::test]
+async fn a_member_whose_applier_is_slow_does_not_take_over() {
+    for (span, role) in [(LONG / 4, Role::Candidate), (LONG / 2, Role::Follower)] {
+        let mut node = ManualNode::follower_with_shortages(u32::MAX).await;
+        node.append(1, true).await;
+        node.pass(span);
+        node.receive(message(MessageType::MsgTimeoutNow, 2));
+        assert_eq!(node.status().role, role);
+    }
+}
