@@ -69,6 +69,7 @@ const KEYSPACE: &str = "state";
 const UNVERIFIED_STARTS_MAX: u32 = 3;
 
 /// Space of a file system, bytes.
+#[derive(Clone, Copy)]
 pub struct DiskSpace {
     /// Free space that an ordinary user can use.
     pub free: u64,

@@ -54,20 +54,31 @@ impl Volumes {
         self.wal == self.groups
     }
 
-    /// The free space, and the size of the volume that has the least. Reads each volume once.
-    /// Blocks on the disk.
-    pub(crate) fn free_space(&self) -> io::Result<(FreeSpace, u64)> {
+    /// Whether the volume of the other groups has no part of the control group.
+    pub(crate) fn are_groups_apart(&self) -> bool {
+        ![&self.wal, &self.store, &self.snapshots].contains(&&self.groups)
+    }
+
+    /// The space of the other groups; none if their volume has failed. Blocks on the disk.
+    pub(crate) fn groups_space(&self) -> Option<store::DiskSpace> {
+        store::disk_space(&self.groups).ok()
+    }
+
+    /// The free space, and the size of the volume that has the least. Reads each volume of the
+    /// control group once. A volume that only other groups use may hang: `groups` is its last known
+    /// space. Blocks on the disk.
+    pub(crate) fn free_space(
+        &self,
+        groups: Option<store::DiskSpace>,
+    ) -> io::Result<(FreeSpace, u64)> {
         let mut spaces: BTreeMap<&Path, store::DiskSpace> = BTreeMap::new();
         for dir in [&self.wal, &self.store, &self.snapshots] {
             if !spaces.contains_key(dir.as_path()) {
                 spaces.insert(dir, store::disk_space(dir)?);
             }
         }
-        // The control group goes on if this volume fails.
-        if !spaces.contains_key(self.groups.as_path())
-            && let Ok(space) = store::disk_space(&self.groups)
-        {
-            spaces.insert(&self.groups, space);
+        if let Some(space) = groups {
+            spaces.entry(&self.groups).or_insert(space);
         }
         let free = |dir: &Path| spaces.get(dir).map(|space| space.free);
         let state = free(&self.store).min(free(&self.snapshots));
@@ -93,7 +104,8 @@ mod tests {
             std::os::unix::fs::symlink("/proc", home.path().join(part)).unwrap();
         }
         let volumes = Volumes::find(&Dirs::new(home.path())).unwrap();
-        let (free, size) = volumes.free_space().unwrap();
+        assert_eq!(volumes.are_groups_apart(), full_part == Some("groups"));
+        let (free, size) = volumes.free_space(volumes.groups_space()).unwrap();
         assert_eq!(size == 0, full_part.is_some());
         [Some(free.state), free.log, free.groups].map(|free| free.map(|free| free == 0))
     }
@@ -115,6 +127,7 @@ mod tests {
         std::os::unix::fs::symlink(&dirs.groups, &dirs.groups).unwrap();
         let volumes = Volumes::find(&dirs).unwrap();
         assert!(!volumes.is_log_with_groups());
-        assert_eq!(volumes.free_space().unwrap().0.groups, None);
+        let (free, _) = volumes.free_space(volumes.groups_space()).unwrap();
+        assert_eq!(free.groups, None);
     }
 }

@@ -21,7 +21,7 @@ use base::types::{CONTROL_GROUP, GroupId};
 use rt::{Event, Instant};
 use std::time::Duration;
 use store::snapshot::{self, SnapshotSpace};
-use store::{Reclaimed, SpaceKeeper};
+use store::{DiskSpace, Reclaimed, SpaceKeeper};
 
 /// Pause between two warnings about a slow disk.
 const SLOW_PAUSE: Duration = Duration::from_secs(60);
@@ -57,12 +57,17 @@ pub(crate) struct DiskUse {
 
 impl DiskUse {
     /// The use of the disk, and its size. None if it cannot be read. Blocks on the disk.
-    fn read(dirs: &Dirs, volumes: &Volumes, keeper: &SpaceKeeper) -> Option<(Self, u64)> {
+    fn read(
+        dirs: &Dirs,
+        volumes: &Volumes,
+        keeper: &SpaceKeeper,
+        groups: Option<DiskSpace>,
+    ) -> Option<(Self, u64)> {
         // The free space is read last: a file that is removed in the meantime counts twice, not
         // never.
         let store = keeper.space().ok()?;
         let snapshots = snapshot::space(&dirs.snapshots).ok()?;
-        let (free, size) = volumes.free_space().ok()?;
+        let (free, size) = volumes.free_space(groups).ok()?;
         let disk_use = DiskUse {
             free: free.state,
             log_free: free.log,
@@ -107,6 +112,9 @@ pub(crate) struct DiskState {
     pub(crate) missing: u64,
     /// True while a check is running.
     is_checking: bool,
+    /// The same for a volume that only the other groups use, and the last result.
+    is_checking_groups: bool,
+    groups_space: Option<DiskSpace>,
     next_check: Instant,
     /// Time of the last warning about a slow disk.
     slow_warned_at: Option<Instant>,
@@ -135,6 +143,8 @@ impl DiskState {
             groups_free: None,
             missing: 0,
             is_checking: false,
+            is_checking_groups: false,
+            groups_space: None,
             next_check: now,
             slow_warned_at: None,
             keeper,
@@ -187,12 +197,15 @@ impl Host {
             return;
         }
         self.disk.next_check = now.plus(self.shared.knobs.disk_check);
+        self.check_groups_disk();
         if std::mem::replace(&mut self.disk.is_checking, true) {
             return;
         }
         let dirs = Dirs::new(&self.shared.config.data_dir);
         let (volumes, keeper) = (self.disk.volumes.clone(), self.disk.keeper.clone());
-        let found = (self.files_thread).run(move || DiskUse::read(&dirs, &volumes, &keeper));
+        let groups = self.disk.groups_space;
+        let found =
+            (self.files_thread).run(move || DiskUse::read(&dirs, &volumes, &keeper, groups));
         let results = self.results.clone();
         let metrics = self.shared.metrics.clone();
         self.shared.tasks.spawn(async move {
@@ -207,6 +220,29 @@ impl Host {
         });
     }
 
+    /// The same for a volume that only the other groups use.
+    fn check_groups_disk(&mut self) {
+        if !self.disk.volumes.are_groups_apart()
+            || std::mem::replace(&mut self.disk.is_checking_groups, true)
+        {
+            return;
+        }
+        let (volumes, results) = (self.disk.volumes.clone(), self.results.clone());
+        let found = self.groups_files_thread.run(move || volumes.groups_space());
+        self.shared.tasks.spawn(async move {
+            if let Ok(found) = found.await {
+                // The event loop may have ended.
+                drop(results.send(TaskResult::GroupsDiskChecked(found)).await);
+            }
+        });
+    }
+
+    pub(super) fn on_groups_disk_checked(&mut self, found: Option<DiskSpace>) {
+        self.disk.is_checking_groups = false;
+        self.disk.groups_space = found;
+        self.disk.groups_free = found.map(|space| space.free);
+    }
+
     /// Enters or leaves read-only mode. Leaves it only with some space to spare, to avoid frequent
     /// changes. Returns whether an old snapshot and its log must make room: nothing else can free
     /// more space, or that needs space itself.
@@ -214,7 +250,9 @@ impl Host {
         self.disk.is_checking = false;
         let Some(found) = found else { return false };
         self.disk.free = Some(found.free.min(found.log_free.unwrap_or(u64::MAX)));
-        self.disk.groups_free = found.groups_free;
+        if !self.disk.volumes.are_groups_apart() {
+            self.disk.groups_free = found.groups_free;
+        }
         self.shared.reserved_bytes.send_replace(found.reserved());
         let low = self.shared.knobs.disk_low_bytes;
         let (spare, enough) = (found.spare(), low + low / 4);

@@ -56,6 +56,8 @@ pub(crate) enum TaskResult {
     GroupsLogOpened(Box<Result<OpenedLog, NotOpened>>),
     /// The space of the disk, if known.
     DiskChecked(Option<DiskUse>),
+    /// The same for a volume that only groups besides the control group use.
+    GroupsDiskChecked(Option<store::DiskSpace>),
     /// An attempt to free the space of deleted records has ended.
     SpaceReclaimed {
         took: Duration,
@@ -426,6 +428,7 @@ impl EventLoop {
                     control.on_disk_checked(host, report);
                 }
             }
+            TaskResult::GroupsDiskChecked(found) => host.on_groups_disk_checked(found),
             TaskResult::SpaceReclaimed { took, result } => {
                 host.on_space_reclaimed(took, &result);
                 if host.disk.read_only && result == Ok(Reclaimed::All) {

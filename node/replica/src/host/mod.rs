@@ -74,6 +74,9 @@ pub(crate) struct Host {
     /// I/O thread for short jobs that must not wait for whole files: chunks, free space, the
     /// identity file.
     pub(crate) files_thread: IoThread,
+    /// The same for groups besides the control group: their volume may hang, and they may queue
+    /// thousands of reads.
+    pub(super) groups_files_thread: IoThread,
     /// Groups that wait until they may fetch a snapshot.
     fetch_queue: FetchQueue,
     /// Groups that have a snapshot file for followers, or wait until they may write one.
@@ -105,6 +108,7 @@ impl Host {
             snapshot_thread: shared.env.io_threads.open("snapshot"),
             groups_snapshot_thread: shared.env.io_threads.open("groups snapshot"),
             files_thread: shared.env.io_threads.open("files"),
+            groups_files_thread: shared.env.io_threads.open("groups files"),
             fetch_queue: FetchQueue::default(),
             send_queue: SendQueue::new(shared.knobs.snapshot_timeout),
             results,
@@ -142,6 +146,14 @@ impl Host {
         }
     }
 
+    /// I/O thread for short jobs on the files of a group.
+    pub(super) fn files_thread_of(&self, group: GroupId) -> &IoThread {
+        match group {
+            CONTROL_GROUP => &self.files_thread,
+            _ => &self.groups_files_thread,
+        }
+    }
+
     /// Sends `messages` of a group, grouped by receiver, in order.
     pub(crate) fn send(&self, group: GroupId, messages: Vec<Message>) {
         let mut by_peer: BTreeMap<u64, Vec<Message>> = BTreeMap::new();
@@ -173,7 +185,7 @@ impl Host {
     /// Reads entries of a group from the log on disk, for followers.
     pub(crate) fn read_entries(&self, group: GroupId, range: (Index, Index)) {
         let bytes_max = self.shared.knobs.append_bytes_max * READ_MESSAGES;
-        let files_thread = self.files_thread.clone();
+        let files_thread = self.files_thread_of(group).clone();
         let Some(log) = self.log_of(group) else {
             return;
         };

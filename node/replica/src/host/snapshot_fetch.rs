@@ -79,7 +79,7 @@ impl Fetch {
             queue: host.fetch_queue.clone(),
             transport: host.shared.transport.clone(),
             io_thread: host.snapshot_thread_of(group).clone(),
-            short_thread: host.files_thread.clone(),
+            short_thread: host.files_thread_of(group).clone(),
             clock: host.shared.env.clock.clone(),
             timeout: host.shared.knobs.snapshot_timeout,
         }

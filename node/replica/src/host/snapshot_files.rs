@@ -389,7 +389,7 @@ impl<M: StateMachine> Group<M> {
         let clock = host.shared.env.clock.clone();
         let name = snapshot::file_name(request.index, request.term);
         let path = self.files.dir.join(name);
-        let io_thread = host.files_thread.clone();
+        let io_thread = host.files_thread_of(self.id).clone();
         let errors = FileErrorReporter {
             group: self.id,
             index,

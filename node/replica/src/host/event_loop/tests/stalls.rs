@@ -3,6 +3,8 @@
 use super::*;
 use crate::host::applier::ApplyTask;
 use crate::host::stall::STALLED;
+use crate::stuck::stuck;
+use base::types::Index;
 
 const LONG: Duration = Duration::from_secs(5);
 
@@ -64,4 +66,18 @@ async fn a_member_whose_applier_is_slow_does_not_take_over() {
         node.receive(message(MessageType::MsgTimeoutNow, 2));
         assert_eq!(node.status().role, role);
     }
+}
+
+#[tokio::test]
+async fn reads_of_other_groups_do_not_use_the_thread_of_the_control_group() {
+    let mut node = ManualNode::follower().await;
+    let last = Index(node.append(1, false).await);
+    let io_threads = stuck(real::env("n1").unwrap().io_threads, "files");
+    node.inner.host.files_thread = io_threads.open("files");
+    node.inner.host.read_entries(GROUP, (last, last));
+    let result = (node.clock.real).timeout(WAIT_TIMEOUT, node.inner.results.recv());
+    assert!(matches!(
+        result.await.unwrap(),
+        Some(TaskResult::Group(GROUP, GroupResult::EntriesRead(_, read))) if read.len() == 1
+    ));
 }
