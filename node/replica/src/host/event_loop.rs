@@ -219,7 +219,10 @@ impl EventLoop {
     fn handle_input(&mut self, input: LoopInput) {
         let (control, host) = (&mut self.control, &mut self.host);
         match input {
-            LoopInput::Tick => self.on_tick(),
+            LoopInput::Tick => {
+                self.on_tick();
+                self.drain_all_requests();
+            }
             LoopInput::CommitDue => {
                 control.step(host, Input::SendCommit);
                 self.groups.send_commits(host);

@@ -97,6 +97,24 @@ impl EventLoop {
         }
     }
 
+    /// Handles requests of both queues, on each tick. They are the last inputs, so peers that keep
+    /// the loop busy would starve them.
+    pub(super) fn drain_all_requests(&mut self) {
+        self.drain_requests();
+        for _ in 0..self.host.shared.knobs.batch_len_max {
+            if self.host.groups_log.is_opening() || self.host.groups_fault.is_some() {
+                break;
+            }
+            let Ok(request) = self.group_requests.try_recv() else {
+                break;
+            };
+            self.groups.on_request(&mut self.host, request);
+            if self.control.is_stopping() {
+                break; // The shutdown waits for the work that requests cause.
+            }
+        }
+    }
+
     /// Handles messages that peers have sent meanwhile, whatever input came first: while a node
     /// replays its log, an applied batch is always ready, and it would read no message until the
     /// end.

@@ -5,6 +5,8 @@ use crate::host::applier::ApplyTask;
 use crate::host::stall::STALLED;
 use crate::stuck::stuck;
 use base::types::Index;
+use futures::FutureExt;
+use std::pin::pin;
 
 const LONG: Duration = Duration::from_secs(5);
 
@@ -80,4 +82,16 @@ async fn reads_of_other_groups_do_not_use_the_thread_of_the_control_group() {
         result.await.unwrap(),
         Some(TaskResult::Group(GROUP, GroupResult::EntriesRead(_, read))) if read.len() == 1
     ));
+}
+
+#[tokio::test]
+async fn a_tick_takes_the_requests_of_both_queues() {
+    let mut node = ManualNode::start().await;
+    let (handle, groups) = (node.handle.clone(), node.groups.clone());
+    let (mut stop, mut running) = (pin!(handle.stop("test")), pin!(groups.running()));
+    _ = stop.as_mut().now_or_never();
+    assert!(running.as_mut().now_or_never().is_none());
+    node.inner.handle_input(LoopInput::Tick);
+    assert!(node.inner.control.is_stopping());
+    assert!(running.now_or_never().is_some());
 }
