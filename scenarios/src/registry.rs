@@ -322,6 +322,7 @@ const FILES: &[(&str, &str)] = &[
         "streams-long-stall",
         include_str!("../files/streams-long-stall.toml"),
     ),
+    ("store-stall", include_str!("../files/store-stall.toml")),
     (
         "streams-slow-disk",
         include_str!("../files/streams-slow-disk.toml"),

@@ -77,6 +77,12 @@ pub enum Action {
         /// Duration, seconds.
         for_s: Span,
     },
+    /// Every operation on the files of the store is delayed, as if they were on another device.
+    StoreStall {
+        who: Target,
+        /// Duration, seconds.
+        for_s: Span,
+    },
     /// The disk becomes slower by a factor.
     DiskSlow {
         who: Target,

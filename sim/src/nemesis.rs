@@ -163,6 +163,10 @@ impl Faults {
             Action::DiskStall { who, for_s } => {
                 self.stall(self.resolve_target(who), span(for_s, 0)).await
             }
+            Action::StoreStall { who, for_s } => {
+                let names = self.resolve_target(who);
+                self.stall_store(names, span(for_s, 0)).await
+            }
             Action::DiskSlow { who, factor, for_s } => {
                 self.slow(
                     self.resolve_target(who),
@@ -626,6 +630,7 @@ impl Faults {
             let disk = disk(&name);
             disk.clear_faults();
             disk.stall_until(Stall::Everything, 0);
+            disk.stall_until(Stall::Files(""), 0);
             disk.slow_down(1, 0);
             self.cluster.delay_restart(&name, Duration::ZERO);
             self.cluster.resume(&name);

@@ -79,6 +79,8 @@ pub enum Stall {
     Everything,
     /// Only syncs: reads and writes still use the page cache.
     Syncs,
+    /// All calls for paths that contain this text, as if those files were on another device.
+    Files(&'static str),
 }
 
 /// The latency state of one disk.
@@ -89,6 +91,8 @@ pub(crate) struct LatencyModel {
     sync_stall_ns: u64,
     /// Until when all calls are blocked, virtual nanoseconds.
     stall_ns: u64,
+    /// A part of the paths whose calls are blocked, and until when.
+    files_stall: (&'static str, u64),
     /// Factor by which calls are slower.
     factor: u64,
     /// Until when `factor` applies, virtual nanoseconds.
@@ -103,6 +107,7 @@ impl LatencyModel {
             costs: Costs::default(),
             sync_stall_ns: 0,
             stall_ns: 0,
+            files_stall: ("", 0),
             factor: 1,
             slow_until_ns: 0,
             rng,
@@ -114,6 +119,17 @@ impl LatencyModel {
         match what {
             Stall::Everything => self.stall_ns = until_ns,
             Stall::Syncs => self.sync_stall_ns = until_ns,
+            Stall::Files(part) => self.files_stall = (part, until_ns),
+        }
+    }
+
+    /// Time for which a call for `path` is blocked before it starts, nanoseconds.
+    pub(crate) fn wait_for_file(&self, path: &str, now_ns: u64) -> u64 {
+        let (part, until_ns) = self.files_stall;
+        if now_ns < until_ns && path.contains(part) {
+            until_ns - now_ns
+        } else {
+            0
         }
     }
 
@@ -155,6 +171,15 @@ mod tests {
         assert_eq!(pace.cost(OpKind::Sync, 0, 1_000), 0);
         pace.stall(Stall::Everything, 2_000);
         assert_eq!(pace.cost(OpKind::Metadata, 0, 1_500), 500);
+    }
+
+    #[test]
+    fn a_stall_of_some_files_blocks_no_others() {
+        let mut pace = LatencyModel::new(Rng::new(0));
+        pace.stall(Stall::Files("/store/"), 1_000);
+        assert_eq!(pace.wait_for_file("data/store/1", 400), 600);
+        assert_eq!(pace.wait_for_file("data/store/1", 1_000), 0);
+        assert_eq!(pace.wait_for_file("data/wal/1", 400), 0);
     }
 
     #[test]

@@ -230,7 +230,8 @@ impl Inner {
         }
         let now = self.caller_time();
         let d = &mut self.disks[disk];
-        let cost = d.latency.cost(op.kind, op.len, now);
+        let wait = d.latency.wait_for_file(op.path, now);
+        let cost = wait.saturating_add(d.latency.cost(op.kind, op.len, now + wait));
         d.ops += 1;
         let fault = d.faults.take(d.ops, op.kind, op.path);
         self.charge(cost);

@@ -356,6 +356,7 @@ fn unsupported_reason(planned: &PlannedStep) -> Option<&'static str> {
             return Some("loopback cannot be cut between two managers without privileges");
         }
         Action::DiskStall { .. }
+        | Action::StoreStall { .. }
         | Action::DiskSlow { .. }
         | Action::DiskSyncError { .. }
         | Action::DiskFull { .. }

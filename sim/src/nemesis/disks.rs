@@ -38,6 +38,21 @@ impl Faults {
         madsim::time::sleep(span).await;
     }
 
+    /// Stalls all operations on the files of stores for `span`. The logs go on.
+    pub(super) async fn stall_store(&self, names: Vec<String>, span: Duration) {
+        let until = nanos(self.cluster.recorder.now() + span);
+        for name in &names {
+            self.mark_fault(name, FaultKind::Disk, span, "store stalls");
+            self.log(
+                name,
+                format!("its store STALLS for {} ms", span.as_millis()),
+            );
+            self.cluster.recorder.sometimes("a store stalled");
+            disk(name).stall_until(Stall::Files("/store/"), until);
+        }
+        madsim::time::sleep(span).await;
+    }
+
     pub(super) async fn slow(&self, names: Vec<String>, factor: f64, span: Duration) {
         let until = nanos(self.cluster.recorder.now() + span);
         #[expect(
