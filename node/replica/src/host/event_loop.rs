@@ -56,6 +56,8 @@ pub(crate) enum TaskResult {
     GroupsLogOpened(Box<Result<OpenedLog, NotOpened>>),
     /// The space of the disk, if known.
     DiskChecked(Option<DiskUse>),
+    /// The same for a volume that only groups besides the control group use.
+    GroupsDiskChecked(Option<store::DiskSpace>),
     /// An attempt to free the space of deleted records has ended.
     SpaceReclaimed {
         took: Duration,
@@ -217,7 +219,10 @@ impl EventLoop {
     fn handle_input(&mut self, input: LoopInput) {
         let (control, host) = (&mut self.control, &mut self.host);
         match input {
-            LoopInput::Tick => self.on_tick(),
+            LoopInput::Tick => {
+                self.on_tick();
+                self.drain_all_requests();
+            }
             LoopInput::CommitDue => {
                 control.step(host, Input::SendCommit);
                 self.groups.send_commits(host);
@@ -426,6 +431,7 @@ impl EventLoop {
                     control.on_disk_checked(host, report);
                 }
             }
+            TaskResult::GroupsDiskChecked(found) => host.on_groups_disk_checked(found),
             TaskResult::SpaceReclaimed { took, result } => {
                 host.on_space_reclaimed(took, &result);
                 if host.disk.read_only && result == Ok(Reclaimed::All) {

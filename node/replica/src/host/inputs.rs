@@ -15,6 +15,7 @@ use crate::groups::GroupRequest;
 use base::error::{Code, Error};
 use base::types::CONTROL_GROUP;
 use handle::Request;
+use state::MemberChange;
 use tokio::sync::watch;
 use transport::Inbound;
 use transport::wire::PeerRequest;
@@ -96,6 +97,24 @@ impl EventLoop {
         }
     }
 
+    /// Handles requests of both queues, on each tick. They are the last inputs, so peers that keep
+    /// the loop busy would starve them.
+    pub(super) fn drain_all_requests(&mut self) {
+        self.drain_requests();
+        for _ in 0..self.host.shared.knobs.batch_len_max {
+            if self.host.groups_log.is_opening() || self.host.groups_fault.is_some() {
+                break;
+            }
+            let Ok(request) = self.group_requests.try_recv() else {
+                break;
+            };
+            self.groups.on_request(&mut self.host, request);
+            if self.control.is_stopping() {
+                break; // The shutdown waits for the work that requests cause.
+            }
+        }
+    }
+
     /// Handles messages that peers have sent meanwhile, whatever input came first: while a node
     /// replays its log, an applied batch is always ready, and it would read no message until the
     /// end.
@@ -150,6 +169,8 @@ impl EventLoop {
             } => {
                 self.control.group.check_log(host);
                 messages.retain(|message| backlog.accepts_message(knobs, message));
+                let pace = self.control.group.applier.pace(host.now());
+                messages.retain(|message| pace.accepts_message(message));
                 Inbound::Raft {
                     from,
                     group,
@@ -157,6 +178,11 @@ impl EventLoop {
                     read_only,
                 }
             }
+            // It needs no entry, and is the remedy for a leader that is behind.
+            transfer @ Inbound::Forward {
+                ask: PeerRequest::Change(MemberChange::Transfer { .. }),
+                ..
+            } => transfer,
             Inbound::Forward {
                 ask: PeerRequest::Propose(_) | PeerRequest::Change(_),
                 reply,

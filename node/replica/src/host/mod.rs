@@ -3,7 +3,8 @@
 //! Reading order: [`Host`], here; `event_loop`; `inputs`, the order of its inputs; `log_writer`;
 //! `group`, a replica with its `applier` and `snapshot_files`; `group_set` with `hosted_group` and
 //! `restore`, the groups besides the control group; `groups_log`, their log; `node_heartbeats`,
-//! which lets them be quiet; `backlog`, `fetch_queue`, `send_queue` and `disk`, the limits.
+//! which lets them be quiet; `backlog`, `fetch_queue`, `send_queue`, `disk` and `stall`, the
+//! limits.
 
 pub(crate) mod applier;
 pub(crate) mod backlog;
@@ -22,6 +23,7 @@ mod send_queue;
 mod snapshot_fetch;
 mod snapshot_files;
 mod snapshot_transfer;
+pub(crate) mod stall;
 
 use crate::{Ended, Shared, datadir};
 use base::disk_error::is_shortage;
@@ -75,6 +77,9 @@ pub(crate) struct Host {
     /// I/O thread for short jobs that must not wait for whole files: chunks, free space, the
     /// identity file.
     pub(crate) files_thread: IoThread,
+    /// The same for groups besides the control group: their volume may hang, and they may queue
+    /// thousands of reads.
+    pub(super) groups_files_thread: IoThread,
     /// Groups that wait until they may fetch a snapshot.
     fetch_queue: FetchQueue,
     /// Groups that have a snapshot file for followers, or wait until they may write one.
@@ -106,6 +111,7 @@ impl Host {
             snapshot_thread: shared.env.io_threads.open("snapshot"),
             groups_snapshot_thread: shared.env.io_threads.open("groups snapshot"),
             files_thread: shared.env.io_threads.open("files"),
+            groups_files_thread: shared.env.io_threads.open("groups files"),
             fetch_queue: FetchQueue::default(),
             send_queue: SendQueue::new(shared.knobs.snapshot_timeout),
             results,
@@ -140,6 +146,14 @@ impl Host {
         match group {
             CONTROL_GROUP => &self.snapshot_thread,
             _ => &self.groups_snapshot_thread,
+        }
+    }
+
+    /// I/O thread for short jobs on the files of a group.
+    pub(super) fn files_thread_of(&self, group: GroupId) -> &IoThread {
+        match group {
+            CONTROL_GROUP => &self.files_thread,
+            _ => &self.groups_files_thread,
         }
     }
 
@@ -188,7 +202,7 @@ impl Host {
     /// Reads entries of a group from the log on disk, for followers.
     pub(crate) fn read_entries(&self, group: GroupId, range: (Index, Index)) {
         let bytes_max = self.shared.knobs.append_bytes_max * READ_MESSAGES;
-        let files_thread = self.files_thread.clone();
+        let files_thread = self.files_thread_of(group).clone();
         let Some(log) = self.log_of(group) else {
             return;
         };
