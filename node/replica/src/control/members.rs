@@ -385,9 +385,7 @@ impl Control {
     pub(super) fn run_membership_tasks(&mut self, host: &mut Host, now: Instant) {
         if self.raft().role() != Role::Leader || self.stopping.is_some() {
             self.members.waiting.clear();
-            // Only a leader checks whether its cause has ended.
-            host.shared.set_older_cluster_warning(None);
-            return;
+            return self.forget_older_cluster(host);
         }
         self.advance_joins(host);
         self.promote_learners(host, now);

@@ -9,6 +9,7 @@ use crate::bootstrap::{HOW_TO_REJOIN, find_older_cluster};
 use crate::control::Control;
 use crate::host::Host;
 use crate::host::event_loop::TaskResult;
+use base::types::Role;
 use handle::Condition;
 use rt::Instant;
 use std::time::Duration;
@@ -71,12 +72,30 @@ impl Control {
     /// Handles a caller that says that its cluster has this node as a member. That cluster would
     /// not get what is written here.
     pub(crate) fn on_older_cluster(&mut self, host: &mut Host, reason: String) {
+        if self.raft().role() != Role::Leader || self.stopping.is_some() {
+            return;
+        }
         if requires_auth(host) {
             let warning = format!("accepts writes, because it cannot verify this report: {reason}");
             return host.shared.set_older_cluster_warning(Some(warning));
         }
         self.members.older_cluster = Some(reason.clone());
         host.shared.set_condition(Condition::Contested { reason });
+    }
+
+    /// Only a leader checks, and only it refuses writes. A new leader checks at once.
+    pub(super) fn forget_older_cluster(&mut self, host: &Host) {
+        host.shared.set_older_cluster_warning(None);
+        // It may still lead, and its condition must stay.
+        if self.stopping.is_some() {
+            return;
+        }
+        self.members.next_caller_check = Instant::default();
+        self.members.older_cluster = None;
+        let condition = host.shared.status.borrow().condition.clone();
+        if matches!(condition, Condition::Contested { .. }) {
+            host.shared.set_condition(Condition::Running);
+        }
     }
 
     /// A warning if callers keep expecting another certificate. That is all that this node sees of
@@ -100,7 +119,38 @@ impl Control {
 mod tests {
     use super::*;
     use crate::host::event_loop::tests::ManualNode;
+    use crate::replica::Input;
+    use base::types::NodeId;
+    use raft::eraftpb::{Message, MessageType};
     use transport::PeerPolicy;
+
+    #[tokio::test]
+    async fn only_a_leader_is_contested() {
+        let mut node = ManualNode::start().await;
+        let (control, host) = node.parts();
+        control.on_older_cluster(host, "n2 calls".to_owned());
+        control.run_membership_tasks(host, host.now());
+        assert!(control.members.check_uncontested().is_err());
+        let mut heartbeat = Message {
+            from: 2,
+            to: host.identity.id.0,
+            term: control.raft().term().0 + 1,
+            ..Message::default()
+        };
+        heartbeat.set_msg_type(MessageType::MsgHeartbeat);
+        let input = Input::Messages {
+            from: NodeId(2),
+            messages: vec![heartbeat],
+            read_only: false,
+        };
+        control.step(host, input);
+        assert_eq!(control.raft().role(), Role::Follower);
+        control.run_membership_tasks(host, host.now());
+        // The result of a check that it began as the leader.
+        control.on_older_cluster(host, "n2 calls".to_owned());
+        assert_eq!(control.members.check_uncontested(), Ok(()));
+        assert_eq!(host.shared.status.borrow().condition, Condition::Running);
+    }
 
     #[tokio::test]
     async fn a_caller_cannot_stop_the_writes_of_a_cluster_that_requires_auth() {
