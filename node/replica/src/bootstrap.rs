@@ -25,7 +25,11 @@ const PROBE_PAUSE: Duration = Duration::from_millis(200);
 /// What to do with a node that started without data, and that an older cluster calls.
 pub(super) const HOW_TO_REJOIN: &str = "If this node has lost its disk: stop it, list the other managers in cluster.members, set cluster.join = true, \
      and start it, with a token if their cluster requires authentication (seaworthy cluster token create --role manager). \
-     If it has created a new cluster meanwhile, save what was written there before the stop, and move its data directory away before the start";
+     If it has created a new cluster meanwhile, save what was written there before the stop, and move its data directory away before the start. \
+     If other founding members have lost their disks too, stop all of them before you start the first";
+
+/// Start of the text with which a node reports a call of an older cluster, also to other nodes.
+const OLD_CLUSTER: &str = "the cluster that this node may belong to";
 
 /// The callers that have answered a probe, by peer address. Each has the cluster of which it has
 /// ever listed this node as a member, or none.
@@ -72,14 +76,24 @@ pub(super) async fn find_cluster(
         }
         answer
     };
+    // An answer lets the other founding members bootstrap, so it waits for calls as they do.
+    let clock = &shared.env.clock;
+    let is_one_of_several = early.founders.len() > 1 && lost.is_none();
+    let answers_from = clock.now().plus(shared.knobs.reconnect_max);
     let seek = bootstrap_or_join(shared, incarnation, lost, &listings);
     tokio::pin!(seek);
     loop {
+        let next_inbound = async {
+            if is_one_of_several && clock.now() < answers_from {
+                clock.sleep_until(answers_from).await;
+            }
+            inbox.recv().await
+        };
         tokio::select! {
             biased; // The result first; then requests, which include a stop; then peers.
             identity = &mut seek => return identity.map_err(StartupAborted::Failed),
             request = requests.recv() => reject_during_startup(request)?,
-            inbound = inbox.recv() => respond_during_startup(answer, inbound),
+            inbound = next_inbound => respond_during_startup(answer, inbound),
         }
     }
 }
@@ -141,6 +155,8 @@ async fn bootstrap_or_join(
             if let Some(identity) = own.filter(|_| lost.is_none()) {
                 // The others have bootstrapped before this node knew of its older cluster.
                 if is_listed_elsewhere(shared, &listings.borrow(), identity.cluster) {
+                    let sign = sign_of_old_cluster(shared, &listings.borrow());
+                    refusals.extend(sign.map(|sign| format!("it waits for {sign}")));
                     continue;
                 }
                 return Ok(identity);
@@ -192,7 +208,7 @@ async fn bootstrap_or_join(
 fn caller_timeout(shared: &Shared, others: &[&MemberConfig]) -> Duration {
     match others.is_empty() {
         true => shared.knobs.connect_timeout + shared.knobs.reconnect_max,
-        // A call to any of them is enough, and the wait of the first one serves for all.
+        // A call to any of them is enough, and each answers probes only after this time.
         false => shared.knobs.reconnect_max,
     }
 }
@@ -217,7 +233,7 @@ fn sign_of_old_cluster(shared: &Shared, listings: &Listings) -> Option<String> {
         None => return None,
     };
     Some(format!(
-        "the cluster that this node may belong to: {sign}. \
+        "{OLD_CLUSTER}: {sign}. \
          To create a new cluster instead, stop those callers or change listen.peer, and restart this node"
     ))
 }
@@ -288,10 +304,12 @@ pub(super) async fn find_older_cluster(
         let counts = answer.members.iter().any(|one| one.name == me.name);
         if theirs.0 != 0 && theirs != me.cluster_id && counts {
             let (ours, name, other, peer) = (me.cluster_id, &me.name, &caller.name, &caller.peer);
+            let all: Vec<&str> = founders.iter().map(|one| one.name.as_str()).collect();
+            let all = all.join("', '");
             return Some(format!(
                 "this node started without data and created cluster {ours}, but {other} at {peer} has '{name}' as a member of cluster {theirs}. \
                  {HOW_TO_REJOIN}. \
-                 To keep the new cluster: remove '{name}' from the older cluster or stop its members, and restart this node"
+                 To keep the new cluster: remove '{all}' from the older cluster or stop its members, and restart this node"
             ));
         }
     }
@@ -317,6 +335,13 @@ fn bootstrap_obstacle(
 ) -> Option<String> {
     let mut ours: Vec<&str> = founders.iter().map(|one| one.name.as_str()).collect();
     ours.sort_unstable();
+    // That cluster may be alive: the advice for lost data would stop or destroy it.
+    let mut reports = answers
+        .iter()
+        .map(|(one, answer)| (&one.name, &answer.lost));
+    if let Some((name, why)) = reports.find(|(_, why)| why.starts_with(OLD_CLUSTER)) {
+        return Some(format!("{name}, which says that it waits for {why}"));
+    }
     let lost = |(_, answer): &&(&MemberConfig, ProbeAnswer)| !answer.lost.is_empty();
     if let Some((other, answer)) = answers.iter().find(lost) {
         let (name, why) = (&other.name, &answer.lost);

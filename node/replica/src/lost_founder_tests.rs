@@ -16,8 +16,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use transport::wire::{FrameReader, FrameWriter, Hello, Kind, Probe, ProbeAnswer};
 
-/// The time for which the node waits for calls is this and `Knobs::reconnect_max`.
+/// The time for which the node waits for calls is this and `RECONNECT_MAX`.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+const RECONNECT_MAX: Duration = Duration::from_millis(20);
 
 /// Starts n1. It accepts calls while it still opens its data directory.
 async fn start(home: &Path, peer: &str, auth: NewClusterAuth) -> Running {
@@ -25,7 +26,7 @@ async fn start(home: &Path, peer: &str, auth: NewClusterAuth) -> Running {
 }
 
 async fn start_with(config: Config, peer: &str, auth: NewClusterAuth) -> Running {
-    start_as("n1", config, peer, auth).await
+    start_as("n1", config, peer, auth, RECONNECT_MAX).await
 }
 
 /// Starts one of the founding members n1 and n3, which are at `peers`.
@@ -35,21 +36,38 @@ async fn start_founder(
     place: usize,
     auth: NewClusterAuth,
 ) -> Running {
+    start_founder_waiting(home, peers, place, auth, RECONNECT_MAX).await
+}
+
+/// The same, with the time for which it waits for calls.
+async fn start_founder_waiting(
+    home: &Path,
+    peers: &[String; 2],
+    place: usize,
+    auth: NewClusterAuth,
+    wait: Duration,
+) -> Running {
     let members = vec![founder("n1", &peers[0]), founder("n3", &peers[1])];
     let name = members[place].name.clone();
     let mut config = Config::single_node(home);
     config.data_dir = home.join(&name);
     config.cluster.members = members;
-    start_as(&name, config, &peers[place], auth).await
+    start_as(&name, config, &peers[place], auth, wait).await
 }
 
-async fn start_as(name: &str, mut config: Config, peer: &str, auth: NewClusterAuth) -> Running {
+async fn start_as(
+    name: &str,
+    mut config: Config,
+    peer: &str,
+    auth: NewClusterAuth,
+    reconnect_max: Duration,
+) -> Running {
     config.name = name.to_owned();
     config.listen.peer = peer.to_owned();
     config.cluster.auth = Some(auth);
     let knobs = Knobs {
         connect_timeout: CONNECT_TIMEOUT,
-        reconnect_max: Duration::from_millis(20),
+        reconnect_max,
         ..Knobs::default()
     };
     let env = real::env(name).unwrap();
@@ -227,8 +245,26 @@ async fn a_call_to_one_founder_holds_back_all() {
     let n3 = start_founder(home.path(), &peers, 1, NewClusterAuth::Required).await;
     tokio::join!(
         assert_waits(&n1, "cannot be verified"),
-        assert_waits(&n3, "n1 reports")
+        assert_waits(&n3, "n1, which says that it waits")
     );
+    let condition = format!("{:?}", n3.handle.status().condition);
+    assert!(!condition.contains("empty all"), "{condition}");
+    stop(n1).await;
+    stop(n3).await;
+}
+
+#[tokio::test]
+async fn no_founder_bootstraps_before_the_wait_of_each_is_over() {
+    let (home, peers) = (tempfile::tempdir().unwrap(), [free().await, free().await]);
+    let (auth, hour) = (NewClusterAuth::Off, Duration::from_secs(3600));
+    let n3 = start_founder_waiting(home.path(), &peers, 1, auth, hour).await;
+    let n1 = start_founder(home.path(), &peers, 0, auth).await;
+    assert_waits(&n1, "n3").await;
+    stop(n3).await;
+    let n3 = start_founder_waiting(home.path(), &peers, 1, auth, CONNECT_TIMEOUT).await;
+    let has_cluster = |status: &Status| status.created.is_some();
+    let first = wait_for_status(&n1, has_cluster).await.cluster_id;
+    assert_eq!(wait_for_status(&n3, has_cluster).await.cluster_id, first);
     stop(n1).await;
     stop(n3).await;
 }
@@ -259,7 +295,7 @@ async fn a_late_founder_takes_its_identity_unless_another_cluster_lists_it() {
         if cluster == 7 {
             wait_for_status(&n1, |status| status.created.is_some()).await;
         } else {
-            assert_waits(&n1, "cannot be verified").await;
+            assert_waits(&n1, "may belong to").await;
         }
         stop(n1).await;
         others.stop().await;
