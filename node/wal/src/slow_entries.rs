@@ -15,11 +15,21 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The segments that do not begin in the middle of a chain, with their first batches.
 pub(super) type Starts = BTreeMap<u64, u64>;
 
+/// Which group is left out when the entries that were read exceed the budget.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum GivesWay {
+    #[default]
+    Last,
+    /// So a group that is longer than estimated does not push out all shorter ones.
+    Longest,
+}
+
 /// Groups whose entries share a budget.
 #[derive(Debug, Default)]
 pub(super) struct Selection {
-    /// By priority: the last one gives way first.
+    /// By priority.
     collectors: BTreeMap<usize, Collector>,
+    gives_way: GivesWay,
     /// Keys of `collectors`.
     places: BTreeMap<GroupId, usize>,
     /// Size of all collected entries.
@@ -31,8 +41,14 @@ pub(super) struct Selection {
 
 impl Selection {
     /// Selects those of `groups` that may fit into `bytes_max`, in their order.
-    pub(super) fn new(retention: &Retention, groups: &[SlowGroup], bytes_max: u64) -> Self {
+    pub(super) fn new(
+        retention: &Retention,
+        groups: &[SlowGroup],
+        bytes_max: u64,
+        gives_way: GivesWay,
+    ) -> Self {
         let mut selection = Selection {
+            gives_way,
             bytes_max,
             ..Selection::default()
         };
@@ -80,10 +96,18 @@ impl Selection {
             self.leave_out(place);
         }
         while self.bytes > self.bytes_max
-            && let Some((&last, _)) = self.collectors.last_key_value()
+            && let Some(next) = self.next_to_give_way()
         {
-            self.leave_out(last);
+            self.leave_out(next);
         }
+    }
+
+    fn next_to_give_way(&self) -> Option<usize> {
+        let found = match self.gives_way {
+            GivesWay::Last => self.collectors.last_key_value(),
+            GivesWay::Longest => self.collectors.iter().max_by_key(|(_, one)| one.size()),
+        };
+        found.map(|(place, _)| *place)
     }
 
     fn leave_out(&mut self, place: usize) {
@@ -110,18 +134,21 @@ pub(super) fn read_pass(dir: &Dir, starts: &Starts, mut selections: [&mut Select
         .flat_map(Collector::segments)
         .filter_map(|segment| starts.range(..=segment).next_back())
         .collect();
-    let mut visit = |batch: BatchLocation, record: Record| {
-        if let Record::Entries { group, entries } = record {
-            let mut all = selections.iter_mut();
-            let found = all.find_map(|one| Some((*one.places.get(&group)?, one)));
-            if let Some((place, selection)) = found {
-                selection.add(place, batch, entries);
-            }
-        }
-        Ok(())
-    };
     let mut buffer = Vec::new();
     for (&segment, &first_batch) in wanted {
+        if selections.iter().all(|one| one.is_empty()) {
+            break;
+        }
+        let mut visit = |batch: BatchLocation, record: Record| {
+            if let Record::Entries { group, entries } = record {
+                let mut all = selections.iter_mut();
+                let found = all.find_map(|one| Some((*one.places.get(&group)?, one)));
+                if let Some((place, selection)) = found {
+                    selection.add(place, batch, entries);
+                }
+            }
+            Ok(())
+        };
         let start = Claim {
             first_segment: segment,
             first_batch,

@@ -16,7 +16,7 @@
 use super::disk::Dir;
 use super::retention::SlowGroup;
 use super::segment::{self, Prepared, Segment};
-use super::slow_entries::{Selection, Starts, read_pass};
+use super::slow_entries::{GivesWay, Selection, Starts, read_pass};
 use super::{Entry, Error, Record, Wal};
 use base::types::GroupId;
 use std::io;
@@ -130,8 +130,8 @@ impl Wal {
             .filter(|one| !overdue.contains(one))
             .partition(|one| are_too_many || one.bytes_min > bytes_max);
         let entries = SlowEntries {
-            short: Selection::new(&self.retention, &short, bytes_max),
-            overdue: Selection::new(&self.retention, &overdue, space_bytes),
+            short: Selection::new(&self.retention, &short, bytes_max, GivesWay::Longest),
+            overdue: Selection::new(&self.retention, &overdue, space_bytes, GivesWay::Last),
             too_long: too_long.iter().map(|one| one.group).collect(),
         };
         let must_read = !entries.short.is_empty() || !entries.overdue.is_empty();

@@ -228,8 +228,8 @@ fn a_trim_reads_no_segment_without_entries_of_slow_groups() {
 #[test]
 fn entries_that_arrive_during_a_trim_count_for_its_budget() {
     let max = options().rewritten_bytes_max;
-    // The last group gives way, unless the first one is too long by itself.
-    for (later, held_by) in [(max - 200, None), (max - 199, Some(5)), (max, Some(4))] {
+    // The longest group gives way.
+    for (later, held_by) in [(max - 200, None), (max - 199, Some(4)), (max, Some(4))] {
         let dir = temp_dir();
         let mut wal = slow_log(dir.path(), &[entry_of(4, 1, 100), entry_of(5, 1, 100)]);
         let read = wal.slow_groups(u64::MAX).read();
@@ -238,4 +238,26 @@ fn entries_that_arrive_during_a_trim_count_for_its_budget() {
         assert_eq!(trimmed.held_by, Vec::from_iter(held_by.map(GroupId)));
         assert_eq!(trimmed.segments > 0, held_by.is_none(), "{later}");
     }
+}
+
+#[test]
+fn an_underestimated_group_does_not_push_out_shorter_ones() {
+    let max = options().rewritten_bytes_max;
+    let mut records = Vec::from_iter((6..=8).map(|group| entry_of(group, 1, 50)));
+    records.extend([entry_of(5, 1, 100), entry_of(5, 2, max - 10)]);
+    records.extend([entry_of(5, 3, 100), mark(5, 1, 1)]);
+    let dir = temp_dir();
+    let trimmed = slow_log(dir.path(), &records).trim().unwrap();
+    assert_eq!((trimmed.held_by, trimmed.rewritten), (vec![GroupId(5)], 3));
+}
+
+#[test]
+fn a_trim_stops_reading_when_all_groups_are_left_out() {
+    let max = options().rewritten_bytes_max;
+    let records = [entry_of(5, 1, 100), entry_of(5, 2, max + 1), mark(5, 1, 1)];
+    let dir = temp_dir();
+    let mut wal = slow_log(dir.path(), &records);
+    wal.append_and_sync(&[entry_of(5, 3, 100)]).unwrap();
+    let (trimmed, read) = segments_read_by(SEGMENT, || wal.trim().unwrap());
+    assert_eq!((read, trimmed.held_by), (1, vec![GroupId(5)]));
 }
