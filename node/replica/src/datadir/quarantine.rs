@@ -98,6 +98,12 @@ fn move_part(dirs: &Dirs, part: &Path, incarnation: Incarnation) -> io::Result<(
 fn move_contents(dirs: &Dirs, volume: &Path, incarnation: Incarnation) -> io::Result<()> {
     let mut names = entry_names(volume).map_err(io::Error::other)?;
     names.retain(|name| !name.starts_with(QUARANTINE_PREFIX));
+    // Only a log can share its directory: in the other parts, any name is a trace of a member.
+    if volume == dirs.wal && volume.is_symlink() {
+        names.retain(|name| {
+            name == "anchor" || matches!(name.rsplit_once('.'), Some((_, "wal" | "tmp")))
+        });
+    }
     let aside = aside_in(volume, incarnation);
     create_aside(dirs, volume, &aside)?;
     // Backwards, so that the anchor of a log goes before its segments: without it they are damage.

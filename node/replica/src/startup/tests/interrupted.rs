@@ -217,7 +217,11 @@ fn a_quarantine_keeps_the_links_to_all_volumes() {
         ["wal", "groups", "snapshots", "store"],
     );
     for part in parts {
-        let volume = root.join(format!("volume-{part}"));
+        let volume = match part {
+            // Inside the directory of the log.
+            "store" => root.join("volume-wal/store"),
+            _ => root.join(format!("volume-{part}")),
+        };
         fs::rename(root.join(part), &volume).unwrap();
         std::os::unix::fs::symlink(volume, root.join(part)).unwrap();
     }
