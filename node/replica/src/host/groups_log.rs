@@ -368,12 +368,6 @@ fn open(
         recovered.groups.clone_from(earlier);
     }
     sync_dir(&dirs.groups).map_err(failed)?;
-    if let Some(other) = other {
-        // Its control log may return. Then it must not take itself for a member without votes.
-        create_dir_durably(&dirs.former_owner_marker(Incarnation(other))).map_err(failed)?;
-        // An earlier attempt may have failed before its sync.
-        sync_dir(&dirs.root).map_err(failed)?;
-    }
     if !is_own || !dirs.groups_log_owner.exists() {
         write_owner(dirs, me.incarnation).map_err(failed)?;
     }
@@ -426,6 +420,13 @@ fn copy(group: GroupId, log: &GroupLog) -> Vec<Record> {
 /// Records, durably, that the member `incarnation` has a log here. That log must be durable.
 pub(crate) fn write_owner(dirs: &Dirs, incarnation: Incarnation) -> std::io::Result<()> {
     let (path, text) = (&dirs.groups_log_owner, incarnation.to_string());
+    let other = read_owner(dirs)?.filter(|owner| *owner != text);
+    if let Some(other) = other.and_then(|other| u64::from_str_radix(&other, 16).ok()) {
+        // Its control log may return. Then it must not take itself for a member without votes.
+        create_dir_durably(&dirs.former_owner_marker(Incarnation(other)))?;
+        // An earlier attempt may have failed before its sync.
+        sync_dir(&dirs.root)?;
+    }
     base::files::replace(path, &path.with_extension("new"), text.as_bytes())
 }
 

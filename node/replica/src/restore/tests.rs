@@ -467,19 +467,45 @@ fn the_first_start_after_a_restore_misses_the_volume_of_the_partitions() {
 }
 
 #[test]
-fn a_cancelled_restore_keeps_links_and_empties_their_volumes() {
+fn a_cancelled_restore_deletes_no_directory_behind_a_link() {
     let home = tempfile::tempdir().unwrap();
     let config = Config::single_node(home.path());
     std::fs::create_dir(&config.data_dir).unwrap();
     let parts = ["groups", "snapshots", "store"];
     for part in parts {
         let volume = home.path().join(part);
-        std::fs::create_dir_all(volume.join("lost+found")).unwrap();
+        std::fs::create_dir(&volume).unwrap();
         std::os::unix::fs::symlink(volume, config.data_dir.join(part)).unwrap();
     }
-    begin_with_partition(&config, GroupId(5)).cancel().unwrap();
-    for link in parts.map(|part| config.data_dir.join(part)) {
-        assert!(link.is_symlink() && link.join("lost+found").exists());
-        assert_eq!(std::fs::read_dir(link).unwrap().count(), 1);
+    let unfinished = begin_with_partition(&config, GroupId(5));
+    let links = parts.map(|part| config.data_dir.join(part));
+    // Other directories are behind the links now. One is named like the partition.
+    for link in &links {
+        let other = home.path().join("other").join(link.file_name().unwrap());
+        std::fs::create_dir_all(other.join("5")).unwrap();
+        std::fs::remove_file(link).unwrap();
+        std::os::unix::fs::symlink(other, link).unwrap();
     }
+    unfinished.cancel().unwrap();
+    for link in links {
+        assert!(link.is_symlink() && link.join("5").exists());
+    }
+}
+
+#[test]
+fn a_member_that_returns_after_a_restore_misses_the_log_of_its_partitions() {
+    let home = tempfile::tempdir().unwrap();
+    let config = Config::single_node(home.path());
+    let (dirs, none) = (Dirs::new(&config.data_dir), BTreeMap::new());
+    let former = transport::Identity {
+        cluster_id: ClusterId(7),
+        id: base::types::NodeId(1),
+        incarnation: base::types::Incarnation(1),
+        name: config.name.clone(),
+    };
+    open_as(&dirs, former.clone(), &none).unwrap();
+    std::fs::remove_dir_all(&dirs.groups).unwrap();
+    begin_with_partition(&config, GroupId(5)).finish().unwrap();
+    let opened = open_as(&dirs, former, &none);
+    assert!(matches!(opened, Err(NotOpened::Lost(_))));
 }

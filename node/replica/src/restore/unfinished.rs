@@ -4,14 +4,14 @@
 use super::{Created, give_to_owner};
 use crate::bootstrap::ClusterIdentity;
 use crate::datadir::{
-    DirLock, Dirs, IdentityFile, create_dir_durably, entry_names, sync_dir, write_identity_file,
+    DirLock, Dirs, IdentityFile, create_dir_durably, sync_dir, write_identity_file,
 };
 use crate::host::groups_log::write_owner;
 use crate::startup::{BOOTSTRAP_POSITION, persist_identity};
 use base::types::{GroupId, Incarnation, Index, NodeId, Term};
 use fleet::streams::Streams;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use store::Store;
 use wal::{HardState, Record, SnapshotMark, Wal};
 
@@ -50,7 +50,8 @@ impl Unfinished {
         written.map_err(|error| format!("writing {}: {error}", path.display()))
     }
 
-    /// Removes what was written, so that another attempt can use the data directory.
+    /// Removes what was written, so that another attempt can use the data directory. Groups and
+    /// snapshots behind a link stay.
     #[expect(
         clippy::disallowed_methods,
         reason = "runs on an I/O thread, inside the data directory"
@@ -65,8 +66,8 @@ impl Unfinished {
         }
         // The snapshots last: until then, no manager takes the directory for a new one.
         for dir in [&dirs.groups, &dirs.snapshots] {
+            // Root may run this, and the owner of the directory can make a link lead anywhere.
             if dir.is_symlink() {
-                empty_link(dir)?;
                 continue;
             }
             match std::fs::remove_dir_all(dir) {
@@ -123,28 +124,5 @@ impl Unfinished {
         // Otherwise a first start without the volume of the groups would found empty partitions.
         write_owner(&self.dirs, self.incarnation)
             .map_err(|error| format!("writing {}: {error}", self.dirs.groups_log_owner.display()))
-    }
-}
-
-/// Removes the groups or snapshots behind a link, which stays. Their names begin with a digit. Root
-/// may run this and the link may lead anywhere, so other files stay, too.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "runs on an I/O thread, inside the data directory"
-)]
-fn empty_link(link: &Path) -> Result<(), String> {
-    let describe_error = |error| format!("emptying {}: {error}", link.display());
-    let mut names = entry_names(link)?;
-    names.retain(|name| name.starts_with(|first: char| first.is_ascii_digit()));
-    for path in names.iter().map(|name| link.join(name)) {
-        let removed = match path.is_dir() {
-            true => std::fs::remove_dir_all(path),
-            false => std::fs::remove_file(path),
-        };
-        removed.map_err(describe_error)?;
-    }
-    match names.is_empty() {
-        true => Ok(()),
-        false => sync_dir(link).map_err(describe_error),
     }
 }
