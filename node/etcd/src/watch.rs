@@ -433,6 +433,7 @@ impl Watches {
             // In a busy cluster there is a newer revision after each read.
             let reached = latest.min(Revision(watch.next.0 - 1));
             if watch.reports_progress && watch.is_silent && watch.is_at(reached) {
+                watch.known = reached; // A later report for all watches must not go back.
                 silent.push((*id, reached));
             }
             watch.is_silent = true;
