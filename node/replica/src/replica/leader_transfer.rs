@@ -8,7 +8,7 @@
 
 use super::Replica;
 use crate::state_machine::StateMachine;
-use base::types::{CONTROL_GROUP, Index, NodeId};
+use base::types::{CONTROL_GROUP, Index, NodeId, Term};
 use rt::{Event, Instant};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// Pause before a target is tried again, as a multiple of the longest election timeout.
 const PAUSE_ELECTIONS: u32 = 4;
+/// Longest pause before a broker's transfer to a member that did not take over is repeated.
+const REQUEST_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// A voter that could take over leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +27,16 @@ struct TransferTarget {
     matched: Index,
     /// True if it refuses writes because its disk is nearly full.
     read_only: bool,
+    /// The last requested transfer to it in this term.
+    requested_at: Option<Instant>,
+}
+
+impl TransferTarget {
+    /// The best target has the highest rank. A member whose applier is slow has the whole log, but
+    /// ignores transfers.
+    fn rank(&self) -> (Reverse<Option<Instant>>, Index, Reverse<NodeId>) {
+        (Reverse(self.requested_at), self.matched, Reverse(self.id))
+    }
 }
 
 /// Recent targets of leadership transfers.
@@ -32,11 +44,34 @@ struct TransferTarget {
 pub(super) struct TransferAttempts {
     /// Time of the last attempt for each target.
     tried: BTreeMap<NodeId, Instant>,
+    /// The requested transfers to each target: their term, their number, and the time of the last.
+    /// A transfer that succeeds ends the term.
+    requested: BTreeMap<NodeId, (Term, u32, Instant)>,
 }
 
 impl TransferAttempts {
+    /// Number of the requested transfers to `to` in `term`, and the time of the last.
+    fn requests(&self, to: NodeId, term: Term) -> Option<(u32, Instant)> {
+        let &(of, count, at) = self.requested.get(&to)?;
+        (of == term).then_some((count, at))
+    }
+
+    fn add_request(&mut self, to: NodeId, term: Term, now: Instant) {
+        let count = self.requests(to, term).map_or(0, |(count, _)| count);
+        self.requested.retain(|_, (of, ..)| *of == term);
+        self.requested.insert(to, (term, count + 1, now));
+    }
+
+    /// Whether the pause after the last requested transfer has ended: 0, 1, 3, 7 s and so on.
+    fn is_request_due(&self, to: NodeId, term: Term, now: Instant) -> bool {
+        self.requests(to, term).is_none_or(|(count, at)| {
+            let pause = Duration::from_secs((1 << (count - 1).min(8)) - 1);
+            now.since(at) >= pause.min(REQUEST_PAUSE_MAX)
+        })
+    }
+
     /// Selects the next target: the one with the longest log, among those that accept writes and
-    /// were not tried within `pause`.
+    /// were not tried within `pause`. One that has ignored a requested transfer is the last choice.
     fn next(
         &mut self,
         targets: &[TransferTarget],
@@ -47,7 +82,7 @@ impl TransferAttempts {
         let fit = targets
             .iter()
             .filter(|one| !one.read_only && !self.tried.contains_key(&one.id));
-        let target = fit.max_by_key(|one| (one.matched, Reverse(one.id)))?;
+        let target = fit.max_by_key(|one| one.rank())?;
         self.tried.insert(target.id, now);
         Some(target.id)
     }
@@ -55,16 +90,21 @@ impl TransferAttempts {
 
 impl<M: StateMachine> Replica<M> {
     /// Transfers the leadership of this node to `to`. An attempt stops all writes for up to an
-    /// election timeout, and brokers repeat it. So their target must be able to take over now. In
-    /// the control group the operator decides.
+    /// election timeout, and brokers repeat it. So their target must be able to take over now, and
+    /// the pause grows if it does not. In the control group the operator decides.
     pub(super) fn transfer(&mut self, to: NodeId, now: Instant) {
         self.wake(now);
         let (members, last) = (self.progress(now), self.core.log().last().0);
         let target = members.get(&to);
         let is_ready =
             target.is_some_and(|one| one.has_caught_up(last) && self.peer_has_state(to, one));
-        if is_ready || self.group == CONTROL_GROUP {
+        let (term, before) = (self.core.term(), self.core.transferring_to());
+        let is_due = self.transfer_attempts.is_request_due(to, term, now);
+        if is_ready && is_due || self.group == CONTROL_GROUP {
             self.core.transfer(to);
+            if before != Some(to) && self.core.transferring_to() == Some(to) {
+                self.transfer_attempts.add_request(to, term, now);
+            }
         }
     }
 
@@ -90,6 +130,7 @@ impl<M: StateMachine> Replica<M> {
 
     fn transfer_targets(&self, now: Instant) -> Vec<TransferTarget> {
         let voters = self.core.configuration().voters;
+        let requests = |id| self.transfer_attempts.requests(id, self.core.term());
         self.progress(now)
             .into_iter()
             .filter(|(id, one)| *id != self.id && one.active && voters.contains(&id.0))
@@ -98,15 +139,18 @@ impl<M: StateMachine> Replica<M> {
                 id,
                 matched: one.matched,
                 read_only: self.is_read_only(id),
+                requested_at: requests(id).map(|(_, at)| at),
             })
             .collect()
     }
 
     /// The voter that can take over most quickly; one with a full disk only if there is no other.
+    /// The target of a running transfer stays: another one would abort it.
     pub fn best_transfer_target(&self, now: Instant) -> Option<NodeId> {
         let targets = self.transfer_targets(now).into_iter();
+        let running = self.core.transferring_to();
         targets
-            .max_by_key(|one| (!one.read_only, one.matched, Reverse(one.id)))
+            .max_by_key(|one| (!one.read_only, running == Some(one.id), one.rank()))
             .map(|one| one.id)
     }
 }
@@ -126,7 +170,31 @@ mod tests {
             id: NodeId(id),
             matched: Index(matched),
             read_only,
+            requested_at: None,
         }
+    }
+
+    #[test]
+    fn a_member_that_has_ignored_a_request_is_the_last_target() {
+        let mut attempts = TransferAttempts::default();
+        let mut targets = [target(2, 9, false), target(3, 7, false)];
+        targets[0].requested_at = Some(at(0));
+        assert_eq!(attempts.next(&targets, at(300), PAUSE), Some(NodeId(3)));
+        assert_eq!(attempts.next(&targets, at(600), PAUSE), Some(NodeId(2)));
+    }
+
+    #[test]
+    fn the_pause_between_requests_grows_within_a_term() {
+        let (mut attempts, to) = (TransferAttempts::default(), NodeId(2));
+        let mut begun = Vec::new();
+        for second in (0..100).step_by(3) {
+            if attempts.is_request_due(to, Term(2), at(second * 1_000)) {
+                attempts.add_request(to, Term(2), at(second * 1_000));
+                begun.push(second);
+            }
+        }
+        assert_eq!(begun, [0, 3, 6, 9, 18, 33, 63, 93]);
+        assert!(attempts.is_request_due(to, Term(3), at(94_000)));
     }
 
     #[test]
