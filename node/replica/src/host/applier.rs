@@ -160,6 +160,10 @@ impl<M: StateMachine> Applier<M> {
         self.stall.pace(now)
     }
 
+    pub(super) fn stalled_since(&self, now: Instant) -> Option<Instant> {
+        self.stall.stalled_since(now)
+    }
+
     fn is_running(&self) -> bool {
         self.running.is_some() || self.is_taken
     }

@@ -339,6 +339,9 @@ impl EventLoop {
                 false => host.groups_unhealthy_reason(now),
             };
             self.groups.check(host, yield_reason);
+            if let Some(since) = control.group.applier.stalled_since(now) {
+                self.groups.on_control_stalled(host, since);
+            }
         }
         let logs = [Some(&mut host.writer), host.groups_log.writer_mut()];
         for log in logs.into_iter().flatten() {

@@ -324,6 +324,7 @@ impl GroupSet {
         group: GroupId,
         from: NodeId,
         (mut messages, read_only): (Vec<Message>, bool),
+        control_pace: Pace,
     ) {
         if group == NODE_GROUP {
             return self.on_heartbeats(host, from, &messages);
@@ -331,7 +332,10 @@ impl GroupSet {
         let Some(running) = self.running.get(&group) else {
             return tracing::debug!(%group, %from, "refused messages of an unknown group");
         };
-        let pace = running.pace(host.now()).max(self.shared_pace);
+        let pace = running
+            .pace(host.now())
+            .max(self.shared_pace)
+            .max(control_pace);
         messages.retain(|message| pace.accepts_message(message));
         let (backlog, knobs) = (self.backlogs.total(), &host.shared.knobs);
         let has_space = host.accepts_entries();
@@ -445,6 +449,11 @@ impl GroupSet {
         if total.log_bytes - total.stateless_bytes > host.shared.knobs.snapshot_log_bytes {
             self.deliver_all(host, || GroupEvent::ReleaseMemory);
         }
+    }
+
+    /// The applier of the control group has made no progress `since` then.
+    pub(super) fn on_control_stalled(&mut self, host: &mut Host, since: Instant) {
+        self.deliver_all(host, || GroupEvent::ControlStalled { since });
     }
 
     /// Sends the commit index of all groups whose followers do not know it.

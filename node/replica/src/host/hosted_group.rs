@@ -11,7 +11,7 @@ use super::event_loop::TaskResult;
 use super::group::{Group, GroupResult};
 use super::send_queue::Turn;
 use super::snapshot_files::SnapshotFiles;
-use super::stall::{Pace, STALLED};
+use super::stall::{ANNOUNCEMENT, Pace, STALLED};
 use crate::Shared;
 use crate::control::failure_error;
 use crate::datadir::Dirs;
@@ -45,6 +45,10 @@ pub(crate) enum GroupEvent {
     Tick,
     /// Regular checks. With a reason why this node should lead no group, if there is one.
     Check(Option<&'static str>),
+    /// The applier of the control group has made no progress `since` then.
+    ControlStalled {
+        since: Instant,
+    },
     /// No append has carried the commit index to the followers for a while.
     SendCommit,
     Messages {
@@ -156,6 +160,8 @@ pub(crate) struct TypedGroup<M: StateMachine> {
     /// was compared with.
     current: (Index, BTreeMap<NodeId, Instant>),
     roles: Arc<watch::Sender<GroupRoles>>,
+    /// The last change of the role, the term or the leader.
+    role_since: Instant,
 }
 
 impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M> {
@@ -187,6 +193,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             has_warned: false,
             current: Default::default(),
             roles: Arc::clone(&shared.roles),
+            role_since: Instant::default(),
         }
     }
 
@@ -199,6 +206,9 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
     fn carry_out(&mut self, host: &mut Host, effects: Vec<Effect<M>>) {
         for effect in effects {
             if let Some(notice) = self.group.carry_out(effect, host) {
+                if matches!(notice, Notice::RoleChanged { .. }) {
+                    self.role_since = host.now();
+                }
                 self.on_notice(notice);
             }
         }
@@ -385,7 +395,9 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         let closed = requesters.filter(|(_, requester)| requester.is_closed());
         let abandoned: Vec<RequestId> = closed.map(|(request, _)| *request).collect();
         self.step(host, Input::Expire { abandoned });
-        let has_stalled = self.group.applier.pace(host.now()) == Pace::Stalled;
+        // A save can wait long behind those of other groups. Alone, it delays no client.
+        let has_entries = self.group.replica.applied().0 < self.group.replica.raft().commit();
+        let has_stalled = has_entries && self.group.applier.pace(host.now()) == Pace::Stalled;
         if let Some(reason) = yield_reason.or(has_stalled.then_some(STALLED)) {
             self.step(host, Input::YieldLeadership { reason });
         }
@@ -574,6 +586,12 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> HostedGroup 
             GroupEvent::Started(snapshots) => self.step(host, Input::FoundSnapshots(snapshots)),
             GroupEvent::Tick => self.step(host, Input::Tick),
             GroupEvent::Check(yield_reason) => self.check(host, yield_reason),
+            // The broker does not learn of a new leadership. It still serves an older one.
+            GroupEvent::ControlStalled { since } => {
+                if self.role_since.plus(ANNOUNCEMENT) > since {
+                    self.step(host, Input::YieldLeadership { reason: STALLED });
+                }
+            }
             GroupEvent::SendCommit => self.step(host, Input::SendCommit),
             GroupEvent::Messages {
                 from,

@@ -139,7 +139,8 @@ impl EventLoop {
                 read_only,
             } if group != CONTROL_GROUP => {
                 let received = (messages, read_only);
-                return self.groups.on_messages(host, group, from, received);
+                let pace = self.control.group.applier.pace(host.now());
+                return self.groups.on_messages(host, group, from, received, pace);
             }
             Inbound::Snapshot {
                 from,

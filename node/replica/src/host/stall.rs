@@ -4,6 +4,9 @@
 //! Such a leader transfers its leadership. Two rules keep it in place if all members are slow. A
 //! member whose own applier is slow ignores the request to take over. And a member that has
 //! recently completed a slow batch waits longer for the next one.
+//!
+//! A broker serves a partition only after its node has applied the new leadership in the control
+//! group. So the pace of that applier also counts for taking over a partition.
 
 use raft::eraftpb::{Message, MessageType};
 use rt::Instant;
@@ -21,6 +24,8 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 const SLOW: Duration = Duration::from_millis(2_500);
 /// Time for which a slow batch extends the limit of the following ones.
 const SLOW_MEMORY: Duration = Duration::from_secs(60);
+/// Time within which the control group usually applies the new leadership of a partition.
+pub(super) const ANNOUNCEMENT: Duration = Duration::from_secs(5);
 
 /// How an applier progresses, from good to bad.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,6 +83,11 @@ impl StallTimer {
             Some(since) if now.since(since) >= SLOW => Pace::Slow,
             _ => Pace::Normal,
         }
+    }
+
+    /// The start of the current batch, if it has stalled.
+    pub(super) fn stalled_since(&self, now: Instant) -> Option<Instant> {
+        self.since.filter(|_| self.pace(now) == Pace::Stalled)
     }
 
     /// The time after which a batch that started at `since` has stalled.

@@ -70,6 +70,99 @@ async fn a_member_whose_applier_is_slow_does_not_take_over() {
     }
 }
 
+impl ManualNode {
+    /// Starts a batch of the control group. It ends only when the loop takes an input.
+    fn hang_control_store(&mut self) {
+        let applier = &mut self.inner.control.group.applier;
+        applier.push(ApplyTask::Freeze);
+        applier.start();
+    }
+
+    /// The member 2 has the whole log. The loop takes no other input.
+    fn hear_follower(&mut self) {
+        let mut response = message(MessageType::MsgAppendResponse, 2);
+        response.index = self.status().last_index.0;
+        self.receive(response);
+    }
+
+    /// Whether the leader of `GROUP` refuses a command because of a transfer.
+    fn is_transferring(&mut self) -> bool {
+        let deadline = self.clock.now().plus(WAIT_TIMEOUT);
+        let mut answer = self.call(|reply| GroupCall::Propose {
+            command: "a=1".into(),
+            deadline,
+            reply,
+        });
+        let answer = answer.try_recv();
+        answer.is_ok_and(|one| one.unwrap_err().code == Code::Overloaded)
+    }
+
+    /// The leader of `GROUP` after it has applied its log.
+    async fn idle_leader() -> Self {
+        let mut node = ManualNode::leader().await;
+        while node.status().applied_index < node.status().last_index {
+            let input = node.clock.real.timeout(WAIT_TIMEOUT, node.inner.next());
+            let input = input.await.expect("the entry is applied in time");
+            node.inner.handle_input(input);
+            node.settle().await;
+        }
+        node
+    }
+}
+
+#[tokio::test]
+async fn a_node_whose_store_hangs_takes_over_no_partition() {
+    for (span, role) in [(LONG / 4, Role::Candidate), (LONG / 2, Role::Follower)] {
+        let mut node = ManualNode::follower().await;
+        node.append(1, false).await;
+        node.hang_control_store();
+        node.pass(span);
+        node.receive(message(MessageType::MsgTimeoutNow, 2));
+        assert_eq!(node.status().role, role);
+    }
+}
+
+#[tokio::test]
+async fn a_node_whose_store_hangs_gives_up_only_its_new_partitions() {
+    for (led_for, stalled_for, is_transferring) in [
+        (LONG / 2, LONG, true),
+        (LONG / 2, LONG / 2, false),
+        (LONG, LONG, false),
+    ] {
+        let mut node = ManualNode::idle_leader().await;
+        node.pass(led_for);
+        node.hang_control_store();
+        node.pass(stalled_for);
+        node.hear_follower();
+        node.inner.on_tick();
+        assert_eq!(node.is_transferring(), is_transferring);
+    }
+}
+
+#[tokio::test]
+async fn a_leader_that_only_waits_for_a_save_stays() {
+    let mut node = ManualNode::idle_leader().await;
+    node.deliver(GroupEvent::Call(GroupCall::Save));
+    node.inner.process();
+    node.pass(LONG);
+    node.hear_follower();
+    node.inner.groups.check(&mut node.inner.host, None);
+    assert!(!node.is_transferring());
+}
+
+#[tokio::test]
+async fn a_transfer_that_was_ignored_twice_is_not_repeated_at_once() {
+    let mut node = ManualNode::idle_leader().await;
+    for is_transferring in [true, true, false] {
+        node.deliver(GroupEvent::Call(GroupCall::Transfer(NodeId(2))));
+        assert_eq!(node.is_transferring(), is_transferring);
+        for _ in 0..node.election_ticks() {
+            node.deliver(GroupEvent::Tick);
+            node.acknowledge(2).await;
+        }
+    }
+}
+
 #[tokio::test]
 async fn reads_of_other_groups_do_not_use_the_thread_of_the_control_group() {
     let mut node = ManualNode::follower().await;
