@@ -86,6 +86,9 @@ impl SituationTracker {
                     true => {
                         "a leader transferred leadership to a manager that reaches more workers"
                     }
+                    false if reason.contains("cannot apply") => {
+                        "a leader that cannot apply entries transferred leadership"
+                    }
                     false => "a stalled leader transferred leadership",
                 };
                 (!full && !reason.contains("stopping")).then_some(probe)
