@@ -479,16 +479,17 @@ fn a_cancelled_restore_deletes_no_directory_behind_a_link() {
     }
     let unfinished = begin_with_partition(&config, GroupId(5));
     let links = parts.map(|part| config.data_dir.join(part));
-    // Other directories are behind the links now. One is named like the partition.
+    // Other directories are behind the links now. They are named like a partition and a store.
     for link in &links {
         let other = home.path().join("other").join(link.file_name().unwrap());
         std::fs::create_dir_all(other.join("5")).unwrap();
+        std::fs::create_dir_all(other.join("db-1")).unwrap();
         std::fs::remove_file(link).unwrap();
         std::os::unix::fs::symlink(other, link).unwrap();
     }
     unfinished.cancel().unwrap();
     for link in links {
-        assert!(link.is_symlink() && link.join("5").exists());
+        assert!(link.is_symlink() && link.join("5").exists() && link.join("db-1").exists());
     }
 }
 

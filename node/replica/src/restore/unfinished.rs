@@ -50,8 +50,8 @@ impl Unfinished {
         written.map_err(|error| format!("writing {}: {error}", path.display()))
     }
 
-    /// Removes what was written, so that another attempt can use the data directory. Groups and
-    /// snapshots behind a link stay.
+    /// Removes what was written, so that another attempt can use the data directory. What is
+    /// behind a link stays: root may run this, and the directory's owner can point it anywhere.
     #[expect(
         clippy::disallowed_methods,
         reason = "runs on an I/O thread, inside the data directory"
@@ -59,14 +59,15 @@ impl Unfinished {
     pub fn cancel(self) -> Result<(), String> {
         let dirs = &self.dirs;
         let describe_error = |error| format!("emptying {}: {error}", dirs.root.display());
-        Store::destroy(&dirs.store).map_err(|error| error.to_string())?;
+        if !dirs.store.is_symlink() {
+            Store::destroy(&dirs.store).map_err(|error| error.to_string())?;
+        }
         let key_file = dirs.root.join(secrets::keyfile::NAME);
         if key_file.exists() {
             std::fs::remove_file(key_file).map_err(describe_error)?;
         }
         // The snapshots last: until then, no manager takes the directory for a new one.
         for dir in [&dirs.groups, &dirs.snapshots] {
-            // Root may run this, and the owner of the directory can make a link lead anywhere.
             if dir.is_symlink() {
                 continue;
             }
