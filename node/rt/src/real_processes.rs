@@ -662,6 +662,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn the_end_of_a_process_whose_name_is_not_utf8_is_noticed() {
+        let processes = OsProcesses::new(Duration::ZERO, false);
+        let script = r"printf 'cut \321' >/proc/$$/comm && exit 3";
+        let command = marked(&["sh", "-c", script], "");
+        let process = processes.start(command).await.unwrap();
+        let ended = tokio::time::timeout(Duration::from_secs(50), processes.wait(process)).await;
+        assert_eq!(ended.unwrap().code, Some(3));
+    }
+
+    #[tokio::test]
     async fn a_task_cannot_forge_the_marker_of_another() {
         let processes = OsProcesses::new(Duration::ZERO, false);
         if processes.0.groups().is_none() {
