@@ -52,7 +52,7 @@ pub(super) struct Stat {
 impl Stat {
     /// The process with this id, alive or a zombie; `None` if there is none.
     pub(super) fn of(pid: u32) -> io::Result<Option<Self>> {
-        match fs::read_to_string(format!("/proc/{pid}/stat")) {
+        match read_text(pid, "stat") {
             Ok(stat) => Stat::parse(&stat)
                 .map(Some)
                 .ok_or_else(|| io::Error::other(format!("cannot parse /proc/{pid}/stat"))),
@@ -99,6 +99,13 @@ impl Stat {
             boot,
         }
     }
+}
+
+/// Reads a file that contains the name of a process. The name need not be UTF-8: programs choose
+/// it, and Linux cuts it after 15 bytes.
+fn read_text(pid: u32, file: &str) -> io::Result<String> {
+    let bytes = fs::read(format!("/proc/{pid}/{file}"))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Whether an error means that the process has ended.
@@ -157,7 +164,7 @@ pub(super) fn usage(roots: &[ProcessId]) -> io::Result<BTreeMap<ProcessId, Usage
         let (mut usage, mut shared_bytes) = (Usage::default(), 0);
         let mut open = vec![(root.pid, stat.cpu_ticks)];
         while let Some((pid, cpu_ticks)) = open.pop() {
-            let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+            let status = read_text(pid, "status").unwrap_or_default();
             let bytes = |name: &str| {
                 let line = status
                     .lines()
