@@ -276,6 +276,16 @@ mod tests {
     }
 
     #[test]
+    fn a_process_lives_until_its_last_thread_has_ended() {
+        let is_dead = |threads: u32| {
+            let line = format!("7 (a) Z 1 7 7 0 -1 4227084 93 0 0 0 5 2 0 0 20 0 {threads} 0 345");
+            Stat::parse(&line).unwrap().is_dead()
+        };
+        assert!(!is_dead(2));
+        assert!(is_dead(1));
+    }
+
+    #[test]
     fn a_process_id_can_be_formatted_and_parsed() {
         let (pid, boot) = (std::process::id(), boot());
         let process = Stat::of(pid).unwrap().unwrap().process(pid, boot);
