@@ -38,6 +38,8 @@ pub(super) fn boot() -> u64 {
 pub(super) struct Stat {
     /// One letter, such as `Z` for a zombie.
     state: char,
+    /// Includes the main thread, even if that has ended.
+    threads: u32,
     /// Process id of the parent.
     pub(super) parent: u32,
     pub(super) group: u32,
@@ -73,6 +75,7 @@ impl Stat {
         let words: Vec<&str> = after.split(' ').collect();
         Some(Stat {
             state: words.first()?.chars().next()?,
+            threads: words.get(17)?.parse().ok()?,
             parent: words.get(1)?.parse().ok()?,
             group: words.get(2)?.parse().ok()?,
             started: words.get(19)?.parse().ok()?,
@@ -85,9 +88,9 @@ impl Stat {
         })
     }
 
-    /// Whether it has ended and waits for its parent.
+    /// Whether it has ended and waits for its parent. The state is only that of the main thread.
     pub(super) fn is_dead(&self) -> bool {
-        matches!(self.state, 'Z' | 'X')
+        matches!(self.state, 'Z' | 'X') && self.threads <= 1
     }
 
     /// The permanent id of the process with this `pid`.
