@@ -372,6 +372,23 @@ async fn restored_files_belong_to_the_owner_of_the_directory() {
     stop(old).await;
 }
 
+/// The operator names the parent of a data directory. Only root can give a file to another user.
+#[tokio::test]
+async fn recovery_changes_no_owner_in_a_directory_without_a_log() {
+    let home = tempfile::tempdir().unwrap();
+    let volume = home.path().join("worker/volumes/database");
+    std::fs::create_dir_all(&volume).unwrap();
+    if volume.metadata().unwrap().uid() == 0 {
+        chown(&volume, Some(4_321), Some(4_321)).unwrap();
+    }
+    let owner = volume.metadata().unwrap().uid();
+    let journal = real::env("test").unwrap().journal;
+    let compared = compare(&[home.path().to_owned()], &Knobs::default(), &journal);
+    let refused = compared.err().unwrap();
+    assert!(refused.contains("it has no log"), "{refused}");
+    assert_eq!(volume.metadata().unwrap().uid(), owner);
+}
+
 /// The largest table of the store below `dir`.
 fn largest_table(dir: &Path) -> Option<PathBuf> {
     let paths = std::fs::read_dir(dir).unwrap();
