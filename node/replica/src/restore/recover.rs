@@ -280,7 +280,8 @@ pub fn compare(
             Err(error) => unusable.push((one.candidate.dir, error.reason())),
         }
     }
-    for dir in dirs.iter().filter(|dir| dir.is_dir()) {
+    // A directory without a log was not opened, and may have the files of other users.
+    for dir in dirs.iter().filter(|dir| Dirs::new(dir).wal.is_dir()) {
         give_to_owner(dir)?;
     }
     let Some(best) = best else {
