@@ -78,6 +78,21 @@ impl ManualNode {
         applier.start();
     }
 
+    /// The member 2 leads the control group, and sends one heartbeat.
+    async fn follow_control_leader(&mut self) {
+        let (control, host) = self.parts();
+        let mut heartbeat = message(MessageType::MsgHeartbeat, 2);
+        heartbeat.term = control.group.replica.raft().term().0 + 1;
+        let input = Input::Messages {
+            from: NodeId(2),
+            messages: vec![heartbeat],
+            read_only: false,
+        };
+        control.step(host, input);
+        assert!(!control.group.replica.leads());
+        self.settle().await;
+    }
+
     /// The member 2 has the whole log. The loop takes no other input.
     fn hear_follower(&mut self) {
         let mut response = message(MessageType::MsgAppendResponse, 2);
@@ -137,6 +152,35 @@ async fn a_node_whose_store_hangs_gives_up_only_its_new_partitions() {
         node.inner.on_tick();
         assert_eq!(node.is_transferring(), is_transferring);
     }
+}
+
+#[tokio::test]
+async fn a_node_without_a_control_leader_takes_over_no_partition() {
+    for (span, role) in [(LONG / 4, Role::Candidate), (LONG / 2, Role::Follower)] {
+        let mut node = ManualNode::follower().await;
+        node.append(1, false).await;
+        node.follow_control_leader().await;
+        node.pass(span);
+        node.receive(message(MessageType::MsgTimeoutNow, 2));
+        assert_eq!(node.status().role, role);
+    }
+}
+
+#[tokio::test]
+async fn a_node_without_a_control_leader_gives_up_only_its_new_partitions() {
+    let mut old = ManualNode::idle_leader().await;
+    old.follow_control_leader().await;
+    old.pass(LONG);
+    old.hear_follower();
+    old.inner.on_tick();
+    assert!(!old.is_transferring());
+
+    let mut new = ManualNode::follower().await;
+    new.follow_control_leader().await;
+    new.pass(LONG);
+    new.win_election().await;
+    new.inner.on_tick();
+    assert!(new.is_transferring());
 }
 
 #[tokio::test]
