@@ -9,6 +9,7 @@ use super::hosted_group::GroupEvent;
 use super::inputs::LoopInput;
 use super::log_writer::{LogTrimmed, LogWriter, Persisted, WriteResult};
 use super::snapshot_files::{Owner, SnapshotFiles};
+use super::stall::{ANNOUNCEMENT, SLOW};
 use crate::control::control_state::{ControlState, StoreThreads};
 use crate::control::{Control, PendingRequest};
 use crate::datadir::Dirs;
@@ -340,6 +341,11 @@ impl EventLoop {
             };
             self.groups.check(host, yield_reason);
             if let Some(since) = control.group.applier.stalled_since(now) {
+                self.groups.on_control_stalled(host, since);
+            } else if let Some(since) = control.group.replica.leaderless_since(SLOW, now) {
+                // Only partitions that were won after the last contact: if the control group has no
+                // leader at all, attempts to transfer the others would only stop their writes.
+                let since = since.plus(ANNOUNCEMENT);
                 self.groups.on_control_stalled(host, since);
             }
         }

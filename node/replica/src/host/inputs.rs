@@ -9,6 +9,7 @@
 use super::applier::Batch;
 use super::event_loop::{EventLoop, TaskResult};
 use super::log_writer::WriteResult;
+use super::stall::{Pace, SLOW};
 use crate::control::ReadsDone;
 use crate::control::control_state::ControlState;
 use crate::groups::GroupRequest;
@@ -139,7 +140,11 @@ impl EventLoop {
                 read_only,
             } if group != CONTROL_GROUP => {
                 let received = (messages, read_only);
-                let pace = self.control.group.applier.pace(host.now());
+                let (control, now) = (&self.control.group, host.now());
+                let pace = match control.replica.leaderless_since(SLOW, now) {
+                    Some(_) => Pace::Slow,
+                    None => control.applier.pace(now),
+                };
                 return self.groups.on_messages(host, group, from, received, pace);
             }
             Inbound::Snapshot {

@@ -291,6 +291,14 @@ impl<M: StateMachine> Replica<M> {
         self.last_leader_contact
     }
 
+    /// The last contact with a leader, if there was none for `span`. None on a leader.
+    pub(crate) fn leaderless_since(&self, span: Duration, now: Instant) -> Option<Instant> {
+        // After a leader has stepped down, the next `Ready` sets the time.
+        let leads = self.leads() || self.role.0 == Role::Leader;
+        let since = self.last_leader_contact;
+        (!leads && now.since(since) >= span).then_some(since)
+    }
+
     /// Number of proposals whose requesters wait.
     pub fn proposals_len(&self) -> usize {
         self.proposals.len()
