@@ -184,6 +184,22 @@ async fn a_node_without_a_control_leader_gives_up_only_its_new_partitions() {
 }
 
 #[tokio::test]
+async fn a_follower_whose_store_hangs_ends_its_watches() {
+    let mut node = ManualNode::start().await;
+    node.follow_control_leader().await;
+    node.hang_control_store();
+    for code in [None, Some(Code::NoLeader)] {
+        node.pass(LONG / 2);
+        let query = state::HistoryQuery::new(base::types::Revision(u64::MAX), "", "");
+        let (reply, mut answer) = oneshot::channel();
+        let (control, host) = node.parts();
+        control.on_request(host, Request::History { query, reply });
+        let error = answer.try_recv().unwrap().err();
+        assert_eq!(error.map(|error| error.code), code);
+    }
+}
+
+#[tokio::test]
 async fn a_leader_that_only_waits_for_a_save_stays() {
     let mut node = ManualNode::idle_leader().await;
     node.deliver(GroupEvent::Call(GroupCall::Save));
