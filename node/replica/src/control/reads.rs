@@ -5,6 +5,7 @@ use super::long_reads::{DamageReporter, ReadThreads};
 use super::{Control, respond_error};
 use crate::host::Host;
 use crate::host::applier::lock;
+use crate::host::stall::Pace;
 use crate::replica::{Input, RequestId};
 use base::error::{Code, Error, Leader};
 use base::types::Role;
@@ -187,6 +188,11 @@ impl Control {
             && host.now().since(self.group.replica.last_leader_contact()) >= timeout
         {
             "this node has had no contact with a leader for some seconds, so it may miss new events"
+        } else if self.raft().role() != Role::Leader
+            && self.group.applier.pace(host.now()) == Pace::Stalled
+        {
+            // A leader hands over first. If it cannot, no other node is better.
+            "this node has applied no entries for some seconds, so it may miss new events"
         } else {
             return None;
         };
