@@ -365,7 +365,7 @@ impl LogWriter {
             let slow = wal.slow_groups(space_bytes);
             let must_read = !slow.is_empty() && !is_moving.swap(true, Ordering::Relaxed);
             Ok::<_, String>(match must_read {
-                true => Begun::Reads(slow, is_moving),
+                true => Begun::Reads(Box::new(slow), is_moving),
                 false => Begun::Trimmed(trim(&mut wal, slow.without_reading())?),
             })
         });
@@ -426,7 +426,7 @@ impl LogWriter {
 enum Begun {
     Trimmed(LogTrimmed),
     /// Entries of these groups must be read first.
-    Reads(SlowGroups, Arc<AtomicBool>),
+    Reads(Box<SlowGroups>, Arc<AtomicBool>),
 }
 
 fn trim(wal: &mut Wal, slow: SlowEntries) -> Result<LogTrimmed, String> {
