@@ -102,6 +102,7 @@ pub(crate) async fn watch(
     };
     let mut tick = clock.sleep(interval);
     let mut leaderless = Deadline::new(&clock);
+    let mut staleness_check = Deadline::new(&clock);
     let mut ping = Deadline::new(&clock);
     // Watches continue after the client's last request.
     let mut has_requests = true;
@@ -112,6 +113,9 @@ pub(crate) async fn watch(
         match watches.call.requires_leader && watches.status.borrow().leader.0 == 0 {
             true => leaderless.set_once(LEADERLESS_MAX),
             false => leaderless.clear(),
+        }
+        if watches.call.requires_leader {
+            staleness_check.set_once(LEADERLESS_MAX);
         }
         if answer.is_json() {
             ping.set_once(WATCH_PING_INTERVAL);
@@ -128,6 +132,7 @@ pub(crate) async fn watch(
             },
             status = answer.cancelled(), if !has_requests => return Err(status),
             () = leaderless.passed() => return Err(NO_LEADER),
+            () = staleness_check.passed() => watches.check_not_stale().await?,
             () = ping.passed() => watches.progress_requested = Some(watches.revision()),
             () = &mut tick => {
                 watches.report_progress(answer).await?;
@@ -137,6 +142,11 @@ pub(crate) async fn watch(
             changed = watches.status.changed(), if !is_behind => changed.map_err(|_| STOPPED)?,
         }
     }
+}
+
+/// A query that the replica answers without reading its store.
+fn no_events() -> HistoryQuery {
+    HistoryQuery::new(Revision(u64::MAX), Bytes::from_static(&[0]), Bytes::new())
 }
 
 impl Watches {
@@ -266,10 +276,18 @@ impl Watches {
     /// The latest revision of this node. The replica is asked for it, because the status may be
     /// older than the answer to the client's last write.
     async fn latest_revision(&self) -> Revision {
-        let nothing = HistoryQuery::new(Revision(u64::MAX), Bytes::from_static(&[0]), Bytes::new());
-        match self.call.node.handle.history(nothing).await {
+        match self.call.node.handle.history(no_events()).await {
             Ok(batch) => batch.through,
             Err(_) => self.revision(),
+        }
+    }
+
+    /// An error if this node may miss new events. A follower whose store hangs still knows a
+    /// leader, so the status does not show that.
+    async fn check_not_stale(&self) -> Result<(), Status> {
+        match self.call.node.handle.history(no_events()).await {
+            Err(error) if error.code == Code::NoLeader => Err(NO_LEADER),
+            _ => Ok(()),
         }
     }
 

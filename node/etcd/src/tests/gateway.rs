@@ -275,6 +275,19 @@ async fn a_watch_that_requires_a_leader_ends_without_one() {
 }
 
 #[tokio::test]
+async fn a_watch_that_requires_a_leader_ends_on_a_node_that_may_miss_events() {
+    let server = TestServer::new().await;
+    let head = "POST /v3/watch HTTP/1.1\r\ngrpc-metadata-hasleader: true";
+    let mut watch = send(&server, head, r#"{"create_request":{}}"#).await;
+    assert_eq!(watch.next().await["result"]["created"], true);
+    let stale = base::error::Error::new(base::error::Code::NoLeader, "the store hangs");
+    *server.reads.history_error.lock().unwrap() = Some(stale);
+    let ended = watch.next().await;
+    assert_eq!(ended["error"]["message"], "etcdserver: no leader");
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_cancelled_call_leaves_the_key_of_another_call_with_its_lease() {
     for cancelled in [0, 1] {
         let server = TestServer::new().await;

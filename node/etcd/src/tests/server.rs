@@ -35,6 +35,8 @@ pub(super) struct Reads {
     pub(super) of_history: AtomicUsize,
     /// The next reads of keys get these errors.
     pub(super) errors: Mutex<Vec<base::error::Error>>,
+    /// The next read of history gets this error.
+    pub(super) history_error: Mutex<Option<base::error::Error>>,
     /// The next commands get these answers, the last one first, and are not applied.
     pub(super) outcomes: Mutex<Vec<Result<Outcome, base::error::Error>>>,
 }
@@ -151,6 +153,10 @@ async fn replica(
                 reply.send(answer.map_err(Into::into)).ok();
             }
             Request::History { mut query, reply } => {
+                if let Some(error) = reads.history_error.lock().unwrap().take() {
+                    reply.send(Err(error)).ok();
+                    continue;
+                }
                 reads.of_history.fetch_add(1, Ordering::Relaxed);
                 // A replica reports no progress beyond its revision.
                 query.from = query
