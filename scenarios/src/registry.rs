@@ -324,6 +324,10 @@ const FILES: &[(&str, &str)] = &[
     ),
     ("store-stall", include_str!("../files/store-stall.toml")),
     (
+        "streams-broken-link",
+        include_str!("../files/streams-broken-link.toml"),
+    ),
+    (
         "streams-slow-disk",
         include_str!("../files/streams-slow-disk.toml"),
     ),
