@@ -64,7 +64,7 @@ enum Command {
     New(NewArgs),
     /// Run each seed twice, in separate processes, and compare the traces
     Determinism(DeterminismArgs),
-    /// List the functions of the node that no run reached, by module
+    /// List the functions of the node that no run reached; exit code 1 if a run fails
     Coverage(CoverageArgs),
     /// Measure the simulator's speed: virtual seconds and runs per second of one core
     Bench(BenchArgs),

@@ -6,13 +6,16 @@
 //! sources, as rustfmt lays them out. Code that the compiler removed and code of tests is not
 //! counted.
 #![expect(
+    clippy::disallowed_macros,
     clippy::disallowed_methods,
     reason = "a command uses the terminal and reads its own executable"
 )]
 
+use crate::edge_build::CpuArgs;
 use crate::edges;
 use crate::runner::{Job, run_all};
 use crate::schedule::schedule;
+use crate::summary::print_failure;
 use addr2line::gimli::{Dwarf, EndianSlice, LittleEndian};
 use anyhow::{Context, Result};
 use clap::Args;
@@ -47,22 +50,32 @@ pub(crate) struct CoverageArgs {
     /// Parallel runs; 0 means one per core
     #[arg(long, default_value_t = 0)]
     jobs: usize,
+    #[command(flatten)]
+    cpu: CpuArgs,
 }
 
-/// Runs a sweep and prints what it did not reach, whatever the runs' verdicts.
+/// Runs a sweep and prints what it did not reach. Returns whether all runs passed.
 pub(crate) fn coverage(args: &CoverageArgs) -> Result<bool> {
     edges::share_map();
     let scenarios = crate::cli::scenarios_named(&args.scenario)?;
     let scheduled = schedule(&scenarios, args.seeds);
     let jobs = scheduled
         .into_iter()
-        .map(|(place, turn)| Job::new(&scenarios[place], 1 + turn, None));
-    let mut runs = 0;
-    run_all(jobs, crate::cli::parallel_runs(args.jobs), |_| runs += 1);
+        .map(|(place, turn)| Job::new(&scenarios[place], 1 + turn, None))
+        .map(|job| job.with_edge_price(args.cpu.edge_ps()));
+    let (mut runs, mut failed) = (0, 0);
+    run_all(jobs, crate::cli::parallel_runs(args.jobs), |report| {
+        runs += 1;
+        if !report.failures.is_empty() {
+            failed += 1;
+            print_failure(&report);
+        }
+    });
     let program = std::fs::read(std::env::current_exe()?).context("reading this program")?;
     let lines = lines_of(&program).context("looking for edges in this program")?;
-    print!("{}", Summary::of(&lines, args)?.text(runs, args.lines));
-    Ok(true)
+    let text = Summary::of(&lines, args)?.text(runs, args.lines);
+    println!("{text}\n{} passed, {failed} failed", runs - failed);
+    Ok(failed == 0)
 }
 
 /// Lines of each file of the node at which a block of code begins, and whether they were reached.
