@@ -262,7 +262,7 @@ async fn no_founder_bootstraps_before_the_wait_of_each_is_over() {
     assert_waits(&n1, "n3").await;
     stop(n3).await;
     let n3 = start_founder_waiting(home.path(), &peers, 1, auth, CONNECT_TIMEOUT).await;
-    let has_cluster = |status: &Status| status.created.is_some();
+    let has_cluster = |status: &Status| status.cluster_id.0 != 0;
     let first = wait_for_status(&n1, has_cluster).await.cluster_id;
     assert_eq!(wait_for_status(&n3, has_cluster).await.cluster_id, first);
     stop(n1).await;
