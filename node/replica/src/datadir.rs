@@ -585,8 +585,11 @@ pub(super) fn write_identity_file(dirs: &Dirs, identity_file: &IdentityFile) -> 
 /// Creates a directory and its missing parents, and makes each name durable: if a power loss
 /// removes the name of the data directory, everything in it is lost, even if it was synced.
 pub(super) fn create_dir_durably(path: &Path) -> std::io::Result<()> {
-    if path.is_dir() {
-        return Ok(());
+    match std::fs::metadata(path) {
+        Ok(found) if found.is_dir() => return Ok(()),
+        // A disk that fails does not mean that the directory is missing.
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+        _ => {}
     }
     let parent = path
         .parent()
@@ -604,6 +607,17 @@ pub(super) fn create_dir_durably(path: &Path) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Found by seed 20100 of `power-loss-in-election`, where the error was that of a lost disk.
+    #[test]
+    fn a_directory_that_cannot_be_examined_is_not_taken_for_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join("loop");
+        std::os::unix::fs::symlink(&link, &link).unwrap();
+        assert!(create_dir_durably(&link).is_err());
+        create_dir_durably(&dir.path().join("a/b")).unwrap();
+        assert!(dir.path().join("a/b").is_dir());
+    }
 
     #[test]
     fn an_unfinished_report_of_a_recovery_is_an_own_file() {
