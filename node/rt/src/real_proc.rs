@@ -55,6 +55,7 @@ impl Stat {
     /// The process with this id, alive or a zombie; `None` if there is none.
     pub(super) fn of(pid: u32) -> io::Result<Option<Self>> {
         match read_text(pid, "stat") {
+            Ok(stat) if is_reaped(&stat) => Ok(None),
             Ok(stat) => Stat::parse(&stat)
                 .map(Some)
                 .ok_or_else(|| io::Error::other(format!("cannot parse /proc/{pid}/stat"))),
@@ -109,6 +110,12 @@ impl Stat {
 fn read_text(pid: u32, file: &str) -> io::Result<String> {
     let bytes = fs::read(format!("/proc/{pid}/{file}"))?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Whether the process was reaped while its `stat` was read. Linux then shows the group -1.
+fn is_reaped(stat: &str) -> bool {
+    let fields = stat.rsplit_once(") ").map(|(_, fields)| fields);
+    fields.and_then(|fields| fields.split(' ').nth(2)) == Some("-1")
 }
 
 /// Whether an error means that the process has ended.
@@ -286,6 +293,12 @@ mod tests {
         };
         assert!(!is_dead(2));
         assert!(is_dead(1));
+    }
+
+    #[test]
+    fn a_process_that_is_being_reaped_is_gone() {
+        assert!(is_reaped("12707 (true) X 0 -1 -1 0 -1 4227084 93"));
+        assert!(!is_reaped("7 (a) X 0 -1 ) S 1 7 7 0 -1 4227084 93"));
     }
 
     #[test]
