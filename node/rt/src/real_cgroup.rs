@@ -25,6 +25,7 @@
 )]
 
 use super::processes::Limits;
+use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -185,10 +186,16 @@ impl Cgroup {
         pids
     }
 
-    /// Kills all processes at once. Fails if the kernel does not support it: before Linux 5.14, and
-    /// with version 1.
-    pub(super) fn kill(&self) -> io::Result<()> {
-        fs::write(self.tracker().join("cgroup.kill"), "1")
+    /// Kills all processes.
+    pub(super) fn kill(&self) {
+        // This fails before Linux 5.14, and with version 1. Some later kernels report success, but
+        // skip a process whose main thread has ended.
+        fs::write(self.tracker().join("cgroup.kill"), "1").ok();
+        let pids = self.pids().into_iter();
+        for pid in pids.filter_map(|pid| Pid::from_raw(pid.try_into().ok()?)) {
+            // An error means that it has already ended.
+            kill_process(pid, Signal::KILL).ok();
+        }
     }
 
     /// Whether the kernel has killed a process for lack of memory.
@@ -529,6 +536,19 @@ fn write(path: &Path, text: &str) -> Result<(), Failed> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_process_that_the_kernel_skips_is_killed() {
+        // In an ordinary directory, the write to `cgroup.kill` succeeds and kills nothing.
+        let dir = tempfile::tempdir().unwrap();
+        let mut child = std::process::Command::new("sleep")
+            .arg("20")
+            .spawn()
+            .unwrap();
+        fs::write(dir.path().join("cgroup.procs"), child.id().to_string()).unwrap();
+        Cgroup(vec![dir.path().to_owned()]).kill();
+        assert!(!child.wait().unwrap().success());
+    }
 
     const LIMITS: Limits = Limits {
         cpu_milli: 1_500,

@@ -30,7 +30,7 @@ use super::real_watchdog::{self, LeasePage};
 use rustix::io::Errno;
 use rustix::process::{
     Pid, PidfdFlags, Resource, WaitId, WaitIdOptions, WaitOptions, getpgrp, getrlimit,
-    kill_process, kill_process_group, pidfd_open, waitid, waitpid,
+    kill_process_group, pidfd_open, waitid, waitpid,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
@@ -312,7 +312,7 @@ impl Inner {
                 // have been reused.
                 drop(signal_group(pid, rustix::process::Signal::KILL));
                 if let Some(cgroup) = cgroup {
-                    kill(cgroup);
+                    cgroup.kill();
                 }
                 child.kill()?;
                 child.wait()?;
@@ -347,7 +347,7 @@ impl Inner {
         if signal == Signal::Kill {
             let cgroup = self.resources().cgroups.get(&process).cloned();
             if let Some(cgroup) = cgroup.or_else(|| Cgroup::of(process.pid)) {
-                kill(&cgroup);
+                cgroup.kill();
             }
         }
         let signal = match signal {
@@ -505,16 +505,6 @@ impl Inner {
     }
 }
 
-/// Kills all processes in cgroups.
-fn kill(cgroup: &Cgroup) {
-    if cgroup.kill().is_err() {
-        for pid in cgroup.pids().into_iter().filter_map(pid_of) {
-            // An error means that it has already ended.
-            kill_process(pid, rustix::process::Signal::KILL).ok();
-        }
-    }
-}
-
 /// Kills all processes in cgroups, until none is alive.
 async fn kill_all(cgroup: &Cgroup) {
     let (mut pause, longest) = GONE_LOOK;
@@ -522,7 +512,7 @@ async fn kill_all(cgroup: &Cgroup) {
     let is_alive =
         |pid: &u32| !matches!(Stat::of(*pid), Ok(stat) if stat.as_ref().is_none_or(Stat::is_dead));
     while cgroup.pids().iter().any(is_alive) {
-        kill(cgroup);
+        cgroup.kill();
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(longest);
     }

@@ -58,7 +58,7 @@ done; }
 const WATCHDOG: &str = r#"exec 3<&2 2>/dev/null; page=/proc/self/fd/3; tie=$1; cgroup=$2; own=$3; shift 3
 trap '' TERM HUP INT QUIT USR1 USR2
 [ -z "$own" ] || echo 0 >"$own/cgroup.procs"
-sweep() { [ -n "$cgroup" ] && ! echo 1 >"$cgroup/cgroup.kill" || return; n=0
+sweep() { [ -n "$cgroup" ] || return; echo 1 >"$cgroup/cgroup.kill"; n=0
 while [ $n -lt 1000 ] && read -r pid <"$cgroup/cgroup.procs"; do n=$((n+1))
   while read -r pid; do kill -KILL "$pid"; done <"$cgroup/cgroup.procs"
 done; }
