@@ -274,7 +274,7 @@ impl Fleet {
         };
         let key = (service, entry.current.template_version);
         if !self.specs.contains_key(&key) {
-            self.specs.insert(key, Arc::clone(&entry.current.spec));
+            self.insert_spec(key, Arc::clone(&entry.current.spec));
             self.mark_dirty(Key::Spec(key.0, key.1));
         }
     }
@@ -294,7 +294,7 @@ impl Fleet {
             .filter(|(_, version)| !needed.contains(version))
             .collect();
         for key in gone {
-            self.specs.remove(&key);
+            self.remove_spec(key);
             self.mark_dirty(Key::Spec(key.0, key.1));
         }
     }

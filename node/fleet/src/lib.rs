@@ -41,6 +41,7 @@ pub mod report;
 pub mod secret;
 pub mod site;
 pub mod site_topics;
+mod sizes;
 pub mod streams;
 pub mod switches;
 #[cfg(test)]

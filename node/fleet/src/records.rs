@@ -154,7 +154,7 @@ impl Fleet {
             }
             Key::Spec(id, version) => {
                 let spec: Spec = read(&key, value)?;
-                self.specs.insert((*id, *version), Arc::new(spec));
+                self.insert_spec((*id, *version), Arc::new(spec));
             }
             Key::Task(id) => {
                 let stored: WithDetails<Task, TaskDetails> = read(&key, value)?;
@@ -183,6 +183,7 @@ impl Fleet {
                 let newest = secret.newest();
                 self.view.secrets.insert(name.clone(), newest);
                 self.secrets.insert(name.clone(), secret);
+                self.update_secret_sizes(name);
             }
             Key::Keyring => {
                 let keyring: Keyring = read(&key, value)?;

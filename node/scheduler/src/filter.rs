@@ -4,6 +4,7 @@
 //! of the first filter that rejects the worker, so that a drained worker is not reported as short
 //! of memory.
 
+use super::assignment_size::{self, ASSIGNMENT_BYTES_MAX};
 use super::model::{Availability, ClusterView, LeaderContext, Status, Task, Worker};
 use super::usage::ClusterUsage;
 use base::types::{ServiceId, TaskId, WorkerId};
@@ -13,6 +14,11 @@ use service::{Desired, State};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+
+/// Longest constraint in a reason, characters. An explanation has a reason for each worker.
+const QUOTED_LEN_MAX: usize = 200;
+/// Number of tasks with volumes of their own that one [`Explainer`] compares with all workers.
+const EXAMINED_TASKS_MAX: usize = 200;
 
 /// Why a worker does not fit a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +75,11 @@ pub enum Reason {
     Copies {
         max: u32,
     },
+    /// Its assignments would become too large.
+    AssignmentSize {
+        /// Size of the task's assignment, bytes.
+        needs: u64,
+    },
 }
 
 /// Requirements of a task for its worker, computed once for all tasks of a version.
@@ -77,12 +88,15 @@ pub struct Requirements<'a> {
     service: ServiceId,
     global: bool,
     image: bool,
-    constraints: Result<Vec<Constraint>, String>,
+    /// Each with its text for a reason.
+    constraints: Result<Vec<(Constraint, String)>, String>,
     copies_max: u32,
     reservations: Amounts,
     volumes: &'a [Mount],
     secrets: Vec<&'a String>,
     ports: Vec<u16>,
+    /// Size of the task's assignment. Zero: not checked.
+    pub(super) assignment_bytes: u64,
 }
 
 /// Why a task is pending.
@@ -101,12 +115,25 @@ impl<'a> Requirements<'a> {
             service,
             global: spec.mode == Mode::Global,
             image: spec.image.is_some(),
-            constraints: constraints.map(|text| Constraint::parse(text)).collect(),
+            constraints: constraints.map(|text| parse_constraint(text)).collect(),
             copies_max: spec.placement.replicas_per_node_max,
             reservations: spec.resources.reservations,
             volumes: &spec.volumes,
             secrets: spec.secret_names().collect(),
             ports: spec.host_ports(),
+            assignment_bytes: 0,
+        }
+    }
+
+    /// Also requires room in the worker's assignments.
+    pub(super) fn for_placement(
+        view: &ClusterView,
+        version: (ServiceId, u64),
+        spec: &'a Spec,
+    ) -> Self {
+        Requirements {
+            assignment_bytes: assignment_size::of_new_task(view, version, spec),
+            ..Requirements::new(version.0, spec)
         }
     }
 
@@ -123,9 +150,9 @@ impl<'a> Requirements<'a> {
         let constraints = constraints.map_err(|error| Reason::BadConstraint(error.clone()))?;
         match constraints
             .iter()
-            .find(|rule| !rule.holds(&worker.name, &worker.platform, &worker.labels))
+            .find(|(rule, _)| !rule.holds(&worker.name, &worker.platform, &worker.labels))
         {
-            Some(rule) => Err(Reason::Constraint(rule.to_string())),
+            Some((_, text)) => Err(Reason::Constraint(text.clone())),
             None => Ok(()),
         }
     }
@@ -179,6 +206,10 @@ impl<'a> Requirements<'a> {
         if max > 0 && usage.count_all(self.service, worker.id) >= max {
             return Err(Reason::Copies { max });
         }
+        let needs = self.assignment_bytes;
+        if needs > usage.free_assignment_bytes(worker.id) {
+            return Err(Reason::AssignmentSize { needs });
+        }
         Ok(())
     }
 
@@ -198,6 +229,15 @@ impl<'a> Requirements<'a> {
         }
         self.has_capacity(view, usage, worker)
     }
+}
+
+fn parse_constraint(text: &str) -> Result<(Constraint, String), String> {
+    let rule = Constraint::parse(text)?;
+    let mut quoted = rule.to_string();
+    if let Some((end, _)) = quoted.char_indices().nth(QUOTED_LEN_MAX) {
+        quoted.replace_range(end.., "...");
+    }
+    Ok((rule, quoted))
 }
 
 fn volume_fits(
@@ -242,14 +282,17 @@ pub struct Explainer<'a> {
     usage: ClusterUsage,
     /// By service and version.
     known: BTreeMap<(ServiceId, u64), Arc<Explanation>>,
+    /// Number of tasks so far that could not share an explanation.
+    examined: usize,
 }
 
 impl<'a> Explainer<'a> {
     pub fn new(view: &'a ClusterView, context: &LeaderContext) -> Self {
         Explainer {
             view,
-            usage: ClusterUsage::new(view, context),
+            usage: ClusterUsage::for_placement(view, context),
             known: BTreeMap::new(),
+            examined: 0,
         }
     }
 
@@ -270,6 +313,13 @@ impl<'a> Explainer<'a> {
         }
         let (view, usage) = (self.view, &self.usage);
         if spec.is_some_and(Spec::has_volumes_per_replica) {
+            self.examined += 1;
+            if self.examined > EXAMINED_TASKS_MAX {
+                return Arc::new(Explanation {
+                    workers: Vec::new(),
+                    summary: format!("only the first {EXAMINED_TASKS_MAX} tasks were examined"),
+                });
+            }
             return Arc::new(explain_over(view, usage, task, view.workers.values()));
         }
         let known = self.known.entry((task.service, task.version));
@@ -304,7 +354,7 @@ fn explain_over<'a>(
                 .to_owned(),
         };
     };
-    let need = Requirements::new(task.service, spec);
+    let need = Requirements::for_placement(view, (task.service, task.version), spec);
     let (mut total, mut unfit) = (0, Vec::new());
     for worker in workers {
         total += 1;
@@ -427,6 +477,13 @@ impl fmt::Display for Reason {
             }
             Reason::Copies { max } => {
                 write!(out, "already runs {max} replicas, the limit per worker")
+            }
+            Reason::AssignmentSize { needs } => {
+                let (needs, max) = (Bytes(*needs), Bytes(ASSIGNMENT_BYTES_MAX));
+                write!(
+                    out,
+                    "specifications and secrets of its tasks would exceed {max} (needs {needs}): add workers, or scale large services down"
+                )
             }
         }
     }

@@ -114,6 +114,7 @@
 //! - While tasks are pending, each pass counts the resources in use on all workers, which reads all
 //!   tasks.
 
+pub mod assignment_size;
 pub mod change;
 pub mod filter;
 pub mod lookup;

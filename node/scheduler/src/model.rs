@@ -3,6 +3,7 @@
 //! They are built from replicated records and nothing else, so every manager builds the same
 //! values. What only the leader knows (when leases expire) is in [`LeaderContext`].
 
+use super::assignment_size::AssignmentSizes;
 use super::lookup::{Services, Tasks};
 use super::ramp::AdmittedShare;
 use base::map::PersistentMap;
@@ -25,6 +26,7 @@ pub struct ClusterView {
     pub services: Services,
     pub volumes: PersistentMap<String, Volume>,
     pub secrets: PersistentMap<String, u64>,
+    pub sizes: AssignmentSizes,
     pub next_task: TaskId,
     /// Whether another site is the primary. See [`ClusterView::runs`].
     pub is_suspended: bool,

@@ -35,7 +35,7 @@ pub(super) fn place_tasks<'a>(
     }
     let mut placer = Placer {
         view,
-        usage: ClusterUsage::new(view, context),
+        usage: ClusterUsage::for_placement(view, context),
         changes: Vec::new(),
     };
     let most_free = most_free(view, &placer.usage);
@@ -55,7 +55,7 @@ pub(super) fn place_tasks<'a>(
         let needs = spec.resources.reservations;
         let fits = needs.cpu_milli <= most_free.cpu_milli;
         if fits && needs.memory_bytes <= most_free.memory_bytes {
-            placer.place_group(service, spec, &tasks);
+            placer.place_group(service, version, spec, &tasks);
         }
     }
     placer.changes
@@ -88,10 +88,11 @@ pub(super) fn best_move<'a>(
     }
     let placer = Placer {
         view,
-        usage: ClusterUsage::new(view, context),
+        usage: ClusterUsage::for_placement(view, context),
         changes: Vec::new(),
     };
-    let need = Requirements::new(service.id, spec);
+    let version = (service.id, service.current.template_version);
+    let need = Requirements::for_placement(view, version, spec);
     let suitable = view.workers.values();
     let suitable: Vec<&Worker> = suitable.filter(|w| need.is_eligible(w).is_ok()).collect();
     let mut places = SpreadDomains::new(view, &placer.usage, service.id, spec);
@@ -123,8 +124,14 @@ struct Placer<'a> {
 type Score = (u32, u64, u32, WorkerId);
 
 impl<'a> Placer<'a> {
-    fn place_group(&mut self, service: ServiceId, spec: &'a Spec, tasks: &[&'a Task]) {
-        let need = Requirements::new(service, spec);
+    fn place_group(
+        &mut self,
+        service: ServiceId,
+        version: u64,
+        spec: &'a Spec,
+        tasks: &[&'a Task],
+    ) {
+        let need = Requirements::for_placement(self.view, (service, version), spec);
         let suitable = self.view.workers.values();
         let mut suitable: Vec<&Worker> = suitable.filter(|w| need.is_eligible(w).is_ok()).collect();
         suitable.retain(|worker| need.has_capacity(self.view, &self.usage, worker).is_ok());
@@ -150,7 +157,7 @@ impl<'a> Placer<'a> {
             let best = self.best(&need, &suitable, &places, task, &replaced);
             replaced.iter().for_each(|&worker| places.change(worker, 1));
             if let Some(worker) = best {
-                self.assign(task, worker);
+                self.assign(&need, task, worker);
                 places.change(worker.id, 1);
             }
         }
@@ -197,7 +204,7 @@ impl<'a> Placer<'a> {
             let Some(worker) = self.take_best(need, &places, &mut queues) else {
                 return;
             };
-            self.assign(task, worker);
+            self.assign(need, task, worker);
             let failed = self.usage.failed_recently(service, worker.id);
             let queue = queues.entry((failed, places.path(worker.id).to_vec()));
             queue.or_default().insert(self.score(service, worker));
@@ -255,7 +262,9 @@ impl<'a> Placer<'a> {
         )
     }
 
-    fn assign(&mut self, task: &Task, worker: &Worker) {
+    fn assign(&mut self, need: &Requirements<'_>, task: &Task, worker: &Worker) {
+        self.usage
+            .add_assignment_bytes(worker.id, need.assignment_bytes);
         self.usage.place(task, worker.id);
         self.changes.push(Change::Assign {
             task: task.id,

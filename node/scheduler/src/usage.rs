@@ -4,6 +4,7 @@
 //! Counted once from the state, then updated with every placement, so that each placement counts
 //! for the next.
 
+use super::assignment_size::ASSIGNMENT_BYTES_MAX;
 use super::model::{ClusterView, LeaderContext, Task, Worker};
 use base::types::{ServiceId, TaskId, WorkerId};
 use service::spec::Amounts;
@@ -24,6 +25,8 @@ pub struct ClusterUsage {
     slots: BTreeMap<(ServiceId, u64), Vec<WorkerId>>,
     /// Slots in which a task was told to stop so that its replacement can run.
     replaced: BTreeSet<(ServiceId, u64)>,
+    /// Size of the assignments of each worker. Only [`ClusterUsage::for_placement`] counts it.
+    assignment_bytes: BTreeMap<WorkerId, u64>,
 }
 
 /// Usage of one worker.
@@ -52,6 +55,26 @@ impl ClusterUsage {
         }
         usage.count(view.tasks.values(), context);
         usage
+    }
+
+    /// Also counts the size of each worker's assignments.
+    pub(super) fn for_placement(view: &ClusterView, context: &LeaderContext) -> Self {
+        let mut usage = ClusterUsage::new(view, context);
+        for task in view.tasks.values() {
+            if let Some(worker) = task.worker {
+                usage.add_assignment_bytes(worker, view.sizes.of_assigned(task));
+            }
+        }
+        usage
+    }
+
+    pub(super) fn add_assignment_bytes(&mut self, worker: WorkerId, bytes: u64) {
+        *self.assignment_bytes.entry(worker).or_default() += bytes;
+    }
+
+    pub(super) fn free_assignment_bytes(&self, worker: WorkerId) -> u64 {
+        let used = self.assignment_bytes.get(&worker);
+        ASSIGNMENT_BYTES_MAX.saturating_sub(used.copied().unwrap_or(0))
     }
 
     /// Counts the usage of `workers` only, without volumes.

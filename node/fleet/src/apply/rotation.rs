@@ -71,6 +71,7 @@ impl Fleet {
         let stored = secret.and_then(|secret| secret.versions.get_mut(&version));
         if let Some(stored) = stored.filter(|stored| stored.key == from) {
             stored.clone_from(data);
+            self.update_secret_sizes(name);
             self.mark_dirty(Key::Secret(name.to_owned()));
         }
         CommandResult::Nothing

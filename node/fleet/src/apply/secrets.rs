@@ -160,6 +160,7 @@ impl Fleet {
         secret.updated_ms = at.time_ms;
         secret.versions.insert(version, data.clone());
         self.view.secrets.insert(name.to_owned(), version);
+        self.update_secret_sizes(name);
         self.mark_dirty(Key::Secret(name.to_owned()));
         self.drop_secret_versions();
         let (kind, message) = match version {
@@ -195,6 +196,7 @@ impl Fleet {
         }
         self.secrets.remove(name);
         self.view.secrets.remove(name);
+        self.update_secret_sizes(name);
         self.mark_dirty(Key::Secret(name.to_owned()));
         let message = format!("secret {name} removed");
         self.emit("secret.removed", EventSubject::default(), message, at);
@@ -247,6 +249,7 @@ impl Fleet {
             if let Some(secret) = self.secrets.get_mut(&name) {
                 secret.versions.remove(&version);
             }
+            self.update_secret_sizes(&name);
             self.mark_dirty(Key::Secret(name));
         }
     }

@@ -407,6 +407,7 @@ impl Fleet {
         };
         self.secrets.insert(name.to_owned(), secret);
         self.view.secrets.insert(name.to_owned(), version);
+        self.update_secret_sizes(name);
         self.mark_dirty(Key::Secret(name.to_owned()));
         self.drop_secret_versions();
         Ok(())
@@ -415,6 +416,7 @@ impl Fleet {
     fn drop_secret(&mut self, name: &str) {
         self.secrets.remove(name);
         self.view.secrets.remove(name);
+        self.update_secret_sizes(name);
         self.mark_dirty(Key::Secret(name.to_owned()));
     }
 }

@@ -4,6 +4,7 @@
 //! records must equal the fleet.
 
 mod access;
+mod assignment_size;
 mod plan;
 mod random;
 mod reconnect;

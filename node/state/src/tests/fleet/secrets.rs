@@ -29,11 +29,15 @@ impl TestFleet {
     }
 
     fn secret(&mut self, name: &str, version: u64) {
+        self.secret_with_value(name, version, b"x");
+    }
+
+    pub(super) fn secret_with_value(&mut self, name: &str, version: u64, value: &[u8]) {
         let key = DataKey::from_plaintext(&[2; 32]).unwrap();
         let data = Version {
             key: self.fleet.keyring.id,
-            bytes: 1,
-            sealed: key.seal(b"x", SealContext::Value { name, version }, &mut chance()),
+            bytes: value.len().try_into().unwrap(),
+            sealed: key.seal(value, SealContext::Value { name, version }, &mut chance()),
         };
         self.apply_ok(Command::SecretPut {
             name: name.to_owned(),

@@ -1,0 +1,47 @@
+//! Limits the size of a worker's assignments. They repeat the specification and the secrets for
+//! each task, and a manager builds them in memory.
+//!
+//! Only the leader's placement checks the limit. Replicas apply an assignment without that check,
+//! so all versions reach the same state.
+
+use super::model::{ClusterView, Task};
+use base::map::PersistentMap;
+use base::types::ServiceId;
+use service::Spec;
+use std::collections::BTreeMap;
+
+/// Maximum size of the assignments of one worker, bytes.
+pub const ASSIGNMENT_BYTES_MAX: u64 = 64 << 20;
+
+/// Sizes of the parts of assignments, bytes. Derived from the state, and not stored.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct AssignmentSizes {
+    /// By service and template version.
+    pub specs: PersistentMap<(ServiceId, u64), u64>,
+    /// By name, then by version.
+    pub secrets: PersistentMap<String, BTreeMap<u64, u64>>,
+}
+
+impl AssignmentSizes {
+    /// Size of an assigned task. A worker also gets its ended tasks, but without their secrets.
+    pub(super) fn of_assigned(&self, task: &Task) -> u64 {
+        let secrets = task.secrets.iter().filter(|_| !task.state.is_end());
+        self.sum((task.service, task.version), secrets)
+    }
+
+    fn sum<'a>(
+        &self,
+        spec: (ServiceId, u64),
+        secrets: impl Iterator<Item = (&'a String, &'a u64)>,
+    ) -> u64 {
+        let secrets = secrets.filter_map(|(name, version)| self.secrets.get(name)?.get(version));
+        secrets.chain(self.specs.get(&spec)).sum()
+    }
+}
+
+/// Size of a task that would be assigned now, with the newest versions of its secrets.
+pub(super) fn of_new_task(view: &ClusterView, version: (ServiceId, u64), spec: &Spec) -> u64 {
+    let names = spec.secret_names();
+    let secrets = names.filter_map(|name| Some((name, view.secrets.get(name)?)));
+    view.sizes.sum(version, secrets)
+}
