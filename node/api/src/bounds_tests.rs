@@ -17,7 +17,7 @@ use rt::Stream;
 use scheduler::model::{Service, Status, Task, Worker};
 use serde_json::{Value, json};
 use service::Spec;
-use service::spec::Mode;
+use service::spec::{Mode, Mount};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -234,6 +234,59 @@ async fn explanation_of_5000_pending_tasks_is_short() {
     let (status, plan) = world.json("POST", "/v1/plan", &plan).await;
     assert_eq!(status, 200);
     assert!(plan["pending"].as_array().unwrap().len() <= 100);
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn explanation_of_tasks_with_own_volumes_and_a_long_constraint_is_short() {
+    let world = TestServer::new().await;
+    fill_cluster(&world).await;
+    world.fleet(|fleet| {
+        let service = fleet.view.services.get_mut(&ServiceId(3)).unwrap();
+        let spec = std::sync::Arc::make_mut(&mut service.current.spec);
+        spec.image = None;
+        spec.placement.constraints = vec![format!("node.name=={}", "a".repeat(2_000))];
+        spec.volumes = vec![Mount {
+            per_replica: true,
+            ..Mount::default()
+        }];
+    });
+    let (status, text) = world.request("GET", "/v1/services/web/explain", b"").await;
+    assert_eq!(status, 200);
+    assert!(text.len() < 400 << 10, "{} bytes", text.len());
+    assert!(text.contains("aaa...") && text.contains("only the first 200 tasks"));
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn a_service_with_too_many_copies_of_its_mounts_is_refused() {
+    let world = TestServer::new().await;
+    load_sample_fleet(&world).await;
+    let mut spec = Spec::new("web", &["a"]);
+    spec.volumes = vec![Mount {
+        volume: "data".to_owned(),
+        target: "/a".repeat(30_000),
+        ..Mount::default()
+    }];
+    spec.replicas = 400;
+    world.fleet(|fleet| {
+        let service = fleet.view.services.get_mut(&ServiceId(3)).unwrap();
+        service.current.spec = spec.clone().into();
+    });
+    spec.replicas = 401;
+    let (spec, scale) = (json!(spec).to_string(), "/v1/services/web/scale");
+    for (method, path, body) in [
+        ("POST", "/v1/services", &*spec),
+        ("PUT", "/v1/services/web", &spec),
+        ("POST", "/v1/plan", &spec),
+        ("POST", scale, r#"{"replicas":401}"#),
+    ] {
+        let (status, error) = world.json(method, path, body).await;
+        assert_eq!(status, 400, "{path}");
+        assert!(error.to_string().contains("at most 279"), "{error}");
+    }
+    let (status, _) = world.json("POST", scale, r#"{"replicas":399}"#).await;
+    assert_eq!(status, 200, "a service from before the limit can shrink");
     world.stop().await;
 }
 

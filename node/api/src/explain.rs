@@ -109,7 +109,7 @@ fn explain_tasks(
 ) -> Vec<TaskExplained> {
     let mut seen: Vec<Arc<Explanation>> = Vec::new();
     let mut tell = |explanation: Arc<Explanation>| {
-        let known = seen.iter().any(|seen| Arc::ptr_eq(seen, &explanation));
+        let known = seen.contains(&explanation);
         let unfit = explanation.workers.iter().filter(|_| !known);
         let nodes = unfit.map(|(worker, reason)| RejectedNode {
             node: worker_name(fleet, *worker),

@@ -83,6 +83,7 @@ mod responses;
 mod routes;
 mod runbook_paths;
 mod secrets;
+mod service_size;
 mod services;
 mod site;
 mod site_feed;

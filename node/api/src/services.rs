@@ -8,6 +8,7 @@ use super::nodes::{LastContacts, read_with_last_contacts};
 use super::reply::{Reply, reply};
 use super::request::{ApiRequest, invalid};
 use super::responses::{read_header, write_header};
+use super::service_size;
 use api_types::etag::{ETag, IfMatch};
 use api_types::header::{ReadHeader, WriteHeader};
 use api_types::params::{
@@ -25,6 +26,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 pub(super) async fn create(call: ApiRequest, spec: Spec) -> Result<Reply<ServiceWritten>, Error> {
+    service_size::check(&call.api.handle.fleet(), &spec, spec.replicas)?;
     let name = spec.name.clone();
     write_service(&call, name, Command::ServiceCreate { spec }).await
 }
@@ -41,6 +43,7 @@ pub(super) async fn put(call: ApiRequest, spec: Spec) -> Result<Reply<ServiceWri
             invalid(message).hint("create a service with the new name, then remove this one")
         );
     }
+    service_size::check(&call.api.handle.fleet(), &spec, spec.replicas)?;
     let condition = put_condition(&call)?;
     let written = write_service(&call, name, Command::ServicePut { spec, condition }).await?;
     let created = written.body.is_new();
@@ -72,6 +75,10 @@ pub(super) async fn scale(
     body: ScaleRequest,
 ) -> Result<Reply<ServiceWritten>, Error> {
     let (name, replicas) = (call.required(&SERVICE), body.replicas);
+    let fleet = call.api.handle.fleet();
+    if let Some(service) = fleet.service(&name) {
+        service_size::check(&fleet, &service.current.spec, replicas)?;
+    }
     let scale = |name| Command::ServiceScale { name, replicas };
     write_service(&call, name.clone(), scale(name)).await
 }
