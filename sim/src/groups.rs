@@ -358,15 +358,21 @@ impl GroupOwner {
         group: GroupId,
         acknowledged: &BTreeSet<u64>,
     ) -> Result<(), String> {
+        let (start, key) = (self.recorder.now(), (name.to_owned(), group));
+        // The owner opens one group after the other, and may be behind after a slow disk
+        // (`snapshots-overlap`, seed 20329).
+        let is_open = || self.lock().machines.contains_key(&key);
+        while !is_open() && self.recorder.now() - start <= LEADER_MAX {
+            time::sleep(OWNER_PAUSE).await;
+        }
         let (groups, machine) = {
             let state = self.lock();
-            let machine = state.machines.get(&(name.to_owned(), group)).cloned();
+            let machine = state.machines.get(&key).cloned();
             (state.nodes.get(name).cloned(), machine)
         };
         let (Some(groups), Some(machine)) = (groups, machine) else {
             return Err(format!("group_not_open: {name} does not run {group}"));
         };
-        let start = self.recorder.now();
         // The leader may change, and a member may still install a snapshot.
         while let Err(error) = self.read(&groups, group).await {
             if self.recorder.now() - start > LEADER_MAX {
