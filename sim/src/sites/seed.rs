@@ -4,6 +4,9 @@ use super::incidents::fall_behind;
 use super::{NAMES, Pair};
 use crate::procedure::operator::{STORAGE, TEMP_DIR, prepare};
 
+/// Attempts to compact the primary's history. It refuses that once its lease has ended (seed 20300).
+const ATTEMPTS_MAX: usize = 5;
+
 pub(super) async fn run(pair: &Pair, standby: usize) -> Result<(), String> {
     prepare()?;
     let place = format!("{STORAGE} --temp-dir {TEMP_DIR} --context");
@@ -13,7 +16,14 @@ pub(super) async fn run(pair: &Pair, standby: usize) -> Result<(), String> {
     );
     let seed = format!("site seed {place} {}", NAMES[standby]);
     pair.command(&create).await?;
-    fall_behind(pair, standby).await;
+    let status = || pair.leader(1 - standby).map(|primary| primary.status());
+    let backed_up = status().map(|status| status.revision);
+    for _ in 0..ATTEMPTS_MAX {
+        fall_behind(pair, standby).await;
+        if status().map(|status| status.compacted_revision) >= backed_up {
+            break;
+        }
+    }
     let refused = pair
         .expect_refusal(&seed, "cannot continue this backup")
         .await;
