@@ -7,7 +7,7 @@
 use super::model::{ClusterView, Task};
 use base::map::PersistentMap;
 use base::types::ServiceId;
-use service::Spec;
+use service::{Spec, State};
 use std::collections::BTreeMap;
 
 /// Maximum size of the assignments of one worker, bytes.
@@ -23,12 +23,6 @@ pub struct AssignmentSizes {
 }
 
 impl AssignmentSizes {
-    /// Size of an assigned task. A worker also gets its ended tasks, but without their secrets.
-    pub(super) fn of_assigned(&self, task: &Task) -> u64 {
-        let secrets = task.secrets.iter().filter(|_| !task.state.is_end());
-        self.sum((task.service, task.version), secrets)
-    }
-
     fn sum<'a>(
         &self,
         spec: (ServiceId, u64),
@@ -37,6 +31,21 @@ impl AssignmentSizes {
         let secrets = secrets.filter_map(|(name, version)| self.secrets.get(name)?.get(version));
         secrets.chain(self.specs.get(&spec)).sum()
     }
+}
+
+/// Size of an assigned task. A worker also gets its ended tasks, but without their secrets.
+pub(super) fn of_assigned_task(view: &ClusterView, task: &Task) -> u64 {
+    let version = (task.service, task.version);
+    // A task that this pass has assigned gets its secrets only when the plan is applied.
+    if task.state == State::Assigned
+        && task.secrets.is_empty()
+        && let Some(service) = view.services.get(&task.service)
+        && let Some(spec) = service.spec_of(task.version)
+    {
+        return of_new_task(view, version, spec);
+    }
+    let secrets = task.secrets.iter().filter(|_| !task.state.is_end());
+    view.sizes.sum(version, secrets)
 }
 
 /// Size of a task that would be assigned now, with the newest versions of its secrets.

@@ -4,7 +4,7 @@
 //! Counted once from the state, then updated with every placement, so that each placement counts
 //! for the next.
 
-use super::assignment_size::ASSIGNMENT_BYTES_MAX;
+use super::assignment_size::{ASSIGNMENT_BYTES_MAX, of_assigned_task};
 use super::model::{ClusterView, LeaderContext, Task, Worker};
 use base::types::{ServiceId, TaskId, WorkerId};
 use service::spec::Amounts;
@@ -62,7 +62,7 @@ impl ClusterUsage {
         let mut usage = ClusterUsage::new(view, context);
         for task in view.tasks.values() {
             if let Some(worker) = task.worker {
-                usage.add_assignment_bytes(worker, view.sizes.of_assigned(task));
+                usage.add_assignment_bytes(worker, of_assigned_task(view, task));
             }
         }
         usage
