@@ -584,6 +584,7 @@ pub(super) fn write_identity_file(dirs: &Dirs, identity_file: &IdentityFile) -> 
 
 /// Creates a directory and its missing parents, and makes each name durable: if a power loss
 /// removes the name of the data directory, everything in it is lost, even if it was synced.
+#[expect(clippy::disallowed_methods, reason = "runs in jobs of the I/O thread")]
 pub(super) fn create_dir_durably(path: &Path) -> std::io::Result<()> {
     match std::fs::metadata(path) {
         Ok(found) if found.is_dir() => return Ok(()),

@@ -4,7 +4,7 @@ use super::incidents::fall_behind;
 use super::{NAMES, Pair};
 use crate::procedure::operator::{STORAGE, TEMP_DIR, prepare};
 
-/// Attempts to compact the primary's history. It refuses that once its lease has ended (seed 20300).
+/// Attempts to compact the history. A primary whose lease has ended refuses that (seed 20300).
 const ATTEMPTS_MAX: usize = 5;
 
 pub(super) async fn run(pair: &Pair, standby: usize) -> Result<(), String> {
