@@ -33,8 +33,11 @@ impl AssignmentSizes {
     }
 }
 
-/// Size of an assigned task. A worker also gets its ended tasks, but without their secrets.
+/// Size of a task that has a worker.
 pub(super) fn of_assigned_task(view: &ClusterView, task: &Task) -> u64 {
+    if task.state.is_end() {
+        return of_ended_task(view, task);
+    }
     let version = (task.service, task.version);
     // A task that this pass has assigned gets its secrets only when the plan is applied.
     if task.state == State::Assigned
@@ -44,8 +47,13 @@ pub(super) fn of_assigned_task(view: &ClusterView, task: &Task) -> u64 {
     {
         return of_new_task(view, version, spec);
     }
-    let secrets = task.secrets.iter().filter(|_| !task.state.is_end());
-    view.sizes.sum(version, secrets)
+    view.sizes.sum(version, task.secrets.iter())
+}
+
+/// Size of a task after its end. The worker still gets it, but without its secrets.
+pub(super) fn of_ended_task(view: &ClusterView, task: &Task) -> u64 {
+    let version = (task.service, task.version);
+    view.sizes.sum(version, std::iter::empty())
 }
 
 /// Size of a task that would be assigned now, with the newest versions of its secrets.

@@ -1,6 +1,7 @@
 //! Clusters without capacity for one more copy: host ports in use on every worker, or all CPU
 //! reserved.
 
+use super::assignment_size::ASSIGNMENT_BYTES_MAX;
 use super::model::*;
 use super::reconcile;
 use super::testing::{SimulatedCluster, spec};
@@ -133,6 +134,20 @@ fn version_that_fits_nowhere_is_rolled_back_without_a_missing_copy() {
         assert_eq!(service.rollout.phase, Phase::RolledBack, "{order:?}");
         assert_eq!(service.current.template_version, 1);
     }
+}
+
+#[test]
+fn version_that_exceeds_the_assignment_limit_is_rolled_back_without_a_missing_copy() {
+    let mut spec = spec("web", 1);
+    spec.update.order = Order::StartFirst;
+    let mut world = world(spec, 1);
+    // The new task would fit alone, but the old one still counts after its end.
+    let sizes = &mut world.view.sizes.specs;
+    sizes.insert((WEB, 1), 1_000);
+    sizes.insert((WEB, 2), ASSIGNMENT_BYTES_MAX - 999);
+    world.revise(WEB, |spec| spec.command.push("2".to_owned()));
+    settle_with(&mut world, 1, 160_000);
+    assert_eq!(world.service(1).rollout.phase, Phase::RolledBack);
 }
 
 #[test]

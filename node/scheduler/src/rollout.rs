@@ -10,8 +10,8 @@ use super::place::best_move;
 use super::reconcile::{Budget, Round, backoff};
 use super::slots::{ReplacementPolicy, Slot, has_placed_volume, is_drained, preferred_task};
 use super::usage::ClusterUsage;
-use base::types::{ServiceId, WorkerId};
-use service::spec::{Mode, OnFailure, Spec};
+use base::types::WorkerId;
+use service::spec::{Mode, OnFailure};
 use service::{Desired, State};
 
 /// Interval for checking again whether a worker has reported everything, milliseconds.
@@ -110,30 +110,33 @@ impl<'a> Round<'a> {
         let Some(before) = &service.previous else {
             return false;
         };
-        let specs = [&*before.spec, &*service.current.spec];
+        let needs = [before, &service.current].map(|version| {
+            let template = (service.id, version.template_version);
+            Requirements::for_placement(self.view, template, &version.spec)
+        });
         let others = slot.tasks.iter().filter(|other| other.id != task.id);
         let others = others.filter(|other| other.state.is_on_worker());
         let mut places: Vec<WorkerId> = others.filter_map(|other| other.worker).collect();
-        let mut more = *more
-            .get_or_insert_with(|| specs.map(|spec| self.has_capacity_for_more(service.id, spec)));
+        let mut more = *more.get_or_insert_with(|| {
+            needs
+                .each_ref()
+                .map(|need| self.has_capacity_for_more(need))
+        });
         if service.current.spec.mode == Mode::Global {
             (places, more) = (vec![WorkerId(task.slot)], [false; 2]);
         }
         let [before, now] = [0, 1].map(|at: usize| {
             let mut places = places.iter();
-            more[at] || places.any(|place| self.would_fit(service.id, specs[at], task, *place))
+            more[at] || places.any(|place| self.would_fit(&needs[at], task, *place))
         });
         before && !now
     }
 
-    /// Whether any worker has capacity for one more copy with this specification. Checks all
+    /// Whether any worker has capacity for one more copy with these requirements. Checks all
     /// workers, so the result is computed once for all pending copies, of which there may be
     /// thousands.
-    fn has_capacity_for_more(&self, service: ServiceId, spec: &Spec) -> bool {
-        let (need, usage) = (
-            Requirements::new(service, spec),
-            ClusterUsage::new(self.view, self.context),
-        );
+    fn has_capacity_for_more(&self, need: &Requirements<'_>) -> bool {
+        let usage = ClusterUsage::for_placement(self.view, self.context);
         let mut workers = self.view.workers.values();
         workers.any(|worker| {
             let has_room = || need.has_capacity(self.view, &usage, worker);
@@ -141,16 +144,14 @@ impl<'a> Round<'a> {
         })
     }
 
-    /// Whether a worker would have capacity for `task` with this specification if the slot had no
+    /// Whether a worker would have capacity for `task` with these requirements if the slot had no
     /// other tasks.
-    fn would_fit(&self, service: ServiceId, spec: &Spec, task: &Task, worker: WorkerId) -> bool {
+    fn would_fit(&self, need: &Requirements<'_>, task: &Task, worker: WorkerId) -> bool {
         let Some(worker) = self.view.workers.get(&worker) else {
             return false;
         };
-        let is_other = |other: &&Task| (other.service, other.slot) != (task.service, task.slot);
-        let there = self.view.tasks.of_worker(worker.id);
-        let usage = ClusterUsage::of_tasks(there.filter(is_other), self.context);
-        let need = Requirements::new(service, spec);
+        let ends = |other: &Task| (other.service, other.slot) == (task.service, task.slot);
+        let usage = ClusterUsage::after_end(self.view, self.context, worker.id, ends);
         need.fits(self.view, &usage, worker, task.slot).is_ok()
     }
 
@@ -219,9 +220,9 @@ impl<'a> Round<'a> {
         let (Some(worker), Some(spec)) = (worker, service.spec_of(preferred.version)) else {
             return false;
         };
-        let there = self.view.tasks.of_worker(worker.id);
-        let usage = ClusterUsage::of_tasks(there.filter(|task| task.id != other.id), self.context);
-        let need = Requirements::new(service.id, spec);
+        let ends = |task: &Task| task.id == other.id;
+        let usage = ClusterUsage::after_end(self.view, self.context, worker.id, ends);
+        let need = Requirements::for_placement(self.view, (service.id, preferred.version), spec);
         need.fits(self.view, &usage, worker, preferred.slot).is_ok()
     }
 

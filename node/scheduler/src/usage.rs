@@ -4,7 +4,7 @@
 //! Counted once from the state, then updated with every placement, so that each placement counts
 //! for the next.
 
-use super::assignment_size::{ASSIGNMENT_BYTES_MAX, of_assigned_task};
+use super::assignment_size::{ASSIGNMENT_BYTES_MAX, of_assigned_task, of_ended_task};
 use super::model::{ClusterView, LeaderContext, Task, Worker};
 use base::types::{ServiceId, TaskId, WorkerId};
 use service::spec::Amounts;
@@ -25,7 +25,7 @@ pub struct ClusterUsage {
     slots: BTreeMap<(ServiceId, u64), Vec<WorkerId>>,
     /// Slots in which a task was told to stop so that its replacement can run.
     replaced: BTreeSet<(ServiceId, u64)>,
-    /// Size of the assignments of each worker. Only [`ClusterUsage::for_placement`] counts it.
+    /// Size of the assignments of each worker. Only the leader counts it.
     assignment_bytes: BTreeMap<WorkerId, u64>,
 }
 
@@ -90,13 +90,21 @@ impl ClusterUsage {
         usage
     }
 
-    /// Counts the usage of `tasks` only.
-    pub(super) fn of_tasks<'a>(
-        tasks: impl Iterator<Item = &'a Task>,
+    /// Counts the usage of one worker as if the tasks that `ends` selects had ended.
+    pub(super) fn after_end(
+        view: &ClusterView,
         context: &LeaderContext,
+        worker: WorkerId,
+        ends: impl Fn(&Task) -> bool,
     ) -> Self {
         let mut usage = ClusterUsage::default();
-        usage.count(tasks, context);
+        let tasks = || view.tasks.of_worker(worker);
+        usage.count(tasks().filter(|task| !ends(task)), context);
+        let sizes = tasks().map(|task| match ends(task) {
+            true => of_ended_task(view, task),
+            false => of_assigned_task(view, task),
+        });
+        usage.add_assignment_bytes(worker, sizes.sum());
         usage
     }
 
