@@ -6,9 +6,13 @@ use fleet::assignment::Assignment;
 use fleet::assignment::Assignments;
 use fleet::{Fleet, WorkerDetails};
 use scheduler::model::{Status, Task};
-use service::Desired;
+use service::{Desired, Spec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// Total size of the specifications that a worker gets for ended tasks, bytes. Further ended tasks
+/// carry only the name of their service. A worker keeps the specification that it got first.
+const ENDED_SPEC_BYTES_MAX: u64 = 4 << 20;
 
 /// All assignments of `worker`, if they are newer than `assignments_version`.
 pub fn newer(
@@ -20,8 +24,16 @@ pub fn newer(
     let Some(details) = newer_record(fleet, applied, (worker, epoch), assignments_version)? else {
         return Ok(None);
     };
-    let tasks = fleet.view.tasks.of_worker(worker);
-    let tasks: Result<_, _> = tasks.map(|task| assignment(fleet, task)).collect();
+    let mut ended_bytes = 0;
+    let tasks = fleet.view.tasks.of_worker(worker).map(|task| {
+        if task.state.is_end() {
+            let bytes = fleet.view.sizes.specs.get(&(task.service, task.version));
+            ended_bytes += bytes.copied().unwrap_or(0);
+        }
+        let is_name_only = task.state.is_end() && ended_bytes > ENDED_SPEC_BYTES_MAX;
+        assignment(fleet, task, is_name_only)
+    });
+    let tasks: Result<_, _> = tasks.collect();
     Ok(Some(Assignments {
         epoch,
         assignments_version: details.assignments_version,
@@ -67,7 +79,7 @@ pub fn newer_record(
 }
 
 /// One task in the form that its worker gets.
-fn assignment(fleet: &Fleet, task: &Task) -> Result<Assignment, Error> {
+fn assignment(fleet: &Fleet, task: &Task, is_name_only: bool) -> Result<Assignment, Error> {
     let Some(spec) = fleet.specs.get(&(task.service, task.version)) else {
         // Without this error the task would be left out, and the worker would kill it.
         let message = format!(
@@ -76,7 +88,10 @@ fn assignment(fleet: &Fleet, task: &Task) -> Result<Assignment, Error> {
         );
         return Err(Error::new(Code::Internal, message));
     };
-    let mut spec = Arc::clone(spec);
+    let mut spec = match is_name_only {
+        true => Arc::new(Spec::new(&spec.name, &[])),
+        false => Arc::clone(spec),
+    };
     if spec.has_volumes_per_replica() {
         Arc::make_mut(&mut spec).volumes.clone_from(&task.volumes);
     }

@@ -33,10 +33,11 @@ impl AssignmentSizes {
     }
 }
 
-/// Size of a task that has a worker.
+/// Size of a task that has a worker. Ended tasks do not count, or they would block their
+/// replacements for good. Managers shorten their assignments instead.
 pub(super) fn of_assigned_task(view: &ClusterView, task: &Task) -> u64 {
     if task.state.is_end() {
-        return of_ended_task(view, task);
+        return 0;
     }
     let version = (task.service, task.version);
     // A task that this pass has assigned gets its secrets only when the plan is applied.
@@ -48,12 +49,6 @@ pub(super) fn of_assigned_task(view: &ClusterView, task: &Task) -> u64 {
         return of_new_task(view, version, spec);
     }
     view.sizes.sum(version, task.secrets.iter())
-}
-
-/// Size of a task after its end. The worker still gets it, but without its secrets.
-pub(super) fn of_ended_task(view: &ClusterView, task: &Task) -> u64 {
-    let version = (task.service, task.version);
-    view.sizes.sum(version, std::iter::empty())
 }
 
 /// Size of a task that would be assigned now, with the newest versions of its secrets.

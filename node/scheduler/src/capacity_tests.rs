@@ -141,13 +141,28 @@ fn version_that_exceeds_the_assignment_limit_is_rolled_back_without_a_missing_co
     let mut spec = spec("web", 1);
     spec.update.order = Order::StartFirst;
     let mut world = world(spec, 1);
-    // The new task would fit alone, but the old one still counts after its end.
     let sizes = &mut world.view.sizes.specs;
-    sizes.insert((WEB, 1), 1_000);
-    sizes.insert((WEB, 2), ASSIGNMENT_BYTES_MAX - 999);
+    sizes.insert((WEB, 2), ASSIGNMENT_BYTES_MAX + 1);
     world.revise(WEB, |spec| spec.command.push("2".to_owned()));
     settle_with(&mut world, 1, 160_000);
     assert_eq!(world.service(1).rollout.phase, Phase::RolledBack);
+}
+
+#[test]
+fn service_at_the_assignment_limit_is_updated() {
+    for order in [Order::StartFirst, Order::StopFirst] {
+        let mut spec = spec("web", 2);
+        spec.update.order = order;
+        let mut world = world(spec, 1);
+        for version in [1, 2] {
+            let sizes = &mut world.view.sizes.specs;
+            sizes.insert((WEB, version), ASSIGNMENT_BYTES_MAX / 2);
+        }
+        world.revise(WEB, |spec| spec.command.push("2".to_owned()));
+        settle_with(&mut world, 1, 160_000);
+        let phase = world.service(1).rollout.phase;
+        assert_eq!(phase, Phase::Completed, "{order:?}");
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! Counted once from the state, then updated with every placement, so that each placement counts
 //! for the next.
 
-use super::assignment_size::{ASSIGNMENT_BYTES_MAX, of_assigned_task, of_ended_task};
+use super::assignment_size::{ASSIGNMENT_BYTES_MAX, of_assigned_task};
 use super::model::{ClusterView, LeaderContext, Task, Worker};
 use base::types::{ServiceId, TaskId, WorkerId};
 use service::spec::Amounts;
@@ -98,12 +98,9 @@ impl ClusterUsage {
         ends: impl Fn(&Task) -> bool,
     ) -> Self {
         let mut usage = ClusterUsage::default();
-        let tasks = || view.tasks.of_worker(worker);
-        usage.count(tasks().filter(|task| !ends(task)), context);
-        let sizes = tasks().map(|task| match ends(task) {
-            true => of_ended_task(view, task),
-            false => of_assigned_task(view, task),
-        });
+        let tasks = || view.tasks.of_worker(worker).filter(|task| !ends(task));
+        usage.count(tasks(), context);
+        let sizes = tasks().map(|task| of_assigned_task(view, task));
         usage.add_assignment_bytes(worker, sizes.sum());
         usage
     }

@@ -73,6 +73,36 @@ async fn new_service_gets_tasks_that_are_assigned_to_a_worker() {
 }
 
 #[tokio::test]
+async fn ended_tasks_beyond_a_limit_carry_only_the_name_of_their_service() {
+    let world = TestManager::new(knobs());
+    let (worker, epoch) = world.join("w1").await;
+    // Each task counts about 1 MB.
+    let mut spec = Spec::new("web", &vec!["a"; 15_000]);
+    spec.replicas = 7;
+    world.command(Command::ServiceCreate { spec }).await;
+    world
+        .until("seven assignments", |behind| {
+            behind.fleet.view.tasks.of_worker(worker).count() == 7
+        })
+        .await;
+    let mut fleet = fleet::Fleet::clone(&world.handle.fleet());
+    let tasks = fleet.view.tasks.of_worker(worker);
+    for mut task in tasks.take(6).cloned().collect::<Vec<_>>() {
+        task.state = State::Failed;
+        fleet.view.tasks.insert(task.id, task);
+    }
+    let applied = world.handle.status().applied_index;
+    let given = newer(&fleet, applied, (worker, epoch), 0).unwrap().unwrap();
+    let tasks = given.tasks.iter();
+    let is_whole: Vec<_> = tasks.map(|task| !task.spec.command.is_empty()).collect();
+    assert_eq!(is_whole, [true, true, true, true, false, false, true]);
+    assert_eq!(given.tasks[5].desired, service::Desired::Stop);
+    let sent = serde_json::to_string(&given.tasks[5]).unwrap();
+    assert_eq!(given.tasks[5], serde_json::from_str(&sent).unwrap());
+    world.end().await;
+}
+
+#[tokio::test]
 async fn setting_the_clock_ahead_fails_no_task() {
     let world = TestManager::new(knobs());
     world.join("w1").await;

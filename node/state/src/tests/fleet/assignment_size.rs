@@ -32,10 +32,10 @@ fn tasks_stay_pending_if_the_assignments_of_all_workers_are_too_large() {
         assert!(why.summary.contains("exceed 64 MiB"), "{}", why.summary);
         test.report(1, State::Failed);
         test.converge();
-        assert_eq!(assigned(&test, "w1"), 65, "an ended task still counts");
+        assert_eq!(assigned(&test, "w1"), 66, "an ended task does not count");
         test.register("w2").unwrap();
         test.converge();
-        assert!(assigned(&test, "w2") >= 35);
+        assert!(assigned(&test, "w2") >= 34);
     }
 }
 
