@@ -148,6 +148,26 @@ async fn a_store_that_does_not_match_its_hash_ends_the_node_and_is_rebuilt() {
 }
 
 #[tokio::test]
+async fn a_snapshot_that_is_requested_during_another_has_all_acknowledged_writes() {
+    let home = tempfile::tempdir().unwrap();
+    let node = single_node(home.path(), Knobs::default(), None).await;
+    // A snapshot must take longer than a write.
+    fill(&node.handle, 300).await;
+    let before = node.handle.snapshot().await.unwrap().revision;
+    for writes in 1..=10 {
+        let write_then_snapshot = async {
+            fill(&node.handle, 1).await;
+            node.handle.snapshot().await.unwrap()
+        };
+        let (first, second) = tokio::join!(node.handle.snapshot(), write_then_snapshot);
+        first.unwrap();
+        assert_eq!(second.revision.0, before.0 + writes);
+    }
+    node.handle.stop("test").await;
+    node.ended().await;
+}
+
+#[tokio::test]
 async fn a_snapshot_that_does_not_fit_is_not_started() {
     let home = tempfile::tempdir().unwrap();
     // More than the whole free space must stay free.

@@ -55,8 +55,9 @@ pub(super) struct Requests {
     responders: BTreeMap<RequestId, Responder>,
     /// Requests that wait for a leader.
     pending: Vec<PendingRequest>,
-    /// Operators that wait for the snapshot being taken.
-    snapshot_replies: Vec<Reply<SnapshotInfo>>,
+    /// Operators that wait for a snapshot. Each has the index of the newest entry that was applied
+    /// at the time of its request.
+    snapshot_replies: Vec<(Index, Reply<SnapshotInfo>)>,
     /// Current leader, for tasks that wait for a response from a leader.
     leader: watch::Sender<NodeId>,
 }
@@ -227,11 +228,12 @@ impl Control {
 
     /// Handles an operator's request for a snapshot.
     fn on_snapshot_request(&mut self, host: &mut Host, reply: Reply<SnapshotInfo>) {
-        if self.group.replica.applied().0.0 == 0 {
+        let (applied, _) = self.group.replica.applied();
+        if applied.0 == 0 {
             let error = Error::new(Code::NoLeader, "this node has no state yet");
             return respond_error(reply, error);
         }
-        self.requests.snapshot_replies.push(reply);
+        self.requests.snapshot_replies.push((applied, reply));
         self.step(host, Input::TakeSnapshot);
     }
 
@@ -256,8 +258,13 @@ impl Control {
             None => Vec::new(),
         };
         self.step(host, input);
-        for (reply, answer) in waiting.into_iter().zip(std::iter::repeat(answer).flatten()) {
-            drop(reply.send(answer));
+        let Some(answer) = answer else { return };
+        for (needed, reply) in waiting {
+            match &answer {
+                // It began before the request. A backup would lack acknowledged writes.
+                Ok(taken) if taken.index < needed => self.on_snapshot_request(host, reply),
+                _ => drop(reply.send(answer.clone())),
+            }
         }
     }
 
