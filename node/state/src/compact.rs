@@ -79,6 +79,7 @@ impl Batch<'_> {
                 break;
             }
         }
+        self.over.count_read(bytes);
         (self.meta.sweep_revision, self.meta.sweep_sub) = next;
         for event in events {
             if let Some((at, share)) = event.before {
