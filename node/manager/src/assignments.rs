@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Total size of the specifications that a worker gets for ended tasks, bytes. Further ended tasks
-/// carry only the name of their service. A worker keeps the specification that it got first.
+/// carry only the name of their service. The worker then drops the rest, too.
 const ENDED_SPEC_BYTES_MAX: u64 = 4 << 20;
 
 /// All assignments of `worker`, if they are newer than `assignments_version`.

@@ -388,7 +388,7 @@ impl Worker {
                 self.heartbeat_at_ms = now_ms;
             }
             match self.saved.tasks.entry(id) {
-                Entry::Occupied(mut known) => known.get_mut().renew_secrets(given.secrets),
+                Entry::Occupied(mut known) => known.get_mut().update(given),
                 Entry::Vacant(place) => {
                     place.insert(Task::new(given));
                     self.stop_for_shutdown(id, now_ms, effects);

@@ -20,9 +20,10 @@ use super::task_types::{Effect, Input, NO_LEASE_NEEDED, ProcessHandle, Timing};
 use fleet::assignment::{Assignment, SealedSecret};
 use fleet::report::{Exit, Observation};
 use serde::{Deserialize, Serialize};
-use service::{Desired, State};
+use service::{Desired, Spec, State};
 use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
+use std::sync::Arc;
 
 /// Longest message that a worker stores and reports, bytes.
 const MESSAGE_LEN_MAX: usize = 512;
@@ -144,9 +145,28 @@ impl Task {
         &self.assignment
     }
 
+    /// Takes a repeated assignment. An ended task drops its secrets, and most of its specification
+    /// if managers have left that out. Otherwise many ended tasks would exhaust the worker.
+    pub(super) fn update(&mut self, given: Assignment) {
+        if self.phase != Phase::Done {
+            return self.renew_secrets(given.secrets);
+        }
+        let own = &mut self.assignment;
+        own.secrets.clear();
+        let is_name_only = given.spec.command.is_empty() && given.spec.image.is_none();
+        if is_name_only {
+            own.spec = Arc::new(Spec {
+                // Its ports depend on whether it had an image.
+                image: own.spec.image.as_ref().map(|_| String::new()),
+                volumes: own.spec.volumes.clone(),
+                ..Spec::new(&own.spec.name, &[])
+            });
+        }
+    }
+
     /// Replaces the secrets with newly sealed copies of the same versions, perhaps for a new key of
     /// this worker. Keeps the old copy of a secret that managers can no longer seal.
-    pub(super) fn renew_secrets(&mut self, given: BTreeMap<String, SealedSecret>) {
+    fn renew_secrets(&mut self, given: BTreeMap<String, SealedSecret>) {
         let usable = |(_, one): &(String, SealedSecret)| one.sealed.is_some();
         let secrets = &mut self.assignment.secrets;
         secrets.extend(given.into_iter().filter(usable));

@@ -7,10 +7,10 @@ use crate::worker_types;
 use crate::worker_types::{PersistentState, RunningAttempt};
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
 use fleet::assignment::Assignment;
-use fleet::assignment::Assignments;
+use fleet::assignment::{Assignments, SealedSecret};
 use fleet::report::Exit;
 use fleet::report::Identity;
-use service::{Spec, State};
+use service::{Desired, Spec, State};
 
 const INCARNATION: Incarnation = Incarnation(5);
 
@@ -124,6 +124,36 @@ fn the_leader_can_shorten_the_heartbeat_interval() {
         "the next heartbeat was already scheduled"
     );
     assert_eq!(next(&mut worker, 1, None), usual_ms);
+}
+
+#[test]
+fn only_ended_tasks_drop_their_secrets_and_specifications() {
+    let mut tasks = vec![plain(1), plain(2)];
+    tasks[1].desired = Desired::Stop;
+    for task in &mut tasks {
+        let secret = SealedSecret {
+            version: 1,
+            sealed: None,
+            reason: None,
+        };
+        task.secrets.insert("password".to_owned(), secret);
+    }
+    let mut worker = worker(tasks);
+    start(&mut worker, 1);
+    // Managers take both for ended, as after a long network cut.
+    let name_only = [1, 2].map(|id| Assignment {
+        desired: Desired::Stop,
+        ..assignment(id, Spec::new("web", &[]))
+    });
+    let assignments = Assignments {
+        epoch: Epoch(1),
+        assignments_version: 2,
+        tasks: name_only.into(),
+    };
+    worker.step(worker_types::Input::Assigned(assignments), 0);
+    let kept = worker.tasks().map(|task| task.assignment());
+    let kept = kept.map(|own| (own.spec.command.len(), own.secrets.len()));
+    assert_eq!(kept.collect::<Vec<_>>(), [(1, 1), (0, 0)]);
 }
 
 #[test]
