@@ -149,15 +149,17 @@ fn reads_that_no_budget_of_an_entry_counts_end_the_batch() {
 
 #[test]
 fn a_large_sweep_of_history_ends_the_batch() {
-    let mut m = TestState::new();
-    let value = Bytes::from(vec![b'v'; LARGE]);
-    for _ in 0..70 {
-        m.op(Op::Put(Put {
-            value: value.clone(),
-            ..put("k", "")
-        }));
-    }
+    let m = TestState::new();
     let mut batch = Batch::new(&m.0).unwrap();
+    for key in 0..70 {
+        let large = Op::Put(Put {
+            key: format!("k{key}").into(),
+            value: vec![b'v'; LARGE].into(),
+            ..Put::default()
+        });
+        assert_eq!(refusal(&apply(&mut batch, &large)), None);
+    }
+    assert!(!batch.is_read_budget_used());
     let revision = batch.revision().0;
     let compact = Op::Compact(Compact { revision });
     assert_eq!(refusal(&apply(&mut batch, &compact)), None);
