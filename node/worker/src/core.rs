@@ -53,6 +53,8 @@ pub struct Worker {
     /// Due time of the next heartbeat, milliseconds.
     heartbeat_at_ms: u64,
     lease: Lease,
+    /// Whether the last answer to a heartbeat granted no lease, because assignments were missing.
+    has_missed_lease: bool,
     /// Processes that carry the worker's marker but belong to none of its attempts, and the due
     /// time of the next kill, milliseconds.
     orphans: BTreeMap<(TaskId, u32), u64>,
@@ -85,6 +87,7 @@ impl Worker {
             heartbeat_interval_ms: timing.heartbeat_ms,
             heartbeat_at_ms: 0,
             lease: Lease::default(),
+            has_missed_lease: false,
             orphans: BTreeMap::new(),
             shutdown: None,
         };
@@ -235,7 +238,9 @@ impl Worker {
                 // taken away from this worker. The same holds for a lease before the registration's
                 // first assignments.
                 let known = 1..=self.saved.assignments_version;
-                if epoch == self.saved.epoch && known.contains(&assignments_version) {
+                self.has_missed_lease =
+                    epoch != self.saved.epoch || !known.contains(&assignments_version);
+                if !self.has_missed_lease {
                     self.lease.answered(heartbeat, lease_ms);
                 }
             }
@@ -381,9 +386,11 @@ impl Worker {
                 self.step_task(id, gone, now_ms, effects);
             }
         }
+        let has_missed_lease = std::mem::take(&mut self.has_missed_lease);
         for given in tasks {
             let (id, desired) = (given.task, given.desired);
-            if given.spec.is_single_writer() && !self.saved.tasks.contains_key(&id) {
+            let is_new = !self.saved.tasks.contains_key(&id);
+            if given.spec.is_single_writer() && (is_new || has_missed_lease) {
                 // The task needs a lease, and only a heartbeat gets one.
                 self.heartbeat_at_ms = now_ms;
             }

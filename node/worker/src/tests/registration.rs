@@ -287,6 +287,26 @@ fn a_lease_needs_the_newest_assignments() {
     assert_eq!(worker.task(TaskId(1)).unwrap().attempts(), 1);
 }
 
+/// `restore-workers`, seed 21125: the lease ended before the next regular heartbeat.
+#[test]
+fn a_lease_that_overtook_its_assignments_is_requested_again_at_once() {
+    let tasks = vec![assignment(1, writer("v"))];
+    let mut worker = worker(tasks.clone());
+    grant(&mut worker, 1, 2);
+    let heartbeats = [2, 3].map(|assignments_version| {
+        let assigned = worker_types::Input::Assigned(Assignments {
+            epoch: worker.saved().epoch,
+            assignments_version,
+            tasks: tasks.clone(),
+        });
+        let mut effects = worker.step(assigned, 1).into_iter();
+        effects.any(|effect| matches!(effect, worker_types::Effect::Heartbeat { .. }))
+    });
+    assert_eq!(heartbeats, [true, false]);
+    grant(&mut worker, 3, 2);
+    assert_eq!(worker.lease_until_ms(), 30_001);
+}
+
 #[test]
 fn a_restarted_worker_has_no_lease_and_its_single_writers_wait() {
     let mut before = worker(vec![assignment(1, writer("v"))]);
