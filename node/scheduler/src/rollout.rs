@@ -26,7 +26,7 @@ impl<'a> Round<'a> {
         if service.rollout.phase != Phase::Running {
             return;
         }
-        let mut more = None;
+        let mut versions = None;
         let tasks = wanted
             .iter()
             .flat_map(|slot| slot.tasks.iter().map(move |task| (slot, task)));
@@ -37,7 +37,7 @@ impl<'a> Round<'a> {
             if failed_early(service, task) {
                 self.change(Change::CountFailure { task: task.id });
             } else if self.is_stuck(service, task)
-                || self.fits_nowhere(service, slot, task, &mut more)
+                || self.fits_nowhere(service, slot, task, &mut versions)
             {
                 self.change(Change::CountFailure { task: task.id });
                 self.set_desired(task, Desired::Stop);
@@ -90,14 +90,14 @@ impl<'a> Round<'a> {
 
     /// Whether a task of a rollout has been pending for too long because of its version: the
     /// previous version would fit on some worker now, or runs in the slot, and the new version
-    /// could not replace it there either. `more` caches [`Round::has_capacity_for_more`] for all
-    /// tasks of the rollout.
+    /// could not replace it there either. `versions` caches the requirements of both versions, and
+    /// [`Round::has_capacity_for_more`], for all tasks of the rollout.
     fn fits_nowhere(
         &mut self,
-        service: &Service,
+        service: &'a Service,
         slot: &Slot<'_>,
         task: &Task,
-        more: &mut Option<[bool; 2]>,
+        versions: &mut Option<([Requirements<'a>; 2], [bool; 2])>,
     ) -> bool {
         let progress_ms = service.current.spec.update.progress_ms;
         let waits = task.is_live() && task.state == State::Pending;
@@ -110,18 +110,19 @@ impl<'a> Round<'a> {
         let Some(before) = &service.previous else {
             return false;
         };
-        let needs = [before, &service.current].map(|version| {
-            let template = (service.id, version.template_version);
-            Requirements::for_placement(self.view, template, &version.spec)
+        let &mut (ref needs, mut more) = versions.get_or_insert_with(|| {
+            let needs = [before, &service.current].map(|version| {
+                let template = (service.id, version.template_version);
+                Requirements::for_placement(self.view, template, &version.spec)
+            });
+            let more = needs
+                .each_ref()
+                .map(|need| self.has_capacity_for_more(need));
+            (needs, more)
         });
         let others = slot.tasks.iter().filter(|other| other.id != task.id);
         let others = others.filter(|other| other.state.is_on_worker());
         let mut places: Vec<WorkerId> = others.filter_map(|other| other.worker).collect();
-        let mut more = *more.get_or_insert_with(|| {
-            needs
-                .each_ref()
-                .map(|need| self.has_capacity_for_more(need))
-        });
         if service.current.spec.mode == Mode::Global {
             (places, more) = (vec![WorkerId(task.slot)], [false; 2]);
         }
