@@ -242,7 +242,7 @@ pub(super) async fn with_workers(run: &Run, load: &Load, delay: Duration) -> Res
         ));
     }
     let began = run.now();
-    run.succeed("backup adopt --yes").await?;
+    workers::wait_registered_after(cluster, run.succeed("backup adopt --yes")).await?;
     workers::wait_converged(cluster, "after the adoption").await;
     run.measure("adoption_ms", run.now() - began);
     workers::check_stays_converged(cluster).await;

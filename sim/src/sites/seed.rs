@@ -17,10 +17,13 @@ pub(super) async fn run(pair: &Pair, standby: usize) -> Result<(), String> {
     let seed = format!("site seed {place} {}", NAMES[standby]);
     pair.command(&create).await?;
     let status = || pair.leader(1 - standby).map(|primary| primary.status());
-    let backed_up = status().map(|status| status.revision);
+    let backed_up = pair
+        .wait_for("the primary has no leader", status)
+        .await?
+        .revision;
     for _ in 0..ATTEMPTS_MAX {
         fall_behind(pair, standby).await;
-        if status().map(|status| status.compacted_revision) >= backed_up {
+        if status().is_some_and(|status| status.compacted_revision >= backed_up) {
             break;
         }
     }

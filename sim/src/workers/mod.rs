@@ -39,6 +39,8 @@ use workloads::churn::{Churn, ChurnAction, Step};
 pub const SERVICES_CONVERGE_MAX: Duration = Duration::from_secs(180);
 /// How long everything must then stay unchanged.
 pub const STABLE_TIME: Duration = Duration::from_secs(15);
+/// From the registration of a worker until it has a lease, and managers have its reports.
+const FIRST_HEARTBEAT_TIME: Duration = Duration::from_secs(1);
 /// Poll interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Attempts to send a command, and the pause between two.
@@ -133,6 +135,28 @@ pub async fn wait_converged(cluster: &Cluster, when: &str) -> Option<Duration> {
         "services_converged: not converged {when}, after {SERVICES_CONVERGE_MAX:?}: {why}"
     ));
     None
+}
+
+/// Runs `change`, and waits until all workers have registered again and have had time for a
+/// heartbeat. Before that, managers know only the former states of their tasks.
+pub async fn wait_registered_after<T>(
+    cluster: &Cluster,
+    change: impl Future<Output = Result<T, String>>,
+) -> Result<(), String> {
+    let before = newest(cluster);
+    change.await?;
+    let have_registered = || {
+        let fleet = newest(cluster);
+        before.view.workers.values().all(|old| {
+            let new = fleet.view.workers.get(&old.id);
+            new.is_some_and(|new| new.epoch > old.epoch)
+        })
+    };
+    if !wait_until(cluster, SERVICES_CONVERGE_MAX, have_registered).await {
+        return Err("services_converged: a worker has not registered again".to_owned());
+    }
+    madsim::time::sleep(FIRST_HEARTBEAT_TIME).await;
+    Ok(())
 }
 
 /// Checks that services stay converged for [`STABLE_TIME`], and that no process is started
