@@ -302,6 +302,9 @@ impl Core {
             wait = (wait * 2).min(self.config.rto_max);
             self.counters.retransmits += 1;
         }
+        if !delay.is_zero() {
+            self.note(Note::Retransmitted(self.pair(from, to), delay));
+        }
         delay
     }
 

@@ -33,6 +33,8 @@ pub enum Note {
     Reset(Pair),
     /// `from` got no acknowledgement from `to` for too long, and its end of a connection failed.
     GaveUp(Pair),
+    /// A packet was lost. Its retransmission arrives this much later.
+    Retransmitted(Pair, Duration),
     /// Packets in this direction are dropped from now on.
     Blocked(Pair),
     /// Packets in this direction pass again.

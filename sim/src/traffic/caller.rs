@@ -17,6 +17,8 @@ use std::time::Duration;
 use workloads::calls::Call;
 
 const HOST: &str = "users";
+/// Calls that take this long are logged.
+const SLOW_CALL: Duration = Duration::from_millis(500);
 /// Longest time without faults until a call succeeds: a breaker may have just opened, for 30 s.
 const REACHABLE_MAX: Duration = Duration::from_secs(45);
 const REACHABLE_PAUSE: Duration = Duration::from_millis(250);
@@ -144,6 +146,11 @@ impl Client {
                 "a call of {name} from {:.3?} fails on {worker}: {why}",
                 call.began
             );
+            recorder.log(HOST, Level::Detail, text);
+        }
+        let took = recorder.now() - call.began;
+        if call.answered.is_some() && took >= SLOW_CALL {
+            let text = format!("a call of {name} from {:.3?} took {took:.3?}", call.began);
             recorder.log(HOST, Level::Detail, text);
         }
         self.cluster.calls.add(call);
