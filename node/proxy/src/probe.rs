@@ -16,7 +16,8 @@ use tokio::sync::watch;
 
 /// Silence before the first probe. Also the time until a second probe, and then until the verdict.
 const PAUSE: Duration = Duration::from_millis(200);
-/// The pause doubles after each probe, up to this.
+/// The pause doubles from the second probe on, up to this. One lost packet is enough to cause the
+/// first probe (`calls-worker-lost`, seed 21405).
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Becomes true if the machine is lost. It is closed when the probe has ended.
@@ -29,7 +30,7 @@ pub(crate) async fn machine_lost(proxy: &Proxy, place: &ConnectionGuard, retry: 
         return pending().await;
     }
     let (clock, shared, task) = (&proxy.clock, &place.shared, place.choice.task);
-    let (mut since, mut pause) = (clock.now(), PAUSE);
+    let (mut since, mut pause, mut next_pause) = (clock.now(), PAUSE, PAUSE);
     loop {
         clock.sleep_until(since.plus(pause)).await;
         // One answer is enough for all requests that wait for this task.
@@ -40,7 +41,7 @@ pub(crate) async fn machine_lost(proxy: &Proxy, place: &ConnectionGuard, retry: 
         }
         let mut verdict = join(proxy, shared, &place.choice);
         let is_lost = verdict.wait_for(|is_lost| *is_lost).await.is_ok();
-        (since, pause) = (clock.now(), PAUSE_MAX.min(2 * pause));
+        (since, pause, next_pause) = (clock.now(), next_pause, PAUSE_MAX.min(2 * next_pause));
         if is_lost && retry.is_some_and(|target| shared.pool().has_usable(target, since)) {
             return;
         }
