@@ -92,6 +92,20 @@ fn damage(path: &Path) {
 }
 
 #[tokio::test]
+async fn a_snapshot_counts_although_an_old_file_cannot_be_removed() {
+    let home = tempfile::tempdir().unwrap();
+    let node = single_node(home.path(), small(), None).await;
+    fill(&node.handle, 3).await;
+    node.handle.snapshot().await.unwrap();
+    let old = files(&home.path().join("n1/snapshots")).remove(0);
+    fs::create_dir(old.with_extension("snap.part")).unwrap();
+    fill(&node.handle, 3).await;
+    node.handle.snapshot().await.unwrap();
+    node.handle.stop("test").await;
+    node.ended().await;
+}
+
+#[tokio::test]
 async fn a_damaged_store_ends_the_node_and_is_rebuilt() {
     for by_read in [false, true] {
         let home = tempfile::tempdir().unwrap();

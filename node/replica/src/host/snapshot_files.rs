@@ -253,7 +253,8 @@ impl SnapshotFiles {
             let info = M::write(&view, &target)?;
             let name = snapshot::file_name(info.index.0, info.term.0);
             let meta = snapshot::read_meta(&target.dir.join(name))?;
-            snapshot::remove_old(&target.dir, keep, info.index, &held)?;
+            // The new snapshot is durable, so the log may be trimmed in any case.
+            warn_if_kept(snapshot::remove_old(&target.dir, keep, info.index, &held));
             Ok::<_, snapshot::Error>(TakenSnapshot { info, meta })
         });
         let owner = self.owner(group, &host.results);
@@ -277,8 +278,8 @@ impl SnapshotFiles {
         let remove = move || snapshot::remove_old(&dir, keep, newest, &held);
         let removed = host.snapshot_thread_of(group).run(remove);
         host.shared.tasks.spawn(async move {
-            if let Ok(Err(error)) = removed.await {
-                tracing::warn!(%error, "old snapshots could not be removed; retrying after the next snapshot");
+            if let Ok(result) = removed.await {
+                warn_if_kept(result);
             }
         });
     }
@@ -441,6 +442,12 @@ impl<M: StateMachine> Group<M> {
             }
         });
         inputs.collect()
+    }
+}
+
+fn warn_if_kept(removed: Result<(), snapshot::Error>) {
+    if let Err(error) = removed {
+        tracing::warn!(%error, "old snapshots could not be removed; retrying after the next snapshot");
     }
 }
 
