@@ -440,6 +440,10 @@ fn read_owner(dirs: &Dirs) -> std::io::Result<Option<String>> {
         match std::fs::read(path) {
             Ok(bytes) => return Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            // As a file with rubbish: there was a log, of an unknown member.
+            Err(error) if base::disk_error::is_unreadable(&error) => {
+                return Ok(Some(String::new()));
+            }
             Err(error) => return Err(error),
         }
     }
@@ -524,6 +528,10 @@ mod tests {
             std::fs::write(&place.dirs.groups_log_owner, damaged).unwrap();
             assert!(open(&place, &none).is_ok_and(|opened| opened.groups == groups));
         }
+        // A read of this file fails with EIO.
+        std::fs::remove_file(&place.dirs.groups_log_owner).unwrap();
+        std::os::unix::fs::symlink("/proc/self/mem", &place.dirs.groups_log_owner).unwrap();
+        assert!(open(&place, &none).is_ok_and(|opened| opened.groups == groups));
         std::fs::remove_dir_all(&place.dirs.groups).unwrap();
         assert!(is_used(&place.dirs));
         assert!(matches!(open(&place, &none), Err(NotOpened::Lost(_))));
