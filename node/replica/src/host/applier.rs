@@ -69,6 +69,8 @@ pub(crate) struct Applier<M: StateMachine> {
     running: Option<RunningBatch<M>>,
     /// True while somebody else waits for the batch: see [`Applier::take_running`].
     is_taken: bool,
+    /// True if the state was lost after the last batch began. Its entries are not repeated.
+    is_stale: bool,
     /// The state machine lacked disk space: no retry before this.
     paused_until: Option<Instant>,
     /// True after a failed batch: the state lacks its entries, so nothing may follow.
@@ -98,6 +100,7 @@ impl<M: StateMachine> Applier<M> {
             is_freezing: false,
             running: None,
             is_taken: false,
+            is_stale: false,
             paused_until: None,
             failed: false,
             stall: StallTimer::default(),
@@ -126,6 +129,7 @@ impl<M: StateMachine> Applier<M> {
     /// The state is lost: nothing may follow before [`Applier::restart`].
     pub(crate) fn stop(&mut self) {
         self.failed = true;
+        self.is_stale = true;
         self.stall.cancel();
         self.queue.clear();
         self.bytes = 0;
@@ -177,6 +181,7 @@ impl<M: StateMachine> Applier<M> {
             return;
         }
         let tasks = self.take_batch();
+        self.is_stale = false;
         self.is_freezing = matches!(tasks.first(), Some(ApplyTask::Freeze));
         self.installing = match tasks.first() {
             Some(ApplyTask::Install(file)) => Some(file.clone()),
@@ -246,6 +251,9 @@ impl<M: StateMachine> Applier<M> {
                 }
                 if let Some(question) = applied.unanswered.take() {
                     self.queue.push_front(ApplyTask::Answer(question));
+                }
+                if self.is_stale {
+                    applied.rest.clear();
                 }
                 for entry in applied.rest.drain(..).rev() {
                     let task = ApplyTask::Entry(entry);
@@ -361,6 +369,20 @@ mod tests {
         applier.start();
         let (applied, _) = applier.ended().await.unwrap();
         assert_eq!((applied.entries.len(), applied.position.0), (3, Index(4)));
+        assert!(applier.is_idle());
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn entries_from_before_a_restart_are_not_repeated() {
+        let env = real::env("n1").unwrap();
+        let mut map = TextMap::new(ClusterId(7), (Index(1), Term(1)), ConfState::default());
+        map.lack_space(1);
+        let mut applier = applier(&env, map);
+        applier.push(entry(2));
+        applier.start();
+        applier.restart();
+        assert!(applier.ended().await.unwrap().0.shortage.is_some());
         assert!(applier.is_idle());
     }
 
