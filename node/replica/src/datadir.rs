@@ -473,7 +473,7 @@ pub(super) fn mark_log_unusable(dirs: &Dirs, me: &Identity, reason: &str) -> Res
         feature_level: before.map_or(0, |file| file.feature_level),
         ..IdentityFile::fresh(&me.name, incarnation)
     };
-    let Err(error) = write_identity_file(dirs, &file) else {
+    let Err(error) = write_identity_file(dirs, &file).map_err(String::from) else {
         return marked;
     };
     let aside = dirs
@@ -519,13 +519,36 @@ struct FormatField {
     format: u32,
 }
 
+/// Why `identity.json` was not read or written.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct IdentityError {
+    pub(super) why: String,
+    /// Disk space, memory or file descriptors ran out.
+    pub(super) is_shortage: bool,
+}
+
+impl IdentityError {
+    fn io(action: &str, dirs: &Dirs, error: &std::io::Error) -> Self {
+        IdentityError {
+            why: format!("{action} {}: {error}", dirs.identity.display()),
+            is_shortage: base::disk_error::is_shortage(error),
+        }
+    }
+}
+
+impl From<IdentityError> for String {
+    fn from(error: IdentityError) -> Self {
+        error.why
+    }
+}
+
 /// Reads `identity.json`. An unreadable file still shows that the directory was used. A file with
 /// another format is an error.
 #[expect(
     clippy::disallowed_methods,
     reason = "runs on the log's I/O thread, inside the data directory"
 )]
-pub(super) fn read_identity_file(dirs: &Dirs) -> Result<Option<IdentityFile>, String> {
+pub(super) fn read_identity_file(dirs: &Dirs) -> Result<Option<IdentityFile>, IdentityError> {
     let damaged = |why: &dyn std::fmt::Display| IdentityFile {
         was_member: true,
         lost: Some(format!(
@@ -537,13 +560,14 @@ pub(super) fn read_identity_file(dirs: &Dirs) -> Result<Option<IdentityFile>, St
         Ok(bytes) => bytes,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) if is_unreadable(&error) => return Ok(Some(damaged(&error))),
-        Err(error) => return Err(format!("reading {}: {error}", dirs.identity.display())),
+        Err(error) => return Err(IdentityError::io("reading", dirs, &error)),
     };
     if has_wrong_checksum(&bytes) {
         return Ok(Some(damaged(&"its checksum does not match")));
     }
     if let Ok(FormatField { format }) = serde_json::from_slice(&bytes) {
-        check_format(dirs, format)?;
+        let is_shortage = false;
+        check_format(dirs, format).map_err(|why| IdentityError { why, is_shortage })?;
     }
     let file = serde_json::from_slice(&bytes).unwrap_or_else(|error| damaged(&error));
     Ok(Some(file))
@@ -573,13 +597,14 @@ pub(super) fn entry_names(dir: &Path) -> Result<Vec<String>, String> {
 }
 
 /// Writes `identity.json` atomically. Runs on the log's I/O thread.
-pub(super) fn write_identity_file(dirs: &Dirs, identity_file: &IdentityFile) -> Result<(), String> {
-    let describe_error =
-        |error: std::io::Error| format!("writing {}: {error}", dirs.identity.display());
+pub(super) fn write_identity_file(
+    dirs: &Dirs,
+    identity_file: &IdentityFile,
+) -> Result<(), IdentityError> {
     let json = serde_json::to_string_pretty(identity_file).expect("the file is plain data");
     let text = with_checksum(json.strip_suffix("\n}").expect("it is an object"));
     dirs.run(&[Step::Replace(&dirs.identity, text.as_bytes())])
-        .map_err(describe_error)
+        .map_err(|error| IdentityError::io("writing", dirs, &error))
 }
 
 /// Creates a directory and its missing parents, and makes each name durable: if a power loss

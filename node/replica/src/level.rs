@@ -1,7 +1,7 @@
 //! The feature level of a data directory, in its identity file: a version that does not read the
 //! level refuses the directory before it opens anything else.
 
-use crate::datadir::{Dirs, read_identity_file, write_identity_file};
+use crate::datadir::{Dirs, IdentityError, read_identity_file, write_identity_file};
 use base::{feature_level, view};
 use std::path::Path;
 
@@ -39,9 +39,10 @@ pub(crate) fn record(store: &Path, level: u32) -> Result<(), store::Error> {
         }
         _ => Ok(()),
     });
-    recorded.map_err(|why| store::Error::Failed {
-        what: "record the feature level of",
-        why,
+    let what = "record the feature level of";
+    recorded.map_err(|IdentityError { why, is_shortage }| match is_shortage {
+        true => store::Error::Shortage { what, why },
+        false => store::Error::Failed { what, why },
     })
 }
 
