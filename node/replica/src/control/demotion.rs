@@ -93,7 +93,7 @@ pub(super) fn change_in_progress() -> Error {
     retryable(error.hint("retry in a moment"))
 }
 
-fn retryable(error: Error) -> Error {
+pub(super) fn retryable(error: Error) -> Error {
     Error {
         retryable: true,
         ..error

@@ -41,6 +41,8 @@ use transport::{Addresses, PeerAddress};
 
 /// Timeout of changes that this node proposes by itself.
 const OWN_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest name or address of a member, bytes. All members must fit into the response to a join.
+const FIELD_LEN_MAX: usize = 512;
 
 /// The members, and the nodes that ask to become members.
 pub(super) struct Members {
@@ -187,6 +189,7 @@ impl Control {
 
     /// Plans to add a learner.
     fn plan_add(&self, name: String, peer: String, http: String) -> Result<ConfChange, Error> {
+        check_lengths(&name, &peer, &http)?;
         if let Some(known) = self
             .members
             .all
@@ -220,6 +223,15 @@ impl Control {
             let message = format!("member {id} has not caught up yet");
             return Err(Error::new(Code::Conflict, message)
                 .hint("see LAG in `seaworthy cluster members`; retry when it is below 100"));
+        }
+        let is_older = |one: &&Member| one.name == member.name && one.id < member.id;
+        if let Some(old) = self.members.all.iter().find(is_older) {
+            let message = format!(
+                "member {id} replaces member {}, which is not removed yet",
+                old.id
+            );
+            return Err(Error::new(Code::Conflict, message)
+                .hint("the leader removes it by itself; see `seaworthy cluster members`"));
         }
         let voter = Member {
             replaces: 0,
@@ -441,6 +453,7 @@ impl Control {
             return Ok(()); // Retried by the next periodic run.
         }
         self.check_joiner(join)?;
+        check_lengths(&join.name, &join.peer, &join.http)?;
         let deadline = host.now().plus(OWN_CHANGE_TIMEOUT);
         if host.shared.fleet.fleet().access.requires_certificates {
             // Also for an expected member, and for one that lost its disk: it gets a certificate.
@@ -617,6 +630,20 @@ fn requires_auth(host: &Host) -> bool {
         true => access.mode == AuthMode::Required,
         false => created.is_some_and(|created| created.requires_auth),
     }
+}
+
+fn check_lengths(name: &str, peer: &str, http: &str) -> Result<(), Error> {
+    for (field, len) in [
+        ("name", name.len()),
+        ("peer", peer.len()),
+        ("http", http.len()),
+    ] {
+        if len > FIELD_LEN_MAX {
+            let message = format!("`{field}` has {len} bytes: use at most {FIELD_LEN_MAX}");
+            return Err(Error::new(Code::InvalidArgument, message));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that a node has a valid manager token, as far as this leader knows.

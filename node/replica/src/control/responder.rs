@@ -110,8 +110,10 @@ pub(super) fn refusal(
 ) -> Error {
     match responder {
         Responder::Change(..) | Responder::RemoteChange(..) => {
-            Error::new(Code::Conflict, error.to_string())
-                .hint("the change was not made; retry in a moment")
+            let error = Error::new(Code::Conflict, error.to_string());
+            super::demotion::retryable(
+                error.hint("this request changed nothing; retry in a moment"),
+            )
         }
         _ => Error::new(Code::Overloaded, error.to_string())
             .leader(leader)

@@ -59,6 +59,10 @@ async fn a_learner_is_promoted_when_it_has_caught_up_and_its_older_id_is_removed
             node.settle().await;
         }
         assert_eq!(promote(&mut node, &[2]).await, (vec![1], vec![2, 3, 4]));
+        let (control, host) = node.parts();
+        acknowledge(control, host, 4);
+        let by_hand = control.plan_promote(host, NodeId(4)).unwrap_err();
+        assert!(by_hand.message.contains("replaces member 3"), "{by_hand}");
         assert_eq!(promote(&mut node, &[2, 4]).await, (vec![1], vec![2, 4]));
         assert_eq!(promote(&mut node, &[2, 4]).await, (vec![1, 4], vec![2]));
     }
@@ -77,6 +81,18 @@ async fn a_member_whose_addition_is_not_applied_yet_is_not_reported_as_unknown()
     let (control, host) = node.parts();
     let error = control.plan_remove(host, NodeId(3)).unwrap_err();
     assert_eq!(error.code, Code::NotFound);
+}
+
+#[tokio::test]
+async fn a_member_with_a_very_long_name_is_refused() {
+    let mut node = ManualNode::start().await;
+    let (control, _) = node.parts();
+    let add = |len| control.plan_add("n".repeat(len), "127.0.0.1:1".into(), "n2:1".into());
+    assert!(add(FIELD_LEN_MAX).is_ok());
+    assert_eq!(
+        add(FIELD_LEN_MAX + 1).unwrap_err().code,
+        Code::InvalidArgument
+    );
 }
 
 #[tokio::test]
