@@ -59,7 +59,12 @@ fn member_list(call: &Call) -> MembersResponse {
 
 pub(crate) async fn remove(call: &Call, request: MemberRequest) -> Result<MembersResponse, Status> {
     let id = NodeId(request.id);
-    if call.node.handle.fleet().streams.brokers.contains_key(&id) {
+    let reading = call
+        .node
+        .handle
+        .read_fleet(Consistency::Linearizable, call.timeout);
+    let (fleet, _) = reading.await?;
+    if fleet.streams.brokers.contains_key(&id) {
         // Its replicas must move away before.
         let message =
             "etcdserver: this manager serves topics: use `seaworthy cluster members remove`";
