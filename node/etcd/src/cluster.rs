@@ -58,6 +58,7 @@ fn member_list(call: &Call) -> MembersResponse {
 }
 
 pub(crate) async fn remove(call: &Call, request: MemberRequest) -> Result<MembersResponse, Status> {
+    call.check_member_admin()?;
     let id = NodeId(request.id);
     let reading = call
         .node

@@ -528,7 +528,7 @@ pub(super) struct IdentityError {
 }
 
 impl IdentityError {
-    fn io(action: &str, dirs: &Dirs, error: &std::io::Error) -> Self {
+    pub(super) fn io(action: &str, dirs: &Dirs, error: &std::io::Error) -> Self {
         IdentityError {
             why: format!("{action} {}: {error}", dirs.identity.display()),
             is_shortage: base::disk_error::is_shortage(error),

@@ -37,6 +37,10 @@ pub(crate) fn record(store: &Path, level: u32) -> Result<(), store::Error> {
             file.feature_level = level;
             write_identity_file(&dirs, &file)
         }
+        // An earlier attempt may have failed before its sync.
+        Some(_) if level > 1 => {
+            base::files::sync_dir(root).map_err(|error| IdentityError::io("syncing", &dirs, &error))
+        }
         _ => Ok(()),
     });
     let what = "record the feature level of";

@@ -657,8 +657,8 @@ fn check_token(host: &Host, join: &Join) -> Result<(), Error> {
         .map_err(|refused| Error::new(Code::Forbidden, refused.message))
 }
 
-/// The record of `member` with the addresses that it advertises. None if nothing changes, or if the
-/// member has not joined yet.
+/// The record of `member` with the addresses that it advertises. None if nothing changes, if an
+/// address is too long, or if the member has not joined yet.
 fn with_new_addresses(member: &Member, named: &Addresses) -> Option<Member> {
     let mut moved = member.clone();
     for (recorded, named) in [
@@ -670,7 +670,10 @@ fn with_new_addresses(member: &Member, named: &Addresses) -> Option<Member> {
         }
     }
     moved.etcd.clone_from(&named.etcd);
-    (member.incarnation != 0 && moved != *member).then_some(moved)
+    let fits = [&moved.peer, &moved.http, &moved.etcd]
+        .iter()
+        .all(|one| one.len() <= FIELD_LEN_MAX);
+    (fits && member.incarnation != 0 && moved != *member).then_some(moved)
 }
 
 /// Builds a configuration change that contains the member's record.

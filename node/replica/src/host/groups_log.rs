@@ -14,6 +14,7 @@ use super::event_loop::TaskResult;
 use super::log_writer::{LogWriter, Persisted, WriteResult, lock};
 use crate::datadir::{Dirs, create_dir_durably, sync_dir};
 use crate::startup::wal_options;
+use base::disk_error::is_unreadable;
 use base::types::{CONTROL_GROUP, GroupId, Incarnation, Index, Term};
 use rt::{Instant, IoThread};
 use std::collections::BTreeMap;
@@ -328,7 +329,10 @@ fn open(
         error => NotOpened::Failed(error.to_string()),
     };
     create_dir_durably(&dirs.groups).map_err(failed)?;
-    let owner = read_owner(dirs).map_err(failed)?;
+    let (owner, unreadable) = match read_owner(dirs) {
+        Err(error) if is_unreadable(&error) => (None, Some(error)),
+        other => (other.map_err(failed)?, None),
+    };
     let is_own = owner.as_ref() == Some(&incarnation);
     // The file has no checksum, so it never decides against an intact log.
     let other = owner.as_ref().filter(|_| !is_own);
@@ -340,6 +344,17 @@ fn open(
     if is_former && matches!(opened, Err(wal::Error::Damaged(_))) {
         remove_log(dirs).map_err(failed)?;
         opened = Wal::open(path, *options);
+    }
+    if let Some(error) = unreadable {
+        // Only an intact log of this member shows what the file has said.
+        let genesis = opened
+            .as_ref()
+            .ok()
+            .and_then(|(_, log)| log.genesis.as_ref());
+        if genesis.is_none_or(|one| one.incarnation != me.incarnation) {
+            let file = dirs.groups_log_owner.display();
+            return Err(NotOpened::Failed(format!("{file}: {error}")));
+        }
     }
     let (mut wal, mut recovered) = opened.map_err(unusable)?;
     let found = recovered.genesis.as_ref().map(|one| one.incarnation);
@@ -369,7 +384,7 @@ fn open(
     }
     sync_dir(&dirs.groups).map_err(failed)?;
     if !is_own || !dirs.groups_log_owner.exists() {
-        write_owner(dirs, me.incarnation).map_err(failed)?;
+        replace_owner(dirs, owner, me.incarnation).map_err(failed)?;
     }
     Ok(OpenedLog {
         wal,
@@ -419,8 +434,16 @@ fn copy(group: GroupId, log: &GroupLog) -> Vec<Record> {
 
 /// Records, durably, that the member `incarnation` has a log here. That log must be durable.
 pub(crate) fn write_owner(dirs: &Dirs, incarnation: Incarnation) -> std::io::Result<()> {
+    replace_owner(dirs, read_owner(dirs)?, incarnation)
+}
+
+fn replace_owner(
+    dirs: &Dirs,
+    before: Option<String>,
+    incarnation: Incarnation,
+) -> std::io::Result<()> {
     let (path, text) = (&dirs.groups_log_owner, incarnation.to_string());
-    let other = read_owner(dirs)?.filter(|owner| *owner != text);
+    let other = before.filter(|owner| *owner != text);
     if let Some(other) = other.and_then(|other| u64::from_str_radix(&other, 16).ok()) {
         // Its control log may return. Then it must not take itself for a member without votes.
         create_dir_durably(&dirs.former_owner_marker(Incarnation(other)))?;
@@ -440,10 +463,6 @@ fn read_owner(dirs: &Dirs) -> std::io::Result<Option<String>> {
         match std::fs::read(path) {
             Ok(bytes) => return Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            // As a file with rubbish: there was a log, of an unknown member.
-            Err(error) if base::disk_error::is_unreadable(&error) => {
-                return Ok(Some(String::new()));
-            }
             Err(error) => return Err(error),
         }
     }
@@ -531,6 +550,8 @@ mod tests {
         // A read of this file fails with EIO.
         std::fs::remove_file(&place.dirs.groups_log_owner).unwrap();
         std::os::unix::fs::symlink("/proc/self/mem", &place.dirs.groups_log_owner).unwrap();
+        let other = self::place(dir.path(), 6);
+        assert!(matches!(open(&other, &none), Err(NotOpened::Failed(_))));
         assert!(open(&place, &none).is_ok_and(|opened| opened.groups == groups));
         std::fs::remove_dir_all(&place.dirs.groups).unwrap();
         assert!(is_used(&place.dirs));
