@@ -431,13 +431,13 @@ impl Broker for ClusterBroker {
                     return;
                 }
                 // The order does not matter: both lead to the next look.
-                let changed = tokio::select! {
+                // A stopping node closes `roles`. A return without records or an error would make
+                // the fetch spin (`lost-majority`, seed 20608).
+                tokio::select! {
                     biased;
-                    changed = changes.changed() => changed,
-                    changed = roles.changed() => changed,
-                };
-                if changed.is_err() {
-                    return;
+                    Ok(()) = changes.changed() => {}
+                    Ok(()) = roles.changed() => {}
+                    else => std::future::pending().await,
                 }
             }
         })
