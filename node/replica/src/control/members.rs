@@ -65,6 +65,12 @@ pub(super) struct Members {
 }
 
 impl Members {
+    /// An older member with the name of `learner`. It must be removed before the promotion.
+    fn replaced_by(&self, learner: &Member) -> Option<&Member> {
+        let is_older = |one: &&Member| one.name == learner.name && one.id < learner.id;
+        self.all.iter().find(is_older)
+    }
+
     /// `next_id` as far as known.
     pub(super) fn new(founders: Vec<Member>, next_id: u64) -> Self {
         Members {
@@ -224,8 +230,7 @@ impl Control {
             return Err(Error::new(Code::Conflict, message)
                 .hint("see LAG in `seaworthy cluster members`; retry when it is below 100"));
         }
-        let is_older = |one: &&Member| one.name == member.name && one.id < member.id;
-        if let Some(old) = self.members.all.iter().find(is_older) {
+        if let Some(old) = self.members.replaced_by(member) {
             let message = format!(
                 "member {id} replaces member {}, which is not removed yet",
                 old.id
@@ -585,9 +590,8 @@ impl Control {
             .cloned()
             .collect();
         for learner in ready {
-            let older = |one: &&Member| one.name == learner.name && one.id < learner.id;
             let deadline = now.plus(OWN_CHANGE_TIMEOUT);
-            let planned = match self.members.all.iter().find(older) {
+            let planned = match self.members.replaced_by(&learner) {
                 Some(old) => self.plan_remove(host, NodeId(old.id)),
                 None if learner.replaces != 0 || learner.token != 0 => {
                     let voter = Member {
