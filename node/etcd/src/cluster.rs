@@ -78,12 +78,12 @@ pub(crate) async fn promote(
     call: &Call,
     request: MemberRequest,
 ) -> Result<MembersResponse, Status> {
+    call.check_member_admin()?;
     let id = NodeId(request.id);
     change(call, MemberChange::Promote { id }).await
 }
 
 async fn change(call: &Call, change: MemberChange) -> Result<MembersResponse, Status> {
-    call.check_member_admin()?;
     change_members(call, change).await?;
     Ok(member_list(call))
 }
