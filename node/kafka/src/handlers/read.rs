@@ -75,7 +75,8 @@ pub(crate) async fn fetch(
         drop(memory);
         let left = until.since(context.clock.now());
         let more = context.broker.wait_for_records(&round.ends, isolation);
-        is_last = context.clock.timeout(left, more).await.is_err();
+        // Busy partitions end each wait at once, even if no time is left.
+        is_last = context.clock.timeout(left, more).await.is_err() || left.is_zero();
     }
 }
 

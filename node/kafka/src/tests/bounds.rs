@@ -188,6 +188,25 @@ async fn announced_requests_take_no_memory_and_end() {
 }
 
 #[tokio::test]
+async fn a_fetch_from_busy_partitions_ends_after_its_wait_time() {
+    let (env, broker) = (real::env("n1").unwrap(), Arc::new(OneTopic::default()));
+    let request = FetchRequest {
+        max_wait_ms: 20,
+        min_bytes: i32::MAX,
+        topics: vec![FetchTopic {
+            topic: TOPIC.to_owned(),
+            partitions: vec![FetchPartition::default()],
+        }],
+        ..FetchRequest::default()
+    };
+    let fetch = ask(&broker, FETCH, 12, &request);
+    let answer = env.clock.timeout(Duration::from_secs(10), fetch).await;
+    let answer: FetchResponse = answer.expect("the fetch ignores its wait time");
+    let records = answer.responses[0].partitions[0].records.as_ref();
+    assert_eq!(records.map(Bytes::len), Some(BATCH_BYTES));
+}
+
+#[tokio::test]
 async fn consumers_that_do_not_read_share_the_memory_for_answers() {
     let (env, broker) = (real::env("n1").unwrap(), Arc::new(OneTopic::default()));
     // An answer is longer than the buffers of a socket.

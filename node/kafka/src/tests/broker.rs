@@ -122,10 +122,14 @@ impl Broker for OneTopic {
     ) -> Pending<'a, Fetched> {
         let length = bytes_max.max(BATCH_BYTES);
         self.bytes_read.fetch_add(length, Ordering::Relaxed);
-        Box::pin(ready(Ok(Fetched {
-            batches: vec![0; length].into(),
-            aborted: Vec::new(),
-        })))
+        Box::pin(async move {
+            // Lets a test's time limit end a fetch that reads in a loop.
+            tokio::task::yield_now().await;
+            Ok(Fetched {
+                batches: vec![0; length].into(),
+                aborted: Vec::new(),
+            })
+        })
     }
 
     fn wait_for_records<'a>(
@@ -133,7 +137,8 @@ impl Broker for OneTopic {
         _: &'a [(TopicPartition, i64)],
         _: Isolation,
     ) -> BoxFuture<'a, ()> {
-        unreachable!()
+        // There are always new records.
+        Box::pin(ready(()))
     }
 
     fn find<'a>(&'a self, _: &'a TopicPartition, _: At) -> Pending<'a, Option<Found>> {
