@@ -353,7 +353,13 @@ fn open(
             .and_then(|(_, log)| log.genesis.as_ref());
         if genesis.is_none_or(|one| one.incarnation != me.incarnation) {
             let file = dirs.groups_log_owner.display();
-            return Err(NotOpened::Failed(format!("{file}: {error}")));
+            let log = match opened {
+                Ok(_) => "it is missing".to_owned(),
+                Err(error) => error.to_string(),
+            };
+            return Err(NotOpened::Failed(format!(
+                "{file}: {error}; this manager's log: {log}. Do not delete {file}: {REPLACE}"
+            )));
         }
     }
     let (mut wal, mut recovered) = opened.map_err(unusable)?;
