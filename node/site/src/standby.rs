@@ -53,6 +53,8 @@ struct Follower<'a> {
     next_read: Instant,
     /// Whether the last batch was full. The next one has priority over local work then.
     is_behind: bool,
+    /// Whether the last checkpoint lacked keys. The next one follows as soon as they are there.
+    checkpoint_was_behind: bool,
     /// Whether a step may still be applied that this follower has not seen.
     is_uncertain: bool,
     /// What the last response with keys says of their age. Only the source of a follower lags.
@@ -68,6 +70,7 @@ impl<'a> Follower<'a> {
             next_checkpoint: context.env.clock.now(),
             next_read: context.env.clock.now(),
             is_behind: false,
+            checkpoint_was_behind: false,
             is_uncertain: true,
             source_synced_ms: u64::MAX,
         }
@@ -141,7 +144,8 @@ impl<'a> Follower<'a> {
         let has_yielded = primary.role == SiteRole::Yielding
             && !context.site.is_follower
             && primary.peer_version == context.site.state.version;
-        if clock.now() < self.next_checkpoint && !(has_keys && has_yielded) {
+        let is_urgent = has_keys && (has_yielded || self.checkpoint_was_behind);
+        if clock.now() < self.next_checkpoint && !is_urgent {
             return Ok(false);
         }
         // The checkpoint became due during the read. The next one counts the backlog.
@@ -161,6 +165,7 @@ impl<'a> Follower<'a> {
             lag_bytes,
         };
         context.commit(progress).await?;
+        self.checkpoint_was_behind = !has_keys;
         self.next_checkpoint = clock.now().plus(CHECKPOINT_INTERVAL);
         Ok(has_keys && has_yielded)
     }
