@@ -265,6 +265,14 @@ const FILES: &[(&str, &str)] = &[
         include_str!("../files/streams-replaced-topic.toml"),
     ),
     (
+        "streams-stale-coordinator",
+        include_str!("../files/streams-stale-coordinator.toml"),
+    ),
+    (
+        "site-flapping-service",
+        include_str!("../files/site-flapping-service.toml"),
+    ),
+    (
         "streams-power-loss",
         include_str!("../files/streams-power-loss.toml"),
     ),

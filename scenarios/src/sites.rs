@@ -99,4 +99,6 @@ pub enum Incident {
     PrimaryLostWhileBehind,
     /// Primary and witness lose power, and the failover is forced without the witness.
     PrimaryAndWitnessLost,
+    /// A service is created and removed again and again, while nothing else changes.
+    ServiceFlaps,
 }

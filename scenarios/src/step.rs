@@ -495,6 +495,9 @@ pub enum CutShape {
     AllIsolated,
     /// Two sides, and one node that reaches both.
     Bridge,
+    /// Only the link between the leader and the coordinator of consumer groups. If the leader
+    /// coordinates, or nobody does, its link to any follower.
+    LeaderFromCoordinator,
 }
 
 /// Directions in which traffic is dropped.

@@ -521,6 +521,17 @@ impl Faults {
                 }
                 all.len().div_ceil(2)
             }
+            CutShape::LeaderFromCoordinator => {
+                if let Some(followers) = all.get_mut(1..) {
+                    followers.sort_by_key(|name| Some(name) != nodes.coordinator.as_ref());
+                }
+                all.truncate(2);
+                if all.get(1) == nodes.coordinator.as_ref() {
+                    let recorder = &self.cluster.recorder;
+                    recorder.sometimes("the coordinator was cut from the leader");
+                }
+                1
+            }
             CutShape::LeaderAlone => 1,
             CutShape::LeaderInMinority => minority,
             CutShape::LeaderInMajority => all.len() - minority,

@@ -130,6 +130,7 @@ pub(super) fn check_writes(
             | Incident::WitnessDiskLost
             | Incident::StandbyLost
             | Incident::LinkLost
+            | Incident::ServiceFlaps
             | Incident::RunbookSplitBrain
     );
     if keeps_roles && pair.pair_state().primary != former {

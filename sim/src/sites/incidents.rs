@@ -1,7 +1,7 @@
 //! What happens to two sites, and what their operator does.
 
 use super::bugs::SiteBug;
-use super::{LEASE, Pair, runbook, seed, witness};
+use super::{LEASE, Pair, load, runbook, seed, witness};
 use crate::operator::HOST;
 use crate::trace::Level;
 use fleet::site::{Failover, Site, SiteRole};
@@ -54,6 +54,7 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
             pair.crash_leader(pair.draw(0..2) as usize).await;
             return Ok(None);
         }
+        Incident::ServiceFlaps => return load::flap_service(pair, primary).await.map(|()| None),
         Incident::StandbySeeded => return seed::run(pair, standby).await.map(|()| None),
         Incident::RunbookPrimaryDead => runbook::primary_dead(pair, standby).await?,
         Incident::RunbookPrimaryAlive => return runbook::primary_alive(pair, standby).await,
@@ -105,6 +106,7 @@ pub(super) fn describe(incident: Incident) -> &'static str {
         Incident::PrimaryCutOff | Incident::LinkLost => "The link between the sites fails.",
         Incident::StandbyFarBehind => "The standby is off until it needs a full copy.",
         Incident::PrimaryLostDuringCopy => "The standby needs a full copy, and loses the primary.",
+        Incident::ServiceFlaps => "A service is created and removed again and again.",
         Incident::StandbySeeded => "The standby needs a full copy, and gets a backup.",
         Incident::RunbookPrimaryDead => "The primary loses power. An operator follows N-S5.",
         Incident::RunbookPrimaryAlive => "The primary works. An operator follows N-S5.",

@@ -92,6 +92,28 @@ async fn write(pair: &Pair, site: usize, client: &Client, number: u64) -> Result
     Ok(())
 }
 
+/// Creates and removes a service about as fast as the standby can ask for it. The clients stop,
+/// because any later change makes the standby compare all services again.
+pub(super) async fn flap_service(pair: &Pair, site: usize) -> Result<(), String> {
+    pair.pair_state().is_writing = false;
+    let put = Command::ServicePut {
+        spec: service::Spec::new("flapping", &["run"]),
+        condition: PutCondition::None,
+    };
+    let remove = Command::ServiceRemove {
+        name: "flapping".to_owned(),
+        condition: PutCondition::None,
+    };
+    for command in [&put, &remove].repeat(12) {
+        let leader = pair.wait_for("no leader", || pair.leader(site)).await?;
+        if leader.command(command, None).await.is_ok() && *command == remove {
+            pair.recorder.sometimes("a service flapped");
+        }
+        pair.pause(60..180).await;
+    }
+    Ok(())
+}
+
 /// Sometimes changes a lease, a service or a secret.
 async fn change_others(
     pair: &Pair,
