@@ -47,19 +47,27 @@ impl Catalog {
         peer.check_primary(&answer.source)?;
         let mut refused = Ok(());
         for object in &request.names {
-            let followed = match (
+            let (exists, followed) = match (
                 object.strip_prefix(SERVICE_PREFIX),
                 object.strip_prefix(SECRET_PREFIX),
             ) {
                 (Some(name), _) => {
-                    follow_service(context, name, answer.services.remove(name)).await
+                    let spec = answer.services.remove(name);
+                    (spec.is_some(), follow_service(context, name, spec).await)
                 }
-                (_, Some(name)) => follow_secret(context, name, answer.secrets.remove(name)).await,
-                _ => Err(conflict(format!(
-                    "this version cannot follow {object}: upgrade it"
-                ))),
+                (_, Some(name)) => {
+                    let secret = answer.secrets.remove(name);
+                    (secret.is_some(), follow_secret(context, name, secret).await)
+                }
+                _ => {
+                    let message = format!("this version cannot follow {object}: upgrade it");
+                    (true, Err(conflict(message)))
+                }
             };
             match followed {
+                // It was created after the list. If it is removed before the next one, the digest
+                // does not change. So it stays pending.
+                Ok(()) if exists && !self.listed.contains_key(object) => {}
                 Ok(()) => drop(self.pending.remove(object)),
                 Err(error) if error.outcome_unknown || error.retryable => return Err(error),
                 Err(error) => refused = Err(error),
