@@ -633,6 +633,10 @@ pub fn history(
             compacted: Revision(meta.compacted),
         });
     }
+    // The history from before a full copy is being removed.
+    if meta.phase() == crate::site::Phase::Clearing {
+        return Err(ReadError::Installing);
+    }
     let span = KeyRange::new(&query.key, &query.range_end);
     let (mut events, mut previous) = (Vec::new(), Vec::new());
     let (mut looked_at, mut scanned_bytes, mut bytes, mut last) = (0, 0, 0, from - 1);

@@ -344,6 +344,8 @@ fn only_the_barrier_is_read_while_a_copy_is_installed() {
     assert_eq!(error("a", "", true), Some(ReadError::Installing));
     assert_eq!(error("\0", "z", true), Some(ReadError::Installing));
     assert_eq!(error("\0", "", false), Some(ReadError::Installing));
+    let watched = history(&standby.0, &HistoryQuery::new(Revision(1_000), "a", ""), 9);
+    assert_eq!(watched.err(), Some(ReadError::Installing));
 }
 
 #[test]
