@@ -4,6 +4,7 @@
 use crate::command::{Commits, Op, Outcome};
 use crate::compaction::Compactor;
 use crate::coordinator::Coordinator;
+use crate::coordinator_check::CoordinatorCheck;
 use crate::key_check::KeyCheck;
 use crate::local::lock;
 use crate::machine::Sizes;
@@ -86,6 +87,7 @@ pub struct ClusterBroker {
     pub(crate) reads: Reads,
     keys: KeyCheck,
     pub(crate) coordinator: Coordinator,
+    pub(crate) coordinator_check: CoordinatorCheck,
     pub(crate) markers: Arc<Markers>,
     /// Reserved ids of producers, and the version of the site's role in which they were reserved.
     producers: tokio::sync::Mutex<(Range<i64>, Option<u64>)>,
@@ -194,6 +196,7 @@ impl ClusterBroker {
             remote,
         };
         ClusterBroker {
+            coordinator_check: CoordinatorCheck::start(shared.handle.clone(), tasks),
             keys: KeyCheck::default(),
             options,
             shared,

@@ -14,8 +14,8 @@
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
 //! `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator`, consumer groups;
 //! `broker`, the implementation of the trait, with `reads`, `topics`, `key_check` and `epochs`;
-//! `transactions` with `markers`; `backup` and [`restore`]; `verify`; `no_listener`, a former
-//! broker; `site_feed`, `follow` and `fences`, topics that two sites share.
+//! `coordinator_check`; `transactions` with `markers`; `backup` and [`restore`]; `verify`;
+//! `no_listener`, a former broker; `site_feed`, `follow` and `fences`, topics that two sites share.
 //!
 //! # Safety
 //!
@@ -30,6 +30,7 @@ mod broker;
 mod command;
 mod compaction;
 mod coordinator;
+mod coordinator_check;
 mod epochs;
 mod fences;
 mod files;

@@ -121,6 +121,10 @@ impl Shared {
 
     /// The partition of the committed offsets, if this node leads it.
     pub(crate) fn offsets(&self) -> Result<Led, ErrorCode> {
+        // A removed manager does not learn any more which topics were deleted.
+        if self.handle.removed_error().is_some() {
+            return Err(ErrorCode::NotCoordinator);
+        }
         let fleet = self.handle.fleet();
         let (group, _) = fleet
             .streams

@@ -13,11 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use stream::ErrorCode;
-use stream::topics::{Refusal, is_remote};
+use stream::topics::{Refusal, check_name, is_remote};
 
 /// A new topic is returned after this time, even if not all of its partitions have a leader yet.
 const LEADERS_WAIT: Duration = Duration::from_secs(5);
-/// A new topic waits this long for the brokers to stop an earlier one of its name.
+/// A new topic waits this long for the brokers to stop an earlier one of its name, and as long for
+/// the coordinator of consumer groups.
 const REMOVAL_WAIT: Duration = Duration::from_secs(3);
 /// The first topic of a new cluster waits this long for the other managers to register as brokers.
 const BROKERS_WAIT: Duration = Duration::from_secs(3);
@@ -31,8 +32,10 @@ impl ClusterBroker {
                 message: format!("there is no topic {name}"),
             });
         }
-        // Without waiting: other topics of the same request would wait, too. The client asks again.
+        // Without retries: other topics of the same request would wait, too. The client asks again.
         self.shared.handle.fleet().streams.check_removed(name)?;
+        check_name(name)?;
+        self.coordinator_check.check(name, Duration::ZERO).await?;
         let creating = self.create(user, name, Shape::default(), BTreeMap::new(), false);
         match creating.await {
             Err(refusal) if refusal.code == ErrorCode::TopicAlreadyExists => {
@@ -69,6 +72,7 @@ impl ClusterBroker {
         let streams = &fleet.streams;
         streams.check_create(name, partitions, replicas, &settings)?;
         self.check_remote(&settings)?;
+        self.coordinator_check.check(name, REMOVAL_WAIT).await?;
         if check_only {
             // Nobody knows yet where the replicas would be.
             let partition = PartitionInfo {

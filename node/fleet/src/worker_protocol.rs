@@ -24,8 +24,8 @@ pub enum Call {
     Heartbeat(HeartbeatCall),
     /// Reports about tasks. Answered by [`Reply::Acknowledged`].
     Report(WorkerReports),
-    /// Sent by the leader: asks another manager when it last heard from these workers. Answered by
-    /// [`Reply::LastSeen`].
+    /// Asks another manager when it last heard from these workers, and how current its fleet is.
+    /// Answered by [`Reply::LastSeen`].
     LastSeen { workers: Vec<WorkerId> },
     /// Sent by the leader: asks another manager whether it reaches this one. Answered by
     /// [`Reply::Probed`].
@@ -179,6 +179,9 @@ pub enum Reply {
     LastSeen {
         /// Worker and time since its last call, milliseconds. Workers without a call are missing.
         ago_ms: Vec<(WorkerId, u64)>,
+        /// The last entry that has changed this manager's fleet. Older versions do not report it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        fleet_index: Option<u64>,
     },
     /// Whether this manager reaches another one.
     Probed { is_reached: bool },

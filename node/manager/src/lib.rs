@@ -247,6 +247,7 @@ impl Context {
         let ms = |span: std::time::Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         Reply::LastSeen {
             ago_ms: ago.into_iter().map(|(id, ago)| (id, ms(ago))).collect(),
+            fleet_index: Some(self.handle.fleet().index),
         }
     }
 }

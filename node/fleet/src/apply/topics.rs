@@ -3,6 +3,7 @@
 use super::events::EventSubject;
 use super::{EntryContext, Refused, refuse};
 use crate::Fleet;
+use crate::audit::CHANGES_MAX;
 use crate::command::CommandResult;
 use crate::quota::{QUOTAS_MAX, Quota};
 use crate::records::Key;
@@ -22,6 +23,13 @@ const EPOCHS_SINCE_S: u64 = 1_735_689_600;
 const EPOCH_SECONDS_MAX: u64 = 1_000_000_000;
 /// Ids of producers that it skips.
 const PRODUCER_MARGIN: i64 = 1_000_000;
+/// The kind of the event that reports the removal of a topic.
+const TOPIC_REMOVED: &str = "topic.removed";
+
+/// [`Fleet::topic_removal_after`] looks for this text, also in events of older versions.
+fn removal_message(topic: &str) -> String {
+    format!("topic {topic} removed")
+}
 
 impl From<stream::topics::Refusal> for Refused {
     fn from(refusal: stream::topics::Refusal) -> Refused {
@@ -280,10 +288,30 @@ impl Fleet {
         self.streams.topics.remove(name);
         self.forget_copy(name);
         self.mark_dirty(Key::Topic(name.to_owned()));
-        let message = format!("topic {name} removed");
-        self.emit("topic.removed", EventSubject::default(), message, at);
+        let message = removal_message(name);
+        self.emit(TOPIC_REMOVED, EventSubject::default(), message, at);
         self.advance_rebalance(at);
         Ok(CommandResult::Nothing)
+    }
+
+    /// The last entry after `index` that may have removed a topic of this name. If the audit log
+    /// has dropped entries, one of them may have been the removal.
+    pub fn topic_removal_after(&self, name: &str, index: u64) -> Option<u64> {
+        let (streams, changes) = (&self.streams, &self.audit.changes);
+        // No partition was ever removed.
+        if streams.counters.groups == streams.partitions.len() as u64 {
+            return None;
+        }
+        let message = removal_message(name);
+        let later = changes.range((index.saturating_add(1), 0)..);
+        let removals = later.filter(|(_, one)| one.kind == TOPIC_REMOVED && one.message == message);
+        let oldest = changes.keys().next();
+        let oldest = oldest.filter(|key| changes.len() >= CHANGES_MAX && key.0 > index);
+        removals
+            .map(|(key, _)| key)
+            .max()
+            .or(oldest)
+            .map(|key| key.0)
     }
 
     /// Asks the brokers of a partition to confirm that they have stopped their replicas.
@@ -464,6 +492,43 @@ mod tests {
         let groups: Vec<GroupId> = (2..102).map(GroupId).collect();
         fleet.confirm_removed(NodeId(1), &groups);
         create(&mut fleet, "a").unwrap();
+    }
+
+    #[test]
+    fn the_last_removal_of_a_name_is_bounded_after_the_audit_log_has_dropped_it() {
+        let at = |index| EntryContext {
+            index,
+            ..EntryContext::default()
+        };
+        let fill_audit_log = |fleet: &mut Fleet, first: u64| {
+            for index in (first..).take(CHANGES_MAX) {
+                fleet.emit(
+                    "cluster.updated",
+                    EventSubject::default(),
+                    String::new(),
+                    at(index),
+                );
+            }
+        };
+        let removals = |fleet: &Fleet| ["a", "b"].map(|name| fleet.topic_removal_after(name, 0));
+        let mut fleet = Fleet::default();
+        fleet.streams.brokers.insert(NodeId(1), Broker::default());
+        let mut without_removal = fleet.clone();
+        fill_audit_log(&mut without_removal, 1);
+        assert_eq!(removals(&without_removal), [None, None]);
+
+        for index in [2, 4] {
+            let created = fleet.create_topic("a", (1, 1), &BTreeMap::new(), at(index - 1));
+            assert!(created.is_ok() && fleet.remove_topic("a", at(index)).is_ok());
+            fleet.confirm_removed(NodeId(1), &[GroupId(fleet.streams.counters.groups)]);
+            assert_eq!(removals(&fleet), [Some(index), None]);
+            assert_eq!(fleet.topic_removal_after("a", index - 1), Some(index));
+            assert_eq!(fleet.topic_removal_after("a", index), None);
+        }
+        assert_eq!(removal_message("a"), "topic a removed");
+        fill_audit_log(&mut fleet, 10);
+        assert_eq!(removals(&fleet), [Some(10), Some(10)]);
+        assert_eq!(fleet.topic_removal_after("b", 10), None);
     }
 
     #[test]

@@ -1,0 +1,113 @@
+//! Keeps the name of a deleted topic taken until the coordinator of consumer groups knows of the
+//! deletion. The coordinator works without the control group. With an old state, it would mix up
+//! the offsets of the deleted topic and of a new one.
+
+use crate::local::lock;
+use handle::Handle;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use stream::ErrorCode;
+use stream::topics::Refusal;
+
+/// Time for the coordinator to respond.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// It is not asked for this time after a failure, so a request with many names waits only once.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Clone)]
+pub(crate) struct CoordinatorCheck {
+    handle: Handle,
+    known: Arc<Mutex<Known>>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// The coordinator has applied this entry of the control group. So has any later one, because
+    /// it gets its leader epoch from a later entry.
+    index: u64,
+    /// The end of the pause after the last failed call, and its error.
+    failure: Option<(rt::Instant, String)>,
+}
+
+impl CoordinatorCheck {
+    pub(crate) fn start(handle: Handle, tasks: &rt::TaskGroup) -> Self {
+        let known = Arc::default();
+        let check = CoordinatorCheck { handle, known };
+        tasks.spawn(check.clone().refresh());
+        check
+    }
+
+    /// Asks in advance, so that old deletions block no name when the coordinator fails.
+    async fn refresh(self) {
+        loop {
+            self.handle.clock().sleep(REFRESH_INTERVAL).await;
+            let index = self.handle.fleet().index;
+            if let Err(problem) = self.confirm(index).await {
+                tracing::debug!("{problem}");
+            }
+        }
+    }
+
+    /// Whether a topic may get this name. Asks again until `wait` has passed.
+    pub(crate) async fn check(&self, name: &str, wait: Duration) -> Result<(), Refusal> {
+        let clock = self.handle.clock();
+        let deadline = clock.now().plus(wait);
+        loop {
+            let known = lock(&self.known).index;
+            let Some(removal) = self.handle.fleet().topic_removal_after(name, known) else {
+                return Ok(());
+            };
+            let Err(problem) = self.confirm(removal).await else {
+                return Ok(());
+            };
+            if clock.now() >= deadline {
+                let message = format!(
+                    "topic {name} cannot be created yet: {problem}. It may not know that a topic of this name was deleted. Try again, or ask another manager. If this persists, start that manager or repair its network: see `seaworthy cluster health`"
+                );
+                // Clients retry this error.
+                let code = ErrorCode::LeaderNotAvailable;
+                return Err(Refusal { code, message });
+            }
+            clock.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Confirms that the coordinator has applied an entry that this node has applied.
+    async fn confirm(&self, index: u64) -> Result<(), String> {
+        if lock(&self.known).index >= index {
+            return Ok(());
+        }
+        let (fleet, clock) = (self.handle.fleet(), self.handle.clock());
+        let node = fleet.streams.offsets().map(|(_, one)| one.leader);
+        let Some(node) = node.filter(|node| fleet.streams.brokers.contains_key(node)) else {
+            return Ok(());
+        };
+        let who = format!("manager {node} coordinates the consumer groups");
+        let failure = lock(&self.known).failure.clone();
+        let applied = match failure {
+            _ if node == self.handle.status().id => Ok(Some(fleet.index)),
+            Some((until, problem)) if clock.now() < until => return Err(problem),
+            _ => self.handle.fleet_index_of(node, TIMEOUT).await,
+        };
+        let mut known = lock(&self.known);
+        match applied {
+            // An older version cannot confirm it. Topics must be created during an upgrade, too.
+            Ok(None) => Ok(()),
+            Ok(Some(applied)) => {
+                // An entry after `fleet` may name another coordinator.
+                known.index = known.index.max(applied.min(fleet.index));
+                match known.index >= index {
+                    true => Ok(()),
+                    false => Err(format!("{who} and is behind the leader")),
+                }
+            }
+            Err(error) => {
+                let problem = format!("{who} and cannot be asked ({})", error.message);
+                known.failure = Some((clock.now().plus(FAILURE_PAUSE), problem.clone()));
+                Err(problem)
+            }
+        }
+    }
+}
