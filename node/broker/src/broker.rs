@@ -542,6 +542,7 @@ impl Broker for ClusterBroker {
         let fleet = self.shared.handle.fleet();
         let offsets = fleet.streams.offsets();
         let leader = offsets.and_then(|(_, partition)| leader_of(partition));
+        let leader = leader.filter(|_| self.shared.handle.removed_error().is_none());
         leader.ok_or(ErrorCode::CoordinatorNotAvailable)
     }
 

@@ -3,6 +3,7 @@
 //! the offsets of the deleted topic and of a new one.
 
 use crate::local::lock;
+use base::types::NodeId;
 use handle::Handle;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,10 +12,12 @@ use stream::topics::Refusal;
 
 /// Time for the coordinator to respond.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// It is not asked for this time after a failure, so a request with many names waits only once.
+/// It is not asked for this time after a failure, so a request for metadata waits only once.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// The same until the first confirmation.
+const FIRST_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub(crate) struct CoordinatorCheck {
@@ -27,8 +30,8 @@ struct Known {
     /// The coordinator has applied this entry of the control group. So has any later one, because
     /// it gets its leader epoch from a later entry.
     index: u64,
-    /// The end of the pause after the last failed call, and its error.
-    failure: Option<(rt::Instant, String)>,
+    /// The last failed call: the coordinator, the end of the pause, and the error.
+    failure: Option<(NodeId, rt::Instant, String)>,
 }
 
 impl CoordinatorCheck {
@@ -42,7 +45,11 @@ impl CoordinatorCheck {
     /// Asks in advance, so that old deletions block no name when the coordinator fails.
     async fn refresh(self) {
         loop {
-            self.handle.clock().sleep(REFRESH_INTERVAL).await;
+            let pause = match lock(&self.known).index {
+                0 => FIRST_REFRESH_INTERVAL,
+                _ => REFRESH_INTERVAL,
+            };
+            self.handle.clock().sleep(pause).await;
             let index = self.handle.fleet().index;
             if let Err(problem) = self.confirm(index).await {
                 tracing::debug!("{problem}");
@@ -86,9 +93,9 @@ impl CoordinatorCheck {
         };
         let who = format!("manager {node} coordinates the consumer groups");
         let failure = lock(&self.known).failure.clone();
-        let applied = match failure {
+        let applied = match failure.filter(|(failed, ..)| *failed == node) {
             _ if node == self.handle.status().id => Ok(Some(fleet.index)),
-            Some((until, problem)) if clock.now() < until => return Err(problem),
+            Some((_, until, problem)) if clock.now() < until => return Err(problem),
             _ => self.handle.fleet_index_of(node, TIMEOUT).await,
         };
         let mut known = lock(&self.known);
@@ -105,7 +112,7 @@ impl CoordinatorCheck {
             }
             Err(error) => {
                 let problem = format!("{who} and cannot be asked ({})", error.message);
-                known.failure = Some((clock.now().plus(FAILURE_PAUSE), problem.clone()));
+                known.failure = Some((node, clock.now().plus(FAILURE_PAUSE), problem.clone()));
                 Err(problem)
             }
         }
