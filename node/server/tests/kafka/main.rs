@@ -289,13 +289,22 @@ async fn everything_survives_a_trimmed_log() {
     };
     let text = "x".repeat(5_000);
     let mut expected = 0;
+    let groups = dir.path().join("n1/groups");
     for round in 0..4 {
         let node = start().await;
         let mut client = node.connect().await;
         create(&mut client, "a").await;
         let deleted = format!("deleted-{round}");
         create(&mut client, &deleted).await;
-        for at in 0..25 {
+        for at in 0.. {
+            if at >= 25 {
+                // A stop can interrupt a trim, and only further records cause the next one.
+                if round < 3 || is_trimmed(&groups.join("log")) {
+                    break;
+                }
+                assert!(at < 300, "the log is not trimmed");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
             let answer = client
                 .call(PRODUCE, 8, &produce("a", batch(&[&text], NONE)))
                 .await;
@@ -341,14 +350,21 @@ async fn everything_survives_a_trimmed_log() {
     wait_for_coordinator(&mut client).await;
     let answer: OffsetFetchResponse = client.call(OFFSET_FETCH, 7, &request).await;
     assert_eq!(answer.topics[0].partitions[0].committed_offset, expected);
-    // One group for the topic, one for the offsets; their log, and whose it is.
-    let groups = dir.path().join("n1/groups");
-    while std::fs::read_dir(&groups).unwrap().count() > 4 {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    let log = std::fs::read_dir(groups.join("log")).unwrap();
-    let lengths = log.map(|file| file.unwrap().metadata().unwrap().len());
-    assert!(lengths.sum::<u64>() < 400_000, "the log is trimmed");
+    // One group for the topic, one for the offsets, and their log.
+    let removed = async {
+        while std::fs::read_dir(&groups).unwrap().count() > 3 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let removed = node.env.clock.timeout(WAIT_TIMEOUT, removed).await;
+    removed.expect("the files of deleted topics are removed");
+}
+
+/// Whether the log has less than 400 KB. A running trim can remove a file that is listed.
+fn is_trimmed(log: &std::path::Path) -> bool {
+    let files = std::fs::read_dir(log).unwrap();
+    let lengths = files.filter_map(|file| Some(file.unwrap().metadata().ok()?.len()));
+    lengths.sum::<u64>() < 400_000
 }
 
 #[tokio::test]
