@@ -9,7 +9,7 @@
 use super::disk::{Dir, FileHandle, PAGE_BYTES};
 use super::sector::{SECTOR, u64_at};
 use super::{Error, sector};
-use base::disk_error::is_shortage;
+use base::disk_error::{is_shortage, is_unreadable};
 use std::io;
 
 const NAME: &str = "anchor";
@@ -105,13 +105,14 @@ pub(super) enum AnchorFile {
 
 /// Reads the anchor of `dir`. Changes nothing.
 pub(super) fn read(dir: &Dir) -> Result<AnchorFile, Error> {
-    let opened = dir.file(NAME, false);
-    let Some(file) = opened.map_err(Error::reading("the anchor"))? else {
+    let Some(opened) = dir.file(NAME, false).transpose() else {
         return Ok(AnchorFile::Missing);
     };
     let mut bytes = Vec::new();
-    file.read_all(&mut bytes)
-        .map_err(Error::reading("the anchor"))?;
+    match opened.and_then(|file| file.read_all(&mut bytes)) {
+        Err(error) if is_unreadable(&error) => return Ok(AnchorFile::Unreadable),
+        other => other.map_err(Error::reading("the anchor"))?,
+    }
     let mut newest = AnchorFile::Unreadable;
     let pages = bytes.chunks(PAGE_BYTES).take(2);
     for slot in pages.flat_map(|page| page.chunks_exact(SECTOR).take(2)) {

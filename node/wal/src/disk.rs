@@ -117,6 +117,8 @@ impl Dir {
 
     /// Opens a file for reading and, if `writable`, for writing. `None` if it does not exist.
     pub(super) fn file(&self, name: &str, writable: bool) -> io::Result<Option<FileHandle>> {
+        #[cfg(test)]
+        crate::tests::injected_error("open", name)?;
         let mut how = OpenOptions::new();
         how.read(true).write(writable);
         match how.open(self.path.join(name)) {
@@ -135,6 +137,8 @@ impl Dir {
 
     /// Renames a file; durable after [`Dir::sync`].
     pub(super) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        #[cfg(test)]
+        crate::tests::injected_error("rename", from)?;
         fs::rename(self.path.join(from), self.path.join(to))
     }
 

@@ -97,6 +97,13 @@
 //! - `release` is not persisted. After opening, the log keeps a little more than needed until it is
 //!   called again.
 //! - Only one process may open a directory; the caller holds the lock.
+#![cfg_attr(
+    test,
+    expect(
+        clippy::disallowed_macros,
+        reason = "tests inject errors for their own thread"
+    )
+)]
 
 mod anchor;
 mod disk;

@@ -18,6 +18,7 @@ use super::retention::SlowGroup;
 use super::segment::{self, Prepared, Segment};
 use super::slow_entries::{GivesWay, Selection, Starts, read_pass};
 use super::{Entry, Error, Record, Wal};
+use base::disk_error::is_shortage;
 use base::types::GroupId;
 use std::io;
 
@@ -271,24 +272,28 @@ impl Wal {
         let segments = gone.len();
         for one in gone {
             let fits = one.bytes == self.options.segment_bytes;
-            if fits && self.prepared.is_empty() {
-                self.recycle(one)?;
+            let name = segment::name(one.number);
+            if fits && self.prepared.is_empty() && self.recycle(one)? {
                 recycled += 1;
             } else {
-                self.dir.remove(&segment::name(one.number))?;
+                self.dir.remove(&name)?;
             }
         }
         self.dir.sync()?;
         Ok((segments, recycled))
     }
 
-    /// Renames the file of a removed segment to the next segment number.
-    fn recycle(&mut self, old: Segment) -> io::Result<()> {
+    /// Renames the file of a removed segment to the next segment number. False if the file system
+    /// has no room for the new name.
+    fn recycle(&mut self, old: Segment) -> io::Result<bool> {
         let number = self.next_number();
         let (from, to) = (segment::name(old.number), segment::name(number));
-        self.dir.rename(&from, &to)?;
+        match self.dir.rename(&from, &to) {
+            Err(error) if is_shortage(&error) => return Ok(false),
+            other => other?,
+        }
         let file = old.file;
         self.prepared.push_back(Prepared { number, file });
-        Ok(())
+        Ok(true)
     }
 }

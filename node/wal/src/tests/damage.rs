@@ -368,3 +368,23 @@ fn random_files_never_panic() {
         inspect(dir.path()).unwrap();
     }
 }
+
+#[test]
+fn an_anchor_with_a_bad_inode_is_damage_but_a_shortage_is_not() {
+    let dir = temp_dir();
+    synced_log(dir.path());
+    INJECTED.set(Some(("open", "anchor".to_owned(), Errno::UCLEAN)));
+    assert_eq!(open_or_damage(dir.path()).unwrap_err().segment, 0);
+    INJECTED.set(Some(("open", "anchor".to_owned(), Errno::MFILE)));
+    let opened = Wal::open(dir.path(), options());
+    assert!(matches!(opened, Err(Error::Open { .. })));
+}
+
+#[test]
+fn a_segment_that_a_full_disk_cannot_rename_is_removed() {
+    let dir = temp_dir();
+    INJECTED.set(Some(("rename", segment::name(1), Errno::NOSPC)));
+    trimmed_log(dir.path());
+    assert!(INJECTED.take().is_none(), "the rename was tried");
+    assert_eq!(open(dir.path()).1.verdict, RecoveryStatus::Clean);
+}

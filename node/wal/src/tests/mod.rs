@@ -15,6 +15,8 @@ mod overdue;
 use super::*;
 use base::types::{ClusterId, Incarnation, NodeId, Term};
 use bytes::Bytes;
+use rustix::io::Errno;
+use std::cell::Cell;
 use std::fs;
 
 /// Small segments, so that segments often fill up and are trimmed.
@@ -305,4 +307,20 @@ pub(super) fn history(path: &Path, steps: u64, chance: &mut TestRng) -> (Wal, Mo
         }
     }
     (wal, model)
+}
+
+thread_local! {
+    /// An operation and a file for which this thread gets an error, once.
+    static INJECTED: Cell<Option<(&'static str, String, Errno)>> = const { Cell::new(None) };
+}
+
+/// Fails if a test has asked for that in `INJECTED`.
+pub(crate) fn injected_error(operation: &str, name: &str) -> std::io::Result<()> {
+    match INJECTED.take() {
+        Some((wanted, file, errno)) if wanted == operation && file == name => Err(errno.into()),
+        other => {
+            INJECTED.set(other);
+            Ok(())
+        }
+    }
 }
