@@ -9,7 +9,7 @@
 //! value; [`key_distribution`], distribution of the data key to all managers; [`certificates`], the
 //! certificate authority and this manager's certificates. [`backup`]: what a backup needs.
 //! [`site`]: writes and reads of keys, which depend on the role of the site. `history`: reads for
-//! watches.
+//! watches. `members`: membership changes.
 
 pub mod backup;
 pub mod certificates;
@@ -17,6 +17,7 @@ mod history;
 pub mod key_distribution;
 mod keys;
 pub mod last_seen;
+mod members;
 pub mod metrics;
 mod put_secret;
 pub mod repair;
@@ -616,21 +617,6 @@ impl Handle {
         let deadline = self.deadline(None);
         self.send_request(deadline, false, |reply| Request::Leases { id, reply })
             .await
-    }
-
-    /// Changes the membership; returns when a majority of the voters has confirmed the change.
-    pub async fn change_members(
-        &self,
-        change: MemberChange,
-        timeout: Option<Duration>,
-    ) -> Result<NodeId, Error> {
-        let deadline = self.deadline(timeout);
-        self.send_request(deadline, true, |reply| Request::Change {
-            change,
-            deadline,
-            reply,
-        })
-        .await
     }
 
     /// Reads applied entries from `from` on, as many as fit into a response.

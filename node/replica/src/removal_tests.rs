@@ -300,3 +300,25 @@ async fn a_stopping_leader_asks_another_voter_if_the_first_does_not_take_over() 
         stop(node).await;
     }
 }
+
+/// The others could have another leader by now, and other members.
+#[tokio::test]
+async fn a_leader_without_its_majority_gives_no_final_refusal() {
+    let home = tempfile::tempdir().unwrap();
+    let mut nodes = start_all(home.path(), &["n1", "n2"], Knobs::default()).await;
+    nodes.sort_by_key(|(node, _)| node.handle.status().role == Role::Leader);
+    let (follower, leader) = (nodes.remove(0).0, nodes.remove(0).0);
+    let id = follower.handle.status().id;
+    let promote = MemberChange::Promote { id };
+    let is_voter = |error: &Error| error.message.contains("already a voter");
+    assert!(change(&leader, promote.clone(), is_voter).await.is_err());
+
+    stop(follower).await;
+    let timeout = Some(Duration::from_millis(100));
+    let ask = |change| leader.handle.change_members(change, timeout);
+    let answers = tokio::join!(ask(promote), ask(MemberChange::Remove { id: NodeId(9) }));
+    for error in [answers.0.unwrap_err(), answers.1.unwrap_err()] {
+        assert!(error.retryable, "{error:?}");
+    }
+    stop(leader).await;
+}

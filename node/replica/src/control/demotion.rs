@@ -25,6 +25,10 @@ impl Control {
         if !voters.contains(&id.0) {
             return Err(self.same_role_error(id, "learner"));
         }
+        if self.raft().has_pending_change() || !self.raft().is_change_confirmed() {
+            // Also true for a moment after each election.
+            return Err(change_in_progress());
+        }
         if voters.len() == 1 {
             let error = conflict(format!("member {id} is the last voter"));
             return Err(error.hint("promote another member first"));
@@ -32,10 +36,6 @@ impl Control {
         if let Some(next) = self.members.all.iter().find(|one| one.replaces == id.0) {
             let error = conflict(format!("member {} is replacing member {id}", next.id));
             return Err(error.hint("demote the new member when it has become a voter"));
-        }
-        if self.raft().has_pending_change() || !self.raft().is_change_confirmed() {
-            // Also true for a moment after each election.
-            return Err(change_in_progress());
         }
         self.check_majority_without(host, id)?;
         if id == host.identity.id {

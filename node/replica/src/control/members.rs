@@ -202,6 +202,10 @@ impl Control {
             .iter()
             .find(|one| one.name == name || one.peer == peer)
         {
+            if self.raft().has_pending_change() {
+                // A new leader may not have applied a removal that was reported as done.
+                return Err(super::demotion::change_in_progress());
+            }
             let message = format!(
                 "member {} already exists: '{}' at {}",
                 known.id, known.name, known.peer

@@ -111,7 +111,9 @@ async fn no_member_already_has_a_role_while_a_change_is_not_applied() {
         let (control, host) = node.parts();
         let promoted = control.plan_promote(host, NodeId(1)).unwrap_err();
         let demoted = control.plan_demote(host, NodeId(2)).unwrap_err();
-        for error in [promoted, demoted] {
+        let last_voter = control.plan_demote(host, NodeId(1)).unwrap_err();
+        let added = control.plan_add("n2".into(), "n2:1".into(), "n2:2".into());
+        for error in [promoted, demoted, last_voter, added.unwrap_err()] {
             assert_eq!((error.code, error.retryable), (Code::Conflict, is_pending));
         }
         node.settle().await;
