@@ -25,6 +25,7 @@ pub mod process;
 pub mod processes;
 pub mod real;
 mod real_cgroup;
+mod real_dial;
 mod real_keeper;
 mod real_proc;
 mod real_processes;

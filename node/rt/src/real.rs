@@ -15,6 +15,7 @@ use super::journal::{Event, JournalSink};
 use super::net::{BoxFuture, IpFilter, Listener, NetDriver, Stream};
 use super::process::{ContainerRuntime, HostInfo, ResourceUsage, ThreadUsage, Usage};
 use super::processes::Processes;
+use super::real_dial::{Resolver, connect_any};
 pub use super::real_keeper::{KEEP, keep};
 use super::real_processes::OsProcesses;
 use super::real_watchdog::boot_time;
@@ -53,7 +54,7 @@ fn env_of(name: &str, has_keeper: bool) -> io::Result<Env> {
     let origin = boot_time();
     Ok(Env {
         clock: Clock::new(OsClock { origin }),
-        net: Net::new(Tcp),
+        net: Net::new(Tcp::default()),
         io_threads: IoThreads::new(Threads),
         rngs: Rngs::from_seed(seed),
         journal: Journal::new(Log {
@@ -189,7 +190,10 @@ impl ClockDriver for OsClock {
 }
 
 /// TCP with `TCP_NODELAY`.
-struct Tcp;
+#[derive(Default)]
+struct Tcp {
+    resolver: Arc<Resolver>,
+}
 
 impl NetDriver for Tcp {
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
@@ -204,9 +208,16 @@ impl NetDriver for Tcp {
     }
 
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
-        let address = address.to_owned();
+        let (address, resolver) = (address.to_owned(), Arc::clone(&self.resolver));
         Box::pin(async move {
-            let stream = TcpStream::connect(&address).await?;
+            let stream = if let Ok(address) = address.parse::<SocketAddr>() {
+                TcpStream::connect(address).await?
+            } else {
+                let name = address.clone();
+                let lookup = async move { Ok(lookup_host(name.as_str()).await?.collect()) };
+                let found = resolver.resolve(&address, Box::pin(lookup)).await?;
+                connect_any(found, TcpStream::connect).await?
+            };
             stream.set_nodelay(true)?;
             Ok(Box::new(stream) as Stream)
         })
@@ -226,7 +237,7 @@ impl NetDriver for Tcp {
                 let message = format!("connections to {address} are not allowed");
                 return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
             }
-            let stream = TcpStream::connect(allowed.as_slice()).await?;
+            let stream = connect_any(allowed, TcpStream::connect).await?;
             stream.set_nodelay(true)?;
             Ok(Box::new(stream) as Stream)
         })
