@@ -301,6 +301,26 @@ fn lost_majority_is_recovered_from_the_best_log() {
         &[text(&dirs[lagging]), text(&dirs[kept]), "--yes"],
     ]
     .concat();
+
+    // One key file is damaged, one cannot be read. Directories without a log have copies.
+    let keys = [lagging, kept].map(|at| dirs[at].join("secrets.key"));
+    let copies = ["copy1", "copy2"].map(|name| home.path().join(name));
+    for (key, copy) in keys.iter().zip(&copies) {
+        fs::create_dir(copy).unwrap();
+        // The lagging manager may have none yet.
+        fs::rename(key, copy.join("secrets.key")).ok();
+    }
+    fs::create_dir(&keys[0]).unwrap();
+    fs::write(&keys[1], "damaged").unwrap();
+    let four = [&two[..], &[text(&copies[0]), text(&copies[1])]].concat();
+    assert_eq!(json(&[], &four)["created"]["secrets_readable"], true);
+    assert_eq!(fs::read(&keys[1]).unwrap(), b"damaged");
+    fs::remove_dir_all(&moved).unwrap();
+    fs::remove_dir(&keys[0]).unwrap();
+    for (key, copy) in keys.iter().zip(&copies) {
+        fs::rename(copy.join("secrets.key"), key).ok();
+    }
+
     let recovered = json(&[], &two);
     assert_eq!(recovered["majority"], true, "{recovered}");
     assert_eq!(recovered["directories"][0]["dir"], text(&dirs[kept]));

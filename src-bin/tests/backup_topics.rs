@@ -301,8 +301,22 @@ fn partitions_are_recovered_from_the_replicas_that_are_left() {
     }
     wipe(&mut servers[1]);
 
-    // All directories, but the only replica of a partition is damaged.
+    // All directories, but the control log of the third is damaged. Its partitions are intact.
     let all = format!("{majority} {}", old[2]);
+    let (anchor, aside) = (
+        Path::new(&old[2]).join("wal/anchor"),
+        home.path().join("anchor"),
+    );
+    fs::rename(&anchor, &aside).unwrap();
+    assert_eq!(run(&servers, &all).0, 7, "it counts for no majority");
+    let created = json(&servers, &format!("{all} --accept-loss"));
+    let partitions = created["created"]["partitions"].as_array().unwrap().iter();
+    let has_records = |one: &&Value| one["topic"] == "single" && one["end_offset"] == 10;
+    assert_eq!(partitions.filter(has_records).count(), 3, "{created}");
+    wipe(&mut servers[1]);
+    fs::rename(aside, anchor).unwrap();
+
+    // All directories, but the only replica of a partition is damaged.
     let groups = fs::read_dir(Path::new(&old[2]).join("groups")).unwrap();
     let mut groups = groups.map(|one| one.unwrap());
     let is_shared = |name| Path::new(&old[1]).join("groups").join(name).exists();

@@ -71,7 +71,11 @@ pub fn give_to_owner(dir: &Path) -> io::Result<()> {
 fn give_entries(dir: &Path, user: u32, group: u32) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        let found = entry.metadata()?;
+        let found = match entry.metadata() {
+            // Nobody can use a file with a damaged inode.
+            Err(error) if crate::disk_error::is_unreadable(&error) => continue,
+            found => found?,
+        };
         if found.uid() != user {
             lchown(entry.path(), Some(user), Some(group))?;
         }

@@ -23,6 +23,20 @@ const TEMPORARY: &str = "secrets.key.tmp";
 const DAMAGED: &str = "secrets.key.damaged";
 const FIRST_LINE: &str = "seaworthy private key 1";
 
+/// Reads the key pair in the directory `dir`, and changes nothing. `None` if the file is missing or
+/// damaged.
+pub fn open(dir: &Path) -> Result<Option<KeyPair>, String> {
+    let path = dir.join(NAME);
+    match fs::read(&path).map(Zeroizing::new) {
+        Ok(bytes) => Ok(parse(&bytes).map(|private| KeyPair::from_private(&private))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(format!(
+            "cannot read the key file {}: {error}",
+            path.display()
+        )),
+    }
+}
+
 /// Reads the key pair in the directory `dir`. If there is none, creates it from `fresh`, 32 random
 /// bytes.
 pub fn open_or_create(dir: &Path, fresh: &[u8; KEY_BYTES]) -> Result<KeyPair, String> {
@@ -105,6 +119,8 @@ mod tests {
             let mut bytes = whole.clone();
             bytes[at] ^= 1;
             fs::write(&path, &bytes).unwrap();
+            assert!(open(dir.path()).unwrap().is_none());
+            assert_eq!(fs::read(&path).unwrap(), bytes);
             let other = open_or_create(dir.path(), &[2; 32]).unwrap();
             assert_ne!(other.public(), first.public(), "byte {at}");
             assert!(dir.path().join(DAMAGED).exists());

@@ -29,16 +29,20 @@ pub(super) fn rank(
 ) -> Vec<(&SurvivingReplica, Contents)> {
     let mut ranked: Vec<_> = replicas.iter().map(|one| (one, position(one))).collect();
     ranked.sort_by_key(|(_, position)| std::cmp::Reverse(*position));
-    let intact = ranked.iter().filter(|(one, at)| one.last == *at);
+    let intact = ranked
+        .iter()
+        .filter(|(one, at)| one.counts_for_majority && one.last == *at);
+    // The best log of a majority has all committed entries. So has every better one.
+    let best = intact.clone().map(|(_, position)| *position).max();
     let intact: Vec<NodeId> = intact.map(|(one, _)| one.member).collect();
-    let best = ranked.first().map(|(_, position)| *position);
     let complete = best.filter(|_| is_majority(&intact));
-    let ranked = ranked
-        .into_iter()
-        .map(|(one, at)| match complete == Some(at) {
-            true => (one, Contents::Complete),
-            false => (one, Contents::Incomplete),
-        });
+    let ranked =
+        ranked
+            .into_iter()
+            .map(|(one, at)| match complete.is_some_and(|best| at >= best) {
+                true => (one, Contents::Complete),
+                false => (one, Contents::Incomplete),
+            });
     ranked.collect()
 }
 
@@ -198,8 +202,9 @@ mod tests {
         let saved = saved.map(|entry| Committed { entry, conf: None });
         machine.apply(saved.collect()).unwrap();
         machine.answer(()).unwrap();
-        let replicas = [(0, 6), (1, 4), (2, 9)].map(|(at, last)| SurvivingReplica {
+        let mut replicas = [(0, 6), (1, 4), (2, 9)].map(|(at, last)| SurvivingReplica {
             member: NodeId(at as u64),
+            counts_for_majority: true,
             dir: dirs[at].path().to_owned(),
             snapshots: dirs[at].path().join("snapshots"),
             last: (Term(1), Index(last)),
@@ -212,6 +217,10 @@ mod tests {
         };
         assert_eq!(ranked(&replicas[..2]), [(1, false), (0, false)]);
         assert_eq!(ranked(&replicas), [(1, true), (2, true), (0, false)]);
+        replicas[2].last.1 = Index(8);
+        assert_eq!(ranked(&replicas), [(1, true), (2, true), (0, false)]);
+        replicas[2].counts_for_majority = false;
+        assert_eq!(ranked(&replicas), [(1, false), (2, false), (0, false)]);
         let (to, segment_bytes) = (tempfile::tempdir().unwrap(), 1_000);
         let options = Options { segment_bytes };
         let copied = copy(&replicas[1], (GroupId(5), to.path()), options);
@@ -235,6 +244,7 @@ mod tests {
         machine.answer(()).unwrap();
         let replica = SurvivingReplica {
             member: NodeId(1),
+            counts_for_majority: true,
             dir: from.path().to_owned(),
             snapshots: from.path().join("snapshots"),
             last: (Term(1), Index(8)),
@@ -259,6 +269,7 @@ mod tests {
         machine.answer(()).unwrap();
         let replica = SurvivingReplica {
             member: NodeId(1),
+            counts_for_majority: true,
             dir: from.path().to_owned(),
             snapshots: snapshots.path().to_owned(),
             last: (Term(1), Index(8)),

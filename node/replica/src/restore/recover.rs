@@ -53,6 +53,8 @@ pub struct PossibleLoss {
 /// A replica of a group besides the control group, in one of the data directories.
 pub struct SurvivingReplica {
     pub member: NodeId,
+    /// False if the control log or state beside it is unusable: the disk may have lost writes.
+    pub counts_for_majority: bool,
     /// The directories with its files, and with its snapshots.
     pub dir: PathBuf,
     pub snapshots: PathBuf,
@@ -70,6 +72,8 @@ pub struct RecoverySource {
     pub unusable: Vec<(PathBuf, String)>,
     /// Voters in the best log.
     pub voters: Vec<NodeId>,
+    /// Unusable directories that have a log of partitions, which may be intact.
+    partitions_only: Vec<PathBuf>,
     /// The opened data of the best directory.
     best: RecoveredData,
     /// Locks on all directories.
@@ -109,20 +113,43 @@ impl RecoverySource {
         // The log is applied to a copy: the old manager must not find entries in its store that
         // another leader may still replace.
         let store = copy_state(&self.best.store, &dirs, new.knobs, new.now_ms)?;
-        if let Err(error) = apply_log(&self.best, &store, new.knobs.feature_level_max) {
-            drop(store);
-            Store::destroy(&dirs.store).map_err(|error| error.to_string())?;
-            return Err(error);
-        }
-        if new.data_key.is_none() {
-            let fleet = fleet::Fleet::load(&store).map_err(|error| error.to_string())?;
-            for one in &self.candidates {
-                let own = own_data_key(&one.dir, one.member, &fleet)?;
-                new.data_key = new.data_key.or(own);
+        let applied = apply_log(&self.best, &store, new.knobs.feature_level_max);
+        let data_key = applied.and_then(|()| match new.data_key.take() {
+            None => self.find_data_key(&store),
+            given => Ok(given),
+        });
+        new.data_key = match data_key {
+            Ok(key) => key,
+            Err(error) => {
+                drop(store);
+                Store::destroy(&dirs.store).map_err(|error| error.to_string())?;
+                return Err(error);
             }
-        }
+        };
         let message = self.event_message(&new.config.name);
         begin((dirs, lock), store, new, Some(message))
+    }
+
+    /// The data key of any directory. An unreadable key file matters only if no other one has it.
+    fn find_data_key(&self, store: &Store) -> Result<Option<DataKey>, String> {
+        let fleet = fleet::Fleet::load(store).map_err(|error| error.to_string())?;
+        let mut failure = None;
+        for one in &self.candidates {
+            match own_data_key(&one.dir, one.member, &fleet) {
+                Ok(None) => {}
+                Err(error) => failure = Some(error),
+                found => return found,
+            }
+        }
+        // The member of such a directory is not known.
+        let found = self.unusable.iter().find_map(|(dir, _)| {
+            let mut members = fleet.keyring.managers.keys();
+            members.find_map(|member| own_data_key(dir, *member, &fleet).ok()?)
+        });
+        match (found, failure) {
+            (None, Some(error)) => Err(error),
+            (found, _) => Ok(found),
+        }
     }
 
     /// Says where the cluster of the first manager `name` comes from, and what may be lost.
@@ -154,27 +181,46 @@ impl RecoverySource {
         read: impl FnOnce(&BTreeMap<GroupId, Vec<SurvivingReplica>>) -> T,
     ) -> Result<T, String> {
         let mut groups: BTreeMap<GroupId, Vec<SurvivingReplica>> = BTreeMap::new();
-        for one in &self.candidates {
-            match replicas_in(one, knobs) {
+        let dirs = self
+            .candidates
+            .iter()
+            .map(|one| (&one.dir, Some(one.member)));
+        let dirs = dirs.chain(self.partitions_only.iter().map(|dir| (dir, None)));
+        for (dir, member) in dirs.clone() {
+            match replicas_in(dir, self.candidates[0].cluster, member, knobs) {
                 Ok(replicas) => replicas.into_iter().for_each(|(group, replica)| {
                     groups.entry(group).or_default().push(replica);
                 }),
-                Err(why) => unusable.push(format!("{}: {why}", one.dir.display())),
+                Err(why) => unusable.push(format!("{}: {why}", dir.display())),
             }
         }
         let result = read(&groups);
-        for one in &self.candidates {
-            give_to_owner(&one.dir)?;
+        for (dir, _) in dirs {
+            restore_owner(dir, &self.candidates)?;
         }
         Ok(result)
     }
 }
 
+/// Gives the files in an old directory to its owner. An unusable one must not end the recovery.
+fn restore_owner(dir: &Path, candidates: &[Candidate]) -> Result<(), String> {
+    match give_to_owner(dir) {
+        Err(error) if candidates.iter().all(|one| one.dir != dir) => {
+            tracing::warn!(%error, "files of an unusable directory may have another owner now");
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+/// `member` is the owner of the control log in `dir`, if that is usable.
 fn replicas_in(
-    from: &Candidate,
+    dir: &Path,
+    cluster: ClusterId,
+    member: Option<NodeId>,
     knobs: &Knobs,
 ) -> Result<Vec<(GroupId, SurvivingReplica)>, String> {
-    let dirs = Dirs::new(&from.dir);
+    let dirs = Dirs::new(dir);
     if !dirs.groups_log.is_dir() {
         return match groups_log::is_used(&dirs) {
             true => Err("the log of its partitions is missing: is groups/ mounted?".to_owned()),
@@ -183,15 +229,15 @@ fn replicas_in(
     }
     let opened = Wal::open(&dirs.groups_log, wal_options(knobs));
     let (_, recovered) = opened.map_err(|error| format!("the log of its partitions: {error}"))?;
-    let owner = recovered.genesis.map(|one| (one.cluster_id, one.node_id));
-    if owner != Some((from.cluster, from.member)) {
-        return Err("the log of its partitions is not that of this member".to_owned());
-    }
+    let owner = recovered.genesis.filter(|one| one.cluster_id == cluster);
+    let owner = owner.filter(|one| member.is_none_or(|member| member == one.node_id));
+    let owner = owner.ok_or("the log of its partitions is that of another member or cluster")?;
     let replicas = recovered.groups.into_iter().map(|(group, log)| {
         let mark = log.snapshot.unwrap_or_default();
         let last = log.entries.last().filter(|last| last.index > mark.index);
         let replica = SurvivingReplica {
-            member: from.member,
+            member: owner.node_id,
+            counts_for_majority: member.is_some(),
             dir: dirs.of_group(group),
             snapshots: dirs.snapshots_of(group),
             last: last.map_or((mark.term, mark.index), |last| (last.term, last.index)),
@@ -226,11 +272,9 @@ fn own_data_key(
     let Some(share) = fleet.keyring.share(member) else {
         return Ok(None);
     };
-    if !dir.join(keyfile::NAME).exists() {
+    let Some(pair) = keyfile::open(dir)? else {
         return Ok(None);
-    }
-    // The file exists, so no key is created.
-    let pair = keyfile::open_or_create(dir, &[0; secrets::seal::KEY_BYTES])?;
+    };
     let clear = pair.open(share, SealContext::Share { node: member.0 });
     Ok(clear.and_then(|clear| DataKey::from_plaintext(&clear)))
 }
@@ -270,19 +314,32 @@ pub fn compare(
     opened.sort_by_key(|one| std::cmp::Reverse(one.candidate.last));
     let (mut best, mut candidates, mut locks) = (None, Vec::new(), Vec::new());
     for one in opened {
-        locks.push(one.lock);
         // Also if it is not the best: a log that has lost entries does not count for a majority.
         match recover(&Dirs::new(&one.candidate.dir), knobs, one.data, journal) {
             Ok(data) => {
+                locks.push(one.lock);
                 best.get_or_insert(data);
                 candidates.push(one.candidate);
             }
             Err(error) => unusable.push((one.candidate.dir, error.reason())),
         }
     }
+    let mut partitions_only = Vec::new();
+    for (dir, why) in &mut unusable {
+        let dirs = Dirs::new(dir);
+        if dirs.groups_log.is_dir()
+            && crate::level::check(&dirs, knobs.feature_level_max).is_ok()
+            && let Ok(lock) = lock_dir(dir)
+        {
+            locks.push(lock);
+            partitions_only.push(dir.clone());
+            why.push_str(" (only its partitions and key file can be used)");
+        }
+    }
     // A directory without a log was not opened, and may have the files of other users.
-    for dir in dirs.iter().filter(|dir| Dirs::new(dir).wal.is_dir()) {
-        give_to_owner(dir)?;
+    let has_log = |dir: &&PathBuf| Dirs::new(dir).wal.is_dir() || partitions_only.contains(dir);
+    for dir in dirs.iter().filter(has_log) {
+        restore_owner(dir, &candidates)?;
     }
     let Some(best) = best else {
         let reasons = unusable.iter();
@@ -296,6 +353,7 @@ pub fn compare(
         candidates,
         unusable,
         voters,
+        partitions_only,
         best,
         _locks: locks,
     })
@@ -394,14 +452,13 @@ mod tests {
     fn replicas_survive_if_the_log_is_that_of_the_member_and_has_something_of_them() {
         let (home, knobs) = (tempfile::tempdir().unwrap(), Knobs::default());
         let found = |cluster, member| {
-            let from = Candidate {
-                dir: home.path().to_owned(),
-                cluster: ClusterId(cluster),
-                member: NodeId(member),
-                last: Default::default(),
-                committed: Index(0),
-            };
-            let replicas = replicas_in(&from, &knobs).ok()?.into_iter();
+            let replicas = replicas_in(
+                home.path(),
+                ClusterId(cluster),
+                Some(NodeId(member)),
+                &knobs,
+            );
+            let replicas = replicas.ok()?.into_iter();
             let summary = replicas.map(|(group, one)| (group.0, one.last.1.0, one.entries.len()));
             Some(Vec::from_iter(summary))
         };
