@@ -100,7 +100,8 @@ struct RunArgs {
     /// Run the scenario in this file (repeatable); `storm new` writes a template
     #[arg(long, value_name = "FILE")]
     file: Vec<PathBuf>,
-    /// Parallel runs; 0 means one per core
+    /// Parallel runs; 0 means one per core. They use the first cores: separate sweeps with
+    /// `taskset`
     #[arg(long, default_value_t = 0)]
     jobs: usize,
     /// Run only shard I of N, written I/N; I starts at 1

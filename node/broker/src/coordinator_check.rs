@@ -71,7 +71,7 @@ impl CoordinatorCheck {
             };
             if clock.now() >= deadline {
                 let message = format!(
-                    "topic {name} cannot be created yet: {problem}. It may not know that a topic of this name was deleted. Try again, or ask another manager. If this persists, start that manager or repair its network: see `seaworthy cluster health`"
+                    "topic {name} cannot be created yet: {problem}. It may not know that a topic of this name was deleted. Try again, or ask another manager. If this persists, start the coordinator or repair its network: see `seaworthy cluster health`"
                 );
                 // Clients retry this error.
                 let code = ErrorCode::LeaderNotAvailable;

@@ -358,7 +358,7 @@ fn open(
                 Err(error) => error.to_string(),
             };
             return Err(NotOpened::Failed(format!(
-                "{file}: {error}; this manager's log: {log}. Do not delete {file}: {REPLACE}"
+                "{file}: {error}; this manager's log: {log}. If you can fix the log's error, such as a wrong permission, do that first. Do not delete {file}: {REPLACE}"
             )));
         }
     }
