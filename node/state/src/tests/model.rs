@@ -654,12 +654,23 @@ proptest! {
         prop_assert_eq!(replay(&log, &splits), memory);
     }
 
+    /// Random bytes rarely name a version, so half of the payloads begin with one.
     #[test]
-    fn no_payload_makes_apply_panic(payload in proptest::collection::vec(any::<u8>(), 0..64)) {
+    fn no_payload_makes_apply_panic(
+        writer in prop_oneof![3 => Just(0), 1 => WRITER - 1..=WRITER + 1, 2 => any::<u32>()],
+        rest in prop_oneof![Just(Vec::new()), proptest::collection::vec(any::<u8>(), 0..64)],
+    ) {
         let memory = founded(SESSIONS_MAX, HISTORY_REVISIONS);
         let mut batch = Batch::new(&memory).unwrap();
+        let payload = [Command { writer, ..Command::default() }.encode_to_vec(), rest].concat();
+        let writer = Command::decode(&payload[..]).map_or(0, |command| command.writer);
         let entry = Entry { index: Index(1), term: Term(1), payload: payload.into() };
-        prop_assert!(batch.apply(&entry).unwrap().done.is_some());
+        match batch.apply(&entry) {
+            Ok(outcome) => prop_assert!(outcome.done.is_some()),
+            // Another version may have executed it, so this one must not skip it.
+            Err(base::view::Error::Foreign { .. }) => prop_assert!(![0, WRITER].contains(&writer)),
+            Err(error) => prop_assert!(false, "{error}"),
+        }
     }
 }
 
