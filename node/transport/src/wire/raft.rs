@@ -544,13 +544,25 @@ fn id_set(ids: &[u64]) -> Result<BTreeSet<u64>, Invalid> {
 ///
 /// raft-rs panics if a leader of the current term expects this log to have committed entries that
 /// are missing here. A correct leader expects that only of a node that has lost entries which it
-/// had acknowledged. The caller decides what to do with this node (it must not vote).
+/// had acknowledged. raft-rs also lets a snapshot replace the last committed entry. The caller
+/// decides what to do with such a node (it must not vote).
 pub fn admit<S: Storage>(message: &Message, node: &RawNode<S>) -> Result<(), Invalid> {
-    let last = node.raft.raft_log.last_index();
-    let believed = message.msg_type == MessageType::MsgHeartbeat as i32
-        && message.term >= node.raft.term
-        && message.commit > last;
-    if believed {
+    if message.term < node.raft.term {
+        return Ok(());
+    }
+    let log = &node.raft.raft_log;
+    if message.msg_type == MessageType::MsgSnapshot as i32 {
+        let offered = message.get_snapshot().get_metadata();
+        // Term 0: the log does not know the entry.
+        let differs = |term: u64| term != 0 && term != offered.term;
+        if offered.index == log.committed && log.term(offered.index).is_ok_and(differs) {
+            return Err(Invalid::Snapshot(
+                "it contradicts an entry that this node has committed",
+            ));
+        }
+    }
+    let last = log.last_index();
+    if message.msg_type == MessageType::MsgHeartbeat as i32 && message.commit > last {
         let commit = message.commit;
         return Err(Invalid::LostEntries { commit, last });
     }

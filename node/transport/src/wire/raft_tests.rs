@@ -333,6 +333,19 @@ fn commit_index_beyond_the_log_does_not_crash_the_node() {
     assert!(!node.receive(wire));
 }
 
+#[test]
+fn a_snapshot_cannot_replace_a_committed_entry() {
+    let offer = |term| {
+        let mut wire = snapshot_message();
+        let snapshot = wire.snapshot.as_mut().unwrap();
+        (snapshot.index, snapshot.term) = (1, term);
+        wire
+    };
+    let mut node = Node::new();
+    assert!(!node.receive(offer(2)));
+    assert!(node.receive(offer(1)));
+}
+
 /// Mostly small numbers, which collide with each other and with the node's state, and a few extreme
 /// ones.
 fn number() -> impl Strategy<Value = u64> {
