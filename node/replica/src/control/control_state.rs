@@ -20,7 +20,7 @@ use store::snapshot::SnapshotInfo;
 use store::{SpaceKeeper, Store, StoreView};
 
 /// Memory of one batch, bytes. A batch ends when its entries use more.
-const BATCH_BYTES_MAX: usize = 16 << 20;
+pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;
 
 /// What a batch changed, besides the outcomes of its commands.
 #[derive(Default)]

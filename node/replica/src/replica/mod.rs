@@ -383,7 +383,11 @@ impl<M: StateMachine> Replica<M> {
             read_only,
             lacks_state,
         };
-        self.peers.insert(from, contact);
+        // A peer that only asks for pre-votes does not hear this leader.
+        let is_pre_vote = |one: &Message| one.get_msg_type() == MessageType::MsgRequestPreVote;
+        if !self.leads() || messages.is_empty() || !messages.iter().all(is_pre_vote) {
+            self.peers.insert(from, contact);
+        }
         for message in messages {
             if self.is_excluded {
                 break;
@@ -392,8 +396,8 @@ impl<M: StateMachine> Replica<M> {
                 continue;
             }
             if let Err(invalid) = self.core.validate(&message) {
-                // The leader assumes entries that this node does not have: its disk lost data after
-                // a sync.
+                // The leader assumes entries that this node does not have, or contradicts a
+                // committed one: a disk lost data after a sync.
                 self.is_excluded = true;
                 self.effects.push(Effect::Exclude(invalid.to_string()));
             } else if !self.wakes_for(&message, now) {

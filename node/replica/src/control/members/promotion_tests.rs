@@ -7,6 +7,10 @@ use raft::eraftpb::{Message, MessageType};
 
 /// The member `id` has the whole log.
 fn acknowledge(control: &mut Control, host: &mut Host, id: u64) {
+    receive(control, host, id, MessageType::MsgAppendResponse);
+}
+
+fn receive(control: &mut Control, host: &mut Host, id: u64, kind: MessageType) {
     let mut response = Message {
         from: id,
         to: host.identity.id.0,
@@ -14,7 +18,7 @@ fn acknowledge(control: &mut Control, host: &mut Host, id: u64) {
         index: control.raft().log().last().0.0,
         ..Message::default()
     };
-    response.set_msg_type(MessageType::MsgAppendResponse);
+    response.set_msg_type(kind);
     let input = Input::Messages {
         from: NodeId(id),
         messages: vec![response],
@@ -66,6 +70,25 @@ async fn a_learner_is_promoted_when_it_has_caught_up_and_its_older_id_is_removed
         assert_eq!(promote(&mut node, &[2, 4]).await, (vec![1], vec![2, 4]));
         assert_eq!(promote(&mut node, &[2, 4]).await, (vec![1, 4], vec![2]));
     }
+}
+
+#[tokio::test]
+async fn a_member_that_only_asks_for_pre_votes_is_not_alive() {
+    let mut node = ManualNode::start().await;
+    let (control, host) = node.parts();
+    let add = control.plan_add("n2".into(), "127.0.0.1:1".into(), "n2:1".into());
+    control.propose_change(
+        host,
+        add.unwrap(),
+        None,
+        host.now().plus(OWN_CHANGE_TIMEOUT),
+    );
+    node.settle().await;
+    let (control, host) = node.parts();
+    receive(control, host, 2, MessageType::MsgRequestPreVote);
+    assert!(!control.progress(host)[&NodeId(2)].active);
+    acknowledge(control, host, 2);
+    assert!(control.progress(host)[&NodeId(2)].active);
 }
 
 #[tokio::test]
