@@ -73,7 +73,9 @@ impl<'a> Batch<'a> {
     ) -> Result<Done, Abort> {
         check_txn(txn, 1)?;
         let mut choices = Choices::new();
-        let ranges = txn.ranges().filter(|(.., end)| !end.is_empty());
+        // A comparison with an invalid range is refused later. No other one may scan up to its key.
+        let ranges = txn.ranges();
+        let ranges = ranges.filter(|(_, key, end)| !end.is_empty() && check_span(key, end).is_ok());
         let ranges = ranges.map(|(_, key, end)| KeyRange::new(key, &Bytes::copy_from_slice(end)));
         let scans = SharedScans::new(ranges.map(|range| range.bounds()).collect());
         self.choose(context, &scans, txn, &mut choices)?;
