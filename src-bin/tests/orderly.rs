@@ -296,6 +296,28 @@ fn quit_stops_a_worker_with_its_tasks() {
     assert!(!is_alive(process.split('.').next().unwrap()));
 }
 
+/// The shell ends at once, and the program needs a second. Its child in another session gets no
+/// signal, and must not delay the stop.
+#[test]
+fn program_behind_a_shell_gets_its_grace_period() {
+    let is_root = std::fs::metadata("/proc/self").unwrap().uid() == 0;
+    let without_cgroups = is_root.then_some(Rights::None);
+    for rights in [Rights::Ours].into_iter().chain(without_cgroups) {
+        let dir = tempfile::tempdir().unwrap();
+        let servers = cluster(dir.path());
+        let mut worker = Worker::start(dir.path(), &servers, rights);
+        let program = "trap 'sleep 1; echo flushed >>ends; exit 0' TERM; \
+                       setsid sh -c 'echo up >>ends; exec sleep 1000' & while :; do sleep 0.1; done";
+        let command = ["sh", "-c", "sh -c \"$0\"; :", program];
+        let spec = json!({ "name": "db", "command": command, "stop_grace_ms": 100_000 });
+        create(&servers, &spec);
+        until(WAIT_TIMEOUT, "its first output", || worker.file("ends"));
+        until(WAIT_TIMEOUT, "the task", || worker.task());
+        worker.end("QUIT");
+        assert_eq!(worker.file("ends").unwrap(), "up\nflushed");
+    }
+}
+
 #[test]
 fn stopping_a_worker_gives_databases_their_grace_period() {
     let dir = tempfile::tempdir().unwrap();

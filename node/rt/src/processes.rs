@@ -154,7 +154,8 @@ pub trait ProcessesDriver: Send + Sync {
     /// the host can find them. If the process has ended, does nothing.
     fn signal(&self, process: ProcessId, signal: Signal) -> io::Result<()>;
     /// Waits until the process has ended, and kills what it left behind, as far as the host can
-    /// find it.
+    /// find it. After a stop signal it first waits for the other processes that got the signal,
+    /// until [`Signal::Kill`].
     fn wait(&self, process: ProcessId) -> BoxFuture<'static, ExitInfo>;
     /// All processes whose marker begins with `prefix`. The prefix must include the marker's last
     /// character that is not a letter, digit, `-`, `_` or `.`. The first process with a marker is

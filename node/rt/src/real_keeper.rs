@@ -5,7 +5,8 @@
 //! change their title, session or process group. When the task's first process has ended, the
 //! keeper kills all its children, and then exits in the same way as that process. The worker treats
 //! the keeper as the task's process: it finds the keeper by its marker and waits for it. Signals go
-//! to the process groups below the keeper.
+//! to the process groups below the keeper. After a stop signal ([`announce_stop`]), the keeper
+//! first waits for the other processes in the task's process group.
 //!
 //! A keeper costs a few megabytes. If a keeper itself is killed, descendants of an untied task that
 //! do not carry the marker any more survive.
@@ -21,6 +22,8 @@ use std::fs;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// First argument of a program that must act as a keeper.
 pub const KEEP: &str = "keep-task";
@@ -28,6 +31,8 @@ pub const KEEP: &str = "keep-task";
 const NOT_STARTED: u8 = 126;
 /// Exit code for a signal: this plus its number, as in shells.
 const SIGNALLED: i32 = 128;
+/// Tells a keeper that its task gets a stop signal. Keepers of earlier versions ignore it.
+const STOP_NOTICE: Signal = Signal::WINCH;
 
 /// The command line of a keeper for the command `argv`. The task joins the process group `group`,
 /// or gets a new one if that is zero. The last `own` words are the task's program and arguments.
@@ -69,12 +74,16 @@ fn try_keep(arguments: &[String]) -> io::Result<WaitStatus> {
         return Err(io::ErrorKind::InvalidInput.into());
     };
     rustix::process::set_child_subreaper(Some(getpid()))?;
+    let is_stopping = Arc::new(AtomicBool::new(false));
+    signal_hook::flag::register(STOP_NOTICE.as_raw(), Arc::clone(&is_stopping))?;
     // The handle is dropped: the loop below waits for all children.
     let task = Command::new(program)
         .args(rest)
         .process_group(group)
         .spawn()?
         .id();
+    // A tied task may create a process group of its own (`timeout`, `setsid`).
+    let groups = [task, group.cast_unsigned()];
     let mut ended = None;
     loop {
         match wait(WaitOptions::empty()) {
@@ -85,21 +94,28 @@ fn try_keep(arguments: &[String]) -> io::Result<WaitStatus> {
             // No children are left.
             Err(_) => return ended.ok_or_else(|| io::ErrorKind::NotFound.into()),
         }
-        if ended.is_some() {
-            // Before a killed process can be awaited, its children have become children of this
-            // program.
-            kill_children()?;
+        if ended.is_none() {
+            continue;
+        }
+        // Before a process can be awaited, its children have become children of this program.
+        let left = children(std::process::id())?;
+        let is_in_grace_period = is_stopping.load(Ordering::SeqCst)
+            && left.iter().any(|(_, one)| groups.contains(&one.group));
+        if !is_in_grace_period {
+            left.iter().for_each(|(pid, _)| send(*pid, Signal::KILL));
         }
     }
 }
 
-fn kill_children() -> io::Result<()> {
-    for (pid, _) in children(std::process::id())? {
-        if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
-            kill_process(pid, Signal::KILL).ok(); // An error means that it has already ended.
-        }
+/// Call this before the task of the keeper `pid` gets a stop signal.
+pub(super) fn announce_stop(pid: u32) {
+    send(pid, STOP_NOTICE);
+}
+
+fn send(pid: u32, signal: Signal) {
+    if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
+        kill_process(pid, signal).ok(); // An error means that it has already ended.
     }
-    Ok(())
 }
 
 /// Ends this program in the same way as `status`: returns the exit code, or kills this program with

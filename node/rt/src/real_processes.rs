@@ -49,6 +49,8 @@ use tokio::io::unix::AsyncFd;
 const LOOK: Duration = Duration::from_millis(200);
 /// First and longest pause between two checks whether killed processes have ended.
 const GONE_LOOK: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(1_000));
+/// Pause between two checks whether processes have ended within their grace period.
+const GRACE_LOOK: Duration = Duration::from_millis(20);
 /// The script that a process with a marker runs before it becomes the task's program: restores this
 /// program's original limit of open files, and enters the cgroups that are listed before
 /// `--`.
@@ -84,6 +86,8 @@ struct Resources {
     /// Watchdogs, each with the pipe that keeps it waiting.
     watchdogs: BTreeMap<ProcessId, Child>,
     cgroups: BTreeMap<ProcessId, Cgroup>,
+    /// For each process in its grace period, the process groups that got the stop signal.
+    stopping: BTreeMap<ProcessId, [u32; 2]>,
     /// Groups that this program has created and not removed. An empty one may be about to be
     /// entered.
     fresh: BTreeSet<PathBuf>,
@@ -341,6 +345,10 @@ impl Inner {
     }
 
     fn signal(&self, process: ProcessId, signal: Signal) -> io::Result<()> {
+        if signal == Signal::Kill {
+            // If the process has ended, `wait` kills the rest.
+            self.resources().stopping.remove(&process);
+        }
         let Some(stat) = Stat::of_process(process, self.boot)? else {
             return Ok(());
         };
@@ -350,6 +358,15 @@ impl Inner {
                 cgroup.kill();
             }
         }
+        let below_keeper = real_keeper::groups_below(process.pid)?;
+        match (signal, &below_keeper) {
+            (Signal::Kill, _) => {}
+            (_, Some(_)) => real_keeper::announce_stop(process.pid),
+            (_, None) => {
+                let groups = [stat.group, process.group];
+                self.resources().stopping.insert(process, groups);
+            }
+        }
         let signal = match signal {
             Signal::Term => rustix::process::Signal::TERM,
             Signal::Other(number) => rustix::process::Signal::from_named_raw(number)
@@ -357,7 +374,7 @@ impl Inner {
             Signal::Kill => rustix::process::Signal::KILL,
         };
         // Signals do not go to a keeper itself: it kills what is left, and then ends.
-        match real_keeper::groups_below(process.pid)? {
+        match below_keeper {
             Some(groups) => groups
                 .into_iter()
                 .map(|group| signal_group(group, signal))
@@ -379,6 +396,9 @@ impl Inner {
         }
         self.watch(process).await;
         if let Some(cgroup) = &cgroup {
+            while self.is_in_grace_period(process, cgroup) {
+                tokio::time::sleep(GRACE_LOOK).await;
+            }
             kill_all(cgroup).await;
         }
         // Until here the function can be cancelled and called again without loss.
@@ -391,6 +411,7 @@ impl Inner {
         let guard = {
             let mut held = self.resources();
             held.cgroups.remove(&process);
+            held.stopping.remove(&process);
             held.watchdogs.remove(&process)
         };
         if let Some(guard) = guard {
@@ -402,6 +423,18 @@ impl Inner {
             self.remove(cgroup);
         }
         ended
+    }
+
+    /// Whether a process that got the stop signal together with `process` still runs. A shell ends
+    /// at once, while the program that it has started still saves its data.
+    fn is_in_grace_period(&self, process: ProcessId, cgroup: &Cgroup) -> bool {
+        let Some(groups) = self.resources().stopping.get(&process).copied() else {
+            return false;
+        };
+        let is_stopping = |stat: Stat| !stat.is_dead() && groups.contains(&stat.group);
+        // A process that cannot be read counts as one of them.
+        let mut stats = cgroup.pids().into_iter().map(Stat::of);
+        stats.any(|stat| stat.map_or(true, |stat| stat.is_some_and(is_stopping)))
     }
 
     /// Removes cgroups, and retries those that could not be removed before.
@@ -483,6 +516,9 @@ impl Inner {
                     cgroup.remove(); // Left by an earlier run of this program.
                 }
                 pids.entry(mark).or_default().extend(inside);
+            }
+            for (mark, cgroup) in groups.containers(prefix)? {
+                pids.entry(mark).or_default().extend(cgroup.pids());
             }
         }
         let mut found = Vec::new();
@@ -590,112 +626,4 @@ pub(super) fn signal_group(group: u32, signal: rustix::process::Signal) -> io::R
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn marked(argv: &[&str], mark: &str) -> Command {
-        Command {
-            argv: argv.iter().map(|&word| word.to_owned()).collect(),
-            env: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),
-            mark: mark.to_owned(),
-            ..Command::default()
-        }
-    }
-
-    #[tokio::test]
-    async fn a_started_process_is_immediately_found_by_its_marker() {
-        let processes = OsProcesses::new(Duration::ZERO, false);
-        let mark = format!("{}-at-once#", std::process::id());
-        for number in 0..100 {
-            let command = marked(&["sleep", "100"], &format!("{mark}{number}"));
-            let process = processes.start(command).await.unwrap();
-            let found = processes.marked(&mark).await.unwrap();
-            processes.signal(process, Signal::Kill).unwrap();
-            processes.wait(process).await;
-            assert_eq!(found.len(), 1, "start {number}");
-        }
-    }
-
-    /// Process ids wrap around. To test that by hand, use a namespace with few ids: `unshare -pf
-    /// --mount-proc sh -c 'echo 400 >/proc/sys/kernel/pid_max; ...'`.
-    #[tokio::test]
-    async fn the_first_process_with_a_marker_is_the_started_one() {
-        let processes = OsProcesses::new(Duration::ZERO, false);
-        let mark = format!("{}-first#1", std::process::id());
-        for _ in 0..50 {
-            let command = marked(&["sh", "-c", "sleep 100 & sleep 100 & wait"], &mark);
-            let process = processes.start(command).await.unwrap();
-            let found = loop {
-                let found = processes.marked(&mark).await.unwrap();
-                if found.len() == 3 {
-                    break found;
-                }
-            };
-            assert_eq!(found[0].process, process);
-            processes.signal(process, Signal::Kill).unwrap();
-            processes.wait(process).await;
-        }
-    }
-
-    #[tokio::test]
-    async fn a_tied_process_in_its_own_session_receives_signals() {
-        let processes = OsProcesses::new(Duration::ZERO, false);
-        let mut command = marked(&["setsid", "sleep", "100"], "");
-        command.kill_with = KillWith::Program;
-        let process = processes.start(command).await.unwrap();
-        while Stat::of(process.pid).unwrap().unwrap().group != process.pid {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        processes.signal(process, Signal::Term).unwrap();
-        let ended = tokio::time::timeout(Duration::from_secs(50), processes.wait(process)).await;
-        assert_eq!(ended.unwrap().signal, Some(15));
-    }
-
-    #[tokio::test]
-    async fn the_end_of_a_process_whose_name_is_not_utf8_is_noticed() {
-        let processes = OsProcesses::new(Duration::ZERO, false);
-        let script = r"printf 'cut \321' >/proc/$$/comm && exit 3";
-        let command = marked(&["sh", "-c", script], "");
-        let process = processes.start(command).await.unwrap();
-        let ended = tokio::time::timeout(Duration::from_secs(50), processes.wait(process)).await;
-        assert_eq!(ended.unwrap().code, Some(3));
-    }
-
-    #[tokio::test]
-    async fn a_task_cannot_forge_the_marker_of_another() {
-        let processes = OsProcesses::new(Duration::ZERO, false);
-        if processes.0.groups().is_none() {
-            return; // Without cgroups, only the environment identifies a process.
-        }
-        let [own, other] = ["1.1", "2.1"].map(|key| format!("{}-forger#{key}", std::process::id()));
-        let forge = format!("{MARK}={other}");
-        let process = processes
-            .start(marked(&["env", &forge, "sleep", "100"], &own))
-            .await
-            .unwrap();
-        let is_forged = || real_proc::mark_of(process.pid).unwrap().as_ref() == Some(&other);
-        while !is_forged() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        let own = processes.marked(&own).await.unwrap();
-        let other = processes.marked(&other).await.unwrap();
-        processes.signal(process, Signal::Kill).unwrap();
-        processes.wait(process).await;
-        assert_eq!((own.len(), other.len()), (1, 0));
-    }
-
-    #[tokio::test]
-    async fn variables_with_names_unknown_to_shells_reach_the_program() {
-        let dir = tempfile::tempdir().unwrap();
-        let processes = OsProcesses::new(Duration::ZERO, false);
-        let mark = format!("{}-variables#1", std::process::id());
-        let mut command = marked(&["env"], &mark);
-        let odd = ("spring.datasource.url".to_owned(), "a b=c".to_owned());
-        command.env.extend([odd]);
-        command.stdout = Some(dir.path().join("out"));
-        let process = processes.start(command).await.unwrap();
-        assert_eq!(processes.wait(process).await.code, Some(0));
-        let text = std::fs::read_to_string(dir.path().join("out")).unwrap();
-        assert!(text.contains("spring.datasource.url=a b=c\n"), "{text}");
-    }
-}
+mod tests;
