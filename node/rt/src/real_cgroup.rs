@@ -120,12 +120,25 @@ impl Groups {
     /// The groups of all markers that begin with `prefix`. The prefix must contain the marker's
     /// owner: everything before the trailing letters, digits and `-_.`.
     pub(super) fn marked(&self, prefix: &str) -> io::Result<Vec<(String, Cgroup)>> {
+        let (owner, _) = split_mark(prefix);
+        self.named(&format!("{PREFIX}{:016x}-", hash(owner)), prefix)
+    }
+
+    /// The same for the groups that a runtime has created for containers. It also removes them.
+    pub(super) fn containers(&self, prefix: &str) -> io::Result<Vec<(String, Cgroup)>> {
+        match split_mark(prefix).0.strip_suffix('%') {
+            Some(worker) => self.named(&container_name(worker, ""), prefix),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// The groups whose names begin with `ours`, and whose markers with `prefix`.
+    fn named(&self, ours: &str, prefix: &str) -> io::Result<Vec<(String, Cgroup)>> {
         let (owner, rest) = split_mark(prefix);
-        let ours = format!("{PREFIX}{:016x}-", hash(owner));
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.track)? {
             let name = entry?.file_name();
-            let Some(end) = name.to_str().and_then(|name| name.strip_prefix(&ours)) else {
+            let Some(end) = name.to_str().and_then(|name| name.strip_prefix(ours)) else {
                 continue;
             };
             if end.starts_with(rest) {
@@ -273,7 +286,7 @@ fn may_have_mark(groups: &BTreeSet<&str>, own: &BTreeSet<&str>, mark: &str) -> b
             .and_then(|rest| rest.rsplit_once('.'));
         let attempt = check.map_or(rest, |(attempt, _)| attempt);
         names.push(Groups::name(&format!("{owner}{attempt}")));
-        names.push(format!("{CONTAINER_PREFIX}{:016x}-{attempt}", hash(worker)));
+        names.push(container_name(worker, attempt));
     }
     names.iter().any(|name| groups.contains(name.as_str())) || groups.is_subset(own)
 }
@@ -285,6 +298,10 @@ fn groups_in(lines: &str) -> BTreeSet<&str> {
     paths
         .filter_map(|path| path.rsplit('/').find(is_ours))
         .collect()
+}
+
+fn container_name(worker: &str, attempt: &str) -> String {
+    format!("{CONTAINER_PREFIX}{:016x}-{attempt}", hash(worker))
 }
 
 fn hash(owner: &str) -> u64 {
