@@ -25,10 +25,14 @@ const FALLBACK_DELAY: Duration = Duration::from_millis(250);
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 /// An answer is not used for longer than this after the start of its lookup.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(60);
+/// Most lookups that a caller waits for. Each one adds a level to the future that it polls.
+const WAITING_MAX: u32 = 100;
 
 #[derive(Clone)]
 struct Lookup {
     started: Duration,
+    /// Number of lookups that can give the answer.
+    waiting: u32,
     answer: Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>>,
 }
 
@@ -39,12 +43,17 @@ impl Lookup {
         let answer = async { Ok(task.await.map_err(io::Error::other)??) };
         Lookup {
             started: boot_time(),
+            waiting: 1,
             answer: answer.boxed().shared(),
         }
     }
 
-    /// Ends with the first result of the two.
+    /// Ends with the first result of the two, unless too many earlier lookups hang.
     fn or(mut self, earlier: Lookup) -> Self {
+        if earlier.waiting >= WAITING_MAX {
+            return self;
+        }
+        self.waiting += earlier.waiting;
         let first = select(self.answer, earlier.answer).map(|either| either.factor_first().0);
         self.answer = first.boxed().shared();
         self
@@ -137,6 +146,13 @@ mod tests {
             let next = timeout(WAIT_TIMEOUT, resolver.resolve("a", pending().boxed()));
             assert_eq!(next.await.unwrap().unwrap(), ports(&[1]));
         }
+    }
+
+    #[tokio::test]
+    async fn lookups_that_hang_do_not_overflow_the_stack() {
+        let hanging = (0..100_000).map(|_| Lookup::start(pending().boxed()));
+        let all = hanging.reduce(|earlier, next| next.or(earlier)).unwrap();
+        assert!(all.answer.now_or_never().is_none());
     }
 
     #[tokio::test]
