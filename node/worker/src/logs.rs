@@ -25,7 +25,7 @@ use bytes::Bytes;
 use rustix::fs::FallocateFlags;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// The shortest log that is deleted to free disk space, bytes. If all logs are shorter, something
@@ -187,7 +187,11 @@ fn rotate(file: &Path, bytes_max: u64, kept: usize) -> io::Result<()> {
     // Without older parts to keep, nothing is copied.
     let mut copy: Box<dyn Write> = match kept {
         0 => Box::new(io::sink()),
-        _ => Box::new(File::create(part(file, 1))?),
+        _ => {
+            let mut private = OpenOptions::new();
+            private.write(true).create(true).truncate(true).mode(0o600);
+            Box::new(private.open(part(file, 1))?)
+        }
     };
     let whole = output.metadata()?;
     // At least one byte stays: the kernel rejects a range that reaches to the end of the file.
@@ -471,7 +475,8 @@ mod tests {
             .collect();
         let all = String::from_utf8(all).unwrap();
         let found = all.lines().count();
-        assert!(part(&path, 1).exists(), "the file was rotated");
+        let rotated = part(&path, 1).metadata().expect("the file was rotated");
+        assert_eq!(rotated.mode() & 0o777, 0o600);
         if is_whole {
             let wanted: String = (0..lines)
                 .map(|number| format!("line {number}\n"))

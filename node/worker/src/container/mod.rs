@@ -295,11 +295,13 @@ impl ContainerExecutor {
         image: &str,
     ) -> Result<(), ExecutorError> {
         self.process.make_volumes(assignment).await?;
-        let dirs = vec![self.process.task_dir(assignment.task), self.state_dir()];
+        let (task_dir, state_dir) = (self.process.task_dir(assignment.task), self.state_dir());
         let bundle = self.bundle(assignment.task);
         let there = bundle.clone();
         let is_there = on_io_thread(&self.io_thread, move || {
-            super::process::make_dirs(&dirs)?;
+            super::process::make_dirs(&[task_dir.clone(), state_dir])?;
+            // The container holds its logs open, and could make them setuid programs.
+            files::make_private(&task_dir)?;
             overlay::remove_if_orphaned(&there);
             Ok(there.exists())
         });

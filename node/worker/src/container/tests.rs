@@ -301,6 +301,15 @@ async fn running_containers_are_found_again_and_orphans_are_killed() {
 }
 
 #[tokio::test]
+async fn other_users_cannot_reach_the_logs_of_a_container() {
+    let worker = TestWorker::new();
+    let handle = worker.start(worker.script(1, "true")).await;
+    worker.wait(1, &handle).await;
+    let dir = fs::metadata(worker.path("tasks/1")).unwrap();
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&dir) & 0o777, 0o700);
+}
+
+#[tokio::test]
 async fn a_container_does_not_outlive_its_runtime() {
     let worker = TestWorker::new();
     let handle = worker.start(worker.script(1, "echo up; sleep 1000")).await;
