@@ -135,19 +135,21 @@ impl Restorer {
         for group in self.groups() {
             for (replica, contents) in self.rank(group, replicas) {
                 let dir = self.new.group_dir(group)?;
-                let completed = match survivor::copy(replica, (group, &dir), self.options) {
-                    Ok((checkpoint, log)) => {
-                        self.log = log;
-                        self.complete(group, checkpoint, contents)
-                    }
-                    Err(failure @ Failure::Full(_)) => Err(failure),
-                    Err(failure) => {
-                        let (dir, why) = (replica.dir.display(), self.describe(group, &failure));
-                        unusable.push(format!("{dir}: {why}"));
-                        self.discard(group)?;
-                        continue;
-                    }
-                };
+                let completed =
+                    match survivor::copy((replica, contents), (group, &dir), self.options) {
+                        Ok((checkpoint, log)) => {
+                            self.log = log;
+                            self.complete(group, checkpoint, contents)
+                        }
+                        Err(failure @ Failure::Full(_)) => Err(failure),
+                        Err(failure) => {
+                            let (dir, why) =
+                                (replica.dir.display(), self.describe(group, &failure));
+                            unusable.push(format!("{dir}: {why}"));
+                            self.discard(group)?;
+                            continue;
+                        }
+                    };
                 completed.map_err(|failure| self.describe(group, &failure))?;
                 break;
             }

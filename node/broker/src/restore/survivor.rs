@@ -55,9 +55,10 @@ fn position(replica: &SurvivingReplica) -> (Term, Index) {
     }
 }
 
-/// Returns the last state of `replica`, and its records in `group_dir`.
+/// Returns the last state of `replica`, and its records in `group_dir`. Fails if the copy would
+/// have less than the `contents` that [`rank`] has given it.
 pub(super) fn copy(
-    replica: &SurvivingReplica,
+    (replica, contents): (&SurvivingReplica, Contents),
     (group, group_dir): (GroupId, &Path),
     options: Options,
 ) -> Result<(Checkpoint, Option<StreamLog>), Failure> {
@@ -84,7 +85,15 @@ pub(super) fn copy(
             entries
         }
         // The manager may have ended while it installed a snapshot.
-        Err(Failure::Broken(why)) => install_snapshot(replica, &mut machine)?.ok_or(why)?,
+        Err(Failure::Broken(why)) => {
+            let is_complete = contents == Contents::Complete;
+            let needed = if is_complete {
+                position(replica).1
+            } else {
+                Index(0)
+            };
+            install_snapshot(replica, needed, &mut machine)?.ok_or(why)?
+        }
         Err(full) => return Err(full),
     };
     // The members are replaced anyway.
@@ -151,14 +160,16 @@ fn copy_saved<'a>(
     Ok(entries)
 }
 
-/// Installs the newest snapshot that the log continues, if there is one. Returns the entries after
-/// it.
+/// Installs the newest snapshot that the log continues, if one of the two reaches the entry
+/// `needed`. Returns the entries after it.
 fn install_snapshot<'a>(
     replica: &'a SurvivingReplica,
+    needed: Index,
     machine: &mut Machine,
 ) -> Result<Option<&'a [Entry]>, Failure> {
     for one in snapshot::list(&replica.snapshots).unwrap_or_default() {
         if let Ok(meta) = one.meta
+            && meta.index.max(replica.last.1) >= needed
             && let Some(entries) = entries_after(replica, meta.index.0, meta.term.0)
         {
             return match machine.install(&one.path)?.shortage {
@@ -223,7 +234,11 @@ mod tests {
         assert_eq!(ranked(&replicas), [(1, false), (2, false), (0, false)]);
         let (to, segment_bytes) = (tempfile::tempdir().unwrap(), 1_000);
         let options = Options { segment_bytes };
-        let copied = copy(&replicas[1], (GroupId(5), to.path()), options);
+        let copied = copy(
+            (&replicas[1], Contents::Complete),
+            (GroupId(5), to.path()),
+            options,
+        );
         let (checkpoint, _) = copied.map_err(|failure| failure.to_string()).unwrap();
         assert_eq!(checkpoint.partition.end, 8);
     }
@@ -251,7 +266,11 @@ mod tests {
             entries: vec![entry(8)],
         };
         let segment_bytes = 1_000;
-        let copied = copy(&replica, (GroupId(5), to.path()), Options { segment_bytes });
+        let copied = copy(
+            (&replica, Contents::Complete),
+            (GroupId(5), to.path()),
+            Options { segment_bytes },
+        );
         let (checkpoint, log) = copied.map_err(|failure| failure.to_string()).unwrap();
         assert_eq!(log.map(|log| (log.start(), log.end())), Some((3, 5)));
         let (partition, _) = checkpoint.restart(9, &[]);
@@ -277,7 +296,11 @@ mod tests {
         };
         let copied_end = || {
             let (to, segment_bytes) = (tempfile::tempdir().unwrap(), 1_000);
-            let copied = copy(&replica, (GroupId(5), to.path()), Options { segment_bytes });
+            let copied = copy(
+                (&replica, Contents::Complete),
+                (GroupId(5), to.path()),
+                Options { segment_bytes },
+            );
             let (checkpoint, log) = copied.map_err(|failure| failure.to_string())?;
             assert_eq!(log.unwrap().end(), checkpoint.partition.end);
             Ok::<i64, String>(checkpoint.partition.end)
@@ -289,5 +312,39 @@ mod tests {
         // It reads the segment that is still open.
         Machine::write(&view, &target(snapshots.path())).unwrap();
         assert_eq!(copied_end(), Ok(7));
+    }
+
+    #[test]
+    fn a_snapshot_and_a_log_that_end_before_the_saved_state_are_not_complete() {
+        let [from, snapshots] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (mut machine, _) = open(from.path());
+        let committed = |entry| Committed { entry, conf: None };
+        machine
+            .apply((2..=5).map(entry).map(committed).collect())
+            .unwrap();
+        machine.answer(()).unwrap();
+        let view = machine.freeze().unwrap().view.unwrap();
+        Machine::write(&view, &target(snapshots.path())).unwrap();
+        // The records up to entry 9 are lost, and the log ends earlier.
+        let dir = from.path().join(machine::DIR);
+        let mut saved: Saved = files::load(&dir).unwrap().unwrap();
+        (saved.index, saved.partition.end) = (9, 8);
+        files::save(&dir, &saved).unwrap();
+        let replica = SurvivingReplica {
+            member: NodeId(1),
+            counts_for_majority: true,
+            dir: from.path().to_owned(),
+            snapshots: snapshots.path().to_owned(),
+            last: (Term(1), Index(6)),
+            entries: (2..=6).map(entry).collect(),
+        };
+        let copied_end = |contents| {
+            let (to, segment_bytes) = (tempfile::tempdir().unwrap(), 1_000);
+            let options = Options { segment_bytes };
+            let copied = copy((&replica, contents), (GroupId(5), to.path()), options);
+            copied.ok().map(|(checkpoint, _)| checkpoint.partition.end)
+        };
+        assert_eq!(copied_end(Contents::Complete), None);
+        assert_eq!(copied_end(Contents::Incomplete), Some(5));
     }
 }
