@@ -333,6 +333,49 @@ fn lost_majority_is_recovered_from_the_best_log() {
 }
 
 #[test]
+fn managers_whose_logs_are_all_damaged_are_recovered() {
+    let home = tempfile::tempdir().unwrap();
+    let mut servers = three(home.path());
+    servers.iter_mut().for_each(Server::start);
+    whole(&servers);
+    json(&servers, &["secret", "create", "db", "--from-literal", "x"]);
+    for value in ["1", "2", "3"] {
+        json(&servers, &["kv", "put", "a", value]);
+    }
+    servers.iter_mut().for_each(Server::kill);
+    let dirs: Vec<_> = servers.iter().map(|one| one.home.join("data")).collect();
+    for (server, dir) in servers.iter_mut().zip(&dirs) {
+        fs::write(dir.join("wal/anchor"), "damaged").unwrap();
+        server.start();
+        let log = server.home.join("log");
+        let says_so = || {
+            fs::read_to_string(&log)
+                .ok()
+                .filter(|log| log.contains("not voting"))
+        };
+        common::until(Duration::from_secs(30), "the damage to be found", says_so);
+        server.kill();
+    }
+    let old = home.path().join("old");
+    fs::rename(&dirs[0], &old).unwrap();
+    let config = servers[0].home.join("node.toml");
+    let recover = ["cluster", "recover", "--yes", "--config", text(&config)];
+    let recover = [&recover[..], &[text(&old), text(&dirs[1]), text(&dirs[2])]].concat();
+    let (code, message) = refused(&[], &recover);
+    let explains = message.contains("the log is damaged") && message.contains("--accept-loss");
+    assert!(code == 7 && explains, "{code} {message}");
+    let recovered = json(&[], &[&recover[..], &["--accept-loss"]].concat());
+    assert_eq!(
+        recovered["created"]["secrets_readable"], true,
+        "{recovered}"
+    );
+    servers[1..].iter_mut().for_each(wipe);
+    servers.iter_mut().for_each(Server::start);
+    whole(&servers);
+    assert_eq!(value_of(&servers, "a"), "3");
+}
+
+#[test]
 fn archived_log_restores_any_moment_after_a_backup() {
     let home = tempfile::tempdir().unwrap();
     let mut servers = three(home.path());

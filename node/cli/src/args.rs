@@ -606,7 +606,9 @@ Examples:
 Stop all managers first. The command compares the logs in the directories, chooses the best one, and
 says what may be lost. With --yes it creates a new cluster with one voter, this machine, in the
 empty data directory of new.toml. The given directories stay usable. If any majority of the managers
-can still start, start them instead: then nothing is lost.";
+can still start, start them instead: then nothing is lost.
+
+Also give directories whose log is damaged: their stores, snapshots and readable entries are used.";
 
 #[derive(Clone, Debug, Args)]
 pub struct Recover {

@@ -4,7 +4,6 @@ use crate::host::log_writer::{from_wal, hard_state_from_wal};
 use crate::raft::Log;
 use base::types::{CONTROL_GROUP, Index, Term};
 use raft::eraftpb::{ConfState, HardState};
-use store::snapshot;
 use wal::{GroupLog, SkippedEntry, Wal};
 
 /// The log of the control group. If it is long, only its last entries are in memory at first.
@@ -61,12 +60,12 @@ pub(crate) fn term_at(group: &GroupLog, index: Index) -> Option<Term> {
     Some(group.entries.get(place)?.term)
 }
 
-/// True if the log continues the snapshot although the snapshot's last entry is not in the log, as
+/// True if the log continues a snapshot whose last entry, `index` of `term`, is not in the log, as
 /// after a snapshot from a leader. Two snapshots of one cluster never differ in that entry, because
 /// it is committed.
-pub(crate) fn continues_snapshot(group: &GroupLog, snapshot: &snapshot::Meta) -> bool {
+pub(crate) fn continues_snapshot(group: &GroupLog, index: Index, term: Term) -> bool {
     let first = group.entries.first();
-    first.is_some_and(|first| first.index.0 == snapshot.index.0 + 1 && first.term >= snapshot.term)
+    first.is_some_and(|first| first.index.0 == index.0 + 1 && first.term >= term)
 }
 
 /// The log as Raft reads it. The state is at entry `applied`, with the configuration `conf`.

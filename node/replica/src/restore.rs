@@ -11,6 +11,7 @@
 
 mod recover;
 mod replay;
+mod source;
 mod unfinished;
 
 pub use recover::{Candidate, PossibleLoss, RecoverySource, SurvivingReplica, compare};

@@ -580,7 +580,9 @@ fn open_store(
             // It could not be read when the others were renamed.
             Ok(meta) if meta.cluster_id != genesis.cluster_id => continue,
             Ok(meta) => match term_at(group, meta.index) {
-                None if continues_snapshot(group, &meta) => load_snapshot(dirs, knobs, &file.path),
+                None if continues_snapshot(group, meta.index, meta.term) => {
+                    load_snapshot(dirs, knobs, &file.path)
+                }
                 // The log does not continue this snapshot.
                 None => continue,
                 Some(term) if term != meta.term => {

@@ -59,6 +59,29 @@ pub(crate) fn move_former_groups(dirs: &Dirs, incarnation: Incarnation) -> Resul
     Ok(())
 }
 
+/// The paths of the data that [`begin`] was called for with `incarnation`, whether it was moved or
+/// not. Files in the root, such as the keys, are never moved.
+pub(crate) fn former_data(dirs: &Dirs, incarnation: Incarnation) -> Dirs {
+    let find = |part: &Path| {
+        let name = part.file_name().expect("the parts have names");
+        let moved = [
+            aside_in(part, incarnation),
+            aside_in(&dirs.root, incarnation).join(name),
+        ];
+        let found = moved.into_iter().find(|path| path.is_dir());
+        found.unwrap_or_else(|| part.to_owned())
+    };
+    let groups = find(&dirs.groups);
+    Dirs {
+        wal: find(&dirs.wal),
+        snapshots: find(&dirs.snapshots),
+        store: find(&dirs.store),
+        groups_log: groups.join("log"),
+        groups,
+        ..dirs.clone()
+    }
+}
+
 fn aside_in(dir: &Path, incarnation: Incarnation) -> PathBuf {
     dir.join(format!("{QUARANTINE_PREFIX}{incarnation}"))
 }

@@ -179,7 +179,7 @@ fn install_newest<M: StateMachine>(
 ) -> Result<Option<Position>, String> {
     let fits = |meta: &&snapshot::Meta| match term_at(log, meta.index) {
         Some(term) => term == meta.term,
-        None => continues_snapshot(log, meta),
+        None => continues_snapshot(log, meta.index, meta.term),
     };
     for meta in snapshots.iter().filter(fits) {
         let path = dir.join(snapshot::file_name(meta.index.0, meta.term.0));

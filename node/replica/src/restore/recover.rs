@@ -6,14 +6,16 @@
 //!
 //! Without a majority, only the entries that the best log knows to be committed are certain. The
 //! missing voters may have elected another leader, and committed other entries in place of the
-//! later ones.
+//! later ones. Then a directory with a damaged log can be the best one, too (`source`).
 
-use super::replay::{Replay, RestoreEnd, change_conf, time_of};
+use super::source::{Source, salvage};
 use super::{NewCluster, RECOVERY_FILE, Unfinished, begin, check_level, claim, give_to_owner};
-use crate::datadir::{DirLock, Dirs, is_log_unusable, lock_dir};
+use crate::datadir::{
+    DirLock, Dirs, MemberRef, former_data, is_log_unusable, lock_dir, read_identity_file,
+};
 use crate::host::groups_log;
 use crate::host::log_writer::from_wal;
-use crate::startup::{MemberData, RecoveredData, recover, wal_options};
+use crate::startup::{MemberData, recover, wal_options};
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::Entry;
@@ -22,19 +24,22 @@ use secrets::keyfile;
 use secrets::seal::{DataKey, SealContext};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use store::{Store, snapshot};
+use store::Store;
 use wal::Wal;
 
-/// A data directory whose log could continue the cluster.
+/// A data directory that could continue the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     pub dir: PathBuf,
     pub cluster: ClusterId,
+    /// Zero if it is unknown because of `damage`.
     pub member: NodeId,
     /// Term and index of the last entry.
     pub last: (Term, Index),
     /// Last entry that this member knows to be committed.
     pub committed: Index,
+    /// Why its log is not intact. Such a directory is a candidate only if it is the best one.
+    pub damage: Option<String>,
 }
 
 /// What a recovery without a majority may lose.
@@ -72,10 +77,10 @@ pub struct RecoverySource {
     pub unusable: Vec<(PathBuf, String)>,
     /// Voters in the best log.
     pub voters: Vec<NodeId>,
-    /// Unusable directories that have a log of partitions, which may be intact.
-    partitions_only: Vec<PathBuf>,
+    /// Directories without an intact control log. Their log of partitions may be intact.
+    damaged: Vec<Dirs>,
     /// The opened data of the best directory.
-    best: RecoveredData,
+    best: Source,
     /// Locks on all directories.
     _locks: Vec<DirLock>,
 }
@@ -83,9 +88,7 @@ pub struct RecoverySource {
 impl RecoverySource {
     /// Whether the usable directories are those of a majority: then no acknowledged write is lost.
     pub fn is_majority(&self) -> bool {
-        let present = self.voters.iter();
-        let present = present.filter(|id| self.candidates.iter().any(|one| one.member == **id));
-        present.count() > self.voters.len() / 2
+        is_majority(&self.candidates, &self.voters)
     }
 
     /// What may be lost of the control group; none with a majority.
@@ -94,11 +97,9 @@ impl RecoverySource {
             return None;
         }
         let best = &self.candidates[0];
-        let earlier = (1..=best.committed.0).rev();
-        let earlier = earlier.map_while(|index| self.best.log.entry(Index(index)));
         Some(PossibleLoss {
             after: best.committed,
-            after_ms: earlier.map(time_of).find(|ms| *ms != 0).unwrap_or(0),
+            after_ms: self.best.committed_ms,
             uncertain_entries: best.last.1.0.saturating_sub(best.committed.0),
         })
     }
@@ -106,14 +107,14 @@ impl RecoverySource {
     /// Begins a cluster from the best directory, which stays as it is. Uses the data key of any
     /// of the managers.
     pub fn begin<R: RngCore>(&self, mut new: NewCluster<'_, R>) -> Result<Unfinished, String> {
-        let meta = state::meta(&self.best.store).map_err(|error| error.to_string())?;
-        check_level(meta.map_or(1, |meta| meta.level()), new.knobs)?;
+        check_level(self.best.level(), new.knobs)?;
         let dirs = Dirs::new(&new.config.data_dir);
         let lock = claim(&dirs)?;
         // The log is applied to a copy: the old manager must not find entries in its store that
         // another leader may still replace.
-        let store = copy_state(&self.best.store, &dirs, new.knobs, new.now_ms)?;
-        let applied = apply_log(&self.best, &store, new.knobs.feature_level_max);
+        let store = self.best.copy_state(&dirs, new.knobs, new.now_ms);
+        let store = store.map_err(|error| error.to_string())?;
+        let applied = self.best.apply_entries(&store, new.knobs.feature_level_max);
         let data_key = applied.and_then(|()| match new.data_key.take() {
             None => self.find_data_key(&store),
             given => Ok(given),
@@ -142,7 +143,8 @@ impl RecoverySource {
             }
         }
         // The member of such a directory is not known.
-        let found = self.unusable.iter().find_map(|(dir, _)| {
+        let unusable = self.unusable.iter().map(|(dir, _)| dir);
+        let found = unusable.chain([&self.candidates[0].dir]).find_map(|dir| {
             let mut members = fleet.keyring.managers.keys();
             members.find_map(|member| own_data_key(dir, *member, &fleet).ok()?)
         });
@@ -156,7 +158,10 @@ impl RecoverySource {
     fn event_message(&self, name: &str) -> String {
         let dirs = self.candidates.iter();
         let dirs: Vec<String> = dirs
-            .map(|one| format!("{} (member {})", one.dir.display(), one.member))
+            .map(|one| match one.damage {
+                None => format!("{} (member {})", one.dir.display(), one.member),
+                Some(_) => format!("{} (without an intact log)", one.dir.display()),
+            })
             .collect();
         let (dirs, voters) = (dirs.join(", "), self.voters.len());
         let loss = match self.possible_loss() {
@@ -181,48 +186,57 @@ impl RecoverySource {
         read: impl FnOnce(&BTreeMap<GroupId, Vec<SurvivingReplica>>) -> T,
     ) -> Result<T, String> {
         let mut groups: BTreeMap<GroupId, Vec<SurvivingReplica>> = BTreeMap::new();
-        let dirs = self
-            .candidates
-            .iter()
-            .map(|one| (&one.dir, Some(one.member)));
-        let dirs = dirs.chain(self.partitions_only.iter().map(|dir| (dir, None)));
-        for (dir, member) in dirs.clone() {
-            match replicas_in(dir, self.candidates[0].cluster, member, knobs) {
+        let intact = self.candidates.iter().filter(|one| one.damage.is_none());
+        let intact = intact.map(|one| (Dirs::new(&one.dir), Some(one.member)));
+        let damaged = self.damaged.iter().filter(|dirs| dirs.groups_log.is_dir());
+        let all = intact.chain(damaged.map(|dirs| (dirs.clone(), None)));
+        for (dirs, member) in all.clone() {
+            match replicas_in(&dirs, self.candidates[0].cluster, member, knobs) {
                 Ok(replicas) => replicas.into_iter().for_each(|(group, replica)| {
                     groups.entry(group).or_default().push(replica);
                 }),
-                Err(why) => unusable.push(format!("{}: {why}", dir.display())),
+                Err(why) => unusable.push(format!("{}: {why}", dirs.root.display())),
             }
         }
         let result = read(&groups);
-        for (dir, _) in dirs {
-            restore_owner(dir, &self.candidates)?;
+        for (dirs, _) in all {
+            restore_owner(&dirs.root, &self.candidates)?;
         }
         Ok(result)
     }
 }
 
-/// Gives the files in an old directory to its owner. An unusable one must not end the recovery.
+/// Whether `candidates` have the intact logs of a majority of `voters`, and no better data.
+fn is_majority(candidates: &[Candidate], voters: &[NodeId]) -> bool {
+    let present = voters.iter();
+    let present = present.filter(|id| candidates.iter().any(|one| one.member == **id));
+    present.count() > voters.len() / 2 && candidates.iter().all(|one| one.damage.is_none())
+}
+
+/// Gives the files in an old directory to its owner. A damaged one must not end the recovery.
 fn restore_owner(dir: &Path, candidates: &[Candidate]) -> Result<(), String> {
     match give_to_owner(dir) {
-        Err(error) if candidates.iter().all(|one| one.dir != dir) => {
-            tracing::warn!(%error, "files of an unusable directory may have another owner now");
+        Err(error)
+            if candidates
+                .iter()
+                .all(|one| one.dir != dir || one.damage.is_some()) =>
+        {
+            tracing::warn!(%error, "files of a damaged directory may have another owner now");
             Ok(())
         }
         result => result,
     }
 }
 
-/// `member` is the owner of the control log in `dir`, if that is usable.
+/// `member` is the owner of the control log in `dirs`, if that is usable.
 fn replicas_in(
-    dir: &Path,
+    dirs: &Dirs,
     cluster: ClusterId,
     member: Option<NodeId>,
     knobs: &Knobs,
 ) -> Result<Vec<(GroupId, SurvivingReplica)>, String> {
-    let dirs = Dirs::new(dir);
     if !dirs.groups_log.is_dir() {
-        return match groups_log::is_used(&dirs) {
+        return match groups_log::is_used(dirs) {
             true => Err("the log of its partitions is missing: is groups/ mounted?".to_owned()),
             false => Ok(Vec::new()),
         };
@@ -247,20 +261,6 @@ fn replicas_in(
     });
     // A member that was added has nothing before its first snapshot.
     Ok(replicas.filter(|(_, one)| one.last.1 > Index(0)).collect())
-}
-
-/// Copies the state in `from` to a new store in `dirs`.
-fn copy_state(from: &Store, dirs: &Dirs, knobs: &Knobs, now_ms: u64) -> Result<Store, String> {
-    let copy = || {
-        snapshot::prepare(&dirs.snapshots)?;
-        let written = snapshot::write(&dirs.snapshots, CONTROL_GROUP, now_ms, &from.view(), 0)?;
-        let file = dirs.root.join(written.file);
-        let store = Store::create(&dirs.store, knobs)?;
-        snapshot::load(&file, &store)?;
-        snapshot::discard(&file)?;
-        Ok(store)
-    };
-    copy().map_err(|error: snapshot::Error| error.to_string())
 }
 
 /// The data key in the share of the manager whose data directory is `dir`.
@@ -315,31 +315,39 @@ pub fn compare(
     let (mut best, mut candidates, mut locks) = (None, Vec::new(), Vec::new());
     for one in opened {
         // Also if it is not the best: a log that has lost entries does not count for a majority.
-        match recover(&Dirs::new(&one.candidate.dir), knobs, one.data, journal) {
-            Ok(data) => {
+        let data = recover(&Dirs::new(&one.candidate.dir), knobs, one.data, journal);
+        let checked = data.map_err(|error| error.reason()).and_then(|data| {
+            if best.is_none() {
+                best = Some(Source::of_member(data, one.candidate.committed)?);
+            }
+            Ok(())
+        });
+        match checked {
+            Ok(()) => {
                 locks.push(one.lock);
-                best.get_or_insert(data);
                 candidates.push(one.candidate);
             }
-            Err(error) => unusable.push((one.candidate.dir, error.reason())),
+            Err(why) => unusable.push((one.candidate.dir, why)),
         }
     }
-    let mut partitions_only = Vec::new();
-    for (dir, why) in &mut unusable {
-        let dirs = Dirs::new(dir);
-        if dirs.groups_log.is_dir()
-            && crate::level::check(&dirs, knobs.feature_level_max).is_ok()
-            && let Ok(lock) = lock_dir(dir)
-        {
+    let mut damaged = Vec::new();
+    for (dir, _) in &unusable {
+        if let Some((one, lock)) = open_damaged(dir, knobs) {
+            damaged.push(one);
             locks.push(lock);
-            partitions_only.push(dir.clone());
-            why.push_str(" (only its partitions and key file can be used)");
         }
     }
-    // A directory without a log was not opened, and may have the files of other users.
-    let has_log = |dir: &&PathBuf| Dirs::new(dir).wal.is_dir() || partitions_only.contains(dir);
-    for dir in dirs.iter().filter(has_log) {
+    let voters = best.as_ref().map_or(Ok(Vec::new()), Source::voters)?;
+    let intact = (candidates.first(), is_majority(&candidates, &voters));
+    let salvaged = best_damaged(&damaged, intact, &mut unusable, knobs);
+    let damaged: Vec<Dirs> = damaged.into_iter().map(|one| one.dirs).collect();
+    for dir in dirs.iter().filter(|dir| is_of_manager(&Dirs::new(dir))) {
         restore_owner(dir, &candidates)?;
+    }
+    if let Some((candidate, source)) = salvaged? {
+        unusable.retain(|(dir, _)| *dir != candidate.dir);
+        candidates.insert(0, candidate);
+        best = Some(source);
     }
     let Some(best) = best else {
         let reasons = unusable.iter();
@@ -348,15 +356,95 @@ pub fn compare(
         let reasons = reasons.join("; ");
         return Err(format!("no data directory can be used: {reasons}"));
     };
-    let voters = voters(&best)?;
+    for (dir, why) in &mut unusable {
+        let has_partitions = |one: &Dirs| one.root == *dir && one.groups_log.is_dir();
+        if damaged.iter().any(has_partitions) {
+            why.push_str(" (only its partitions and key file can be used)");
+        }
+    }
     Ok(RecoverySource {
         candidates,
         unusable,
-        voters,
-        partitions_only,
+        voters: best.voters()?,
+        damaged,
         best,
         _locks: locks,
     })
+}
+
+/// A manager's directory without an intact control log.
+struct DamagedDir {
+    /// Where its data is. A manager that has started with the damage has moved it aside.
+    dirs: Dirs,
+    member: Option<MemberRef>,
+}
+
+/// Whether a manager has used this directory. Any other one may have the files of other users, and
+/// must stay as it is.
+fn is_of_manager(dirs: &Dirs) -> bool {
+    let has_remains = dirs.snapshots.is_dir() && (dirs.identity.is_file() || dirs.store.is_dir());
+    has_remains || dirs.wal.is_dir() || dirs.groups_log.is_dir()
+}
+
+/// Locks `dir`, unless it is in use, of another version, or not a manager's.
+fn open_damaged(dir: &Path, knobs: &Knobs) -> Option<(DamagedDir, DirLock)> {
+    let mut dirs = Dirs::new(dir);
+    if !is_of_manager(&dirs) {
+        return None;
+    }
+    crate::level::check(&dirs, knobs.feature_level_max).ok()?;
+    let lock = lock_dir(dir).ok()?;
+    let identity = read_identity_file(&dirs).ok()?;
+    if let Some(incarnation) = identity.as_ref().and_then(|file| file.unused_incarnation()) {
+        dirs = former_data(&dirs, incarnation);
+    }
+    let member = identity.and_then(|file| file.member);
+    Some((DamagedDir { dirs, member }, lock))
+}
+
+/// The best of `damaged`, if it is better than the best `intact` log. Adds to the reasons in
+/// `unusable` what each one has.
+fn best_damaged(
+    damaged: &[DamagedDir],
+    (intact, is_majority): (Option<&Candidate>, bool),
+    unusable: &mut [(PathBuf, String)],
+    knobs: &Knobs,
+) -> Result<Option<(Candidate, Source)>, String> {
+    let mut best: Option<(Candidate, Source)> = None;
+    for (dir, why) in unusable {
+        let Some(one) = damaged.iter().find(|one| one.dirs.root == *dir) else {
+            continue;
+        };
+        let found = match salvage(&one.dirs, one.member, knobs) {
+            Ok(found) => found,
+            Err(error) => {
+                *why = format!("{why}; {error}");
+                if !one.dirs.store.is_dir() {
+                    why.push_str("; if it has a directory damaged-*, give that one, too");
+                }
+                continue;
+            }
+        };
+        let candidate = Candidate {
+            dir: dir.clone(),
+            cluster: found.source.cluster(),
+            member: found.member,
+            last: found.source.last(),
+            committed: found.committed,
+            damage: Some(why.clone()),
+        };
+        let other = best.as_ref().map(|(other, _)| other).or(intact);
+        check_same_cluster(&candidate, other.into_iter())?;
+        *why = format!("{why}; its data ends with entry {}", candidate.last.1);
+        // A majority that lacks a committed entry consists of older copies.
+        let is_better = |other: &Candidate| {
+            candidate.committed > other.last.1 || (!is_majority && candidate.last > other.last)
+        };
+        if other.is_none_or(is_better) {
+            best = Some((candidate, found.source));
+        }
+    }
+    Ok(best)
 }
 
 fn check_same_cluster<'a>(
@@ -376,12 +464,17 @@ fn check_same_cluster<'a>(
 /// Opens one directory. An error changes nothing in it.
 fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
     let dirs = Dirs::new(dir);
-    if !dirs.wal.is_dir() {
+    if !is_of_manager(&dirs) {
         return Err("it has no log: it is not the data directory of a manager".to_owned());
     }
     let lock = lock_dir(dir)?;
     crate::level::check(&dirs, knobs.feature_level_max)?;
-    let identity = crate::datadir::read_identity_file(&dirs)?;
+    let identity = read_identity_file(&dirs)?;
+    let lost = identity.as_ref().and_then(|file| file.lost.clone());
+    let no_log = lost.unwrap_or_else(|| "its log is missing or empty".to_owned());
+    if !dirs.wal.is_dir() {
+        return Err(no_log);
+    }
     let (wal, recovered) = match Wal::open(&dirs.wal, wal_options(knobs)) {
         Ok(opened) => opened,
         Err(wal::Error::Damaged(damaged)) => {
@@ -389,8 +482,7 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
         }
         Err(error) => return Err(error.to_string()),
     };
-    let genesis = crate::startup::checked_genesis(&dirs, &recovered)?
-        .ok_or("its log is empty: it has never belonged to a member")?;
+    let genesis = crate::startup::checked_genesis(&dirs, &recovered)?.ok_or(no_log)?;
     if is_log_unusable(&dirs, identity.as_ref(), genesis.incarnation)? {
         return Err("its log lacks entries that it had acknowledged".to_owned());
     }
@@ -406,6 +498,7 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
             member: genesis.node_id,
             last: last.max((mark.term, mark.index)),
             committed: committed.map_or(mark.index, |state| state.commit.max(mark.index)),
+            damage: None,
         },
         data: MemberData {
             wal,
@@ -414,32 +507,6 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
         },
         lock,
     })
-}
-
-/// The entries after the state, committed or not.
-fn entries(data: &RecoveredData) -> impl Iterator<Item = Result<&Entry, String>> {
-    let last = data.log.last().0.0;
-    (data.applied.0 + 1..=last).map(move |index| {
-        let entry = data.log.entry(Index(index));
-        entry.ok_or_else(|| format!("entry {index} is missing in the log"))
-    })
-}
-
-/// The voters after the last entry.
-fn voters(data: &RecoveredData) -> Result<Vec<NodeId>, String> {
-    let meta = state::meta(&data.store).map_err(|error| error.to_string())?;
-    let mut conf = meta.map(|meta| meta.conf).unwrap_or_default();
-    for entry in entries(data) {
-        change_conf(&mut conf, entry?)?;
-    }
-    Ok(conf.voters.into_iter().map(NodeId).collect())
-}
-
-/// Applies all entries of the log to `store`, which has the state of `data`.
-fn apply_log(data: &RecoveredData, store: &Store, level_max: u32) -> Result<(), String> {
-    let entries = entries(data).collect::<Result<Vec<&Entry>, String>>()?;
-    let mut replay = Replay::new(store, level_max, RestoreEnd::default())?;
-    replay.apply(entries.into_iter())
 }
 
 #[cfg(test)]
@@ -453,7 +520,7 @@ mod tests {
         let (home, knobs) = (tempfile::tempdir().unwrap(), Knobs::default());
         let found = |cluster, member| {
             let replicas = replicas_in(
-                home.path(),
+                &Dirs::new(home.path()),
                 ClusterId(cluster),
                 Some(NodeId(member)),
                 &knobs,

@@ -1,7 +1,7 @@
 //! Applies entries of another cluster's log to a restored state: of a data directory, or of an
 //! archive after a backup.
 
-use crate::control::control_state::conf_entry;
+use crate::control::control_state::{BATCH_BYTES_MAX, conf_entry};
 use base::types::{Index, Term};
 use prost::Message;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType};
@@ -9,7 +9,7 @@ use state::Batch;
 use state::command::Command;
 use store::Store;
 
-/// Entries of one write to the store.
+/// Most entries of one write to the store.
 const BATCH_ENTRIES: usize = 100;
 
 /// Where a restore ends. By default after the last entry.
@@ -86,6 +86,9 @@ impl<'a> Replay<'a> {
                 self.applied = Index(entry.index);
                 self.done.entries += 1;
                 self.done.last_ms = self.done.last_ms.max(time_ms);
+                if batch.held_bytes() >= BATCH_BYTES_MAX {
+                    break;
+                }
             }
             let writes = batch.finish();
             self.store
@@ -145,17 +148,18 @@ mod tests {
     use super::*;
     use base::knobs::Knobs;
     use base::types::ClusterId;
-    use state::command::{Limits, Member};
+    use state::command::{Compare, Limits, Member, Op, Put, Relation, Target, Txn};
 
-    #[test]
-    fn a_removed_manager_stays_removed() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = Store::create(dir.path(), &Knobs::default()).unwrap();
-        let member = |id| Member {
+    fn member(id: u64) -> Member {
+        Member {
             id,
             name: format!("n{id}"),
             ..Member::default()
-        };
+        }
+    }
+
+    fn founded(dir: &std::path::Path) -> Store {
+        let store = Store::create(dir, &Knobs::default()).unwrap();
         let genesis = state::genesis(&state::Genesis {
             cluster_id: ClusterId(7),
             members: vec![member(1), member(2)],
@@ -163,6 +167,64 @@ mod tests {
             position: (Index(1), Term(1)),
         });
         store.write(genesis).unwrap();
+        store
+    }
+
+    fn entry(index: u64, op: Op) -> Entry {
+        let command = Command {
+            op: Some(op),
+            ..Command::default()
+        };
+        Entry {
+            index,
+            term: 1,
+            data: command.encode_to_vec().into(),
+            ..Entry::default()
+        }
+    }
+
+    #[test]
+    fn large_entries_are_written_before_a_batch_has_all_its_entries() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = founded(dir.path());
+        let put = Put {
+            key: "a".into(),
+            value: vec![1; 1 << 20].into(),
+            ..Put::default()
+        };
+        let entries = Vec::from_iter((2..40).map(|index| entry(index, Op::Put(put.clone()))));
+        let written = || state::applied(&store).unwrap().unwrap().index;
+        let entries = entries.iter();
+        let entries = entries.inspect(|entry| assert!(entry.index < written() + 20));
+        let mut replay = Replay::new(&store, 1, RestoreEnd::default()).unwrap();
+        replay.apply(entries).unwrap();
+        assert_eq!(written(), 39);
+    }
+
+    /// The store panics on such a key; the state in memory does not.
+    #[test]
+    fn a_very_long_key_in_a_comparison_does_not_reach_the_store() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = founded(dir.path());
+        let range = |key: Vec<u8>, end: &'static str| Compare {
+            key: key.into(),
+            range_end: end.into(),
+            target: Target::ModRevision as i32,
+            relation: Relation::Equal as i32,
+            ..Compare::default()
+        };
+        let txn = Txn {
+            compare: vec![range(b"a".to_vec(), "z"), range(vec![b'b'; 65_536], "c")],
+            ..Txn::default()
+        };
+        let mut replay = Replay::new(&store, 1, RestoreEnd::default()).unwrap();
+        replay.apply([entry(2, Op::Txn(txn))].iter()).unwrap();
+    }
+
+    #[test]
+    fn a_removed_manager_stays_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = founded(dir.path());
         let removal = ConfChange {
             change_type: ConfChangeType::RemoveNode as i32,
             node_id: 2,

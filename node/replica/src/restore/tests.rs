@@ -301,6 +301,70 @@ async fn a_log_that_lost_entries_does_not_count_for_a_majority() {
     assert!(why.contains("lost entries after a sync"), "{why}");
 }
 
+/// Flips a bit in the batch of the log in `dir` that `choose` takes from all of them.
+fn damage_log(dir: &Path, choose: fn(&[wal::InspectedRecord]) -> Option<&wal::InspectedRecord>) {
+    let log = Dirs::new(dir).wal;
+    let records = wal::inspect(&log).unwrap().items;
+    let record = choose(&records).unwrap();
+    let file = log.join(format!("{:020}.wal", record.segment));
+    let mut bytes = std::fs::read(&file).unwrap();
+    bytes[usize::try_from(record.offset).unwrap()] ^= 1;
+    std::fs::write(&file, bytes).unwrap();
+}
+
+#[tokio::test]
+async fn without_an_intact_log_the_directory_that_gets_furthest_is_used() {
+    let home = tempfile::tempdir().unwrap();
+    let old = leader(home.path()).await;
+    let dir = |name: &str| home.path().join(name);
+    let all = ["wal", "store", "snapshots", "identity.json"];
+    put(&old.handle, "a").await;
+    copy(&dir("n1"), &dir("older"), &all);
+    put(&old.handle, "b").await;
+    old.handle.snapshot().await.unwrap();
+    copy(
+        &dir("n1"),
+        &dir("snapshot"),
+        &["snapshots", "identity.json"],
+    );
+    for key in ["c", "d", "e", "f"] {
+        put(&old.handle, key).await;
+    }
+    for name in ["first", "last"] {
+        copy(
+            &dir("n1"),
+            &dir(name),
+            &["wal", "snapshots", "identity.json"],
+        );
+    }
+    stop(old).await;
+    copy(&dir("n1"), &dir("current"), &all);
+    damage_log(&dir("first"), <[_]>::first);
+    damage_log(&dir("last"), <[_]>::last);
+    damage_log(&dir("n1"), <[_]>::first);
+
+    let (knobs, journal) = (Knobs::default(), real::env("test").unwrap().journal);
+    let recovered_keys = |names: &[&str]| {
+        let dirs = Vec::from_iter(names.iter().map(|name| dir(name)));
+        let source = compare(&dirs, &knobs, &journal).unwrap();
+        let new_home = tempfile::tempdir().unwrap();
+        let config = Config::single_node(new_home.path());
+        let unfinished = source.begin(new(&config, &knobs)).unwrap();
+        (unfinished.finish().unwrap().keys, source.is_majority())
+    };
+    assert_eq!(recovered_keys(&["snapshot"]), (2, false));
+    assert_eq!(recovered_keys(&["first"]), (2, false));
+    let (keys, is_majority) = recovered_keys(&["first", "last", "snapshot"]);
+    assert!(keys >= 5 && !is_majority, "only the last batch is lost");
+    assert_eq!(recovered_keys(&["last", "n1"]), (6, false), "its store");
+    assert_eq!(recovered_keys(&["first", "older"]), (2, false));
+    assert_eq!(recovered_keys(&["last", "current"]), (6, true));
+
+    std::fs::remove_dir_all(dir("first").join("snapshots")).unwrap();
+    let refused = compare(&[dir("first")], &knobs, &journal).err().unwrap();
+    assert!(refused.contains("no intact snapshot"), "{refused}");
+}
+
 #[tokio::test]
 async fn a_version_that_does_not_read_the_feature_level_creates_no_cluster() {
     let (old_home, home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

@@ -173,7 +173,8 @@ fn a_log_continues_the_leader_s_snapshot_that_it_follows() {
         snapshot_of(dir.path(), CLUSTER, index, term);
         let path = dir.path().join(snapshot::file_name(index, term));
         let meta = snapshot::read_meta(&path).unwrap();
-        assert_eq!(continues_snapshot(&group, &meta), fits, "{index} {term}");
+        let continues = continues_snapshot(&group, meta.index, meta.term);
+        assert_eq!(continues, fits, "{index} {term}");
     }
 }
 

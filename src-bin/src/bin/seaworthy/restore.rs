@@ -262,7 +262,10 @@ fn comparison(source: &RecoverySource) -> String {
         let (Term(term), Index(index)) = one.last;
         vec![
             one.dir.display().to_string(),
-            one.member.to_string(),
+            match one.member.0 {
+                0 => "unknown".to_owned(),
+                id => id.to_string(),
+            },
             term.to_string(),
             index.to_string(),
             one.committed.to_string(),
@@ -278,6 +281,13 @@ fn comparison(source: &RecoverySource) -> String {
         "choice",
     ];
     let mut text = table::table(&heading, rows);
+    let best = &source.candidates[0];
+    if let Some(why) = &best.damage {
+        text += &format!(
+            "damaged: {}: {why}. Its newest intact store or snapshot is used, and its log up to the damage\n",
+            best.dir.display()
+        );
+    }
     for (dir, why) in &source.unusable {
         text += &format!("not usable: {}: {why}\n", dir.display());
     }
@@ -293,8 +303,12 @@ fn loss(source: &RecoverySource) -> String {
             "These are logs of a majority of the {voters} voters: no acknowledged write to keys or services is lost, if they are the current disks, not older copies. {TOPICS}"
         );
     };
+    let cause = match source.candidates[0].damage {
+        Some(_) => "the best directory has no intact log".to_owned(),
+        None => format!("{given} of {voters} voters are no majority"),
+    };
     let mut text = format!(
-        "WARNING: {given} of {voters} voters are no majority. Acknowledged writes after entry {} may be lost: it is the last one that the best log knows to be committed",
+        "WARNING: {cause}. Acknowledged writes after entry {} may be lost: it is the last one that the best log knows to be committed",
         loss.after
     );
     if loss.after_ms != 0 {
@@ -306,7 +320,10 @@ fn loss(source: &RecoverySource) -> String {
             loss.uncertain_entries
         );
     }
-    text + &format!(". Look for the data directories of the other managers first. {TOPICS}")
+    if given + source.unusable.len() < voters {
+        text += ". Look for the data directories of the other managers first";
+    }
+    text + &format!(". {TOPICS}")
 }
 
 fn comparison_json(source: &RecoverySource) -> Value {
@@ -314,6 +331,7 @@ fn comparison_json(source: &RecoverySource) -> Value {
         json!({
             "dir": one.dir, "cluster": one.cluster, "member": one.member,
             "last_term": one.last.0, "last_index": one.last.1, "committed": one.committed,
+            "damage": one.damage,
         })
     });
     let unusable = source.unusable.iter();
