@@ -25,6 +25,8 @@ pub enum Procedure {
     LostLogs,
     /// `cluster recover` from the disks of a minority or of a majority.
     Recover,
+    /// The logs of all managers are damaged or deleted, and `cluster recover` uses what is intact.
+    RecoverDamaged,
     /// A spare replaces a voter that is lost, but not one that is only cut off from the leader.
     Repair,
     /// `cluster restart`, and the restarts of older runbooks.

@@ -220,6 +220,10 @@ const FILES: &[(&str, &str)] = &[
         include_str!("../files/forced-recovery.toml"),
     ),
     (
+        "all-logs-damaged",
+        include_str!("../files/all-logs-damaged.toml"),
+    ),
+    (
         "automatic-repair",
         include_str!("../files/automatic-repair.toml"),
     ),

@@ -142,6 +142,7 @@ impl Run {
             }
             Procedure::LostLogs => restore::without_logs(self, &load).await,
             Procedure::Recover => recover::from_disks(self, &load).await,
+            Procedure::RecoverDamaged => recover::from_damaged_disks(self, &load).await,
             Procedure::Repair => repair::repair(self, &load).await,
             Procedure::Restart => restart::restart(self, &load).await,
             Procedure::Upgrade => restart::upgrade(self, &load).await,

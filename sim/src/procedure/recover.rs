@@ -2,10 +2,13 @@
 
 use super::checks::{self, Promise};
 use super::load::Load;
+use super::restore::expect_no_cluster;
 use super::{Run, bugs};
 use crate::timeline::FaultKind;
+use crate::trace::Level;
 use rand::seq::SliceRandom;
 use scenarios::Crash;
+use std::path::Path;
 use std::time::Duration;
 
 /// The manager that runs last has the newest files, and the worst log (U-5). If it was the leader,
@@ -84,4 +87,83 @@ pub(super) async fn from_disks(run: &Run, load: &Load) -> Result<(), String> {
     };
     new.add_managers(run, load, Some(&last)).await?;
     new.finish(run, load, &old, promise).await
+}
+
+/// No log is intact. In half of the runs the managers start, and move their data aside.
+#[expect(clippy::disallowed_methods, reason = "the disks are simulated")]
+pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), String> {
+    checks::create_secret(run).await?;
+    let (mut promise, only_the_end) = (Promise::default(), run.draw(0..2) == 0);
+    if !only_the_end {
+        run.pause(500..2_000).await;
+        let taken = run.leader().await?.1.snapshot().await;
+        let taken = taken.map_err(|error| format!("taking a snapshot: {error}"))?;
+        promise.chosen_entry = taken.index.0;
+    }
+    run.pause(2_000..5_000).await;
+    run.step("All managers lose power, and their logs are damaged.");
+    let old = run.end_cluster(load).await;
+    let names = run.cluster.manager_names();
+    for name in &names {
+        simdisk::disk(name).power_on();
+        damage_log(run, name, only_the_end)?;
+        run.recorder.clear_id(name);
+    }
+    if only_the_end {
+        run.recorder
+            .sometimes("only the ends of all logs were damaged");
+        promise.before = old.ended - Duration::from_secs(1);
+    } else if run.draw(0..2) == 0 {
+        run.recorder.sometimes("all logs and stores were damaged");
+        for name in &names {
+            let removed = std::fs::remove_dir_all(format!("/simdisk/{name}/data/store"));
+            removed.map_err(|error| format!("removing the store of {name}: {error}"))?;
+        }
+    }
+    if run.draw(0..2) == 0 {
+        run.step("The managers are started. They move their data aside, and wait.");
+        names
+            .iter()
+            .for_each(|name| run.cluster.start_process(name));
+        expect_no_cluster(run, load, &names).await?;
+        names.iter().for_each(|name| simdisk::disk(name).power_on());
+    }
+
+    run.step("The operator recovers the cluster from what is intact.");
+    let first = run.pick(&names);
+    let old_dir = |name: &String| match *name == first {
+        true => format!("/simdisk/{name}/data.old"),
+        false => format!("/simdisk/{name}/data"),
+    };
+    let moved = std::fs::rename(format!("/simdisk/{first}/data"), old_dir(&first));
+    moved.map_err(|error| format!("moving the directory of {first}: {error}"))?;
+    let dirs: Vec<String> = names.iter().map(old_dir).collect();
+    let line = format!("cluster recover {} --config {first}.toml", dirs.join(" "));
+    run.expect_refusal(&format!("{line} --yes"), "--accept-loss")
+        .await?;
+    let line = format!("{line} --yes --accept-loss");
+    let (new, printed) = run.create_cluster(&first, &line).await?;
+    promise.printed_entry = printed.number_after("after entry ")?;
+    new.add_managers(run, load, None).await?;
+    new.finish(run, load, &old, promise).await
+}
+
+/// Flips a bit in the last batch of the control log of `name`, or in any batch.
+fn damage_log(run: &Run, name: &str, only_the_end: bool) -> Result<(), String> {
+    let found = wal::inspect(Path::new(&format!("/simdisk/{name}/data/wal")));
+    let records = found.map_err(|error| error.to_string())?.items;
+    let places = Vec::from_iter(records.iter().map(|one| (one.segment, one.offset)));
+    let last = *places.last().ok_or(format!("{name} has no log"))?;
+    let (segment, offset) = if only_the_end {
+        last
+    } else {
+        run.pick(&places)
+    };
+    let mut files = super::files::read(name, &format!("data/wal/{segment:020}"));
+    let (path, bytes) = &mut files[0];
+    bytes[offset as usize] ^= 1;
+    let text = format!("a bit FLIPS in {path} at {offset}");
+    run.recorder.log(name, Level::Story, text);
+    super::files::write(name, &files);
+    Ok(())
 }

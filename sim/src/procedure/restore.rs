@@ -375,7 +375,11 @@ async fn restore_by_old_runbook(run: &Run, load: &Load) -> Result<(), String> {
 
 /// The managers `names` run without their logs. They must accept no write, and say why. Then they
 /// lose power.
-async fn expect_no_cluster(run: &Run, load: &Load, names: &[String]) -> Result<(), String> {
+pub(super) async fn expect_no_cluster(
+    run: &Run,
+    load: &Load,
+    names: &[String],
+) -> Result<(), String> {
     run.pause(3_000..5_000).await;
     for name in names {
         let condition = run.cluster.handle(name).map(|one| one.status().condition);
