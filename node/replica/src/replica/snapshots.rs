@@ -587,7 +587,8 @@ impl<M: StateMachine> Replica<M> {
     /// gets no response.
     pub(super) fn on_snapshot_fetched(&mut self, message: Message, is_here: bool) {
         self.snapshots.fetching = None;
-        if is_here && self.admit(&message) {
+        // The commit index may have changed since the offer was validated.
+        if is_here && self.admit(&message) && self.core.validate(&message).is_ok() {
             let index = Index(message.get_snapshot().get_metadata().index);
             self.snapshots.fetched.insert(index);
             self.core.step(message);

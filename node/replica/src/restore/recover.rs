@@ -11,7 +11,8 @@
 use super::source::{Source, salvage};
 use super::{NewCluster, RECOVERY_FILE, Unfinished, begin, check_level, claim, give_to_owner};
 use crate::datadir::{
-    DirLock, Dirs, MemberRef, former_data, is_log_unusable, lock_dir, read_identity_file,
+    DirLock, Dirs, MemberRef, former_data, is_log_unusable, is_quarantined, lock_dir,
+    read_identity_file,
 };
 use crate::host::groups_log;
 use crate::host::log_writer::from_wal;
@@ -438,7 +439,8 @@ fn best_damaged(
         *why = format!("{why}; its data ends with entry {}", candidate.last.1);
         // A majority that lacks a committed entry consists of older copies.
         let is_better = |other: &Candidate| {
-            candidate.committed > other.last.1 || (!is_majority && candidate.last > other.last)
+            let is_newer = candidate.last > other.last && other.committed <= candidate.last.1;
+            candidate.committed > other.last.1 || (!is_majority && is_newer)
         };
         if other.is_none_or(is_better) {
             best = Some((candidate, found.source));
@@ -466,6 +468,10 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
     let dirs = Dirs::new(dir);
     if !is_of_manager(&dirs) {
         return Err("it has no log: it is not the data directory of a manager".to_owned());
+    }
+    // Its log may be well-formed, but lack acknowledged entries. Only its parent records that.
+    if is_quarantined(dir) {
+        return Err("its manager has set it aside as unusable".to_owned());
     }
     let lock = lock_dir(dir)?;
     crate::level::check(&dirs, knobs.feature_level_max)?;

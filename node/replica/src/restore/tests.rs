@@ -339,6 +339,7 @@ async fn without_an_intact_log_the_directory_that_gets_furthest_is_used() {
     }
     stop(old).await;
     copy(&dir("n1"), &dir("current"), &all);
+    copy(&dir("n1"), &dir("damaged-1"), &all[..3]);
     damage_log(&dir("first"), <[_]>::first);
     damage_log(&dir("last"), <[_]>::last);
     damage_log(&dir("n1"), <[_]>::first);
@@ -359,6 +360,7 @@ async fn without_an_intact_log_the_directory_that_gets_furthest_is_used() {
     assert_eq!(recovered_keys(&["last", "n1"]), (6, false), "its store");
     assert_eq!(recovered_keys(&["first", "older"]), (2, false));
     assert_eq!(recovered_keys(&["last", "current"]), (6, true));
+    assert_eq!(recovered_keys(&["damaged-1"]), (6, false), "set aside");
 
     std::fs::remove_dir_all(dir("first").join("snapshots")).unwrap();
     let refused = compare(&[dir("first")], &knobs, &journal).err().unwrap();
