@@ -182,6 +182,10 @@ const FILES: &[(&str, &str)] = &[
     ),
     ("single-voter", include_str!("../files/single-voter.toml")),
     (
+        "late-promotion",
+        include_str!("../files/late-promotion.toml"),
+    ),
+    (
         "deposed-leader",
         include_str!("../files/deposed-leader.toml"),
     ),

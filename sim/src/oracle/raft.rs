@@ -132,6 +132,11 @@ impl RaftChecker {
                 term,
                 candidate,
             } => self.check_vote(*group, node, *term, *candidate),
+            // The reader must see each segment before the node deletes it. With TLS, nothing else
+            // may ask for the disk of a learner or a follower until then.
+            Event::Persisted { group, .. } if *group == CONTROL_GROUP => {
+                self.durability.disks.log_of_member(node);
+            }
             Event::Committed { group, index } => self.check_commit(node, *group, *index),
             Event::Applied {
                 group,
