@@ -31,17 +31,36 @@ const OPEN_FILES: u32 = 333;
 const TITLED: &str = "ulimit -Sn >limit; setsid env -i /bin/sh -c 'trap \"\" TERM HUP; echo $$ >child; while :; do /bin/sleep 1; done' & \
                       exec env -i /bin/sleep 1000";
 
+/// Runs its arguments with [`Rights::HidePid`], in a mount namespace of their own.
+const HIDE_PID: [&str; 6] = [
+    "unshare",
+    "--mount",
+    "sh",
+    "-c",
+    "mount -t proc -o hidepid=1 proc /proc && \
+     exec setpriv --reuid 65534 --regid 65534 --clear-groups \"$@\"",
+    "sh",
+];
+
 /// The privileges of a worker.
 #[derive(Debug, PartialEq, Eq)]
 enum Rights {
     /// Those of this test.
     Ours,
     None,
+    /// Those of `nobody`, with a `/proc` in which the processes of other users are unreadable.
+    HidePid,
     /// Those of `nobody`, plus this cgroup, like a systemd unit.
     Unit(PathBuf),
 }
 
 impl Rights {
+    /// Only root can try both.
+    fn with_and_without_cgroups() -> impl Iterator<Item = Self> {
+        let is_root = std::fs::metadata("/proc/self").unwrap().uid() == 0;
+        std::iter::once(Rights::Ours).chain(is_root.then_some(Rights::None))
+    }
+
     /// Creates a cgroup like that of our systemd unit; none if that is not possible here.
     fn unit() -> Option<Self> {
         let mut roots = ["/sys/fs/cgroup/unified", "/sys/fs/cgroup"]
@@ -190,12 +209,13 @@ fn run(home: &Path, line: &str, rights: &Rights, open_files: u32) -> Child {
     ]);
     match rights {
         Rights::Unit(unit) => shell.arg(unit),
+        Rights::HidePid => shell.arg("-").args(HIDE_PID),
         _ => shell.arg("-"),
     };
     shell
         .arg(env!("CARGO_BIN_EXE_seaworthy"))
         .args(line.split_whitespace());
-    if *rights != Rights::Ours {
+    if matches!(rights, Rights::None | Rights::Unit(_)) {
         shell.uid(NOBODY).gid(NOBODY);
     }
     let child = shell.spawn().unwrap();
@@ -273,6 +293,15 @@ fn task_with_changed_title_is_taken_over_without_cgroups() {
 }
 
 #[test]
+fn tasks_are_stopped_although_other_processes_are_unreadable() {
+    let tried = Command::new("env").args(HIDE_PID).arg("true").status();
+    match tried.unwrap().success() {
+        true => check_task_with_changed_title(Rights::HidePid),
+        false => eprintln!("cannot mount /proc here: nothing is tested"),
+    }
+}
+
+#[test]
 fn stopping_a_task_keeps_the_workers_unit() {
     match Rights::unit() {
         Some(rights) => check_task_with_changed_title(rights),
@@ -300,9 +329,7 @@ fn quit_stops_a_worker_with_its_tasks() {
 /// signal, and must not delay the stop.
 #[test]
 fn program_behind_a_shell_gets_its_grace_period() {
-    let is_root = std::fs::metadata("/proc/self").unwrap().uid() == 0;
-    let without_cgroups = is_root.then_some(Rights::None);
-    for rights in [Rights::Ours].into_iter().chain(without_cgroups) {
+    for rights in Rights::with_and_without_cgroups() {
         let dir = tempfile::tempdir().unwrap();
         let servers = cluster(dir.path());
         let mut worker = Worker::start(dir.path(), &servers, rights);
@@ -353,6 +380,26 @@ fn stopping_a_worker_gives_databases_their_grace_period() {
         [mode(""), mode("worker.state"), mode("secrets.key")],
         [0o711, 0o600, 0o600]
     );
+}
+
+/// `timeout` leaves the process group that the watchdog kills.
+#[test]
+fn single_writer_in_its_own_group_ends_with_its_worker() {
+    for rights in Rights::with_and_without_cgroups() {
+        let dir = tempfile::tempdir().unwrap();
+        let servers = cluster(dir.path());
+        let mut worker = Worker::start(dir.path(), &servers, rights);
+        let spec = json!({
+            "name": "db",
+            "command": ["timeout", "300", "sh", "-c", "echo $$ >pid; exec sleep 300"],
+            "volumes": [{ "volume": "data", "target": "/data" }],
+        });
+        create(&servers, &spec);
+        let pid = until(WAIT_TIMEOUT, "the writer", || worker.file("pid"));
+        assert!(is_alive(&pid));
+        worker.end("KILL");
+        until(WAIT_TIMEOUT, "its end", || (!is_alive(&pid)).then_some(()));
+    }
 }
 
 #[test]

@@ -6,7 +6,8 @@
 //! keeper kills all its children, and then exits in the same way as that process. The worker treats
 //! the keeper as the task's process: it finds the keeper by its marker and waits for it. Signals go
 //! to the process groups below the keeper. After a stop signal ([`announce_stop`]), the keeper
-//! first waits for the other processes in the task's process group.
+//! first waits for the other processes in the task's process group. When the watchdog of a tied
+//! task has ended, the keeper kills the task.
 //!
 //! A keeper costs a few megabytes. If a keeper itself is killed, descendants of an untied task that
 //! do not carry the marker any more survive.
@@ -24,6 +25,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 /// First argument of a program that must act as a keeper.
 pub const KEEP: &str = "keep-task";
@@ -33,6 +35,8 @@ const NOT_STARTED: u8 = 126;
 const SIGNALLED: i32 = 128;
 /// Tells a keeper that its task gets a stop signal. Keepers of earlier versions ignore it.
 const STOP_NOTICE: Signal = Signal::WINCH;
+/// Interval of the checks of a watchdog. It must be well below the margin of a lease.
+const WATCHDOG_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The command line of a keeper for the command `argv`. The task joins the process group `group`,
 /// or gets a new one if that is zero. The last `own` words are the task's program and arguments.
@@ -56,7 +60,7 @@ fn try_keep(arguments: &[String]) -> io::Result<WaitStatus> {
     let [group, own, argv @ ..] = arguments else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    let group = group.parse().map_err(io::Error::other)?;
+    let group: i32 = group.parse().map_err(io::Error::other)?;
     let own: usize = own.parse().map_err(io::Error::other)?;
     let (before, own) = argv.split_at(argv.len().saturating_sub(own));
     // Added here and not by the worker, because other users can read this program's own command
@@ -76,6 +80,9 @@ fn try_keep(arguments: &[String]) -> io::Result<WaitStatus> {
     rustix::process::set_child_subreaper(Some(getpid()))?;
     let is_stopping = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(STOP_NOTICE.as_raw(), Arc::clone(&is_stopping))?;
+    if group != 0 {
+        std::thread::Builder::new().spawn(move || kill_after_watchdog(group.cast_unsigned()))?;
+    }
     // The handle is dropped: the loop below waits for all children.
     let task = Command::new(program)
         .args(rest)
@@ -107,6 +114,20 @@ fn try_keep(arguments: &[String]) -> io::Result<WaitStatus> {
     }
 }
 
+/// Waits for the end of `watchdog`, and then kills all children until this program exits. A
+/// watchdog kills only its own process group, which the task may have left.
+fn kill_after_watchdog(watchdog: u32) {
+    while !real_proc::has_ended(watchdog) {
+        std::thread::sleep(WATCHDOG_INTERVAL);
+    }
+    loop {
+        for (pid, _) in children(std::process::id()).unwrap_or_default() {
+            send(pid, Signal::KILL);
+        }
+        std::thread::sleep(WATCHDOG_INTERVAL);
+    }
+}
+
 /// Call this before the task of the keeper `pid` gets a stop signal.
 pub(super) fn announce_stop(pid: u32) {
     send(pid, STOP_NOTICE);
@@ -135,7 +156,11 @@ fn ends_like(status: WaitStatus) -> u8 {
 fn children(parent: u32) -> io::Result<Vec<(u32, Stat)>> {
     let mut found = Vec::new();
     for pid in real_proc::all()? {
-        let stat = Stat::of(pid)?.filter(|stat| stat.parent == parent && !stat.is_dead());
+        let stat = match Stat::of(pid) {
+            // With `hidepid=1`, processes of other users are listed, but unreadable.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => continue,
+            stat => stat?.filter(|stat| stat.parent == parent && !stat.is_dead()),
+        };
         found.extend(stat.map(|stat| (pid, stat)));
     }
     Ok(found)

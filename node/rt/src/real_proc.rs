@@ -124,6 +124,11 @@ fn is_gone(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(gone)
 }
 
+/// Whether it is certain that no process with this id is alive.
+pub(super) fn has_ended(pid: u32) -> bool {
+    Stat::of(pid).is_ok_and(|stat| stat.as_ref().is_none_or(Stat::is_dead))
+}
+
 /// Ids of all processes.
 pub(super) fn all() -> io::Result<Vec<u32>> {
     let mut pids = Vec::new();

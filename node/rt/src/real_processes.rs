@@ -545,8 +545,7 @@ impl Inner {
 async fn kill_all(cgroup: &Cgroup) {
     let (mut pause, longest) = GONE_LOOK;
     // A process that cannot be read counts as alive.
-    let is_alive =
-        |pid: &u32| !matches!(Stat::of(*pid), Ok(stat) if stat.as_ref().is_none_or(Stat::is_dead));
+    let is_alive = |pid: &u32| !real_proc::has_ended(*pid);
     while cgroup.pids().iter().any(is_alive) {
         cgroup.kill();
         tokio::time::sleep(pause).await;
