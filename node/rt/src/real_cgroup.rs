@@ -144,7 +144,10 @@ impl Groups {
             if end.starts_with(rest) {
                 let dirs = self.places().map(|place| place.join(&name));
                 let cgroup = Cgroup(dirs.filter(|dir| dir.is_dir()).collect());
-                found.push((format!("{owner}{end}"), cgroup));
+                // Another thread may have removed the group since it was listed.
+                if !cgroup.0.is_empty() {
+                    found.push((format!("{owner}{end}"), cgroup));
+                }
             }
         }
         found.sort_by(|(a, _), (b, _)| a.cmp(b));
@@ -655,6 +658,15 @@ mod tests {
         assert_eq!(markers("/w#"), ["/w#1.1", "/w#1.2", "/w#11.1"]);
         assert_eq!(markers("/w%"), ["/w%1.1"]);
         assert_eq!(markers("/w#11.1"), ["/w#11.1"]);
+    }
+
+    #[test]
+    fn a_group_that_is_removed_during_a_listing_is_left_out() {
+        let root = tempfile::tempdir().unwrap();
+        let groups = find_v2(root.path(), "0::/\n").unwrap();
+        // It is listed, but no directory.
+        fs::write(groups.track.join(Groups::name("/w#1.1")), "").unwrap();
+        assert!(groups.marked("/w#").unwrap().is_empty());
     }
 
     #[test]
