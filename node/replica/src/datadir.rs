@@ -9,9 +9,7 @@ pub(crate) mod faults;
 mod quarantine;
 mod volumes;
 
-pub(super) use quarantine::{
-    former_data, is_quarantined, move_former_groups, rename_foreign_snapshots,
-};
+pub(super) use quarantine::{former_data, move_former_groups, rename_foreign_snapshots};
 pub(crate) use volumes::Volumes;
 
 use super::Shared;

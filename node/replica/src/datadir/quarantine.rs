@@ -82,14 +82,6 @@ pub(crate) fn former_data(dirs: &Dirs, incarnation: Incarnation) -> Dirs {
     }
 }
 
-/// Whether `dir` is a directory to which [`begin`] has moved data.
-pub(crate) fn is_quarantined(dir: &Path) -> bool {
-    // The path may be `.`, or a link.
-    let real = std::fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
-    let name = real.file_name().unwrap_or_default();
-    name.to_string_lossy().starts_with(QUARANTINE_PREFIX)
-}
-
 fn aside_in(dir: &Path, incarnation: Incarnation) -> PathBuf {
     dir.join(format!("{QUARANTINE_PREFIX}{incarnation}"))
 }

@@ -11,8 +11,7 @@
 use super::source::{Source, salvage};
 use super::{NewCluster, RECOVERY_FILE, Unfinished, begin, check_level, claim, give_to_owner};
 use crate::datadir::{
-    DirLock, Dirs, MemberRef, former_data, is_log_unusable, is_quarantined, lock_dir,
-    read_identity_file,
+    DirLock, Dirs, MemberRef, former_data, is_log_unusable, lock_dir, read_identity_file,
 };
 use crate::host::groups_log;
 use crate::host::log_writer::from_wal;
@@ -411,7 +410,7 @@ fn best_damaged(
     unusable: &mut [(PathBuf, String)],
     knobs: &Knobs,
 ) -> Result<Option<(Candidate, Source)>, String> {
-    let mut best: Option<(Candidate, Source)> = None;
+    let mut salvaged = Vec::new();
     for (dir, why) in unusable {
         let Some(one) = damaged.iter().find(|one| one.dirs.root == *dir) else {
             continue;
@@ -419,10 +418,8 @@ fn best_damaged(
         let found = match salvage(&one.dirs, one.member, knobs) {
             Ok(found) => found,
             Err(error) => {
-                *why = format!("{why}; {error}");
-                if !one.dirs.store.is_dir() {
-                    why.push_str("; if it has a directory damaged-*, give that one, too");
-                }
+                let advice = "if it has a directory damaged-*, give that one, too";
+                *why = format!("{why}; {error}; {advice}");
                 continue;
             }
         };
@@ -434,16 +431,25 @@ fn best_damaged(
             committed: found.committed,
             damage: Some(why.clone()),
         };
+        *why = format!("{why}; its data ends with entry {}", candidate.last.1);
+        salvaged.push((candidate, found.source));
+    }
+    // The one that is most likely to show that the intact logs are older copies comes first.
+    salvaged.sort_by_key(|(one, _)| std::cmp::Reverse((one.committed, one.last)));
+    let mut best: Option<(Candidate, Source)> = None;
+    for (candidate, source) in salvaged {
         let other = best.as_ref().map(|(other, _)| other).or(intact);
         check_same_cluster(&candidate, other.into_iter())?;
-        *why = format!("{why}; its data ends with entry {}", candidate.last.1);
-        // A majority that lacks a committed entry consists of older copies.
+        let committed_term = source.term_at(candidate.committed);
         let is_better = |other: &Candidate| {
+            // A majority that lacks a committed entry consists of older copies.
+            let is_outdated = candidate.committed > other.last.1 || committed_term > other.last.0;
+            let is_complete = is_majority && other.damage.is_none();
             let is_newer = candidate.last > other.last && other.committed <= candidate.last.1;
-            candidate.committed > other.last.1 || (!is_majority && is_newer)
+            is_outdated || (is_newer && !is_complete)
         };
         if other.is_none_or(is_better) {
-            best = Some((candidate, found.source));
+            best = Some((candidate, source));
         }
     }
     Ok(best)
@@ -469,14 +475,13 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
     if !is_of_manager(&dirs) {
         return Err("it has no log: it is not the data directory of a manager".to_owned());
     }
-    // Its log may be well-formed, but lack acknowledged entries. Only its parent records that.
-    if is_quarantined(dir) {
-        return Err("its manager has set it aside as unusable".to_owned());
-    }
     let lock = lock_dir(dir)?;
     crate::level::check(&dirs, knobs.feature_level_max)?;
-    let identity = read_identity_file(&dirs)?;
-    let lost = identity.as_ref().and_then(|file| file.lost.clone());
+    // A log that was moved aside may be well-formed, but lack acknowledged entries. The files that
+    // record this stay behind.
+    let identity = read_identity_file(&dirs)?
+        .ok_or("it has no identity.json, so its log may lack acknowledged entries")?;
+    let lost = identity.lost.clone();
     let no_log = lost.unwrap_or_else(|| "its log is missing or empty".to_owned());
     if !dirs.wal.is_dir() {
         return Err(no_log);
@@ -489,7 +494,7 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
         Err(error) => return Err(error.to_string()),
     };
     let genesis = crate::startup::checked_genesis(&dirs, &recovered)?.ok_or(no_log)?;
-    if is_log_unusable(&dirs, identity.as_ref(), genesis.incarnation)? {
+    if is_log_unusable(&dirs, Some(&identity), genesis.incarnation)? {
         return Err("its log lacks entries that it had acknowledged".to_owned());
     }
     let group = recovered.groups.get(&CONTROL_GROUP);

@@ -79,6 +79,12 @@ impl Source {
         last.map_or((term, index), |last| (Term(last.term), Index(last.index)))
     }
 
+    /// Term of the entry at `index`, which is the last one of the state or a later one.
+    pub(super) fn term_at(&self, index: Index) -> Term {
+        let entry = self.entries.iter().find(|one| one.index == index.0);
+        entry.map_or(self.state.applied.1, |one| Term(one.term))
+    }
+
     /// The voters after the last entry.
     pub(super) fn voters(&self) -> Result<Vec<NodeId>, String> {
         let mut conf = self.state.conf.clone();

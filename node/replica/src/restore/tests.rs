@@ -340,6 +340,7 @@ async fn without_an_intact_log_the_directory_that_gets_furthest_is_used() {
     stop(old).await;
     copy(&dir("n1"), &dir("current"), &all);
     copy(&dir("n1"), &dir("damaged-1"), &all[..3]);
+    copy(&dir("damaged-1"), &dir("renamed"), &all[..3]);
     damage_log(&dir("first"), <[_]>::first);
     damage_log(&dir("last"), <[_]>::last);
     damage_log(&dir("n1"), <[_]>::first);
@@ -361,10 +362,57 @@ async fn without_an_intact_log_the_directory_that_gets_furthest_is_used() {
     assert_eq!(recovered_keys(&["first", "older"]), (2, false));
     assert_eq!(recovered_keys(&["last", "current"]), (6, true));
     assert_eq!(recovered_keys(&["damaged-1"]), (6, false), "set aside");
+    assert_eq!(recovered_keys(&["renamed"]), (6, false));
 
     std::fs::remove_dir_all(dir("first").join("snapshots")).unwrap();
     let refused = compare(&[dir("first")], &knobs, &journal).err().unwrap();
     assert!(refused.contains("no intact snapshot"), "{refused}");
+    // A manager that has joined again has an empty store.
+    std::fs::create_dir_all(dir("first").join("store")).unwrap();
+    let refused = compare(&[dir("first")], &knobs, &journal).err().unwrap();
+    assert!(refused.contains("damaged-*"), "{refused}");
+}
+
+#[tokio::test]
+async fn older_copies_do_not_hide_the_best_damaged_directory() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = |name: &str| home.path().join(name);
+    let all = ["wal", "store", "snapshots", "identity.json"];
+    stop(leader(home.path()).await).await;
+    copy(&dir("n1"), &dir("older"), &all);
+    let old = leader(home.path()).await;
+    put(&old.handle, "a").await;
+    stop(old).await;
+    for name in ["damaged-short", "damaged-long"] {
+        copy(&dir("n1"), &dir(name), &all[..3]);
+    }
+    let (knobs, journal) = (Knobs::default(), real::env("test").unwrap().journal);
+    let best = |names: &[&str]| {
+        let dirs = Vec::from_iter(names.iter().map(|name| dir(name)));
+        compare(&dirs, &knobs, &journal).unwrap().candidates[0].clone()
+    };
+    let add_uncommitted = |name: &str| {
+        let (term, last) = best(&[name]).last;
+        let entry = |n| wal::Entry {
+            index: Index(last.0 + n),
+            term,
+            ..wal::Entry::default()
+        };
+        let (group, entries) = (CONTROL_GROUP, (1..=100u64).map(entry).collect());
+        let options = crate::startup::wal_options(&knobs);
+        let (mut log, _) = wal::Wal::open(&dir(name).join("wal"), options).unwrap();
+        log.append_and_sync(&[wal::Record::Entries { group, entries }])
+            .unwrap();
+    };
+    add_uncommitted("damaged-long");
+    let of_three = best(&["older", "damaged-short", "damaged-long"]).dir;
+    // Now only its term shows that this copy is older.
+    add_uncommitted("older");
+    let of_two = best(&["older", "damaged-short"]).dir;
+    assert_eq!(
+        [of_three, of_two],
+        [dir("damaged-long"), dir("damaged-short")]
+    );
 }
 
 #[tokio::test]

@@ -201,7 +201,7 @@ pub(crate) async fn recover(
     json["unusable_replicas"] = json!(recovered.unusable);
     let unusable = recovered.unusable.iter();
     let mut losses: String = unusable.map(|why| format!("not usable: {why}\n")).collect();
-    let missing = "no usable replica is in these directories";
+    let missing = "no usable replica is in these directories; also give any damaged-* in them";
     losses += &restore_topics::describe_losses(&recovered.losses, missing);
     let Some((created, partitions)) = recovered.cluster else {
         print(output, &json, &(text + &losses + LOSS_NOT_ACCEPTED))?;
