@@ -68,8 +68,8 @@ pub(crate) struct Control {
     /// Whether the state still contains history that was compacted.
     has_compacted_history: bool,
     level: FeatureLevel,
-    /// Time and value of the last timestamp of a fleet command.
-    last_timestamp: (Instant, u64),
+    /// Time and value of the timestamp from which those of later fleet commands count.
+    timestamp_base: (Instant, u64),
     /// True until this node has applied what it knew to be committed when it started.
     is_loading: bool,
     stopping: Option<Stopping>,
@@ -96,7 +96,7 @@ impl Control {
             revision: Revision(0),
             has_compacted_history: false,
             level: FeatureLevel::new(),
-            last_timestamp: (host.now(), 0),
+            timestamp_base: (host.now(), 0),
             is_loading: true,
             stopping: None,
         };
@@ -281,12 +281,8 @@ impl Control {
         let wall_ms = host.shared.env.clock.wall_ms();
         command.time_ms = wall_ms;
         if let Some(Op::Fleet(_) | Op::Site(_)) = command.op {
-            let now = host.now();
-            let (since, from_ms) = self.last_timestamp;
-            let passed = u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX);
-            let newest_ms = host.shared.fleet.fleet().newest_ms();
-            command.time_ms = wall_ms.max(from_ms.saturating_add(passed)).max(newest_ms);
-            self.last_timestamp = (now, command.time_ms);
+            let least_ms = wall_ms.max(host.shared.fleet.fleet().newest_ms());
+            command.time_ms = next_timestamp(&mut self.timestamp_base, host.now(), least_ms);
         }
         command
     }
@@ -399,4 +395,31 @@ impl Control {
 /// Responds with an error; the requester may have given up.
 fn respond_error<T>(reply: Reply<T>, error: Error) {
     drop(reply.send(Err(error)));
+}
+
+/// The value of `base` plus the time since, or `least_ms` if that is later. Only then `base` moves,
+/// because each move loses a fraction of a millisecond.
+fn next_timestamp(base: &mut (Instant, u64), now: Instant, least_ms: u64) -> u64 {
+    let passed = u64::try_from(now.since(base.0).as_millis()).unwrap_or(u64::MAX);
+    let counted_ms = base.1.saturating_add(passed);
+    if least_ms > counted_ms {
+        *base = (now, least_ms);
+    }
+    counted_ms.max(least_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Instant, next_timestamp};
+    use std::time::Duration;
+
+    #[test]
+    fn frequent_commands_do_not_stall_timestamps_after_a_clock_was_set_back() {
+        let mut base = (Instant::default(), 0);
+        assert_eq!(next_timestamp(&mut base, Instant::default(), 1_000), 1_000);
+        for step in 1..=10 {
+            let now = Instant(Duration::from_micros(500 * step));
+            assert_eq!(next_timestamp(&mut base, now, 0), 1_000 + step / 2);
+        }
+    }
 }
