@@ -200,6 +200,9 @@ impl Control {
         };
         let (machine, alarm) = (self.group.applier.machine(), self.damage_reporter(host));
         let job = self.reads.threads.ranges.run(move || {
+            if reply.is_closed() {
+                return;
+            }
             let found = current_view(&machine).and_then(|view| {
                 let found = read(&view);
                 alarm.check(&found);
