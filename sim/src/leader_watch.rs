@@ -3,10 +3,11 @@
 
 use crate::cluster::Cluster;
 use crate::oracle::leadership::{LeadershipChecker, ManagerState, bound};
+use crate::oracle::untrusted::UntrustedVoteChecker;
 use base::types::{CONTROL_GROUP, Index, NodeId, Role};
 use rt::Event;
 use scenarios::Action;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -23,8 +24,7 @@ struct WatchState {
     checker: LeadershipChecker,
     /// Number of events that were already read.
     events_read: usize,
-    /// Nodes that know that they have lost acknowledged entries.
-    distrusted: BTreeSet<NodeId>,
+    votes: UntrustedVoteChecker,
 }
 
 impl LeaderWatch {
@@ -106,6 +106,12 @@ impl WatchState {
         let mut wrong = Vec::new();
         cluster.recorder.read(|recorded| {
             for entry in &recorded.events[self.events_read..] {
+                wrong.extend(self.votes.check(&entry.place, &entry.event));
+                let halts = matches!(entry.event, Event::Poisoned { .. });
+                if halts && cluster.has_lying_disk(&entry.place) {
+                    self.votes.entries_lost(&entry.place);
+                    continue;
+                }
                 let Some(id) = ids.get(&entry.place) else {
                     continue;
                 };
@@ -115,20 +121,14 @@ impl WatchState {
                         index,
                         voters,
                         ..
-                    } => self.checker.configuration_applied(entry.at, *id, *index, voters),
-                    Event::Poisoned { .. } if cluster.has_lying_disk(&entry.place) => {
-                        self.distrusted.insert(*id);
-                    }
+                    } => self
+                        .checker
+                        .configuration_applied(entry.at, *id, *index, voters),
                     // Its supervisor starts it again, so no other check notices that.
                     Event::Poisoned { reason } if !is_halt_justified(cluster, reason) => {
                         let name = &entry.place;
                         wrong.push(format!("halts_without_io_error: {name} halts: {reason}"));
                     }
-                    Event::Voted {
-                        term, candidate, ..
-                    } if self.distrusted.contains(id) => wrong.push(format!(
-                        "untrusted_vote: node {id} knows that it has lost entries, but votes for node {candidate} in term {term}"
-                    )),
                     _ => {}
                 }
             }

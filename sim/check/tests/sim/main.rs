@@ -33,3 +33,4 @@ mod processor;
 mod rare;
 mod run_cache;
 mod support;
+mod untrusted;
