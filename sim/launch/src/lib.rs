@@ -26,7 +26,7 @@ const CFG: [&str; 2] = ["--cfg", "madsim"];
 const SEPARATOR: &str = "\u{1f}";
 
 /// The program to build and run: package, binary, profile.
-const PROGRAM: [&str; 6] = ["-p", "seaworthy", "--bin", "storm", "--profile", "sim"];
+const PROGRAM: [&str; 6] = ["-p", "storm", "--bin", "storm", "--profile", "sim"];
 
 /// Variables of cargo that users set themselves; all others come from an outer cargo.
 const KEPT_VARIABLES: [&str; 8] = [
