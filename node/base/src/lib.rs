@@ -3,7 +3,8 @@
 //! Reading order: [`types`], ids and positions; [`error`], the error that clients see; [`config`],
 //! the configuration file; [`knobs`], internal numbers that simulation varies; [`view`], the
 //! ordered map that holds the replicated state; [`map`], a persistent map; [`tolerant`], reading
-//! what newer versions wrote; [`feature_level`], what the members of a cluster may write;
+//! what newer versions wrote; [`json_text`], deserializing large types with little code;
+//! [`feature_level`], what the members of a cluster may write;
 //! [`format_version`], refusing what this version cannot read; [`disk_error`], kinds of file system
 //! errors; [`files`], durable changes; [`permissions`], files that only this user may read;
 //! [`browsers`], requests that web pages of other sites must not make.
@@ -17,6 +18,7 @@ pub mod error;
 pub mod feature_level;
 pub mod files;
 pub mod format_version;
+pub mod json_text;
 pub mod knobs;
 pub mod map;
 pub mod permissions;

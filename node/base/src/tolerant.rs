@@ -30,6 +30,17 @@ pub fn from_json<'de, T: Deserialize<'de>>(json: &'de [u8]) -> serde_json::Resul
     Ok(value)
 }
 
+/// What a reader does with a field that it does not know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UnknownFields {
+    Deny,
+    Ignore,
+}
+
+/// The newtype name that asks a deserializer whether it is tolerant. This one answers with
+/// `visit_some`, others with `visit_newtype_struct`.
+pub(crate) const IS_TOLERANT_NAME: &str = "seaworthy-is-tolerant";
+
 /// The value of a key that a hand-written visitor does not know. Deserializing it fails, unless
 /// unknown fields are ignored.
 pub struct UnknownField;
@@ -58,7 +69,7 @@ impl<'de> Deserialize<'de> for UnknownField {
 }
 
 /// A deserializer, seed or access that reads its inner values tolerantly.
-struct Tolerant<T>(T);
+pub struct Tolerant<T>(pub T);
 
 /// A visitor that forwards to `visitor` and reads inner values tolerantly.
 struct TolerantVisitor<V> {
@@ -104,6 +115,9 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Tolerant<D> {
         name: &'static str,
         visitor: V,
     ) -> Result<V::Value, D::Error> {
+        if name == IS_TOLERANT_NAME {
+            return visitor.visit_some(self.0);
+        }
         if name == UNKNOWN_FIELD_NAME {
             IgnoredAny::deserialize(self.0)?;
             return visitor.visit_unit();

@@ -14,6 +14,8 @@ use super::audit::AuditEntry;
 use super::secret::{KeyRotation, Version};
 use crate::report::{Observation, Registration, Report};
 use base::feature_level::Release;
+use base::json_text;
+use base::tolerant::UnknownFields;
 use base::types::{
     ClusterId, Epoch, GroupId, Incarnation, Index, NodeId, ServiceId, TaskId, Term, WorkerId,
 };
@@ -458,13 +460,16 @@ impl Command {
     }
 
     /// Parses a command that a person wrote, such as a step of a scenario. Unknown keys are errors.
+    #[inline] // So only its callers compile it, and the product has none.
     pub fn from_person(given: &serde_json::Value) -> Result<Command, String> {
-        let describe_error = |error: serde_json::Error| error.to_string();
-        let command = Command::deserialize(given).map_err(describe_error)?;
-        if let Some(spec) = given.get("spec") {
-            Spec::deserialize(spec).map_err(describe_error)?;
+        // Through text: a parser and a writer for `Value` would be compiled only for this function.
+        let describe_error = |error| json_text::without_position(&error);
+        let command = Command::from_json(given.to_string().as_bytes()).map_err(describe_error)?;
+        if let Some(spec) = given.get("spec").map(ToString::to_string) {
+            Spec::from_json(spec.as_bytes(), UnknownFields::Deny).map_err(describe_error)?;
         }
-        let known = serde_json::to_value(&command).map_err(describe_error)?;
+        let known: serde_json::Value =
+            serde_json::from_slice(&command.to_json()).map_err(describe_error)?;
         let mut keys = given.as_object().into_iter().flatten();
         match keys.find(|(key, _)| known.get(key).is_none()) {
             Some((key, _)) => Err(format!("unknown field `{key}`")),

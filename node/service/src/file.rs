@@ -4,7 +4,9 @@
 
 use super::project::{Project, Stack};
 use super::spec::Spec;
+use super::spec_serde::SpecInFile;
 use super::{compose, warren, yaml};
+use base::tolerant::UnknownFields;
 
 /// The contents of a file.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -60,9 +62,9 @@ pub fn read_in(name: &str, text: &str, project: &Project<'_>) -> Result<ParsedFi
     let named = |fault: String| vec![format!("{name}: {}", fault.trim_end())];
     match format_of(name).unwrap_or_else(|| guess(text)) {
         Format::Toml => toml::from_str(text)
-            .map(one)
+            .map(|SpecInFile(spec)| one(spec))
             .map_err(|error| named(error.to_string())),
-        Format::Json => serde_json::from_str(text)
+        Format::Json => Spec::from_json(text.as_bytes(), UnknownFields::Deny)
             .map(one)
             .map_err(|error| named(error.to_string())),
         Format::Yaml => {
@@ -121,6 +123,8 @@ mod tests {
             "{faults:?}"
         );
         let faults = read("a.toml", "name = 'web'\nreplica = 3\n", false).unwrap_err();
+        assert!(faults[0].contains("line 2"), "{faults:?}");
+        let faults = read("a.json", "\n{\"replica\": 3,\n\"name\": \"web\"}", false).unwrap_err();
         assert!(faults[0].contains("line 2"), "{faults:?}");
     }
 }

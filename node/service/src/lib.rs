@@ -4,11 +4,11 @@
 //! stored as the JSON of [`Spec`], so no conversion can lose anything. `docs/orchestration.md`
 //! defines all terms.
 //!
-//! Reading order: [`spec`], what an operator writes; [`check`], validation that reports all errors;
-//! [`constraint`], placement constraints; [`ports`], [`routes`] and [`upstreams`];
-//! [`traffic`], limits for connections; [`mod@file`], file formats, with `yaml`, `compose` and
-//! `warren`; [`project`], the surroundings of a Compose file; [`container`]; [`schedule`], times of
-//! jobs; [`units`], parsers for amounts; [`task`], the states of a task.
+//! Reading order: [`spec`], what an operator writes, with `spec_serde`; [`check`], validation that
+//! reports all errors; [`constraint`], placement constraints; [`ports`], [`routes`] and
+//! [`upstreams`]; [`traffic`], limits for connections; [`mod@file`], file formats, with `yaml`,
+//! `compose` and `warren`; [`project`], the surroundings of a Compose file; [`container`];
+//! [`schedule`], times of jobs; [`units`], parsers for amounts; [`task`], the states of a task.
 //!
 //! [`resilience`] has the tables inside `[traffic]`, and [`class`] the priorities of calls.
 //! About calls: [`policy`], which ones are let in; [`slo`] with [`latency`]; [`ramp`].
@@ -35,6 +35,7 @@ pub mod serde_arc;
 mod signal;
 pub mod slo;
 pub mod spec;
+mod spec_serde;
 mod standby;
 pub mod task;
 pub mod traffic;

@@ -22,8 +22,8 @@ pub use crate::traffic::{Breaker, Traffic};
 
 /// The specification of a service.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(example = Spec::example())]
+#[serde(remote = "Self", deny_unknown_fields)] // The traits are implemented in `spec_serde`.
+#[schemars(!remote, example = Spec::example())]
 pub struct Spec {
     /// Unique in the cluster. 1 to 63 of `a-z`, `0-9` and `-`, beginning and ending with a letter
     /// or digit.

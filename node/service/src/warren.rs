@@ -2,6 +2,7 @@
 //! `resources.cpu_limit` and `resources.memory_limit`.
 
 use super::spec::{Health, HealthCheck, Spec};
+use super::spec_serde::SpecInFile;
 use super::units;
 use super::yaml::{self, Node, ParseError, Value, error};
 use serde::de::Error as _;
@@ -17,7 +18,7 @@ pub(super) fn read(mut root: Node) -> Result<Spec, ParseError> {
         ),
         None => (None, None),
     };
-    let mut spec: Spec = yaml::read(&root)?;
+    let SpecInFile(mut spec) = yaml::read(&root)?;
     if let Some(node) = cpu {
         spec.resources.limits.cpu_milli = parsed(&node, units::cpu)?;
     }

@@ -443,12 +443,12 @@ impl<'de> de::MapAccess<'de> for Fields<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Spec;
+    use crate::spec_serde::SpecInFile;
 
     #[test]
     fn yaml_specification_is_parsed() {
         let text = "name: web\nreplicas: 3\ncommand: [sleep, 100]\nenv:\n  PORT: 8080\n  YES: true\nhealth:\n  check:\n    http:\n      port: 80\n      path: /h\nupdate: {order: stop-first}\n";
-        let spec: Spec = read(&parse(text).unwrap()).unwrap();
+        let SpecInFile(spec) = read(&parse(text).unwrap()).unwrap();
         assert_eq!((spec.replicas, &*spec.command[1]), (3, "100"));
         assert_eq!((&*spec.env["PORT"], &*spec.env["YES"]), ("8080", "true"));
         assert!(spec.health.is_some());
@@ -471,7 +471,7 @@ mod tests {
             ("a: *b\n", 1, ""),
         ] {
             let node = parse(text);
-            let fault = node.and_then(|node| read::<Spec>(&node)).unwrap_err();
+            let fault = node.and_then(|node| read::<SpecInFile>(&node)).unwrap_err();
             assert_eq!(fault.line, line, "{text}: {fault}");
             assert!(fault.message.contains(expected), "{text}: {fault}");
         }
