@@ -536,11 +536,6 @@ mod tests {
         _dir: tempfile::TempDir,
     }
 
-    fn free_port() -> u16 {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.local_addr().unwrap().port()
-    }
-
     async fn start(is_local: bool) -> Alone {
         let (env, dir) = (real::env("test").unwrap(), tempfile::tempdir().unwrap());
         let options = ProxyOptions {
@@ -552,7 +547,7 @@ mod tests {
         };
         let mut process = Process::new(&env, options.clone(), &options.arguments().unwrap());
         process.alone_max = ALONE_MAX;
-        let port = free_port();
+        let port = test_ports::address().port();
         let task = Backend {
             is_local,
             ..Backend::default()
@@ -620,12 +615,12 @@ mod tests {
     #[tokio::test]
     async fn host_ports_stay_open_when_a_stopped_worker_drops_them() {
         let proxy = start(true).await;
-        let own = free_port();
+        let own = test_ports::address().port();
         let listen = format!("0.0.0.0:{own}");
         let supervisor = Supervisor::new(&proxy.env, proxy.options, &listen).unwrap();
         let (_tables, followed) = watch::channel(Arc::new(proxy.table));
         supervisor.run(followed).await;
-        let port = free_port();
+        let port = test_ports::address().port();
         let named = |port| Named {
             name: "1.web".to_owned(),
             stack: None,

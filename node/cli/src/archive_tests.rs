@@ -19,7 +19,6 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -78,18 +77,11 @@ async fn command(line: &str, address: &str, storage: &Memory, output: &CapturedO
     Box::pin(run(words.map(str::to_owned).collect(), &context)).await
 }
 
-/// Its HTTP port is fixed, because the archive uses the address in the list of members. The system
-/// gives no such port to an outgoing connection.
-async fn config(home: &Path) -> Config {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let (env, mut config) = (real::env("free").unwrap(), Config::single_node(home));
-    loop {
-        let place = std::process::id() * 4 + NEXT.fetch_add(1, Ordering::Relaxed);
-        config.listen.http = format!("127.0.0.1:{}", 32_000 + place % 700);
-        if env.net.listen(&config.listen.http).await.is_ok() {
-            return config;
-        }
-    }
+/// Its HTTP port is fixed, because the archive uses the address in the list of members.
+fn config(home: &Path) -> Config {
+    let mut config = Config::single_node(home);
+    config.listen.http = test_ports::address().to_string();
+    config
 }
 
 async fn start(config: &mut Config, has_kafka: bool) -> Running {
@@ -120,7 +112,7 @@ async fn stop(running: Running) {
 #[tokio::test]
 async fn a_failing_storage_is_no_reason_to_leave_topics_out() {
     let home = tempfile::tempdir().unwrap();
-    let running = start_with_topic(&mut config(home.path()).await).await;
+    let running = start_with_topic(&mut config(home.path())).await;
     let storage = Memory {
         refuses_partitions: true,
         ..Memory::default()
@@ -149,7 +141,7 @@ async fn a_failing_storage_is_no_reason_to_leave_topics_out() {
 #[tokio::test]
 async fn topics_are_backed_up_as_soon_as_their_partitions_return() {
     let home = tempfile::tempdir().unwrap();
-    let mut config = config(home.path()).await;
+    let mut config = config(home.path());
     stop(start_with_topic(&mut config).await).await;
     let running = start(&mut config, false).await;
     let (address, clock) = (running.http_address.clone(), running.handle.clock().clone());

@@ -388,10 +388,7 @@ async fn outcome_is_unknown_if_the_connection_fails_during_a_write() {
 #[tokio::test]
 async fn refused_connection_makes_the_client_use_the_next_endpoint() {
     let world = TestServer::new().await;
-    let dead = {
-        let listener = world.env.net.listen("127.0.0.1:0").await.unwrap();
-        listener.local_address()
-    };
+    let dead = test_ports::address().to_string();
     let endpoints = vec![dead.clone(), world.address.clone()];
     let client = Client::with_options(&world.env, &world.tasks, endpoints, plain());
     client

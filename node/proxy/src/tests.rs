@@ -26,8 +26,8 @@ pub(crate) struct World {
     pub(crate) routes: Vec<Route>,
 }
 
-async fn free_port(env: &Env) -> u16 {
-    port(&*env.net.listen("127.0.0.1:0").await.unwrap())
+fn free_port() -> u16 {
+    test_ports::address().port()
 }
 
 pub(crate) fn port(listener: &dyn Listener) -> u16 {
@@ -45,7 +45,7 @@ impl World {
     }
 
     pub(crate) async fn with_env(env: Env, allows_loopback: bool) -> Self {
-        let (tasks, port) = (env.tasks(), free_port(&env).await);
+        let (tasks, port) = (env.tasks(), free_port());
         let (tables, received) = watch::channel(Arc::default());
         let limits = Limits {
             quiet_max: Duration::from_secs(2),
@@ -193,7 +193,7 @@ async fn a_client_that_has_stopped_sending_still_gets_its_response() {
 #[tokio::test]
 async fn a_task_that_cannot_be_reached_costs_no_request() {
     let world = World::new().await;
-    let (dead, web) = (free_port(&world.env).await, world.task().await);
+    let (dead, web) = (free_port(), world.task().await);
     world.publish(&[dead, web]);
     for _ in 0..10 {
         assert_eq!(ask(world.connect().await, "x").await, format!("{web} x"));
@@ -288,7 +288,7 @@ async fn connections_above_the_limit_wait_or_are_refused() {
 #[tokio::test]
 async fn a_breaker_closes_connections_at_once() {
     let world = World::new().await;
-    let dead = free_port(&world.env).await;
+    let dead = free_port();
     let breaker = Breaker {
         failures: 2,
         ..Breaker::default()
@@ -340,7 +340,7 @@ async fn one_caller_cannot_take_all_places_and_a_lost_task_frees_them() {
 async fn calls_are_counted_by_the_service_of_their_caller() {
     let world = World::new().await;
     world.publish(&[world.task().await]);
-    let upstream = free_port(&world.env).await;
+    let upstream = free_port();
     world
         .change(|table| {
             table.upstreams.insert(upstream, (ServiceId(7), web(80)));

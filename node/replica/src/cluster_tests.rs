@@ -32,10 +32,8 @@ pub(super) fn founder(name: &str, peer: &str) -> MemberConfig {
 }
 
 /// An unused address.
-pub(super) async fn free() -> String {
-    let env = real::env("free").unwrap();
-    let listener = env.net.listen("127.0.0.1:0").await.unwrap();
-    listener.local_address()
+pub(super) fn free() -> String {
+    test_ports::address().to_string()
 }
 
 /// Starts the node called `name` in `home`, with its peer listener at `peer`.
@@ -107,7 +105,7 @@ async fn with_learner(home: &Path, first: &str, second: &str) -> (Running, Runni
 #[tokio::test]
 async fn the_first_member_without_its_disk_does_not_bootstrap_another_cluster() {
     let home = tempfile::tempdir().unwrap();
-    let (first, second) = (free().await, free().await);
+    let (first, second) = (free(), free());
     let (n1, n2) = with_learner(home.path(), &first, &second).await;
     stop(n1).await;
     std::fs::remove_dir_all(home.path().join("n1")).unwrap();
@@ -130,7 +128,7 @@ async fn the_first_member_without_its_disk_does_not_bootstrap_another_cluster() 
 #[tokio::test]
 async fn a_new_cluster_next_to_an_older_one_refuses_writes_with_the_reason() {
     let home = tempfile::tempdir().unwrap();
-    let (first, second) = (free().await, free().await);
+    let (first, second) = (free(), free());
     let (n1, n2) = with_learner(home.path(), &first, &second).await;
     stop(n1).await;
     stop(n2).await;
@@ -148,7 +146,7 @@ async fn a_new_cluster_next_to_an_older_one_refuses_writes_with_the_reason() {
     let error = n1.handle.propose(put_command(), None).await.unwrap_err();
     assert_eq!(error.code, Code::ReadOnly);
 
-    let third = free().await;
+    let third = free();
     let add = MemberChange::Add {
         name: "n3".to_owned(),
         peer: third.clone(),
@@ -167,7 +165,7 @@ async fn a_new_cluster_next_to_an_older_one_refuses_writes_with_the_reason() {
 #[tokio::test]
 async fn a_restored_cluster_next_to_the_old_one_accepts_writes() {
     let home = tempfile::tempdir().unwrap();
-    let (first, second) = (free().await, free().await);
+    let (first, second) = (free(), free());
     let (n1, n2) = with_learner(home.path(), &first, &second).await;
     let taken = n1.handle.snapshot().await.unwrap();
     stop(n1).await;
@@ -201,7 +199,7 @@ async fn managers_find_each_other_after_all_addresses_changed() {
     let names = ["n1", "n2", "n3"];
     let mut cluster = None;
     for _ in 0..2 {
-        let peers = [free().await, free().await, free().await];
+        let peers = [free(), free(), free()];
         let members: Vec<MemberConfig> = (names.iter().zip(&peers))
             .map(|(name, peer)| founder(name, peer))
             .collect();
@@ -226,7 +224,7 @@ async fn managers_find_each_other_after_all_addresses_changed() {
 #[tokio::test]
 async fn a_watch_ends_on_a_node_without_a_leader() {
     let home = tempfile::tempdir().unwrap();
-    let (first, second) = (free().await, free().await);
+    let (first, second) = (free(), free());
     let (n1, n2) = with_learner(home.path(), &first, &second).await;
     let look = async || {
         let everything = HistoryQuery::new(Revision(1), "a", "b");
@@ -252,7 +250,7 @@ async fn a_watch_ends_on_a_node_without_a_leader() {
 async fn three_managers(home: &Path) -> (Vec<MemberConfig>, Vec<Running>) {
     let mut members = Vec::new();
     for name in ["n1", "n2", "n3"] {
-        members.push(founder(name, &free().await));
+        members.push(founder(name, &free()));
     }
     let mut nodes = Vec::new();
     for one in &members {

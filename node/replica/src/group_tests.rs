@@ -29,7 +29,7 @@ async fn start_three(home: &Path) -> Vec<Running> {
 }
 
 async fn start_three_with(home: &Path, knobs: &Knobs) -> Vec<Running> {
-    let peers = [free().await, free().await, free().await];
+    let peers = [free(), free(), free()];
     let members: Vec<MemberConfig> = (NAMES.iter().zip(&peers))
         .map(|(name, peer)| founder(name, peer))
         .collect();
@@ -181,7 +181,7 @@ async fn a_group_with_damaged_snapshots_gets_its_state_from_the_leader() {
 async fn the_only_member_does_not_start_without_its_state_although_it_is_no_founder() {
     const GROUP: GroupId = GroupId(1);
     let home = tempfile::tempdir().unwrap();
-    let peer = free().await;
+    let peer = free();
     let members = [founder("n1", &peer)];
     let start = || {
         start_with(
@@ -341,7 +341,7 @@ async fn small_group_ends_its_pause() -> bool {
 
 #[tokio::test]
 async fn a_saved_state_that_is_ahead_of_the_log_closes_all_groups() {
-    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let (home, peer) = (tempfile::tempdir().unwrap(), free());
     for round in 0..3 {
         let node = start_with(home.path(), ("n1", &peer), &[], false, Knobs::default()).await;
         let status = wait_for_status(&node, |status| status.role == Role::Leader).await;
@@ -367,7 +367,7 @@ async fn a_saved_state_that_is_ahead_of_the_log_closes_all_groups() {
 
 #[tokio::test]
 async fn the_first_group_gets_an_error_if_the_log_is_lost() {
-    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let (home, peer) = (tempfile::tempdir().unwrap(), free());
     let node = start_with(home.path(), ("n1", &peer), &[], false, Knobs::default()).await;
     wait_for_status(&node, |status| status.role == Role::Leader).await;
     std::fs::write(home.path().join("n1/groups-member"), "unreadable").unwrap();
@@ -400,7 +400,7 @@ async fn idle_groups_do_not_hold_back_the_log() {
         snapshot_log_bytes: 8 << 20,
         ..Knobs::default()
     };
-    let peer = free().await;
+    let peer = free();
     let value = "x".repeat(10_000);
     for round in 0..2 {
         let node = start_with(home.path(), ("n1", &peer), &[], false, knobs.clone()).await;
@@ -448,7 +448,7 @@ async fn a_closed_group_does_not_hold_back_the_log() {
         snapshot_log_bytes: 4 << 20,
         ..Knobs::default()
     };
-    let (peer, value) = (free().await, "x".repeat(10_000));
+    let (peer, value) = (free(), "x".repeat(10_000));
     for round in 0..3 {
         let node = start_with(home.path(), ("n1", &peer), &[], false, knobs.clone()).await;
         wait_for_status(&node, |status| status.role == Role::Leader).await;
@@ -501,7 +501,7 @@ async fn the_log_of_the_control_group_waits_for_no_other_group() {
         snapshot_margin: 5,
         ..Knobs::default()
     };
-    let peer = free().await;
+    let peer = free();
     let node = start_with(home.path(), ("n1", &peer), &[], false, knobs).await;
     wait_for_status(&node, |status| status.role == Role::Leader).await;
     let nodes = [node];

@@ -29,7 +29,7 @@ fn knobs() -> Knobs {
 }
 
 async fn start(home: &Path) -> Running {
-    let node = start_with(home, ("n1", &free().await), &[], false, knobs()).await;
+    let node = start_with(home, ("n1", &free()), &[], false, knobs()).await;
     wait_for_status(&node, |status| status.role == Role::Leader).await;
     node
 }

@@ -62,7 +62,7 @@ async fn the_level_follows_the_oldest_manager() {
     let home = home.path();
     let mut members = Vec::new();
     for name in ["n1", "n2", "n3"] {
-        members.push(founder(name, &free().await));
+        members.push(founder(name, &free()));
     }
     let mut nodes = Vec::new();
     for (member, level_max) in members.iter().zip([NEXT, NEXT, MAX]) {
@@ -104,7 +104,7 @@ async fn the_level_follows_the_oldest_manager() {
     nodes.push(back);
 
     // A new member with the old version is not admitted.
-    let late = founder("n4", &free().await);
+    let late = founder("n4", &free());
     let add = MemberChange::Add {
         name: late.name.clone(),
         peer: late.peer.clone(),

@@ -164,7 +164,7 @@ async fn assert_waits(node: &Running, words: &str) {
 /// Members of an earlier version that require TLS send nothing else.
 #[tokio::test]
 async fn repeated_tls_calls_hold_back_the_bootstrap() {
-    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let (home, peer) = (tempfile::tempdir().unwrap(), free());
     let n1 = start(home.path(), &peer, NewClusterAuth::Required).await;
     tokio::join!(call_with_tls(&peer), call_with_tls(&peer));
     assert_waits(&n1, "with TLS").await;
@@ -173,7 +173,7 @@ async fn repeated_tls_calls_hold_back_the_bootstrap() {
 
 #[tokio::test]
 async fn a_single_tls_call_does_not_prevent_the_bootstrap() {
-    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let (home, peer) = (tempfile::tempdir().unwrap(), free());
     let n1 = start(home.path(), &peer, NewClusterAuth::Off).await;
     call_with_tls(&peer).await;
     wait_for_status(&n1, |status| status.role == Role::Leader).await;
@@ -182,7 +182,7 @@ async fn a_single_tls_call_does_not_prevent_the_bootstrap() {
 
 #[tokio::test]
 async fn a_caller_that_has_stopped_holds_back_the_bootstrap() {
-    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let (home, peer) = (tempfile::tempdir().unwrap(), free());
     let n2 = TaskGroup::default();
     let own = answer_probes(&n2, "n1", 0).await;
     let n1 = start(home.path(), &peer, NewClusterAuth::Off).await;
@@ -196,7 +196,7 @@ async fn a_caller_that_has_stopped_holds_back_the_bootstrap() {
 
 #[tokio::test]
 async fn a_caller_of_an_unrelated_cluster_does_not_hold_back_the_bootstrap() {
-    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let (home, peer) = (tempfile::tempdir().unwrap(), free());
     let n2 = TaskGroup::default();
     let own = answer_probes(&n2, "n9", 0).await;
     let n1 = start(home.path(), &peer, NewClusterAuth::Off).await;
@@ -208,7 +208,7 @@ async fn a_caller_of_an_unrelated_cluster_does_not_hold_back_the_bootstrap() {
 
 #[tokio::test]
 async fn a_node_that_requires_auth_does_not_ask_a_caller_to_admit_it() {
-    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let (home, peer) = (tempfile::tempdir().unwrap(), free());
     let n2 = TaskGroup::default();
     let own = answer_probes(&n2, "n1", 0).await;
     let n1 = start(home.path(), &peer, NewClusterAuth::Required).await;
@@ -220,7 +220,7 @@ async fn a_node_that_requires_auth_does_not_ask_a_caller_to_admit_it() {
 
 #[tokio::test]
 async fn a_node_with_a_token_takes_no_identity_from_the_answer_to_a_probe() {
-    let (home, peer) = (tempfile::tempdir().unwrap(), free().await);
+    let (home, peer) = (tempfile::tempdir().unwrap(), free());
     let mut rng = real::env("n2").unwrap().rngs.stream("test");
     let token = JoinToken::generate(PrivateKey::generate(&mut rng).fingerprint(), &mut rng);
     let mut config = Config::single_node(home.path());
@@ -237,7 +237,7 @@ async fn a_node_with_a_token_takes_no_identity_from_the_answer_to_a_probe() {
 
 #[tokio::test]
 async fn a_call_to_one_founder_holds_back_all() {
-    let (home, peers) = (tempfile::tempdir().unwrap(), [free().await, free().await]);
+    let (home, peers) = (tempfile::tempdir().unwrap(), [free(), free()]);
     let n2 = TaskGroup::default();
     let n1 = start_founder(home.path(), &peers, 0, NewClusterAuth::Required).await;
     announce(&peers[0], &answer_probes(&n2, "n1", 0).await).await;
@@ -255,7 +255,7 @@ async fn a_call_to_one_founder_holds_back_all() {
 
 #[tokio::test]
 async fn no_founder_bootstraps_before_the_wait_of_each_is_over() {
-    let (home, peers) = (tempfile::tempdir().unwrap(), [free().await, free().await]);
+    let (home, peers) = (tempfile::tempdir().unwrap(), [free(), free()]);
     let (auth, hour) = (NewClusterAuth::Off, Duration::from_secs(3600));
     let n3 = start_founder_waiting(home.path(), &peers, 1, auth, hour).await;
     let n1 = start_founder(home.path(), &peers, 0, auth).await;
@@ -271,7 +271,7 @@ async fn no_founder_bootstraps_before_the_wait_of_each_is_over() {
 
 #[tokio::test]
 async fn tls_calls_do_not_hold_back_several_founders() {
-    let (home, peers) = (tempfile::tempdir().unwrap(), [free().await, free().await]);
+    let (home, peers) = (tempfile::tempdir().unwrap(), [free(), free()]);
     let n1 = start_founder(home.path(), &peers, 0, NewClusterAuth::Off).await;
     tokio::join!(call_with_tls(&peers[0]), call_with_tls(&peers[0]));
     let n3 = start_founder(home.path(), &peers, 1, NewClusterAuth::Off).await;
@@ -284,7 +284,7 @@ async fn tls_calls_do_not_hold_back_several_founders() {
 #[tokio::test]
 async fn a_late_founder_takes_its_identity_unless_another_cluster_lists_it() {
     for cluster in [7, 9] {
-        let (home, peers) = (tempfile::tempdir().unwrap(), [free().await, free().await]);
+        let (home, peers) = (tempfile::tempdir().unwrap(), [free(), free()]);
         let others = TaskGroup::default();
         let n1 = start_founder(home.path(), &peers, 0, NewClusterAuth::Required).await;
         let incarnation = incarnation_at(&peers[0]).await;
@@ -304,7 +304,7 @@ async fn a_late_founder_takes_its_identity_unless_another_cluster_lists_it() {
 
 #[tokio::test]
 async fn a_new_cluster_of_several_founders_is_contested_by_a_later_caller() {
-    let (home, peers) = (tempfile::tempdir().unwrap(), [free().await, free().await]);
+    let (home, peers) = (tempfile::tempdir().unwrap(), [free(), free()]);
     let n2 = TaskGroup::default();
     let n1 = start_founder(home.path(), &peers, 0, NewClusterAuth::Off).await;
     let n3 = start_founder(home.path(), &peers, 1, NewClusterAuth::Off).await;

@@ -96,7 +96,7 @@ async fn start_three(home: &Path) -> Vec<(Running, Arc<RwLock<()>>)> {
 async fn start_all(home: &Path, names: &[&str], knobs: Knobs) -> Vec<(Running, Arc<RwLock<()>>)> {
     let mut members = Vec::new();
     for name in names {
-        members.push(founder(name, &free().await));
+        members.push(founder(name, &free()));
     }
     let mut nodes = Vec::new();
     for one in &members {

@@ -1,6 +1,7 @@
 //! A manager with a damaged snapshot, a damaged store or a full disk. Real files.
 #![expect(clippy::disallowed_methods, reason = "damages files on purpose")]
 
+use crate::cluster_tests::free;
 use crate::stuck::stuck;
 use crate::testing::Running;
 use base::config::{Config, MemberConfig};
@@ -231,11 +232,7 @@ async fn free_space_is_checked_while_a_snapshot_is_written() {
 #[tokio::test]
 async fn a_leader_replaces_a_damaged_snapshot_for_a_joining_member() {
     let (home, env) = (tempfile::tempdir().unwrap(), real::env("n1").unwrap());
-    let free = async || {
-        let listener = env.net.listen("127.0.0.1:0").await.unwrap();
-        listener.local_address()
-    };
-    let addresses = [free().await, free().await];
+    let addresses = [free(), free()];
     let knobs = Knobs {
         snapshot_timeout: Duration::from_secs(1),
         snapshots_kept: 1,

@@ -292,7 +292,7 @@ async fn a_token_that_gets_a_certificate_is_counted() {
     env.clock.timeout(limit, saved).await.unwrap().unwrap();
     let role = json!({ "role": "manager" });
     let (_, made) = ask(&env, &first.http_address, "POST", "/v1/tokens", &role).await;
-    let peer = env.net.listen("127.0.0.1:0").await.unwrap().local_address();
+    let peer = test_ports::address().to_string();
     let add = MemberChange::Add {
         name: "n2".to_owned(),
         peer: peer.clone(),

@@ -8,7 +8,6 @@
 //! production supervisor.
 
 use crate::clock::RunClock;
-use crate::host::free_addresses;
 use crate::journal;
 use crate::plan::Plan;
 use crate::report::RunLog;
@@ -156,7 +155,7 @@ impl Cluster {
     ) -> Result<Self> {
         let names: Vec<String> = (1..=plan.nodes).map(|one| format!("n{one}")).collect();
         let workers: Vec<String> = (1..=plan.workers).map(|one| format!("w{one}")).collect();
-        let mut addresses = free_addresses(3 * names.len() + workers.len())?.into_iter();
+        let mut addresses = std::iter::repeat_with(|| test_ports::address().to_string());
         let mut of_each = || -> Vec<String> { addresses.by_ref().take(names.len()).collect() };
         let (http, peer, mut advertised) = (of_each(), of_each(), of_each());
         let is_gated = plan.needs_proxies();

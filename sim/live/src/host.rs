@@ -1,43 +1,10 @@
-//! The machine of a live run: free ports, a description of the hardware, and its load.
+//! The machine of a live run: a description of the hardware, and its load.
 
-use anyhow::{Result, bail};
 use rt::real;
 use std::fs::File;
 use std::io::{self, Write};
-use std::net::TcpListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
-
-/// Range of ports. They are below the kernel's range for outgoing connections, so that no client
-/// can occupy the port of a node that is down for a moment.
-const PORTS: std::ops::Range<u16> = 20_000..32_000;
-
-/// Returns `count` loopback addresses that are free now.
-pub(crate) fn free_addresses(count: usize) -> Result<Vec<String>> {
-    // Concurrent runs have neighbouring process ids. They start far apart in the range.
-    let begin = u64::from(std::process::id()) * STRIDE % PORTS.len() as u64;
-    let begin = u16::try_from(begin).unwrap_or_default();
-    let (first, last) = PORTS.clone().partition(|port| *port >= PORTS.start + begin);
-    let order: (Vec<u16>, Vec<u16>) = (first, last);
-    let all = order.0.into_iter().chain(order.1);
-    let address = all.map(|port| format!("127.0.0.1:{port}"));
-    let free: Vec<String> = address
-        .filter(|address| TcpListener::bind(address).is_ok())
-        .take(count)
-        .collect();
-    if free.len() < count {
-        bail!(
-            "only {} of {count} ports are free between {} and {}",
-            free.len(),
-            PORTS.start,
-            PORTS.end
-        );
-    }
-    Ok(free)
-}
-
-/// Distance between the start ports of two runs with neighbouring process ids. A prime.
-const STRIDE: u64 = 7_919;
 
 /// Describes this machine: cores, processor, memory, kernel.
 pub(crate) fn machine() -> String {
@@ -79,16 +46,6 @@ fn field(path: &str, name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn free_addresses_are_distinct_and_usable() {
-        let mut addresses = free_addresses(6).expect("some ports are free");
-        for address in &addresses {
-            TcpListener::bind(address).expect("it was free");
-        }
-        addresses.dedup();
-        assert_eq!(addresses.len(), 6);
-    }
 
     #[test]
     fn sync_duration_is_measured() {

@@ -10,7 +10,7 @@
 //! Reading order: [`plan`] draws a plan from a seed and refuses some scenarios, [`cluster`] manages
 //! the processes, [`nemesis`] carries out the steps, [`run`] is a whole run, [`journal`] reads
 //! nodes' logs, [`report`] is the output, [`cli`] the command line, [`clock`] the run's clock,
-//! [`host`] ports and hardware. For workers: [`task`] is the process of a task,
+//! [`host`] the hardware. For workers: [`task`] is the process of a task,
 //! [`process_recorder`] records those processes, [`proxy`] cuts workers off, [`observer`] polls the
 //! managers, [`workers`] manages workers and services.
 //!

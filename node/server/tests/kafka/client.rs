@@ -12,7 +12,6 @@ use rt::objects::Objects;
 use rt::{Env, Stream};
 use server::Running;
 use std::path::Path;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use stream_log::records::{ProducerStamp, Record, encode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,17 +19,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// Longer than any step here takes.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Listens on a port that the system gives to no outgoing connection, and that no other test of
-/// this process gets: a manager that was stopped must find it free again.
+/// Listens on a port that no other test gets: a manager that was stopped must find it free again.
 pub(crate) async fn listen(env: &Env) -> Box<dyn Listener> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let place = std::process::id() * 640 + NEXT.fetch_add(1, Ordering::Relaxed);
-        let address = format!("127.0.0.1:{}", 10_000 + place % 22_000);
-        if let Ok(listener) = env.net.listen(&address).await {
-            return listener;
-        }
-    }
+    let address = test_ports::address().to_string();
+    env.net.listen(&address).await.unwrap()
 }
 
 pub(crate) struct Node {
