@@ -62,7 +62,9 @@ fn the_simulator_pulls_no_images() {
                 .any(|name| dep["name"] == *name)
         })
     });
-    let users: Vec<_> = users.map(|node| node["id"].to_string()).collect();
+    // The program is no library, so the simulator cannot link it.
+    let users = users.map(|node| node["id"].to_string());
+    let users: Vec<_> = users.filter(|id| !id.contains("#seaworthy@")).collect();
     assert!(
         users.is_empty(),
         "{users:?} link registry, object-storage or bridge, which open real connections"

@@ -4,7 +4,8 @@
 //! set by hand, an ordinary `storm` and the test `sim/tests/seeds.rs` call [`exec`], which lets
 //! cargo build the simulated `storm` and runs it. Its target directory is `target/sim` and its
 //! profile `sim`, so neither build invalidates the other. A third build, in `target/edges`, counts
-//! the edges that the code of the node executes ([`exec_counting`]).
+//! the edges that the code of the node executes ([`exec_counting`]). Live runs need no
+//! simulation build ([`exec_live`]).
 //!
 //! Invariants: uses only std, so that it costs the ordinary build nothing; keeps the user's own
 //! flags (`RUSTFLAGS`); removes variables that an outer cargo has set for this process, because
@@ -16,8 +17,10 @@
 )]
 
 use std::ffi::OsString;
+use std::io::{BufRead, BufReader, IsTerminal};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, ExitStatus};
+use std::process::{Command, ExitCode, Stdio};
 
 /// Flags that turn a build into a simulation.
 const CFG: [&str; 2] = ["--cfg", "madsim"];
@@ -25,8 +28,11 @@ const CFG: [&str; 2] = ["--cfg", "madsim"];
 /// Separates flags in `CARGO_ENCODED_RUSTFLAGS`.
 const SEPARATOR: &str = "\u{1f}";
 
-/// The program to build and run: package, binary, profile.
-const PROGRAM: [&str; 6] = ["-p", "storm", "--bin", "storm", "--profile", "sim"];
+/// What cargo builds for the simulator.
+const SIMULATOR: [&str; 6] = ["-p", "storm", "--bin", "storm", "--profile", "sim"];
+
+/// What cargo builds for a live run. One command for both, so that they share their dependencies.
+const LIVE: [&str; 5] = ["-p", "live", "-p", "seaworthy", "--bins"];
 
 /// Variables of cargo that users set themselves; all others come from an outer cargo.
 const KEPT_VARIABLES: [&str; 8] = [
@@ -40,14 +46,14 @@ const KEPT_VARIABLES: [&str; 8] = [
     "CARGO_TERM_",
 ];
 
-/// Builds the simulated `storm` if necessary, runs it with `args` in the current folder, and
-/// returns its exit code.
+/// Builds the simulated `storm` if necessary, and replaces this process by it, with `args`. Returns
+/// only if that fails.
 pub fn exec<I>(args: I) -> ExitCode
 where
     I: IntoIterator,
     I::Item: Into<OsString>,
 {
-    build_and_run(args, command)
+    simulator("sim").exec(args, &[])
 }
 
 /// The same with a `storm` that counts edges, and with `variables` in its environment.
@@ -56,59 +62,18 @@ where
     I: IntoIterator,
     I::Item: Into<OsString>,
 {
-    build_and_run(args, |root, args| {
-        let mut command = counting(root, args);
-        command.envs(variables.iter().copied());
-        command
-    })
+    counting().exec(args, variables)
 }
 
-/// Runs the command that `make` returns for the workspace's folder and `args`.
-fn build_and_run<I>(args: I, make: impl FnOnce(&Path, &[OsString]) -> Command) -> ExitCode
-where
-    I: IntoIterator,
-    I::Item: Into<OsString>,
-{
-    let root = root();
-    if !root.join("Cargo.toml").is_file() {
-        eprintln!(
-            "storm builds the simulator from its sources, which are missing in {}",
-            root.display()
-        );
-        return ExitCode::FAILURE;
-    }
-    let args: Vec<OsString> = args.into_iter().map(Into::into).collect();
-    match make(&root, &args).status() {
-        Ok(status) => ExitCode::from(shell_exit_code(status)),
+/// The same with `storm-live`. It is built with `seaworthy`, which it runs. Both get the profile
+/// and the folder of this program.
+pub fn exec_live(args: &[OsString]) -> ExitCode {
+    match std::env::current_exe() {
+        Ok(own) => live(&own).exec(args, &[]),
         Err(error) => {
-            eprintln!("cannot run cargo: {error}");
+            eprintln!("cannot determine the path of this program: {error}");
             ExitCode::FAILURE
         }
-    }
-}
-
-/// Builds an ordinary `seaworthy` beside this program, whose folder is `dir`, so that both come
-/// from the same sources. Without sources it builds nothing, and the existing program is used.
-pub fn build_product(dir: &Path, release: bool) -> Result<(), String> {
-    let root = root();
-    let Some(target) = dir.parent().filter(|_| root.join("Cargo.toml").is_file()) else {
-        return Ok(());
-    };
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
-    for (name, _) in std::env::vars_os() {
-        if is_inherited(&name.to_string_lossy()) {
-            command.env_remove(&name);
-        }
-    }
-    command.args(["build", "--quiet", "-p", "seaworthy", "--bin", "seaworthy"]);
-    command.args(release.then_some("--release"));
-    command.arg("--manifest-path").arg(root.join("Cargo.toml"));
-    command.arg("--target-dir").arg(target);
-    match command.status() {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("cargo could not build seaworthy: {status}")),
-        Err(error) => Err(format!("cannot run cargo: {error}")),
     }
 }
 
@@ -137,25 +102,95 @@ fn root() -> PathBuf {
         .to_owned()
 }
 
-/// The cargo command for the simulator.
-fn command(root: &Path, args: &[OsString]) -> Command {
-    cargo_run(root, "sim", args)
+/// A program, and the cargo command that builds it.
+struct Build {
+    cargo: Command,
+    program: PathBuf,
 }
 
-/// The cargo command for the simulator that counts edges.
-fn counting(root: &Path, args: &[OsString]) -> Command {
-    let mut command = cargo_run(root, "edges", args);
-    command.env("RUSTC_WORKSPACE_WRAPPER", count_edges(root));
-    command
+impl Build {
+    fn exec<I>(mut self, args: I, variables: &[(&str, &str)]) -> ExitCode
+    where
+        I: IntoIterator,
+        I::Item: Into<OsString>,
+    {
+        if let Err(error) = self.build() {
+            eprintln!("{error}");
+            return ExitCode::FAILURE;
+        }
+        let mut program = Command::new(&self.program);
+        program.args(args.into_iter().map(Into::into));
+        let error = program.envs(variables.iter().copied()).exec();
+        eprintln!("cannot run {}: {error}", self.program.display());
+        ExitCode::FAILURE
+    }
+
+    /// Runs cargo and shows its messages, unless it had nothing to do.
+    fn build(&mut self) -> Result<(), String> {
+        if !root().join("Cargo.toml").is_file() {
+            let root = root().display().to_string();
+            return Err(format!(
+                "storm is built from its sources, which are missing in {root}"
+            ));
+        }
+        if std::io::stderr().is_terminal() && variable("CARGO_TERM_COLOR").is_none() {
+            self.cargo.arg("--color=always");
+        }
+        let cannot_run = |error| format!("cannot run cargo: {error}");
+        let cargo = self.cargo.stdin(Stdio::null()).stderr(Stdio::piped());
+        let mut cargo = cargo.spawn().map_err(cannot_run)?;
+        let messages = BufReader::new(cargo.stderr.take().expect("it is piped"));
+        let lines = messages.lines().map_while(Result::ok);
+        for line in lines.skip_while(|line| line.contains("Finished")) {
+            eprintln!("{line}");
+        }
+        match cargo.wait().map_err(cannot_run)? {
+            status if status.success() => Ok(()),
+            status => Err(format!("the build has failed: {status}")),
+        }
+    }
+}
+
+/// The simulator, in `target/{target}`.
+fn simulator(target: &str) -> Build {
+    let target = root().join("target").join(target);
+    let mut cargo = cargo_build(&target);
+    cargo.args(SIMULATOR).env_remove("RUSTFLAGS").env(
+        "CARGO_ENCODED_RUSTFLAGS",
+        flags(variable("CARGO_ENCODED_RUSTFLAGS"), variable("RUSTFLAGS")),
+    );
+    let program = target.join("sim").join("storm");
+    Build { cargo, program }
+}
+
+/// The simulator that counts edges. It needs line tables to say where an edge is.
+fn counting() -> Build {
+    let mut build = simulator("edges");
+    build.cargo.env("RUSTC_WORKSPACE_WRAPPER", count_edges());
+    build
+        .cargo
+        .env("CARGO_PROFILE_SIM_DEBUG", "line-tables-only");
+    build
 }
 
 /// The script that calls the compiler for the counting build.
-fn count_edges(root: &Path) -> PathBuf {
-    root.join("sim").join("launch").join("count-edges")
+fn count_edges() -> PathBuf {
+    root().join("sim").join("launch").join("count-edges")
 }
 
-/// The cargo command that builds `storm` in `target/{target}` and runs it with `args`.
-fn cargo_run(root: &Path, target: &str, args: &[OsString]) -> Command {
+/// The program for live runs, beside the program `own`.
+fn live(own: &Path) -> Build {
+    let dir = own.parent().unwrap_or(own);
+    let profile = dir.file_name().filter(|name| *name != "debug");
+    let mut cargo = cargo_build(dir.parent().unwrap_or(dir));
+    cargo.args(LIVE).arg("--profile");
+    cargo.arg(profile.unwrap_or("dev".as_ref()));
+    let program = dir.join("storm-live");
+    Build { cargo, program }
+}
+
+/// `cargo build` for this workspace, with the target directory `target`.
+fn cargo_build(target: &Path) -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     for (name, _) in std::env::vars_os() {
@@ -163,17 +198,9 @@ fn cargo_run(root: &Path, target: &str, args: &[OsString]) -> Command {
             command.env_remove(&name);
         }
     }
-    command.env(
-        "CARGO_ENCODED_RUSTFLAGS",
-        flags(variable("CARGO_ENCODED_RUSTFLAGS"), variable("RUSTFLAGS")),
-    );
-    command.env_remove("RUSTFLAGS");
-    command.args(["run", "--quiet"]).args(PROGRAM);
-    command.arg("--manifest-path").arg(root.join("Cargo.toml"));
-    command
-        .arg("--target-dir")
-        .arg(root.join("target").join(target));
-    command.arg("--").args(args);
+    command.args(["build", "--manifest-path"]);
+    command.arg(root().join("Cargo.toml"));
+    command.arg("--target-dir").arg(target);
     command
 }
 
@@ -199,15 +226,6 @@ fn flags(encoded: Option<String>, plain: Option<String>) -> String {
         flags.extend(CFG.map(str::to_owned));
     }
     flags.join(SEPARATOR)
-}
-
-/// The exit code as a shell reports it: 128 plus the signal's number for a process that a signal
-/// killed.
-fn shell_exit_code(status: ExitStatus) -> u8 {
-    use std::os::unix::process::ExitStatusExt;
-    let signalled = || status.signal().map(|signal| signal + 128);
-    let code = status.code().or_else(signalled).unwrap_or(1);
-    u8::try_from(code).unwrap_or(1)
 }
 
 #[cfg(test)]
@@ -240,37 +258,46 @@ mod tests {
         assert!(!is_inherited("PATH"));
     }
 
-    #[test]
-    fn cargo_command_ends_with_the_arguments() {
-        let command = command(&root(), &["run".into(), "--seeds".into()]);
-        let args: Vec<String> = command
-            .get_args()
-            .map(|arg| arg.to_string_lossy().into_owned())
-            .collect();
-        assert_eq!(args[0], "run");
-        assert_eq!(args[args.len() - 3..], ["--", "run", "--seeds"]);
-        assert!(args.iter().any(|arg| arg.ends_with("target/sim")));
+    fn args(build: &Build) -> String {
+        let args = build.cargo.get_args().map(|arg| arg.to_string_lossy());
+        args.collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn counting_build_has_its_own_folder_and_compiler_wrapper() {
-        let command = counting(&root(), &["run".into()]);
-        let has = |end: &str| {
-            let mut args = command.get_args().map(|arg| arg.to_string_lossy());
-            args.any(|arg| arg.ends_with(end))
+    fn simulator_has_its_own_folder() {
+        let build = simulator("sim");
+        assert!(args(&build).ends_with("target/sim -p storm --bin storm --profile sim"));
+        assert!(build.program.ends_with("target/sim/sim/storm"));
+    }
+
+    #[test]
+    fn counting_build_has_its_own_folder_a_compiler_wrapper_and_line_tables() {
+        let build = counting();
+        assert!(args(&build).contains("target/edges "));
+        assert!(build.program.ends_with("target/edges/sim/storm"));
+        let value = |wanted: &str| {
+            let mut variables = build.cargo.get_envs();
+            variables.find(|(name, _)| *name == wanted)?.1
         };
-        assert!(has("target/edges") && !has("target/sim"));
-        let wrapper = command.get_envs().find_map(|(name, value)| {
-            (name == "RUSTC_WORKSPACE_WRAPPER").then(|| PathBuf::from(value.unwrap_or_default()))
-        });
-        assert!(wrapper.is_some_and(|path| path.is_file()));
+        assert!(value("RUSTC_WORKSPACE_WRAPPER").is_some_and(|path| Path::new(path).is_file()));
+        assert!(value("CARGO_PROFILE_SIM_DEBUG").is_some_and(|level| level == "line-tables-only"));
+    }
+
+    #[test]
+    fn live_program_has_the_profile_and_folder_of_the_launcher() {
+        for (folder, profile) in [("debug", "dev"), ("release", "release")] {
+            let build = live(&Path::new("/out").join(folder).join("storm"));
+            let end = format!("/out -p live -p seaworthy --bins --profile {profile}");
+            assert!(args(&build).ends_with(&end), "{}", args(&build));
+            assert!(build.program.ends_with(format!("{folder}/storm-live")));
+        }
     }
 
     #[test]
     fn all_crates_of_the_node_but_two_are_instrumented_and_no_others() {
         let is_counted = |file: &str| {
             assert!(root().join(file).is_file(), "{file}");
-            let mut compiler = Command::new(count_edges(&root()));
+            let mut compiler = Command::new(count_edges());
             let called = compiler.args(["echo", "--crate-name", "a", file, "-C", "opt-level=3"]);
             let output = called.output().expect("the script starts");
             let text = String::from_utf8(output.stdout).expect("echo prints its arguments");

@@ -19,7 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Scenarios with workers start `seaworthy worker start` processes and real tasks, which behave
 /// like the simulated ones. A proxy cuts workers off. Scenarios with other steps are refused.
 #[derive(Parser)]
-#[command(name = "storm live", version)]
+#[command(name = "storm live", bin_name = "storm live", version)]
 struct Live {
     /// Scenario, such as leader-crash
     #[arg(required_unless_present = "plan", conflicts_with = "plan")]
@@ -37,7 +37,7 @@ struct Live {
     /// docs/live/leader-crash.json
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
-    /// Program to run as every node [default: `seaworthy` beside this program, built if needed]
+    /// Program to run as every node [default: `seaworthy` beside this program]
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// Keep the nodes' logs and data after a successful run too
@@ -45,7 +45,7 @@ struct Live {
     keep: bool,
 }
 
-/// Runs the command line in `args`. The first word is `live`.
+/// Runs the command line in `args`. The first word is the name of the program.
 pub fn main(args: Vec<OsString>) -> ExitCode {
     if args.get(1).is_some_and(|word| word == task::VERB) {
         let argv = args[2..]
@@ -129,11 +129,7 @@ fn program(args: &Live) -> Result<PathBuf> {
         return Ok(found);
     }
     let own = std::env::current_exe().context("cannot determine the path of this program")?;
-    let dir = own
-        .parent()
-        .context("the path of this program has no directory")?;
-    sim_launch::build_product(dir, !cfg!(debug_assertions)).map_err(anyhow::Error::msg)?;
-    let beside = dir.join("seaworthy");
+    let beside = own.with_file_name("seaworthy");
     anyhow::ensure!(
         beside.is_file(),
         "{} not found: build it with `cargo build -p seaworthy`, or pass --program",
@@ -146,7 +142,7 @@ fn program(args: &Live) -> Result<PathBuf> {
 fn build_of(program: &Path) -> &'static str {
     let folder = program.parent().and_then(Path::file_name);
     match folder.and_then(|name| name.to_str()) {
-        Some("release") => "release",
+        Some("release" | "dist") => "release",
         Some("debug") => "debug",
         _ => "unknown build",
     }

@@ -1,5 +1,5 @@
-//! The process of a task in a live run. It behaves like a simulated task. The program is `storm`
-//! itself, with another subcommand.
+//! The process of a task in a live run. It behaves like a simulated task. The program is
+//! `storm-live` itself, with another subcommand.
 //!
 //! [`TaskLauncher::convert`] converts a scenario's service specification to one that real workers
 //! can run. The task process sends its events to the [recorder](crate::process_recorder), one JSON
@@ -86,7 +86,7 @@ pub(crate) struct TaskIdentity {
 /// Settings for task processes.
 #[derive(Clone, Debug)]
 pub(crate) struct TaskLauncher {
-    /// Path of the `storm` program.
+    /// Path of the `storm-live` program.
     pub(crate) program: PathBuf,
     /// Address of the recorder.
     pub(crate) recorder: SocketAddr,
@@ -106,7 +106,7 @@ impl TaskLauncher {
             Some(_) => MISSING_PROGRAM.to_owned(),
             None => self.program.display().to_string(),
         };
-        cast.command = [program, "live".to_owned(), VERB.to_owned()].to_vec();
+        cast.command = vec![program, VERB.to_owned()];
         cast.command.extend(spec.command.iter().cloned());
         let alone = spec.volumes.iter().filter(|mount| !mount.shared);
         let alone: Vec<&str> = alone.map(|mount| mount.volume.as_str()).collect();
@@ -322,7 +322,7 @@ mod tests {
 
     fn stage() -> TaskLauncher {
         TaskLauncher {
-            program: PathBuf::from("/bin/storm"),
+            program: PathBuf::from("/bin/storm-live"),
             recorder: "127.0.0.1:9".parse().expect("it is an address"),
             locks: PathBuf::from("/tmp/locks"),
         }
@@ -333,7 +333,7 @@ mod tests {
         let mut spec = Spec::new("web", &["sim", "slow-start", "1s"]);
         spec.health = serde_json::from_str(r#"{"check":{"tcp":{"port":80}}}"#).expect("it is one");
         let cast = stage().convert(&spec).expect("it is possible");
-        let argv = ["/bin/storm", "live", VERB, "sim", "slow-start", "1s"];
+        let argv = ["/bin/storm-live", VERB, "sim", "slow-start", "1s"];
         assert_eq!(cast.command, argv);
         assert_eq!(cast.env[RECORDER_VAR], "127.0.0.1:9");
         let check = cast.health.expect("it has one").check;

@@ -1,6 +1,6 @@
-//! The program `storm`: the command line of the simulator. A normal build first builds the
-//! simulation build and then runs it. Only `storm live`, which drives real processes in real time,
-//! runs in the normal build itself.
+//! The program `storm`: the command line of the simulator. An ordinary build of it is only a
+//! launcher: it builds and runs the simulation build, or, for `storm live`, the program of the
+//! package `live`.
 
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {
@@ -10,8 +10,8 @@ fn main() -> std::process::ExitCode {
 #[cfg(not(madsim))]
 fn main() -> std::process::ExitCode {
     let args: Vec<std::ffi::OsString> = std::env::args_os().skip(1).collect();
-    if args.first().is_some_and(|word| word == "live") {
-        return live::main(args);
+    match args.split_first() {
+        Some((command, args)) if command == "live" => sim_launch::exec_live(args),
+        _ => sim_launch::exec(args),
     }
-    sim_launch::exec(args)
 }

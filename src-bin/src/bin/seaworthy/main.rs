@@ -29,7 +29,9 @@ mod worker;
 
 use cli::context::Entry;
 use cli::{Context, HostCommand};
+use object_storage::Access;
 use rt::{TaskGroup, real};
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -56,6 +58,16 @@ fn main() -> ExitCode {
     }
 }
 
+/// Opens a storage of backups.
+fn open_storage(
+    location: &str,
+    variables: &BTreeMap<String, String>,
+    writes: bool,
+) -> Result<backup::Storage, String> {
+    let access = if writes { Access::Write } else { Access::Read };
+    object_storage::open(location, variables, access)
+}
+
 /// A panic ends the process in every build, because a node must not continue without one of its
 /// tasks.
 fn abort_on_panic() {
@@ -71,7 +83,6 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     if std::process::id() == 1 && has_command(&args, &["worker", "dev"]) {
         return runtime.block_on(init::run(&args));
     }
-    #[cfg(not(madsim))]
     if args.get(1).is_some_and(|word| word == bridge::RUN_PROXY) {
         let ended = runtime.block_on(worker::run_proxy(&args[2..]));
         runtime.shutdown_background();
@@ -87,8 +98,8 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     .input(Box::new(io::stdin()))
     .reader(Box::new(read))
     .inspector(inspect)
-    .with_registries(Some(worker::images(None).map_err(io::Error::other)?))
-    .with_storage(Box::new(restore::open_storage))
+    .with_registries(Some(registry::images(None).map_err(io::Error::other)?))
+    .with_storage(Box::new(open_storage))
     .with_host(Box::new(|command| Box::pin(host(command))));
     let is_site_drill = has_command(&args, &["site"]) && args.iter().any(|word| word == "drill");
     let has_private_copies = has_command(&args, &["backup"]) || is_site_drill;
@@ -177,7 +188,7 @@ fn has_command(args: &[String], commands: &[&str]) -> bool {
     false
 }
 
-fn variables() -> std::collections::BTreeMap<String, String> {
+fn variables() -> BTreeMap<String, String> {
     std::env::vars_os().filter_map(text).collect()
 }
 

@@ -1,11 +1,10 @@
 //! `backup restore` and `cluster recover`: creates a cluster from a backup or from the data
-//! directories of an old one. Also the storages of backups.
+//! directories of an old one.
 //!
 //! The simulator compiles this file, too (`sim/src/lib.rs`), so these commands get their
 //! environment and their [`Printer`] from the caller.
 
 use crate::restore_topics;
-use backup::Storage;
 use backup::log::decode_entries;
 use base::config::Config;
 use base::knobs::Knobs;
@@ -22,7 +21,6 @@ use replica::restore::{
 };
 use rt::{Env, IoThread, real};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
@@ -38,30 +36,6 @@ struct Recovered {
     losses: Vec<PartitionLoss>,
     /// Why replicas could not be used.
     unusable: Vec<String>,
-}
-
-/// Opens a storage of backups.
-#[cfg(not(madsim))]
-pub(crate) fn open_storage(
-    location: &str,
-    variables: &BTreeMap<String, String>,
-    writes: bool,
-) -> Result<Storage, String> {
-    use object_storage::Access;
-    let access = if writes { Access::Write } else { Access::Read };
-    object_storage::open(location, variables, access)
-}
-
-/// The simulator links no object storage.
-#[cfg(madsim)]
-pub(crate) fn open_storage(
-    location: &str,
-    _: &BTreeMap<String, String>,
-    _: bool,
-) -> Result<Storage, String> {
-    Err(format!(
-        "{location} cannot be opened: this program was built for simulation"
-    ))
 }
 
 /// Creates a cluster from a backup, in the data directory of `config`.

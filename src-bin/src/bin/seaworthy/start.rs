@@ -13,13 +13,6 @@ pub(crate) async fn start(env: Env, config: Config, knobs: Knobs) -> Result<Runn
 }
 
 /// Opens the remote storage of topics, with credentials from the environment.
-#[cfg(not(madsim))]
 fn open_remote(location: &str) -> Result<Objects, String> {
     object_storage::open_remote(location, &crate::variables())
-}
-
-/// The simulator links no object storage.
-#[cfg(madsim)]
-fn open_remote(_: &str) -> Result<Objects, String> {
-    Err("this program was built for simulation".to_owned())
 }

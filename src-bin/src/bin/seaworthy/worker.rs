@@ -12,7 +12,7 @@ use base::knobs::Knobs;
 use cli::worker::WorkerOptions;
 use cli::{Error, Exit};
 use rt::process::ContainerRuntime;
-use rt::{Images, real};
+use rt::real;
 use rustix::process::{Resource, WaitOptions, getrlimit, setrlimit, wait};
 use service::spec::Amounts;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use worker::container::{ContainerConfig, ContainerExecutor};
 use worker::executor::Executor;
-use worker::network::{NetworkConfig, Networking};
+use worker::network::NetworkConfig;
 use worker::process::ProcessExecutor;
 use worker::{ProxyHandle, RunningWorker, WorkerConfig};
 
@@ -119,7 +119,6 @@ pub(crate) struct ExecutorOptions {
     /// Whether tasks and proxy end with this process, however it ends.
     pub(crate) ends_with_program: bool,
     /// Log filter of the proxy.
-    #[cfg_attr(madsim, expect(dead_code, reason = "it has no process of its own"))]
     pub(crate) log: String,
 }
 
@@ -161,8 +160,8 @@ pub(crate) async fn start(
         memory_bytes: given(machine.capacity.memory_bytes, host.memory_bytes),
     };
     config.data_dir = dir.clone();
-    let linux = Linux::new(&env, &config, means).map_err(|error| wrong(&error))?;
-    let networking = linux.networking(&env, &config, &means.network).await;
+    let proxy = proxy_supervisor(&env, &config, means).map_err(|error| wrong(&error))?;
+    let networking = bridge::networking(&env, &config, &means.network, &proxy).await;
     let networking = networking.map_err(|error| wrong(&error))?;
     let executor: Arc<dyn Executor> = match runtime {
         None => {
@@ -177,7 +176,7 @@ pub(crate) async fn start(
             tracing::info!(program = %runtime.program.display(), "using container runtime");
             let containers = ContainerConfig {
                 runtime,
-                images: images(means.registry_credentials.as_deref())
+                images: registry::images(means.registry_credentials.as_deref())
                     .map_err(|error| wrong(&error))?,
                 platform: host.platform,
             };
@@ -191,7 +190,8 @@ pub(crate) async fn start(
             }
         }
     };
-    let started = worker::start_with_proxy(env, config, knobs, executor, linux.proxy()).await;
+    let proxy: Arc<dyn ProxyHandle> = Arc::new(proxy);
+    let started = worker::start_with_proxy(env, config, knobs, executor, Some(proxy)).await;
     started.map_err(|error| Error::local(format!("the worker in {name} cannot start: {error}"), ""))
 }
 
@@ -205,73 +205,27 @@ fn container_runtime(named: Option<&Path>) -> std::io::Result<Option<ContainerRu
     real::container_runtime(named, &path)
 }
 
-/// The client for image registries. A simulation build has none.
-#[cfg(not(madsim))]
-pub(crate) fn images(credentials: Option<&Path>) -> Result<Images, String> {
-    registry::images(credentials)
-}
-
-#[cfg(madsim)]
-pub(crate) fn images(_: Option<&Path>) -> Result<Images, String> {
-    Ok(Images::none())
-}
-
-/// The proxy's process and the network of containers. A simulation build has neither.
-struct Linux(#[cfg(not(madsim))] bridge::Supervisor);
-
-#[cfg(not(madsim))]
-impl Linux {
-    fn new(env: &rt::Env, worker: &WorkerConfig, means: &ExecutorOptions) -> std::io::Result<Self> {
-        let advertised = match worker.machine.address.is_empty() {
-            true => &worker.listen,
-            false => &worker.machine.address,
-        };
-        let options = bridge::ProxyOptions {
-            dir: worker.data_dir.clone(),
-            publish_host: worker.publish_host.clone(),
-            log: means.log.clone(),
-            ends_with_worker: means.ends_with_program,
-            allows_loopback: base::config::is_loopback_address(advertised),
-        };
-        bridge::Supervisor::new(env, options, &worker.listen).map(Linux)
-    }
-
-    fn proxy(self) -> Option<Arc<dyn ProxyHandle>> {
-        Some(Arc::new(self.0))
-    }
-
-    async fn networking(
-        &self,
-        env: &rt::Env,
-        worker: &WorkerConfig,
-        config: &NetworkConfig,
-    ) -> Result<Networking, String> {
-        bridge::networking(env, worker, config, &self.0).await
-    }
-}
-
-#[cfg(madsim)]
-impl Linux {
-    fn new(_: &rt::Env, _: &WorkerConfig, _: &ExecutorOptions) -> std::io::Result<Self> {
-        Ok(Linux())
-    }
-
-    fn proxy(self) -> Option<Arc<dyn ProxyHandle>> {
-        None
-    }
-
-    async fn networking(
-        &self,
-        _: &rt::Env,
-        _: &WorkerConfig,
-        _: &NetworkConfig,
-    ) -> Result<Networking, String> {
-        Ok(Networking::default())
-    }
+/// Supervises the proxy's process, which also runs the network of containers.
+fn proxy_supervisor(
+    env: &rt::Env,
+    worker: &WorkerConfig,
+    means: &ExecutorOptions,
+) -> std::io::Result<bridge::Supervisor> {
+    let advertised = match worker.machine.address.is_empty() {
+        true => &worker.listen,
+        false => &worker.machine.address,
+    };
+    let options = bridge::ProxyOptions {
+        dir: worker.data_dir.clone(),
+        publish_host: worker.publish_host.clone(),
+        log: means.log.clone(),
+        ends_with_worker: means.ends_with_program,
+        allows_loopback: base::config::is_loopback_address(advertised),
+    };
+    bridge::Supervisor::new(env, options, &worker.listen)
 }
 
 /// Runs the proxy of the worker that has started this process.
-#[cfg(not(madsim))]
 pub(crate) async fn run_proxy(arguments: &[String]) -> std::io::Result<()> {
     let options = bridge::ProxyOptions::parse(arguments)?;
     let logging = logs::init(&options.log, LogFormat::Text, None);

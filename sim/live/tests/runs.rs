@@ -1,7 +1,9 @@
 //! Tests of `storm live` with short runs on real processes: a correct program passes, one that
 //! loses acknowledged writes fails, and scenarios that real processes cannot run are refused at the
 //! start.
-#![cfg(not(madsim))]
+//!
+//! They use the `seaworthy` that cargo has built last: run them together with its tests
+//! (`--workspace`), or after `cargo build`.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -10,27 +12,45 @@
     reason = "these tests run programs as the operating system does"
 )]
 
-mod common;
-
-use common::until;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
+use std::iter;
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Timeout for everything that is normally quick.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The program under test.
-const PRODUCT: &str = env!("CARGO_BIN_EXE_seaworthy");
+/// The program behind `storm live`.
+const LIVE: &str = env!("CARGO_BIN_EXE_storm-live");
+
+/// The program of the nodes. Cargo names only the programs of this package.
+fn product() -> String {
+    let path = Path::new(LIVE).with_file_name("seaworthy");
+    assert!(path.is_file(), "run `cargo build` first");
+    path.display().to_string()
+}
+
+/// Calls `look` until it returns something.
+fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        if let Some(found) = look() {
+            return found;
+        }
+        assert!(began.elapsed() < WAIT_TIMEOUT, "timeout: {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
 
 /// Runs `storm live`. Returns the exit code and all output.
 fn live(args: &[&str]) -> (i32, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_storm"));
-    command.arg("live").args(args).stdin(Stdio::null());
+    let mut command = Command::new(LIVE);
+    command.args(args).stdin(Stdio::null());
     let output = command.output().expect("the program was built");
     let text = [output.stdout, output.stderr].concat();
     (
@@ -92,12 +112,13 @@ fn killed_leader_is_replaced_without_lost_writes() {
     let kept = ["--record", record.to_str().unwrap()];
     let mut plan = short_plan("leader", "kill");
     // The speed of this machine is not under test.
+    plan["duration"] = json!({ "secs": 8, "nanos": 0 });
     for expectation in plan["scenario"]["expect"].as_array_mut().unwrap() {
         if expectation["unit"] == "ms" {
             expectation["max"] = json!(20_000.0);
         }
     }
-    let (code, text) = carry_out(dir.path(), &plan, PRODUCT, &kept);
+    let (code, text) = carry_out(dir.path(), &plan, &product(), &kept);
     assert_eq!(code, 0, "{text}");
     assert!(
         text.starts_with("LIVE, real processes, real time: leader-crash, seed 3"),
@@ -125,8 +146,9 @@ fn nodes_that_lose_acknowledged_writes_fail_the_run() {
     let dir = tempfile::tempdir().unwrap();
     let forgetful = dir.path().join("forgetful");
     // Each node starts with an empty disk. When all are restarted together, the data is lost.
+    let product = product();
     let script = format!(
-        "#!/bin/sh\n[ \"$1\" = server ] && rm -rf \"${{3%/*}}/data\"\nexec {PRODUCT} \"$@\"\n"
+        "#!/bin/sh\n[ \"$1\" = server ] && rm -rf \"${{3%/*}}/data\"\nexec {product} \"$@\"\n"
     );
     fs::write(&forgetful, script).unwrap();
     fs::set_permissions(&forgetful, Permissions::from_mode(0o755)).unwrap();
@@ -152,17 +174,15 @@ fn stopping_a_run_stops_its_processes() {
     let dir = tempfile::tempdir().unwrap();
     let plan = dir.path().join("plan.json");
     fs::write(&plan, short_plan("leader", "kill").to_string()).unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_storm"));
-    command
-        .args(["live", "--program", PRODUCT, "--plan"])
-        .arg(&plan);
+    let mut command = Command::new(LIVE);
+    command.args(["--program", &product(), "--plan"]).arg(&plan);
     command.env("TMPDIR", dir.path()).stdin(Stdio::null());
     let storm = command
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let home = until(WAIT_TIMEOUT, "a home with logs", || {
+    let home = until("a home with logs", || {
         let homes = fs::read_dir(dir.path())
             .unwrap()
             .map(|entry| entry.unwrap().path());
@@ -182,9 +202,7 @@ fn stopping_a_run_stops_its_processes() {
     };
     let all = ["n1", "n2", "n3"].map(address);
     for address in all {
-        until(WAIT_TIMEOUT, "a node that listens", || {
-            TcpStream::connect(address).ok()
-        });
+        until("a node that listens", || TcpStream::connect(address).ok());
     }
     let pid = storm.id().to_string();
     assert!(Command::new("kill").arg(pid).status().unwrap().success());
@@ -197,6 +215,45 @@ fn stopping_a_run_stops_its_processes() {
             "{address} is still served"
         );
     }
+}
+
+/// The processes that have not ended, each with its parent.
+fn processes() -> BTreeMap<u32, u32> {
+    let all = fs::read_dir("/proc").unwrap().flatten();
+    let with_parent = |dir: fs::DirEntry| {
+        let stat = fs::read_to_string(dir.path().join("stat")).ok()?;
+        let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
+        fields.next().filter(|state| *state != "Z")?;
+        let pid = dir.file_name().to_str()?.parse().ok()?;
+        Some((pid, fields.next()?.parse().ok()?))
+    };
+    all.filter_map(with_parent).collect()
+}
+
+fn descendants(root: u32) -> Vec<u32> {
+    let parents = processes();
+    let ancestors = |pid: &u32| iter::successors(parents.get(pid), |pid| parents.get(pid));
+    let is_below = |pid: &u32| ancestors(pid).any(|ancestor| *ancestor == root);
+    parents.keys().copied().filter(is_below).collect()
+}
+
+#[test]
+fn killing_a_run_ends_its_processes() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = Command::new(LIVE);
+    command.args(["worker-crash", "--seed", "1", "--program", &product()]);
+    command.env("TMPDIR", dir.path()).stdin(Stdio::null());
+    let mut storm = command.stdout(Stdio::null()).spawn().unwrap();
+    // At least three managers and a worker, each with its watchdog.
+    let started = until("its nodes", || {
+        Some(descendants(storm.id())).filter(|pids| pids.len() >= 8)
+    });
+    storm.kill().unwrap();
+    storm.wait().unwrap();
+    until(&format!("the end of {started:?}"), || {
+        let left = processes();
+        (!started.iter().any(|pid| left.contains_key(pid))).then_some(())
+    });
 }
 
 /// How long a worker is down or isolated in these tests: it misses heartbeats, but is not marked
@@ -212,7 +269,7 @@ fn killed_worker_loses_no_task() {
     let kept = ["--record", record.to_str().unwrap()];
     let changes = json!({ "who": "worker w1", "down_s": away() });
     let plan = plan_with_workers("worker-crash", "killed", &changes);
-    let (code, text) = carry_out(dir.path(), &plan, PRODUCT, &kept);
+    let (code, text) = carry_out(dir.path(), &plan, &product(), &kept);
     assert_eq!(code, 0, "{text}");
     for part in [
         "3 nodes, 2 workers, profile lan",
@@ -233,7 +290,7 @@ fn killed_worker_loses_no_task() {
 fn isolated_worker_keeps_its_tasks() {
     let dir = tempfile::tempdir().unwrap();
     let plan = plan_with_workers("worker-cut-off", "short", &json!({ "for_s": away() }));
-    let (code, text) = carry_out(dir.path(), &plan, PRODUCT, &[]);
+    let (code, text) = carry_out(dir.path(), &plan, &product(), &[]);
     assert_eq!(code, 0, "{text}");
     for part in [
         "is CUT OFF from all managers",
@@ -249,8 +306,9 @@ fn isolated_worker_keeps_its_tasks() {
 fn worker_that_stops_its_tasks_fails_the_run() {
     let dir = tempfile::tempdir().unwrap();
     let selfish = dir.path().join("selfish");
+    let product = product();
     let script = format!(
-        "#!/bin/sh\n[ \"$1\" = worker ] && exec {PRODUCT} \"$@\" --stop-tasks\nexec {PRODUCT} \"$@\"\n"
+        "#!/bin/sh\n[ \"$1\" = worker ] && exec {product} \"$@\" --stop-tasks\nexec {product} \"$@\"\n"
     );
     fs::write(&selfish, script).unwrap();
     fs::set_permissions(&selfish, Permissions::from_mode(0o755)).unwrap();
