@@ -1,15 +1,6 @@
 //! Backups with real processes: total loss, a lost majority, and a restore beside the old cluster.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "real processes and files"
-)]
 
-mod common;
-
-use common::{Server, three, until, wait_for_voters, whole};
+use crate::common::{Server, endpoints, three, until, wait_for_voters, whole};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -22,12 +13,10 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `seaworthy ARGS` against `servers`.
 fn run(servers: &[Server], args: &[&str]) -> Output {
-    let endpoints = servers.iter().map(|one| format!("http://{}", one.http));
-    let endpoints: Vec<String> = endpoints.collect();
     let mut command = Command::new(env!("CARGO_BIN_EXE_seaworthy"));
     command.args(args).env_clear();
-    if !endpoints.is_empty() {
-        command.env("SEAWORTHY_ENDPOINTS", endpoints.join(","));
+    if !servers.is_empty() {
+        command.env("SEAWORTHY_ENDPOINTS", endpoints(servers));
     }
     command.output().unwrap()
 }
@@ -121,7 +110,7 @@ fn cluster_is_restored_after_the_loss_of_all_machines() {
 
     json(&servers, &["key", "create", "ci", "--grant", "read"]);
     let made = json(&servers, &create);
-    let leader = common::leader(&servers);
+    let leader = crate::common::leader(&servers);
     assert_ne!(made["node"], servers[leader].name, "a follower takes it");
     json(&servers, &["kv", "put", "a", "after"]);
     let old = servers[0].cluster().unwrap();
@@ -263,7 +252,7 @@ fn lost_majority_is_recovered_from_the_best_log() {
     whole(&servers);
     json(&servers, &["secret", "create", "db", "--from-literal", "x"]);
     // One follower lags: it is not the one to continue with.
-    let lagging = (common::leader(&servers) + 1) % 3;
+    let lagging = (crate::common::leader(&servers) + 1) % 3;
     servers[lagging].kill();
     for value in ["1", "2", "3"] {
         json(&servers, &["kv", "put", "a", value]);
@@ -353,7 +342,7 @@ fn managers_whose_logs_are_all_damaged_are_recovered() {
                 .ok()
                 .filter(|log| log.contains("not voting"))
         };
-        common::until(Duration::from_secs(30), "the damage to be found", says_so);
+        crate::common::until(Duration::from_secs(30), "the damage to be found", says_so);
         server.kill();
     }
     let old = home.path().join("old");
@@ -396,7 +385,7 @@ fn archived_log_restores_any_moment_after_a_backup() {
     let second = json(&servers, &archive);
     assert!(second["last_entry"].as_u64() > first["last_entry"].as_u64());
     // Another leader, and another manager that is asked.
-    let leader = common::leader(&servers);
+    let leader = crate::common::leader(&servers);
     servers[leader].kill();
     json(&servers, &["kv", "put", "a", "2"]);
     let last = json(&servers, &archive);

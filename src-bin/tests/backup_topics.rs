@@ -1,16 +1,7 @@
 //! Topics with real processes: a restore after a total loss, a recovery from one disk, the
 //! comparison of replicas, and an automatic repair.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "real processes and files"
-)]
 
-mod common;
-
-use common::{Server, ask, free_ports, three, until, whole};
+use crate::common::{Server, ask, endpoints, free_ports, three, until, whole};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,12 +22,12 @@ type Records = BTreeMap<i64, String>;
 
 /// Runs `seaworthy LINE` against `servers`. Returns its exit code and what it prints.
 fn run(servers: &[Server], line: &str) -> (i32, String) {
-    let endpoints = servers.iter().map(|one| format!("http://{}", one.http));
-    let mut command = Command::new(common::PROGRAM);
+    let mut command = Command::new(crate::common::PROGRAM);
     command.args(line.split(' ')).env_clear();
     command.env("SEAWORTHY_TIMEOUT", "30s");
-    let endpoints = endpoints.collect::<Vec<_>>().join(",");
-    let output = command.env("SEAWORTHY_ENDPOINTS", endpoints).output();
+    let output = command
+        .env("SEAWORTHY_ENDPOINTS", endpoints(servers))
+        .output();
     let output = output.unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat());
     (output.status.code().unwrap(), text.unwrap())
@@ -240,7 +231,7 @@ fn topics_are_restored_after_the_loss_of_all_machines() {
     }
 
     wait_for_replicas(&servers);
-    common::wait_for_voters(&servers, 3);
+    crate::common::wait_for_voters(&servers, 3);
     servers[0].kill();
     for (partition, records) in written.iter().enumerate() {
         assert!(consume(&servers[1..], ("orders", partition)) == *records);
@@ -400,7 +391,7 @@ fn a_spare_gets_the_vote_and_the_replicas_of_a_lost_manager() {
     let known = fs::read_to_string(servers[0].home.join("node.toml")).unwrap();
     let members = &known[known.find("[[cluster.members]]").unwrap()..];
     let config = format!(
-        "name = 'spare'\ndata_dir = {data:?}\nprofile = 'lan'\n\
+        "name = 'spare'\ndata_dir = {data:?}\n\
          [listen]\nhttp = '{http}'\npeer = '{peer}'\nkafka = '{kafka}'\n\
          [cluster]\njoin = true\n{members}"
     );
@@ -416,7 +407,7 @@ fn a_spare_gets_the_vote_and_the_replicas_of_a_lost_manager() {
         name: "spare".to_owned(),
         http,
         home: dir,
-        program: common::PROGRAM.into(),
+        program: crate::common::PROGRAM.into(),
         child: None,
     });
     servers[3].start();
@@ -428,7 +419,7 @@ fn a_spare_gets_the_vote_and_the_replicas_of_a_lost_manager() {
         events.contains("repair.completed").then_some(events)
     });
     assert!(events.contains("n2, which was removed"), "{events}");
-    common::wait_for_voters(&servers, 3);
+    crate::common::wait_for_voters(&servers, 3);
     wait_for_replicas(&servers);
     assert_eq!(consume(&servers, ("orders", 0)), written);
 }

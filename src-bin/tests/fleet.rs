@@ -4,17 +4,8 @@
 //! This is a single test, because starting the fleet is expensive. Each timeout is a bound from
 //! docs/orchestration.md, section 7, plus a margin for a slow machine. Tasks write their process
 //! ids, so that the operating system and not the cluster proves that nothing was restarted.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "real processes, sockets and time are the point of this test"
-)]
 
-mod common;
-
-use common::{PROGRAM, Server, ask, free_ports, leader, logged, three, whole};
+use crate::common::{PROGRAM, Server, ask, free_ports, leader, logged, three, whole};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

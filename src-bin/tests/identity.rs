@@ -1,16 +1,7 @@
 //! Authentication with real processes: a cluster that requires it from the beginning, one that
 //! moves to it while a task runs, and one that is restored while tasks run.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "these tests run the program as the operating system does"
-)]
 
-mod common;
-
-use common::{PROGRAM, Server, ask, free_ports, logged, three, until, whole};
+use crate::common::{PROGRAM, Server, ask, free_ports, logged, three, until, whole};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -82,6 +73,14 @@ impl Operator {
                 None
             }
         })
+    }
+
+    /// Repeats a creation until the object exists: an attempt that times out may have succeeded.
+    fn create(&self, line: &str) {
+        until(WAIT_TIMEOUT, line, || match self.run(line) {
+            Ok(_) => Some(()),
+            Err(error) => error.contains("already exists").then_some(()),
+        });
     }
 
     /// Where workers of this cluster send their heartbeats.
@@ -210,7 +209,7 @@ fn cluster_moves_to_required_without_a_restart_of_a_task() {
     let spec = json!({ "name": "web", "replicas": 1, "command": ["sh", "-c", script] });
     let file = dir.path().join("web.json");
     fs::write(&file, spec.to_string()).unwrap();
-    operator.eventually(&format!("service create {}", file.display()));
+    operator.create(&format!("service create {}", file.display()));
     let task = tasks(&operator, 1);
 
     let refused = operator.run("cluster auth required").unwrap_err();
@@ -337,7 +336,7 @@ fn check_tokens_and_audit(operator: &Operator, dir: &Path) {
     saving.eventually("context set bob");
     let mut by_context = bob.with("HOME", dir.to_str().unwrap());
     by_context.endpoints.clear();
-    by_context.eventually("topic create orders --partitions 3");
+    by_context.create("topic create orders --partitions 3");
     // Each manager knows only where its own partitions end, and asks the others for the caller.
     until(WAIT_TIMEOUT, "the ends of all partitions", || {
         let topic = by_context.run("topic describe orders").ok()?;
@@ -484,7 +483,7 @@ fn new_cluster_is_closed_from_the_beginning_and_opened_on_a_managers_host() {
     let members = &text[text.find("[[cluster.members]]").unwrap()..];
     let (http, peer, data) = (ports[0], ports[1], home.join("data"));
     let text = format!(
-        "name = \"n3\"\ndata_dir = {data:?}\nprofile = \"lan\"\n[listen]\nhttp = \"{http}\"\npeer = \"{peer}\"\n\
+        "name = \"n3\"\ndata_dir = {data:?}\n[listen]\nhttp = \"{http}\"\npeer = \"{peer}\"\n\
          [cluster]\njoin = true\ntoken = {}\n{members}",
         token["token"]
     );
@@ -544,7 +543,7 @@ fn late_adoption_after_a_restore_restarts_no_task() {
     let script = format!("echo started >> {shown}/starts; exec sleep 1000");
     let spec = json!({ "name": "web", "replicas": 2, "command": ["sh", "-c", script] });
     fs::write(dir.path().join("web.json"), spec.to_string()).unwrap();
-    operator.eventually(&format!("service create {shown}/web.json"));
+    operator.create(&format!("service create {shown}/web.json"));
     let kept = tasks(&operator, 2);
     operator.eventually(&format!("backup create --storage {shown}/backups"));
     operator.eventually("service scale web 3");

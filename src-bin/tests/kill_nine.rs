@@ -5,22 +5,15 @@
 //! acknowledged write must exist at the end, with the acknowledged revision. One more key is
 //! written by all writers; its version must not be lower than the highest acknowledged one. The
 //! leader is killed in every second round, a follower in the others, and all three nodes at once in
-//! the last. `KILL_ROUNDS` sets the number of rounds. `ci/kill-nine` runs this test in release.
+//! the last. `KILL_ROUNDS` sets the number of rounds. `ci/kill-nine` runs more of them.
 //!
 //! This test cannot prove that data is synced: a killed process leaves the kernel's cache intact.
 //! The simulated disk tests that.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "real processes, sockets, threads and time are the point of this test"
-)]
 
-mod common;
-
-use common::writers::{Record, Stop, WRITERS, revisions_differ, verify, write};
-use common::{Server, leader, three, whole};
+use crate::common::writers::{
+    Record, Stop, WRITERS, revisions_differ, verify, wait_for_writes, write,
+};
+use crate::common::{Server, leader, three_with_profile, whole};
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
@@ -31,6 +24,8 @@ use std::time::Duration;
 const ROUNDS: usize = 3;
 /// How long writers run on a complete cluster, and then on one without a node.
 const CALM: Duration = Duration::from_millis(1_000);
+/// Pause of a writer between two writes.
+const PAUSE: Duration = Duration::from_millis(3);
 
 /// One round: writers run, a node is killed, writers continue, the node is restarted.
 fn round(number: usize, servers: &mut [Server]) {
@@ -46,7 +41,7 @@ fn round(number: usize, servers: &mut [Server]) {
 fn no_acknowledged_write_is_lost_to_sigkill() {
     let rounds = std::env::var("KILL_ROUNDS").map_or(ROUNDS, |text| text.parse().unwrap());
     let dir = tempfile::tempdir().unwrap();
-    let mut servers = three(dir.path());
+    let mut servers = three_with_profile(dir.path(), "lan");
     servers.iter_mut().for_each(Server::start);
     whole(&servers);
     let nodes: Vec<SocketAddr> = servers.iter().map(|one| one.http).collect();
@@ -54,21 +49,17 @@ fn no_acknowledged_write_is_lost_to_sigkill() {
     thread::scope(|scope| {
         for writer in 0..WRITERS {
             let (nodes, record, done) = (&nodes, &record, &done);
-            scope.spawn(move || write(writer, nodes, record, done));
+            scope.spawn(move || write(writer, PAUSE, nodes, record, done));
         }
         let _stop = Stop(&done);
         (0..rounds).for_each(|number| round(number, &mut servers));
+        wait_for_writes(&record, rounds * 20);
         servers.iter_mut().for_each(Server::kill);
         servers.iter_mut().for_each(Server::start);
         whole(&servers);
         thread::sleep(CALM);
     });
     let record = record.into_inner().unwrap();
-    assert!(
-        record.acknowledged.len() > rounds * 20,
-        "only {} writes were acknowledged",
-        record.acknowledged.len()
-    );
     revisions_differ(&record);
     verify(&servers, &record);
     let (acknowledged, unknown, gap) = (record.acknowledged.len(), record.unknown, record.gap);

@@ -1,16 +1,6 @@
 //! When a program that runs other processes is killed, all of them end, too.
-#![cfg(not(madsim))]
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "real processes and time are the point of this test"
-)]
 
-mod common;
-
-use common::{free_ports, until};
+use crate::common::{free_ports, until};
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::TcpStream;
@@ -109,11 +99,6 @@ fn seaworthy(args: &[&str], endpoint: &str) -> bool {
     ran.status.success()
 }
 
-/// A base port for `dev`, which takes ports up to 500 above it. Those of `free_ports` are higher.
-fn base() -> u16 {
-    10_000 + u16::try_from(std::process::id() % 90).unwrap()
-}
-
 fn dev(dir: &Path, base: u16) -> Program {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seaworthy"));
     command.args(["dev", "--managers", "1", "--workers", "1"]);
@@ -126,7 +111,7 @@ fn dev(dir: &Path, base: u16) -> Program {
 #[test]
 fn tasks_and_proxy_of_killed_dev_end() {
     let dir = tempfile::tempdir().unwrap();
-    let base = base();
+    let base = test_ports::dev_base();
     let program = dev(dir.path(), base);
     let endpoint = format!("http://127.0.0.1:{}", base + 1);
     let create = ["service", "create", "web", "--replicas", "2", "--wait"];
@@ -148,20 +133,6 @@ fn tasks_and_proxy_of_killed_dev_end() {
     });
     // Two tasks with one child each, one watchdog per task, and the proxy.
     all_end_with(program, 7);
-}
-
-#[test]
-fn nodes_of_killed_live_run_end() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_storm"));
-    command.args(["live", "worker-crash", "--seed", "1", "--program"]);
-    command.arg(env!("CARGO_BIN_EXE_seaworthy"));
-    command.stdin(Stdio::null()).stdout(Stdio::null());
-    let program = Program(command.stderr(Stdio::null()).spawn().unwrap());
-    // At least three managers and a worker, each with its watchdog.
-    until(SOON, "its nodes", || {
-        (descendants(program.0.id()).len() >= 8).then_some(())
-    });
-    all_end_with(program, 8);
 }
 
 #[test]

@@ -3,17 +3,8 @@
 //!
 //! Every wait has a timeout. The expected messages are looked up in the node's log. `kill_nine.rs`
 //! tests lost writes after SIGKILL.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "real processes, sockets and time are the point of these tests"
-)]
 
-mod common;
-
-use common::until;
+use crate::common::until;
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -50,7 +41,10 @@ impl Node {
     }
 
     fn start(&mut self) {
-        self.child = Some(common::serve(common::PROGRAM.as_ref(), &self.home));
+        self.child = Some(crate::common::serve(
+            crate::common::PROGRAM.as_ref(),
+            &self.home,
+        ));
     }
 
     fn signal(&self, name: &str) {
@@ -100,7 +94,7 @@ impl Drop for Node {
 
 /// Free addresses.
 fn free(count: usize) -> Vec<String> {
-    let free = common::free_ports(count);
+    let free = crate::common::free_ports(count);
     free.iter().map(ToString::to_string).collect()
 }
 

@@ -1,16 +1,7 @@
 //! A node with a low limit of open files: clients never use the descriptors that log and store
 //! need.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "a real process under a real limit is the point of this test"
-)]
 
-mod common;
-
-use common::{Server, ask, three, until, whole};
+use crate::common::{Server, ask, three, until, whole};
 use serde_json::Value;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};

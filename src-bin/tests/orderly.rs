@@ -1,17 +1,8 @@
 //! Workers with the behaviour of real programs: databases that need time to stop, programs that
 //! change their title, daemons with their own sessions; and hosts where a worker cannot create
 //! cgroups.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "these tests run the program as the operating system does"
-)]
 
-mod common;
-
-use common::{Server, ask, free_ports, logged, three, until, whole};
+use crate::common::{Server, ask, free_ports, logged, three, until, whole};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};

@@ -1,9 +1,4 @@
 //! Tests of the program as a process: exit codes, output streams, files, and errors at the start.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "these tests run the program as the operating system does"
-)]
 
 use std::collections::BTreeSet;
 use std::io::Write;

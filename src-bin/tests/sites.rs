@@ -1,18 +1,9 @@
 //! Two sites with real processes and TLS: `kill -9` of the primary under load, a forced failover,
 //! the export of what was lost, and a planned failover back. Then an automatic failover, a standby
 //! with a seed, services and a follower, and one with a topic.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "these tests run the program as the operating system does"
-)]
 
-mod common;
-
-use common::writers::Stop;
-use common::{PROGRAM, Server, ask, free_ports, logged, signal, three, until};
+use crate::common::writers::Stop;
+use crate::common::{PROGRAM, Server, ask, free_ports, logged, signal, three, until};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -94,6 +85,7 @@ impl Operator {
                             .unwrap()
                             .insert(key, put["revision"].as_u64().unwrap());
                     }
+                    thread::sleep(Duration::from_millis(100)); // Each write starts a process.
                 }
             });
             let count = || written.lock().unwrap().len();
@@ -126,9 +118,7 @@ impl Site {
         let mut servers = three(&home);
         for server in &mut servers {
             let file = server.home.join("node.toml");
-            let config = fs::read_to_string(&file)
-                .unwrap()
-                .replace("\"lan\"", "\"edge\"");
+            let config = fs::read_to_string(&file).unwrap();
             let kafka = free_ports(1)[0];
             let required =
                 format!("kafka = '{kafka}'\n[cluster]\nauth = 'required'\n[[cluster.members]]");

@@ -1,15 +1,6 @@
 //! A stack and the daily commands, with real processes. `ci/containers` does this with containers.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "these tests run the program as the operating system does"
-)]
 
-mod common;
-
-use common::{PROGRAM, Server, ask, free_ports, logged, signal, three, whole};
+use crate::common::{PROGRAM, Server, ask, free_ports, logged, signal, three, whole};
 use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
@@ -175,7 +166,7 @@ fn runs_daily_commands(shell: &Shell, worker: SocketAddr) {
             started.display()
         );
         scope.spawn(move || shell.run(&line, 137));
-        common::until(std::time::Duration::from_secs(90), "exec", || {
+        crate::common::until(std::time::Duration::from_secs(90), "exec", || {
             started.exists().then_some(())
         });
         shell.run("service restart shop-web --wait", 0);

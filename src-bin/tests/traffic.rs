@@ -1,17 +1,9 @@
 //! Published ports with real processes: requests under load while tasks are replaced, moved and
 //! killed, while no manager runs, and while worker and proxy are killed and upgraded.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "these tests run the program as the operating system does"
-)]
 
-mod common;
 mod ramp;
 
-use common::{PROGRAM, Server, ask, free_ports, logged, signal, task_ports, three, until, whole};
+use crate::common::{PROGRAM, Server, ask, free_ports, logged, signal, three, until, whole};
 use serde_json::{Value, json};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -82,7 +74,7 @@ impl Worker {
         let join: Vec<String> = join.collect();
         let (name, home) = (format!("w{number}"), dir.join(format!("w{number}")));
         std::fs::create_dir(&home).unwrap();
-        let (join, ports) = (join.join(","), task_ports());
+        let (join, ports) = (join.join(","), test_ports::task_ports());
         let line = format!(
             "worker start --join {join} --token {token} --name {name} --listen {http} --publish-address {host} --task-ports {ports} --cpu 2 --memory 1GiB --data-dir"
         );
@@ -249,7 +241,7 @@ fn a_published_port_answers_everywhere_whatever_happens_to_its_tasks() {
     let mut spec = json!({
         "name": "web",
         "replicas": 3,
-        "command": [program, "--exact", "task_server", "--nocapture"],
+        "command": [program, "--exact", "traffic::task_server", "--nocapture"],
         "ports": [{ "host": port, "target": 80 }],
         "health": { "check": { "http": { "port": 80, "path": "/" } }, "interval_ms": 500 },
         "restart": { "delay_ms": 100 },
@@ -318,7 +310,7 @@ fn without_managers_workers_tell_each_other_what_is_down_and_what_is_back() {
     let spec = json!({
         "name": "web",
         "replicas": 2,
-        "command": [std::env::current_exe().unwrap(), "--exact", "task_server", "--nocapture"],
+        "command": [std::env::current_exe().unwrap(), "--exact", "traffic::task_server", "--nocapture"],
         "placement": { "constraints": ["node.name == w1"] },
         "ports": [{ "host": port, "target": 80 }],
         "health": { "check": { "exec": { "command": ["sh", "-c", check] } }, "interval_ms": 200,
@@ -360,7 +352,7 @@ fn the_proxy_outlives_its_worker_and_is_replaced_without_a_failed_call() {
     let [mut w1, mut w2, w3] = [1, 2, 3].map(start);
     let spec = json!({
         "name": "web",
-        "command": [std::env::current_exe().unwrap(), "--exact", "task_server", "--nocapture"],
+        "command": [std::env::current_exe().unwrap(), "--exact", "traffic::task_server", "--nocapture"],
         "placement": { "constraints": ["node.name == w1"] },
         "ports": [{ "host": ports[0].port(), "target": 80 }],
         "routes": [{ "host": "web", "port": ports[1].port(), "target": 80 }],

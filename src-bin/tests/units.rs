@@ -1,9 +1,5 @@
 //! Tests of the systemd unit files: the settings that tasks depend on are present, and systemd
 //! accepts the files.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "this test reads files and runs systemd's own check"
-)]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -4,18 +4,13 @@
 //!
 //! `UPGRADE_FROM` and `UPGRADE_TO` are the two programs; `ci/upgrade` builds them. Without them,
 //! the program under test is both: then this test shows that rolling restarts are harmless.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "real processes, sockets, threads and time are the point of this test"
-)]
 
-mod common;
-
-use common::writers::{Record, Stop, WRITERS, revisions_differ, verify, write};
-use common::{PROGRAM, Server, ask, free_ports, leader, logged, signal, three, until, whole};
+use crate::common::writers::{
+    Record, Stop, WRITERS, revisions_differ, verify, wait_for_writes, write,
+};
+use crate::common::{
+    PROGRAM, Server, ask, free_ports, leader, logged, signal, three_with_profile, until, whole,
+};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -229,7 +224,13 @@ fn upgrade(servers: &mut [Server], worker: &mut Worker, old: &Path, new: &Path) 
 fn upgrades_and_downgrades_lose_no_write_and_restart_no_task() {
     let (old, new) = (program("UPGRADE_FROM"), program("UPGRADE_TO"));
     let dir = tempfile::tempdir().unwrap();
-    let mut servers = three(dir.path());
+    // Beside other tests, it leaves most of the processor to them.
+    let (profile, pause, gap_max) = if old == new {
+        ("edge", Duration::from_millis(50), BUSY_GAP_MAX)
+    } else {
+        ("lan", Duration::from_millis(3), GAP_MAX)
+    };
+    let mut servers = three_with_profile(dir.path(), profile);
     for server in &mut servers {
         old.clone_into(&mut server.program);
         server.start();
@@ -245,10 +246,12 @@ fn upgrades_and_downgrades_lose_no_write_and_restart_no_task() {
     let level = thread::scope(|scope| {
         for writer in 0..WRITERS {
             let (nodes, record, done) = (&nodes, &record, &done);
-            scope.spawn(move || write(writer, nodes, record, done));
+            scope.spawn(move || write(writer, pause, nodes, record, done));
         }
         let _stop = Stop(&done);
-        upgrade(&mut servers, &mut worker, &old, &new)
+        let level = upgrade(&mut servers, &mut worker, &old, &new);
+        wait_for_writes(&record, 500);
+        level
     });
     let record = record.into_inner().unwrap();
     revisions_differ(&record);
@@ -260,7 +263,5 @@ fn upgrades_and_downgrades_lose_no_write_and_restart_no_task() {
          no task restarted; longest time without an acknowledged write {} ms",
         gap.as_millis()
     );
-    assert!(acknowledged > 500, "too few writes to prove anything");
-    let gap_max = if old == new { BUSY_GAP_MAX } else { GAP_MAX };
     assert!(gap < gap_max, "writes paused for {gap:?}");
 }

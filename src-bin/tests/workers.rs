@@ -1,16 +1,7 @@
 //! Workers as real processes: they join a real cluster and run real tasks, which survive when the
 //! worker is killed.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "these tests run the program as the operating system does"
-)]
 
-mod common;
-
-use common::{PROGRAM, Server, ask, free_ports, logged, three, until, whole};
+use crate::common::{PROGRAM, Server, ask, free_ports, logged, three, until, whole};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,6 +1,5 @@
 //! Shared code of the tests with real processes: starts servers from their directories and sends
 //! HTTP requests.
-#![allow(dead_code, reason = "each test uses its part")]
 
 pub(crate) mod writers;
 
@@ -10,10 +9,9 @@ use std::ffi::OsStr;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -22,8 +20,9 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a cluster until all nodes agree on a leader.
 const WHOLE: Duration = Duration::from_secs(60);
 
-/// Poll interval.
-const LOOK: Duration = Duration::from_millis(50);
+/// Bounds of the poll interval. It grows with the wait, because a look often starts a process.
+const LOOK_MIN: Duration = Duration::from_millis(50);
+const LOOK_MAX: Duration = Duration::from_millis(500);
 
 /// Calls `look` until it returns something. Panics after `longest`.
 pub(crate) fn until<T>(longest: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
@@ -36,7 +35,7 @@ pub(crate) fn until<T>(longest: Duration, what: &str, mut look: impl FnMut() -> 
             began.elapsed() < longest,
             "timeout after {longest:?}: {what}"
         );
-        thread::sleep(LOOK);
+        thread::sleep((began.elapsed() / 5).clamp(LOOK_MIN, LOOK_MAX));
     }
 }
 
@@ -123,8 +122,13 @@ pub(crate) fn signal(pid: u32, name: &str) {
     drop(kill.args([format!("-{name}"), pid.to_string()]).status());
 }
 
-/// Three configured nodes, not started yet.
+/// Three configured nodes, not started yet. They have the default profile: with `lan`, a busy
+/// machine causes elections, and its ticks cost more than most tests.
 pub(crate) fn three(dir: &Path) -> Vec<Server> {
+    three_with_profile(dir, "edge")
+}
+
+pub(crate) fn three_with_profile(dir: &Path, profile: &str) -> Vec<Server> {
     let ports = free_ports(6);
     let mut members = String::new();
     for at in 0..3 {
@@ -139,7 +143,7 @@ pub(crate) fn three(dir: &Path) -> Vec<Server> {
         let (name, home) = (format!("n{at}"), dir.join(format!("n{at}")));
         fs::create_dir(&home).unwrap();
         let (http, peer, data) = (ports[at], ports[at + 3], home.join("data"));
-        let own = format!("name = \"{name}\"\ndata_dir = {data:?}\nprofile = \"lan\"\n");
+        let own = format!("name = \"{name}\"\ndata_dir = {data:?}\nprofile = \"{profile}\"\n");
         let listen = format!("[listen]\nhttp = \"{http}\"\npeer = \"{peer}\"\n");
         fs::write(home.join("node.toml"), own + &listen + &members).unwrap();
         Server {
@@ -153,27 +157,9 @@ pub(crate) fn three(dir: &Path) -> Vec<Server> {
     (0..3).map(server).collect()
 }
 
-/// Addresses that are free, and that no other test of this process gets. They are below the ports
-/// of tasks, and below those that the kernel gives to outgoing connections.
+/// Addresses that are free, and that no other test gets.
 pub(crate) fn free_ports(count: usize) -> Vec<SocketAddr> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let candidates = (0..9_000).map(|_| {
-        // Tests in other processes begin elsewhere.
-        let number = std::process::id() % 90 * 100 + NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = u16::try_from(11_000 + number % 9_000).unwrap();
-        SocketAddr::from(([127, 0, 0, 1], port))
-    });
-    let is_free = |address: &SocketAddr| TcpListener::bind(("0.0.0.0", address.port())).is_ok();
-    candidates.filter(is_free).take(count).collect()
-}
-
-/// A value for `--task-ports` that no other worker of this process gets. Workers choose ports by
-/// the ids of tasks, and the clusters of tests that run side by side have the same ids.
-pub(crate) fn task_ports() -> String {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let number = std::process::id() % 10 * 10 + NEXT.fetch_add(1, Ordering::Relaxed);
-    let first = 20_000 + number % 100 * 100;
-    format!("{first}-{}", first + 99)
+    (0..count).map(|_| test_ports::address()).collect()
 }
 
 /// Sends one request on a new connection. After an error the outcome is unknown.
@@ -232,6 +218,17 @@ pub(crate) fn wait_for_voters(servers: &[Server], count: usize) {
         let voters = cluster.members.iter().filter(|one| one.role != learner);
         (voters.count() == count).then_some(())
     });
+}
+
+/// A value for `--endpoints`, with the leader first. The command line abandons a write that it
+/// cannot repeat if a follower is slow, as it is on a busy machine.
+pub(crate) fn endpoints(servers: &[Server]) -> String {
+    let mut urls: Vec<String> = servers
+        .iter()
+        .map(|one| format!("http://{}", one.http))
+        .collect();
+    urls.rotate_left(leader(servers));
+    urls.join(",")
 }
 
 /// The node that reports itself as the leader.

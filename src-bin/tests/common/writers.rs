@@ -1,6 +1,6 @@
 //! Clients that write while nodes end, and the check that no acknowledged write is lost.
 
-use super::{Server, ask};
+use super::{Server, ask, until};
 use api_types::kv::{GetAnswer, PutAnswer};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,8 +11,6 @@ use std::time::{Duration, Instant};
 
 /// Number of concurrent writers.
 pub(crate) const WRITERS: usize = 4;
-/// Pause of a writer between two writes.
-const PAUSE: Duration = Duration::from_millis(3);
 
 /// What the writers have observed.
 #[derive(Default)]
@@ -44,9 +42,10 @@ impl Record {
     }
 }
 
-/// Writes one key after the other, to changing nodes, until `done`.
+/// Writes one key after the other, to changing nodes, until `done`. Pauses after each write.
 pub(crate) fn write(
     writer: usize,
+    pause: Duration,
     nodes: &[SocketAddr],
     record: &Mutex<Record>,
     done: &AtomicBool,
@@ -68,8 +67,15 @@ pub(crate) fn write(
             Err(_) => record.unknown += 1,
         }
         drop(record);
-        thread::sleep(PAUSE);
+        thread::sleep(pause);
     }
+}
+
+/// Waits until more than `count` writes are acknowledged: too few would prove nothing.
+pub(crate) fn wait_for_writes(record: &Mutex<Record>, count: usize) {
+    until(Duration::from_secs(120), "enough writes", || {
+        (record.lock().unwrap().acknowledged.len() > count).then_some(())
+    });
 }
 
 fn value(key: &str) -> String {

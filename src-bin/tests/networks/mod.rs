@@ -1,14 +1,5 @@
 //! Networks, names and routes with real containers, on machines that are network namespaces.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::disallowed_macros,
-    clippy::unwrap_used,
-    reason = "these tests run the program as the operating system does"
-)]
 
-#[path = "../common/mod.rs"]
-mod common;
 mod machine;
 
 use machine::{Machine, web_image};
@@ -119,7 +110,7 @@ fn containers_reach_each_other_by_name_across_machines() {
     one.start(
         "dns",
         &format!(
-            "NAME_SERVER=127.0.0.53:53 {} --exact name_server",
+            "NAME_SERVER=127.0.0.53:53 {} --exact networks::name_server",
             tests.display()
         ),
     );
@@ -274,10 +265,13 @@ fn udp_reaches_published_ports_and_names(one: &Machine, two: &Machine) {
     let tests = std::env::current_exe().unwrap();
     one.run(&create(
         json!({ "name": "shop-slots", "stack": "shop", "replicas": 2, "placement": on("w2"),
-        "command": [tests, "--exact", "udp_server"], "restart": { "condition": "never" },
+        "command": [tests, "--exact", "networks::udp_server"], "restart": { "condition": "never" },
         "ports": [{ "host": 80, "target": 7, "protocol": "udp" }] }),
     ));
-    let client = format!("{} --exact udp_client --nocapture", tests.display());
+    let client = format!(
+        "{} --exact networks::udp_client --nocapture",
+        tests.display()
+    );
     // Port 80 of TCP belongs to another service.
     two.wait(&format!("UDP_TO=192.0.2.1:80 {client}"), "responses: ");
     // From the network of a container, to two names and to an address of its worker.
@@ -292,7 +286,7 @@ fn udp_reaches_published_ports_and_names(one: &Machine, two: &Machine) {
     one.wait(&format!("UDP_TO={to} {enter} {client}"), "responses: 121");
     // To a container on the other machine, on a port that only its image names.
     let server = format!(
-        "PORT=53 SEAWORTHY_SLOT=db nsenter -n -t $pid {} --exact udp_server",
+        "PORT=53 SEAWORTHY_SLOT=db nsenter -n -t $pid {} --exact networks::udp_server",
         tests.display()
     );
     two.run(&format!(

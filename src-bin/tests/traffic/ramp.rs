@@ -51,7 +51,7 @@ fn a_ramp_rejects_a_bad_version_and_outlives_its_leader() {
         });
         let spec = json!({
             "name": "web",
-            "command": [std::env::current_exe().unwrap(), "--exact", "task_server", "--nocapture"],
+            "command": [std::env::current_exe().unwrap(), "--exact", "traffic::task_server", "--nocapture"],
             "env": { "LOOK": look },
             "routes": [{ "host": "web", "port": route.port(), "target": 80 }],
             "health": {
