@@ -134,7 +134,7 @@ impl TestServer {
     }
 
     async fn begin(limits: Limits, has_streams: bool) -> TestServer {
-        let env = rt::real::env("test").unwrap();
+        let env = handle::testing::env();
         let tasks = TaskGroup::default();
         let (requests, queue) = mpsc::channel(64);
         let (status, picture) = watch::channel(status());

@@ -10,7 +10,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use rt::{Env, TaskGroup, real};
+use rt::{Env, TaskGroup};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{self, Write};
@@ -29,7 +29,7 @@ pub(crate) type Handler = Arc<dyn Fn(&RecordedRequest) -> (u16, String) + Send +
 
 /// A server, and the files and variables of the terminal.
 pub(crate) struct TestTerminal {
-    /// The real runtime.
+    /// The real runtime, with a clock that leaves out stalls.
     pub env: Env,
     /// The server's and the commands' tasks.
     pub tasks: TaskGroup,
@@ -61,7 +61,7 @@ impl TestTerminal {
     pub(crate) async fn new(
         answers: impl Fn(&RecordedRequest) -> (u16, String) + Send + Sync + 'static,
     ) -> Self {
-        let env = real::env("test").unwrap();
+        let env = handle::testing::env();
         let tasks = TaskGroup::default();
         let asked = Arc::new(Mutex::new(Vec::new()));
         let mut listener = env.net.listen("127.0.0.1:0").await.unwrap();

@@ -1,4 +1,8 @@
-//! Example values for tests of other crates.
+//! Example values, and an environment, for tests of other crates.
+
+mod clock;
+
+pub use clock::env;
 
 use super::{Condition, MemberStatus, Status};
 use base::feature_level::Release;

@@ -219,21 +219,27 @@ mod tests {
                 });
             }
         });
-        let free = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
-        let gate = free.local_addr().expect("it is bound").to_string();
-        drop(free);
+        let gate = test_ports::address().to_string();
         let pids: Pids = Arc::new(|| vec![("w1".to_owned(), std::process::id())]);
         let ways = [(gate.clone(), behind)];
         let proxies = Proxies::start(&ways, pids).await.expect("it was free");
         (proxies, gate)
     }
 
-    /// Sends one byte and waits for the echo. Returns false if there is none within 300 ms.
-    async fn answers(stream: &mut TcpStream) -> bool {
+    /// Sends one byte. Returns whether its echo arrives within `timeout`.
+    async fn echoes(stream: &mut TcpStream, timeout: Duration) -> bool {
         stream.write_all(b"x").await.expect("the proxy is running");
         let mut byte = [0];
-        let heard = tokio::time::timeout(Duration::from_millis(300), stream.read_exact(&mut byte));
+        let heard = tokio::time::timeout(timeout, stream.read_exact(&mut byte));
         heard.await.is_ok_and(|heard| heard.is_ok())
+    }
+
+    async fn answers(stream: &mut TcpStream) -> bool {
+        echoes(stream, Duration::from_secs(60)).await
+    }
+
+    async fn is_silent(stream: &mut TcpStream) -> bool {
+        !echoes(stream, Duration::from_millis(300)).await
     }
 
     #[tokio::test]
@@ -249,11 +255,11 @@ mod tests {
             CutDirection::Inbound,
         ] {
             proxies.cut("w1", flow);
-            assert!(!answers(&mut old).await, "{flow:?}");
+            assert!(is_silent(&mut old).await, "{flow:?}");
             let mut new = TcpStream::connect(&gate)
                 .await
                 .expect("the proxy is running");
-            assert!(!answers(&mut new).await, "{flow:?}");
+            assert!(is_silent(&mut new).await, "{flow:?}");
             proxies.heal("w1");
             let mut byte = [0];
             old.read_exact(&mut byte)

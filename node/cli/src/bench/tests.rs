@@ -97,7 +97,7 @@ async fn stall_delays_every_request_that_was_due() {
     let stalled = Arc::new(AtomicU64::new(0));
     let seen = Arc::clone(&stalled);
     let mut fake = node(|_| 200).await;
-    let slow = slow_node(seen).await;
+    let slow = slow_node(fake.env.clone(), seen).await;
     fake.variables
         .insert("SEAWORTHY_ENDPOINTS".into(), format!("http://{slow}"));
     let report = report(&fake, "--clients 1 --duration 900ms --warmup 0s --rate 100").await;
@@ -109,9 +109,8 @@ async fn stall_delays_every_request_that_was_due() {
 }
 
 /// A server that stalls once for 300 ms, at its 20th request.
-async fn slow_node(stalled: Arc<AtomicU64>) -> String {
+async fn slow_node(env: rt::Env, stalled: Arc<AtomicU64>) -> String {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let env = rt::real::env("slow").unwrap();
     let mut listener = env.net.listen("127.0.0.1:0").await.unwrap();
     let address = listener.local_address();
     let tasks = rt::TaskGroup::default();

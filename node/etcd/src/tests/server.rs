@@ -47,7 +47,7 @@ impl TestServer {
     }
 
     pub(super) async fn within(capacity: Capacity, limits: Limits) -> TestServer {
-        let env = rt::real::env("test").unwrap();
+        let env = handle::testing::env();
         let tasks = TaskGroup::default();
         let (requests, queue) = mpsc::channel(64);
         let (status_sender, seen) = watch::channel(status());

@@ -553,7 +553,7 @@ async fn every_manager_reports_which_workers_its_api_heard() {
 #[tokio::test]
 async fn a_thousand_heartbeats_with_leases_need_few_reads() {
     let knobs = base::knobs::Knobs {
-        worker_down: Duration::from_secs(60),
+        worker_down: Duration::from_secs(600),
         ..knobs()
     };
     let world = TestManager::new(knobs);

@@ -78,7 +78,7 @@ pub(super) fn knobs() -> Knobs {
 impl TestManager {
     /// A cluster of three members with this one as leader.
     pub(super) fn new(knobs: Knobs) -> TestManager {
-        TestManager::with_env(rt::real::env("test").unwrap(), knobs)
+        TestManager::with_env(handle::testing::env(), knobs)
     }
 
     pub(super) fn with_env(env: Env, knobs: Knobs) -> TestManager {

@@ -81,6 +81,8 @@ impl<'h> Cluster<'h> {
     async fn start_node(&self, at: usize) -> Node {
         let own = &self.members[at];
         let mut config = Config::single_node(self.home);
+        // With `lan`, a busy machine causes elections, and ticks cost more than most tests.
+        config.profile = base::knobs::Profile::Edge;
         config.name = own.name.clone();
         config.data_dir = self.home.join(&own.name);
         config.listen.peer = own.peer.clone();
@@ -109,6 +111,18 @@ impl<'h> Cluster<'h> {
         let node = self.any();
         let endpoints = vec![node.running.http_address.clone()];
         HttpClient::new(&node.env, &TaskGroup::default(), endpoints)
+    }
+
+    /// A client of all members. It waits for one that is only slow: by default it would abandon a
+    /// change of members after 600 ms, with an unknown outcome.
+    fn client(&self, tasks: &TaskGroup) -> HttpClient {
+        let endpoints = self.members.iter().map(|one| one.http.clone());
+        let options = client::Options {
+            timeout: Duration::from_secs(60),
+            leader_query_after: Duration::from_secs(5),
+            ..client::Options::default()
+        };
+        HttpClient::with_options(&self.any().env, tasks, endpoints.collect(), options)
     }
 
     async fn eventually(&self, what: &str, is_so: impl AsyncFn() -> bool) {

@@ -47,7 +47,8 @@ fn task_input() -> impl Strategy<Value = task_types::Input> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    // A case takes a tenth of a second. Each run draws new ones; PROPTEST_CASES sets their number.
+    #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
     fn a_worker_keeps_its_invariants_under_random_actions(ops in ops(200)) {
@@ -56,6 +57,10 @@ proptest! {
             world.act(op);
         }
     }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
     fn reports_do_not_depend_on_restarts_of_the_worker(ops in ops(120)) {

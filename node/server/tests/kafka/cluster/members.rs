@@ -57,8 +57,7 @@ async fn records_and_offsets_survive_the_removal_of_two_managers() {
     drop(cluster.commit("a", 1).await);
     let (env, tasks) = (cluster.any().env.clone(), TaskGroup::default());
     for left in [2, 1] {
-        let endpoints = cluster.members.iter().map(|one| one.http.clone());
-        let client = HttpClient::new(&env, &tasks, endpoints.collect());
+        let client = cluster.client(&tasks);
         let leader = loop {
             let status = cluster.any().running.handle.status();
             if status.leader.0 != 0 {
@@ -110,9 +109,8 @@ async fn a_manager_whose_removal_was_refused_still_has_its_replicas() {
         clock.sleep(Duration::from_millis(20)).await;
     }
 
-    let (env, tasks) = (cluster.any().env.clone(), TaskGroup::default());
-    let endpoints = cluster.members.iter().map(|one| one.http.clone());
-    let client = HttpClient::new(&env, &tasks, endpoints.collect());
+    let tasks = TaskGroup::default();
+    let client = cluster.client(&tasks);
     let call = Call::<RemoveMember>::new().with(&MEMBER, id);
     let refused = client.call(call).await.unwrap_err();
     assert!(

@@ -6,11 +6,6 @@ use api_types::cluster::MemberRequest;
 use api_types::operations::{ActivateBroker, AddMember, DrainBroker, ListBrokers, StartRebalance};
 
 impl Cluster<'_> {
-    fn client(&self, tasks: &TaskGroup) -> HttpClient {
-        let endpoints = self.members.iter().map(|one| one.http.clone());
-        HttpClient::new(&self.any().env, tasks, endpoints.collect())
-    }
-
     /// Adds a manager that does not vote in the control group.
     async fn add_learner(&mut self, client: &HttpClient) {
         let env = &self.any().env;

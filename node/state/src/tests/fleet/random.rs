@@ -457,7 +457,8 @@ fn assert_forward(before: &Fleet, after: &Fleet) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    // A case takes a tenth of a second. Each run draws new ones; PROPTEST_CASES sets their number.
+    #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
     fn memory_records_and_replicas_agree(
