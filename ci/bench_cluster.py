@@ -18,7 +18,7 @@ HTTP, PEER, WORKER, KAFKA = 24791, 24801, 24811, 24821  # first port of each kin
 LOOK_SECONDS = 0.002
 PATIENCE_SECONDS = 90
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-PROGRAM = os.environ.get("SEAWORTHY", os.path.join(ROOT, "target/release/seaworthy"))
+PROGRAM = os.environ.get("SEAWORTHY", os.path.join(ROOT, "target/dist/seaworthy"))
 
 results = []
 
@@ -211,7 +211,7 @@ def main(description, *functions):
     if not set(wanted) <= set(parts):
         die(f"--only takes {', '.join(parts)}", 2)
     if not os.access(PROGRAM, os.X_OK):
-        die(f"no program at {PROGRAM}: run `cargo build --release`, or set SEAWORTHY to its path", 2)
+        die(f"no program at {PROGRAM}: run `cargo build --profile dist`, or set SEAWORTHY to its path", 2)
     os.makedirs(os.path.join(ROOT, "target"), exist_ok=True)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the cluster is stopped, too
     machine(argparse.Namespace(dir=os.path.join(ROOT, "target")))
