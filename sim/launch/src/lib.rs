@@ -31,8 +31,9 @@ const SEPARATOR: &str = "\u{1f}";
 /// What cargo builds for the simulator.
 const SIMULATOR: [&str; 6] = ["-p", "storm", "--bin", "storm", "--profile", "sim"];
 
-/// What cargo builds for a live run. One command for both, so that they share their dependencies.
-const LIVE: [&str; 5] = ["-p", "live", "-p", "seaworthy", "--bins"];
+/// What cargo builds for a live run. One command for both programs, so that they share their
+/// dependencies. `raft-proto` is named to give it the features that it has in `cargo run`.
+const LIVE: [&str; 4] = ["-plive", "-pseaworthy", "-praft-proto", "--bins"];
 
 /// Variables of cargo that users set themselves; all others come from an outer cargo.
 const KEPT_VARIABLES: [&str; 8] = [
@@ -287,7 +288,7 @@ mod tests {
     fn live_program_has_the_profile_and_folder_of_the_launcher() {
         for (folder, profile) in [("debug", "dev"), ("release", "release")] {
             let build = live(&Path::new("/out").join(folder).join("storm"));
-            let end = format!("/out -p live -p seaworthy --bins --profile {profile}");
+            let end = format!("/out {} --profile {profile}", LIVE.join(" "));
             assert!(args(&build).ends_with(&end), "{}", args(&build));
             assert!(build.program.ends_with(format!("{folder}/storm-live")));
         }

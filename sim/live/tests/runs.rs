@@ -7,7 +7,6 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    clippy::disallowed_macros,
     clippy::unwrap_used,
     reason = "these tests run programs as the operating system does"
 )]
