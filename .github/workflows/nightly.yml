@@ -1,0 +1,111 @@
+# The checks that CI leaves out, and a million simulated runs with fresh seeds.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 1 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  CARGO_INCREMENTAL: 0
+  SEEDS: 1000000
+  # The number of this run times a million, plus 1. So no two runs of the workflow share a seed.
+  FIRST_SEED: ${{ github.run_number }}000001
+
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      checks: ${{ steps.list.outputs.checks }}
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - id: list
+        run: echo "checks=$(ci/nightly --list | jq -Rnc '[inputs]')" >> "$GITHUB_OUTPUT"
+
+  check:
+    needs: list
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        check: ${{ fromJSON(needs.list.outputs.checks) }}
+    # The checks need Debian's packages, and create namespaces and cgroups. They also mount overlays
+    # in /tmp, which therefore must not be an overlay itself.
+    container:
+      image: rust:1-bookworm
+      options: --privileged --cgroupns=host --init --shm-size=2g
+      volumes: [/tmp]
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+          fetch-depth: 0 # `ci/upgrade` builds the previous release.
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
+      # The checkout belongs to the user of the runner.
+      - run: git config --global --add safe.directory "$PWD"
+      - run: rustup toolchain install
+      - run: ci/nightly ${{ matrix.check }}
+
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install
+      - run: cargo run --locked -p storm -- list
+      - uses: actions/upload-artifact@v7
+        with:
+          name: storm
+          path: target/sim/sim/storm
+          if-no-files-found: error
+          overwrite: true
+          retention-days: 7
+
+  # A shard takes about two hours of processor time.
+  sweep:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20]
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          name: storm
+      - run: chmod +x storm
+      - run: >-
+          ./storm run --seeds "$SEEDS" --first-seed "$FIRST_SEED"
+          --shard ${{ matrix.shard }}/20 --json shard-${{ matrix.shard }}.json
+      - if: ${{ !cancelled() }}
+        uses: actions/upload-artifact@v7
+        with:
+          name: shard-${{ matrix.shard }}
+          path: shard-${{ matrix.shard }}.json
+          overwrite: true # A shard can be started again.
+          retention-days: 7
+
+  # Also after failed shards: it prints the command that replays each failure.
+  merge:
+    needs: [build, sweep]
+    if: ${{ !cancelled() && needs.build.result == 'success' }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          merge-multiple: true
+      - run: chmod +x storm
+      - run: ./storm merge --seeds "$SEEDS" shard-*.json
