@@ -456,10 +456,12 @@ impl Reconciler {
             };
             let begun = self.shared.propose_to(*group, Op::Lead(lead));
             let (group, beginning) = (*group, Arc::clone(&self.beginning));
-            let changes = Arc::clone(&self.shared.changes);
+            let (changes, clock) = (Arc::clone(&self.shared.changes), self.shared.clock.clone());
             self.tasks.spawn(async move {
                 if let Err(code) = begun.await {
                     tracing::debug!(%group, ?code, "a leader epoch cannot begin now, trying again");
+                    // A leader refuses at once, for example during a transfer of its leadership.
+                    clock.sleep(RETRY_PAUSE).await;
                 }
                 lock(&beginning).remove(&group);
                 changes.send_modify(|count| *count += 1);
