@@ -60,8 +60,8 @@ struct NodeProcess {
     exited: Arc<Mutex<Option<replica::Ended>>>,
     /// The supervisor does not restart it before this time.
     restart_at: Duration,
-    /// Number of starts.
-    start_count: u64,
+    /// When each of its processes was started.
+    starts: Vec<Duration>,
     /// The machine under a worker.
     machine: Option<Machine>,
     /// SIGTERM for a worker.
@@ -141,9 +141,7 @@ impl Cluster {
             levels: Levels::new(plan),
             access: Access::default(),
         };
-        let names: Vec<String> = (1..=plan.nodes)
-            .map(|number| format!("{prefix}{number}"))
-            .collect();
+        let names = Vec::from_iter((1..=plan.nodes).map(|number| format!("{prefix}{number}")));
         for name in &names {
             cluster.create_machine(name);
             cluster.start_manager(name, config(plan, name, &names), plan.knobs.clone());
@@ -246,7 +244,7 @@ impl Cluster {
             handle,
             exited,
             restart_at: Duration::ZERO,
-            start_count: 1,
+            starts: vec![self.recorder.now()],
             machine: None,
             sigterm: Arc::default(),
             next_token: Arc::default(),
@@ -290,7 +288,7 @@ impl Cluster {
             handle: Arc::default(),
             exited,
             restart_at: Duration::ZERO,
-            start_count: 1,
+            starts: vec![self.recorder.now()],
             machine: Some(machine),
             sigterm: term,
             next_token: token,
@@ -519,6 +517,7 @@ impl Cluster {
 
     /// Stops a node cleanly; waits for [`GRACEFUL_STOP_MAX`] at most.
     async fn stop_gracefully(&self, name: &str) {
+        let signalled = self.start_count(name);
         let (handle, is_worker) = (self.handle(name), self.machine(name).is_some());
         if handle.is_none() && !is_worker {
             return;
@@ -542,8 +541,8 @@ impl Cluster {
             if gone {
                 self.recorder.sometimes("a clean shutdown completed");
             }
-            // Another fault may have stopped it meanwhile.
-            if gone || off {
+            // Another fault may have stopped it meanwhile, and started the next process.
+            if gone || off || self.start_count(name) != signalled {
                 return;
             }
             madsim::time::sleep(Duration::from_millis(20)).await;
@@ -604,7 +603,13 @@ impl Cluster {
 
     /// Number of starts of `name`.
     pub fn start_count(&self, name: &str) -> u64 {
-        self.lock().get(name).map_or(0, |slot| slot.start_count)
+        self.lock().get(name).map_or(0, |slot| slot.starts.len()) as u64
+    }
+
+    /// When the process was started that `name` had at the time `at`.
+    pub fn start_before(&self, name: &str, at: Duration) -> Option<Duration> {
+        let starts = self.lock().get(name)?.starts.clone();
+        starts.into_iter().rfind(|start| *start <= at)
     }
 
     /// Whether `name` was stopped or paused on purpose.
@@ -678,7 +683,7 @@ impl Cluster {
         if power == RunState::On {
             set_shared(&slot.exited, None);
             slot.restart_at = Duration::ZERO;
-            slot.start_count += 1;
+            slot.starts.push(self.recorder.now());
         }
         Some(slot.task_node)
     }

@@ -10,6 +10,7 @@ use scenarios::Action;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use workloads::measure::JournalEvent;
 
 /// Interval between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -70,6 +71,23 @@ fn is_halt_justified(cluster: &Cluster, reason: &str) -> bool {
     reason.contains("Input/output error") || steps.any(|one| damages(&one.step.action))
 }
 
+/// Whether `halt` is the end of a process that could open no file when it started. It has served
+/// nobody, and can only say why it ends. A running node must survive a lack of descriptors.
+fn is_start_without_descriptors(
+    cluster: &Cluster,
+    events: &[JournalEvent],
+    (halt, reason): (&JournalEvent, &str),
+) -> bool {
+    let is_of_process = |entry: &&JournalEvent| {
+        let start = cluster
+            .start_before(&halt.place, halt.at)
+            .unwrap_or_default();
+        entry.place == halt.place && (start..=halt.at).contains(&entry.at)
+    };
+    let has_started = |entry: &JournalEvent| matches!(entry.event, Event::Started { .. });
+    reason.contains("Too many open files") && !events.iter().filter(is_of_process).any(has_started)
+}
+
 impl WatchState {
     /// Makes one check; returns the failures.
     fn check(&mut self, cluster: &Cluster) -> Vec<String> {
@@ -124,6 +142,12 @@ impl WatchState {
                     } => self
                         .checker
                         .configuration_applied(entry.at, *id, *index, voters),
+                    Event::Poisoned { reason }
+                        if is_start_without_descriptors(
+                            cluster,
+                            recorded.events,
+                            (entry, reason),
+                        ) => {}
                     // Its supervisor starts it again, so no other check notices that.
                     Event::Poisoned { reason } if !is_halt_justified(cluster, reason) => {
                         let name = &entry.place;
