@@ -74,7 +74,9 @@ pub fn unregistered_scenarios(tree: &Tree) -> Vec<Finding> {
         let Some(file) = path.strip_prefix("scenarios/files/") else {
             continue;
         };
-        if file.ends_with(".toml") && !registry.contains(&format!("/{file}\"")) {
+        if let Some(name) = file.strip_suffix(".toml")
+            && !registry.contains(&format!("\"{name}\","))
+        {
             found.push(Finding::new(path, 0, "add it to scenarios/src/registry.rs"));
         }
     }
@@ -186,7 +188,7 @@ mod tests {
 
     #[test]
     fn unregistered_scenario_is_found() {
-        let registry = "include_str!(\"../files/a.toml\")".to_owned();
+        let registry = "files![\"a\",]".to_owned();
         let mut tree = Tree::from([("scenarios/src/registry.rs".to_owned(), registry)]);
         tree.insert("scenarios/files/a.toml".to_owned(), String::new());
         assert_eq!(unregistered_scenarios(&tree).len(), 0);

@@ -15,6 +15,7 @@ mod registry;
 mod sites;
 mod step;
 mod streams;
+mod sweep;
 mod traffic;
 
 pub use auth::Auth;
@@ -25,9 +26,10 @@ pub use registry::{all, find, with_handbook_page};
 pub use sites::{Incident, Sites};
 pub use step::{Action, Crash, CutDirection, CutShape, Step, Target, TokenKind, Trigger};
 pub use streams::{Replica, Streams, Topic};
+pub use sweep::{Cost, Costs, Sweep};
 pub use traffic::{Caller, Entrance, RequestFault};
 
-use defaults::{client_timeout, half, is_none, is_nothing, is_one, is_yes, one, yes, zero};
+use defaults::{client_timeout, half, is_none, is_nothing, is_yes, one, yes, zero};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -100,6 +102,10 @@ pub struct Scenario {
     /// Whether the scenario has a page in the handbook.
     #[serde(default = "yes", skip_serializing_if = "is_yes")]
     pub handbook: bool,
+    /// Whether runs last only seconds. Then clients and operators hurry ([`Scenario::speedup`]),
+    /// and fewer seeds draw the expensive features.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub short: bool,
     /// Ids of the requirements that the scenario covers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub covers: Vec<String>,
@@ -147,15 +153,13 @@ pub struct Scenario {
     /// into its test.
     #[serde(default, skip_serializing_if = "Alerts::is_empty")]
     pub alerts: Alerts,
-    /// Rare events that this scenario must produce. The number N means: at least one of N runs must
-    /// show the event. A sweep with at least N runs and no such event fails, because it has not
+    /// Rare events that this scenario must produce. The number N means: on average, at least one of
+    /// N runs shows the event. A sweep with 14 N runs and no such event fails, because it has not
     /// tested what it is for.
     #[serde(default)]
     pub probes: BTreeMap<String, u64>,
-    /// For N runs of an ordinary scenario this one gets one run. Greater than 1 for long runs.
-    /// Applies to sweeps, the determinism check and handbook pages, which say so.
-    #[serde(default = "one", skip_serializing_if = "is_one")]
-    pub one_in: u32,
+    #[serde(default, skip_serializing_if = "Sweep::is_default")]
+    pub sweep: Sweep,
 }
 
 /// The alerts of a run.
@@ -229,9 +233,9 @@ pub struct Cluster {
     /// Number of workers. Zero unless the scenario is about tasks.
     #[serde(default = "zero", skip_serializing_if = "is_nothing")]
     pub workers: Span,
-    /// Knobs that every seed uses: names of `base::knobs`, durations in milliseconds.
+    /// Knobs that every seed sets: names of `base::knobs`, durations in milliseconds.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub knobs: BTreeMap<String, u64>,
+    pub knobs: BTreeMap<String, Span>,
     /// Bandwidth of each link, KiB per second; `None` draws one that is never a bottleneck.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link_kb_s: Option<Span>,
@@ -293,6 +297,8 @@ pub struct Workload {
 }
 
 const PROFILES: [&str; 3] = ["lan", "edge", "wan"];
+/// Most repetitions of a step.
+const TIMES_MAX: f64 = 1_000.0;
 
 /// A result that every run must reach.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -379,6 +385,12 @@ impl Scenario {
         Ok(scenario)
     }
 
+    /// The factor by which clients and operators shorten their own timers and limits: leases, the
+    /// life of a topic, the start of a task. So a short run reaches what a long one does.
+    pub fn speedup(&self) -> u32 {
+        if self.short { 4 } else { 1 }
+    }
+
     /// Checks what the types cannot.
     fn check(&self) -> Result<(), Error> {
         let wrong = |message: String| Err(Error::whole(format!("{}: {message}", self.name)));
@@ -411,8 +423,26 @@ impl Scenario {
         if let Some(message) = self.traffic_problem() {
             return wrong(message);
         }
-        if self.one_in == 0 {
-            return wrong("one_in must be at least 1".to_owned());
+        if self.sweep.weight == 0 {
+            return wrong("sweep.weight must be at least 1".to_owned());
+        }
+        let is_count = |span: &Span| 0.0 <= span.low && span.low <= span.high;
+        if let Some((knob, _)) = self.cluster.knobs.iter().find(|(_, span)| !is_count(span)) {
+            return wrong(format!(
+                "knob {knob} must be at least 0, or a range [low, high]"
+            ));
+        }
+        for step in &self.step {
+            if !is_count(&step.times) || step.times.high > TIMES_MAX {
+                return wrong(format!(
+                    "times must be 0 to {TIMES_MAX}, or such a range [low, high]"
+                ));
+            }
+            if let Some(label) = step.label.as_ref().filter(|_| step.times.high > 1.0) {
+                return wrong(format!(
+                    "step '{label}' has a label, so it can happen only once"
+                ));
+            }
         }
         for expectation in &self.expect {
             let called =

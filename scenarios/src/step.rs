@@ -16,6 +16,9 @@ pub struct Step {
     /// Share of seeds in which the step happens (0 to 1).
     #[serde(default = "always")]
     pub chance: f64,
+    /// How often it happens in those seeds. Each time is drawn by itself.
+    #[serde(default = "once", skip_serializing_if = "is_once")]
+    pub times: Span,
     /// Name for references in expectations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
@@ -42,6 +45,14 @@ pub enum Trigger {
 
 fn always() -> f64 {
     1.0
+}
+
+fn once() -> Span {
+    Span::one(1.0)
+}
+
+fn is_once(times: &Span) -> bool {
+    *times == once()
 }
 
 /// Only enough space for the log's preallocated segments.
@@ -308,6 +319,14 @@ pub enum Action {
 }
 
 impl Action {
+    /// Whether the step disturbs the cluster, rather than using or watching it.
+    pub fn is_fault(&self) -> bool {
+        !matches!(
+            self,
+            Action::Command { .. } | Action::FleetCommand { .. } | Action::Observe { .. }
+        )
+    }
+
     /// Whether the managers must serve Kafka clients.
     pub fn needs_streams(&self) -> bool {
         matches!(

@@ -11,11 +11,9 @@
     reason = "a command uses the terminal and reads its own executable"
 )]
 
-use crate::edge_build::CpuArgs;
 use crate::edges;
-use crate::runner::{Job, run_all};
-use crate::schedule::schedule;
-use crate::summary::print_failure;
+use crate::runner::run_all;
+use crate::sweep::command::SweepArgs;
 use addr2line::gimli::{Dwarf, EndianSlice, LittleEndian};
 use anyhow::{Context, Result};
 use clap::Args;
@@ -35,42 +33,35 @@ const CALL_BYTES: usize = 5;
 
 #[derive(Args)]
 pub(crate) struct CoverageArgs {
-    /// Number of runs, spread over the chosen scenarios; scenarios with long runs get fewer
-    #[arg(long, value_name = "N", default_value_t = 600)]
-    seeds: u64,
-    /// Run only this scenario (repeatable)
-    #[arg(long)]
-    scenario: Vec<String>,
+    #[command(flatten)]
+    sweep: SweepArgs,
     /// Report only this crate of the node, such as wal (repeatable)
     #[arg(long = "crate", value_name = "NAME")]
     crates: Vec<String>,
     /// Also list the unreached lines of functions that were reached
     #[arg(long)]
     lines: bool,
-    /// Parallel runs; 0 means one per core
-    #[arg(long, default_value_t = 0)]
-    jobs: usize,
-    #[command(flatten)]
-    cpu: CpuArgs,
 }
 
 /// Runs a sweep and prints what it did not reach. Returns whether all runs passed.
-pub(crate) fn coverage(args: &CoverageArgs) -> Result<bool> {
+pub(crate) fn coverage(args: &CoverageArgs, seed_of_sources: u64) -> Result<bool> {
     edges::share_map();
-    let scenarios = crate::cli::scenarios_named(&args.scenario)?;
-    let scheduled = schedule(&scenarios, args.seeds);
-    let jobs = scheduled
-        .into_iter()
-        .map(|(place, turn)| Job::new(&scenarios[place], 1 + turn, None))
-        .map(|job| job.with_edge_price(args.cpu.edge_ps()));
+    let (sweep, mix) = (&args.sweep, args.sweep.mix()?);
+    let chosen = mix
+        .runs(sweep.first_seed(seed_of_sources))
+        .take(sweep.seeds);
     let (mut runs, mut failed) = (0, 0);
-    run_all(jobs, crate::cli::parallel_runs(args.jobs), |report| {
-        runs += 1;
-        if !report.failures.is_empty() {
-            failed += 1;
-            print_failure(&report);
-        }
-    });
+    run_all(
+        chosen.map(|run| sweep.job(run)),
+        sweep.at_once(),
+        |report| {
+            runs += 1;
+            if let Some(failure) = report.describe_failure() {
+                failed += 1;
+                println!("{failure}");
+            }
+        },
+    );
     let program = std::fs::read(std::env::current_exe()?).context("reading this program")?;
     let lines = lines_of(&program).context("looking for edges in this program")?;
     let text = Summary::of(&lines, args)?.text(runs, args.lines);

@@ -13,11 +13,11 @@
 //! - `access`: runs with certificates and API keys.
 //! - `sites`: runs with two clusters. `procedure`: backups, restores, restarts and upgrades.
 //! - `monitoring`: reads the nodes' metrics, as Prometheus does.
-//! - `trace`, `situations`, `key_history`, `leader_watch`, `oracle`, `checks`: recording and
-//!   checks.
+//! - `trace`, `situations`, `key_history`, `leader_watch`, `polls`, `oracle`, `checks`: recording
+//!   and checks.
 //! - `run`: one run; `report`: its result; `seccomp`: keeps a run away from real files; `runner`:
-//!   many runs; `run_cache`: reports that later commands use again.
-//! - `bench`, `coverage`, `planted`, `mutants`: cost and strength of the simulator itself.
+//!   many runs; `sweep`: which runs, and their summary.
+//! - `coverage`, `planted`, `mutants`: the strength of the simulator itself.
 //! - `timeline`, `handbook`: the generated operator's handbook. `replay_page`: one run as a page.
 //! - `cli`: the command line `storm`.
 //!
@@ -28,7 +28,6 @@
 #![cfg(madsim)]
 
 pub mod access;
-pub mod bench;
 pub mod checks;
 pub mod cli;
 pub mod clock;
@@ -58,6 +57,7 @@ pub mod oracle;
 pub mod plan;
 mod plan_command;
 pub mod planted;
+pub mod polls;
 mod procedure;
 pub mod processor;
 mod replay_command;
@@ -70,16 +70,14 @@ mod restore;
 #[path = "../../src-bin/src/bin/seaworthy/restore_topics.rs"]
 mod restore_topics;
 pub mod run;
-pub mod run_cache;
 pub mod runner;
 pub mod save;
-pub mod schedule;
 pub mod seccomp;
 pub mod shrink;
 mod sites;
 pub mod situations;
 pub mod streams;
-pub mod summary;
+pub mod sweep;
 #[path = "../../node/replica/src/text_map.rs"]
 #[allow(dead_code, reason = "the tests of the replica use all of it")]
 mod text_map;

@@ -12,7 +12,6 @@ use crate::plan_command::ScenarioArg;
 use crate::report::Report;
 use crate::run;
 use crate::runner::{Job, run_all_with};
-use crate::summary::print_failure;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use rand_chacha::ChaCha8Rng;
@@ -46,10 +45,10 @@ pub(crate) fn metrics(args: &MetricsArgs) -> Result<bool> {
     let job = Job::new(&scenario, args.seed, None);
     let mut failures = Vec::new();
     let mut scrapes = Scrapes::default();
-    run_all_with([job], 1, simulate_with_monitoring, |_, mut report, _| {
+    run_all_with([job], 1, simulate_with_monitoring, |_, mut report| {
         report.file = args.which.file();
         if !report.failures.is_empty() {
-            print_failure(&report);
+            println!("{}", report.describe_failure().unwrap_or_default());
         }
         (failures, scrapes) = (report.failures, report.scrapes.unwrap_or_default());
     });

@@ -17,6 +17,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use scenarios::{Action, Crash, CutDirection, CutShape, Target, Topic, Trigger};
 use simdisk::{CrashMode, Fault, OpKind, Rule, Stall, disk};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use workloads::nemesis::Host;
@@ -56,6 +57,8 @@ pub struct Faults {
     rng: Arc<Mutex<ChaCha8Rng>>,
     /// None unless the managers serve Kafka clients.
     streams: Option<StreamObserver>,
+    /// Whether the step that this clone carries out is a fault that has had no effect yet.
+    uncounted: Arc<AtomicBool>,
 }
 
 impl Host for Faults {
@@ -113,7 +116,11 @@ impl Host for Faults {
     }
 
     async fn execute(&self, planned: &PlannedStep) {
-        self.inject(planned).await;
+        let step = Faults {
+            uncounted: Arc::new(AtomicBool::new(planned.step.action.is_fault())),
+            ..self.clone()
+        };
+        step.inject(planned).await;
         if matches!(
             planned.step.action,
             Action::Crash { .. } | Action::Wipe { .. }
@@ -132,6 +139,7 @@ impl Faults {
             commands: Arc::default(),
             rng: Arc::new(Mutex::new(rng)),
             streams,
+            uncounted: Arc::default(),
         }
     }
 
@@ -280,6 +288,7 @@ impl Faults {
                 self.crash(names, Crash::Stop, span(down_s, 0)).await;
             }
             Action::TaskCrash { service } => {
+                self.count_fault_of(service);
                 traffic::crash_task(&self.cluster, service, self.fork_rng());
             }
             Action::RequestsFail {
@@ -291,6 +300,7 @@ impl Faults {
             } => {
                 let how = (*planned.pick(how, 0), Duration::from_millis(*delay_ms));
                 let (span, rng) = (span(for_s, 1), self.fork_rng());
+                self.count_fault_of(service);
                 traffic::fail_requests(&self.cluster, (service, *tasks), how, span, rng).await;
             }
             Action::Load {
@@ -298,6 +308,7 @@ impl Faults {
                 per_second,
                 for_s,
             } => {
+                self.count_fault();
                 traffic::set_load(&self.cluster, caller, per_second.get(), span(for_s, 0)).await;
             }
             Action::Observe { for_s } => madsim::time::sleep(span(for_s, 0)).await,
@@ -360,7 +371,9 @@ impl Faults {
         }
     }
 
+    /// The target of a fault of streams.
     fn streams(&self) -> &StreamObserver {
+        self.count_fault();
         let streams = self.streams.as_ref();
         streams.expect("scenario and plan have streams if a step needs them")
     }
@@ -386,7 +399,25 @@ impl Faults {
     /// Resolves the targets of a step against the current cluster.
     fn resolve_target(&self, target: &Target) -> Vec<String> {
         let nodes = self.nodes();
-        self.with_rng(|rng| nodes.resolve(target, rng))
+        let names = self.with_rng(|rng| nodes.resolve(target, rng));
+        if names.iter().any(|name| !self.cluster.is_stopped(name)) {
+            self.count_fault();
+        }
+        names
+    }
+
+    /// Counts this step as a fault that took effect, once.
+    fn count_fault(&self) {
+        if self.uncounted.swap(false, Ordering::Relaxed) {
+            self.cluster.recorder.count_fault();
+        }
+    }
+
+    /// The same if a task of `service` runs.
+    fn count_fault_of(&self, service: &str) {
+        if self.nodes().tasks.iter().any(|(name, _)| name == service) {
+            self.count_fault();
+        }
     }
 
     fn nodes(&self) -> Nodes {
@@ -456,7 +487,11 @@ impl Faults {
     }
 
     async fn partition(&self, cut: CutShape, flow: CutDirection, span: Duration) {
-        self.cut(self.sides(cut), flow, span).await;
+        let sides = self.sides(cut);
+        if sides.iter().filter(|side| !side.is_empty()).count() > 1 {
+            self.count_fault();
+        }
+        self.cut(sides, flow, span).await;
     }
 
     /// Blocks traffic between these sides for `span`.

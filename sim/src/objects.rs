@@ -45,6 +45,12 @@ impl SimObjects {
         })))
     }
 
+    /// Makes the outage earlier and shorter by `factor`.
+    pub fn speed_up(&self, factor: u32) {
+        let outage = &mut self.content().outage;
+        *outage = outage.start / factor..outage.end / factor;
+    }
+
     /// No later call stalls.
     pub fn end_stalls(&self) {
         self.content().can_stall = false;

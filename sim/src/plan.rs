@@ -6,7 +6,7 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 use rt::Rngs;
-use scenarios::{Action, Scenario};
+use scenarios::{Action, Scenario, Span};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,6 +33,8 @@ const ETCD: f64 = 0.15;
 const TWO_VERSIONS: f64 = 0.25;
 /// Share of runs without streams, etcd and sites in which the cluster requires authentication.
 const AUTH: f64 = 0.18;
+/// Longer runs draw no features whose clients or threads would be busy all the time.
+const EXTRAS_DURATION_MAX: Duration = Duration::from_secs(3_600);
 /// Largest number of workers.
 const WORKERS_MAX: u32 = 50;
 
@@ -112,6 +114,8 @@ impl Plan {
         if planted_bug.is_none() {
             crate::access::apply_override(&mut drawn);
         }
+        let added = planted_bug.and_then(PlantedBug::expectation);
+        drawn.scenario.expect.extend(added);
         Plan {
             // Other bugs rewrite a log with the control group alone.
             groups: planted_bug.map_or(drawn.groups, |planted| planted.bug.needs_groups()),
@@ -151,6 +155,10 @@ impl Plan {
             (
                 self.client_config.pause.0 <= self.client_config.pause.1,
                 "client_config.pause: the shortest comes first",
+            ),
+            (
+                self.client_config.speedup > 0,
+                "client_config.speedup must be at least 1",
             ),
             (
                 self.client_config.mix.values().any(|weight| *weight > 0),
@@ -201,7 +209,7 @@ impl Plan {
         let mut steps: Vec<PlannedStep> = scenario
             .step
             .iter()
-            .filter_map(|step| sampling::draw_step(step, rng))
+            .flat_map(|step| sampling::draw_step(step, rng))
             .collect();
         steps.sort_by_key(|step| step.at);
         client_config.busy = sampling::busy_times(&steps);
@@ -219,13 +227,21 @@ impl Plan {
                 .stream(&format!("{name} {}", scenario.name))
                 .random_bool(share)
         };
+        // Each of these makes a run more expensive: by a third, TLS twice, Kafka several times.
+        let draw_extra = |name, share: f64, rarer_if_short: f64| {
+            let rarer = if scenario.short { rarer_if_short } else { 1.0 };
+            drawn <= EXTRAS_DURATION_MAX && draw_apart(name, share / rarer)
+        };
         // Clients of Kafka and etcd have no credentials.
         let may_draw_clients = workers == 0 && !scenario.has_auth();
         let streams = scenario.workload.streams
-            || may_draw_clients && may_have_streams(&steps) && draw_apart("plan.streams", STREAMS);
-        let etcd = may_draw_clients && draw_apart("plan.etcd", ETCD);
+            || may_draw_clients
+                && !scenario.short
+                && may_have_streams(&steps)
+                && draw_apart("plan.streams", STREAMS);
+        let etcd = may_draw_clients && draw_extra("plan.etcd", ETCD, 2.0);
         let auth = scenario.requires_auth()
-            || scenario.may_draw_auth() && !streams && !etcd && draw_apart("plan.auth", AUTH);
+            || scenario.may_draw_auth() && !streams && !etcd && draw_extra("plan.auth", AUTH, 4.0);
         Plan {
             nodes,
             workers,
@@ -233,9 +249,9 @@ impl Plan {
             knobs,
             net,
             strict_names: rng.random_bool(0.3),
-            storage_threads: draw_apart("plan.storage", STORAGE_THREADS),
+            storage_threads: draw_extra("plan.storage", STORAGE_THREADS, 2.0),
             // Both would own the groups.
-            groups: !streams && draw_apart("plan.groups", GROUPS),
+            groups: !streams && draw_extra("plan.groups", GROUPS, 3.0),
             streams,
             etcd,
             auth,
@@ -271,11 +287,12 @@ fn may_have_streams(steps: &[PlannedStep]) -> bool {
 fn draw_knobs(scenario: &Scenario, rng: &mut ChaCha8Rng) -> Knobs {
     let fixed = &scenario.cluster.knobs;
     let mut knobs = serde_json::to_value(base_knobs(scenario, rng)).unwrap_or_default();
-    for (name, number) in fixed {
+    for (name, span) in fixed {
+        let number = sampling::fixed_or_drawn(span, rng);
         let known = &mut knobs[name.as_str()];
         // Durations are serialised as seconds and nanoseconds.
         *known = match known.is_object() {
-            true => serde_json::json!(Duration::from_millis(*number)),
+            true => serde_json::json!(Duration::from_millis(number)),
             false => serde_json::json!(number),
         };
     }
@@ -284,7 +301,7 @@ fn draw_knobs(scenario: &Scenario, rng: &mut ChaCha8Rng) -> Knobs {
 }
 
 /// The knobs that differ from their defaults, as in scenario files: durations in milliseconds.
-pub(crate) fn fixed_knobs(knobs: &Knobs) -> BTreeMap<String, u64> {
+pub(crate) fn fixed_knobs(knobs: &Knobs) -> BTreeMap<String, Span> {
     let all = |knobs: &Knobs| serde_json::to_value(knobs).unwrap_or_default();
     let (drawn, defaults) = (all(knobs), all(&Knobs::default()));
     let number = |value: &serde_json::Value| match value.as_u64() {
@@ -293,8 +310,9 @@ pub(crate) fn fixed_knobs(knobs: &Knobs) -> BTreeMap<String, u64> {
     };
     let changed = drawn.as_object().into_iter().flatten();
     let changed = changed.filter(|(name, value)| defaults[name.as_str()] != **value);
-    let changed = changed.filter_map(|(name, value)| Some((name.clone(), number(value)?)));
-    changed.collect()
+    changed
+        .filter_map(|(name, value)| Some((name.clone(), Span::one(number(value)? as f64))))
+        .collect()
 }
 
 /// The nodes' knobs, before the scenario's fixed ones are applied.

@@ -94,26 +94,11 @@ fn draw_plan(args: &PlanArgs) -> Result<Plan> {
         })
     });
     let planted = planted.transpose()?;
-    let scenario = match args.which.name() {
-        Some(name) => find_scenario(name, planted)?,
-        None => args.which.scenario()?,
-    };
+    let scenario = args.which.scenario()?;
     Ok(Plan {
         edge_ps: args.cpu.edge_ps(),
         ..Plan::of(&scenario, args.seed, planted)
     })
-}
-
-/// The scenario called `name`, as the bug changes it.
-pub(crate) fn find_scenario(name: &str, planted: Option<PlantedBug>) -> Result<Scenario> {
-    let of_bug = planted
-        .into_iter()
-        .flat_map(|one| one.bug.scenarios_with_bug());
-    of_bug
-        .into_iter()
-        .find(|one| one.name == name)
-        .or_else(|| crate::planted::find_scenario(name))
-        .with_context(|| format!("unknown scenario '{name}'"))
 }
 
 pub(crate) fn plan(args: &PlanArgs) -> Result<bool> {

@@ -12,6 +12,7 @@
 
 use crate::edges;
 use crate::plan::Plan;
+use crate::polls::PollCounter;
 use crate::timer::Timer;
 use crate::trace::{Level, Recorder};
 use madsim::time::TimeHandle;
@@ -101,15 +102,16 @@ struct ProcessorUsage {
 impl Processor {
     /// The spawner for a process of `name` that starts now, inside the simulation.
     pub(crate) fn spawner(plan: &Plan, recorder: &Recorder, name: &str) -> Spawner {
+        let counter = PollCounter::new(name, recorder);
         if plan.edge_ps == 0 {
-            return Spawner::default();
+            return Spawner::new(counter);
         }
         let (recorder, name) = (recorder.clone(), name.to_owned());
         let note = move |span: Duration, place: &Location<'_>| {
             let text = format!("works for {span:.1?} in the task of {place}");
             recorder.log(&name, Level::Detail, text);
         };
-        Spawner::new(Processor::new(Price::of(plan), note))
+        Spawner::new(Charged(counter, Processor::new(Price::of(plan), note)))
     }
 
     /// An idle processor. `note` receives long polls, with the place where their task was started.
@@ -156,6 +158,19 @@ impl SpawnerDriver for Processor {
             wait: Timer::new(self.time.clone(), Duration::ZERO),
             processor: self.clone(),
         })
+    }
+}
+
+/// Starts tasks whose polls are counted and charged.
+struct Charged(PollCounter, Processor);
+
+impl SpawnerDriver for Charged {
+    fn wrap(
+        &self,
+        work: BoxFuture<'static, ()>,
+        place: &'static Location<'static>,
+    ) -> BoxFuture<'static, ()> {
+        self.1.wrap(self.0.wrap(work, place), place)
     }
 }
 

@@ -4,6 +4,7 @@ use crate::monitoring::Scrapes;
 use crate::nemesis::CommandRun;
 use crate::replay_page::Details;
 use crate::timeline::Timeline;
+use scenarios::Expectation;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -42,6 +43,14 @@ pub struct Report {
     /// Virtual processor time of all managers and workers at that price, nanoseconds.
     #[serde(default)]
     pub charged_ns: u64,
+    /// Polls of the tasks of managers and workers.
+    pub polls: u64,
+    /// Number of steps and incidents that took effect as faults.
+    pub faults: u64,
+    /// Number of records that Kafka clients sent.
+    pub records: u64,
+    /// Number of calls to services.
+    pub calls: u64,
     /// Number of client operations.
     pub operations: u64,
     /// Number of acknowledged writes.
@@ -86,6 +95,27 @@ impl Report {
             failures: vec![why],
             ..Report::default()
         }
+    }
+
+    /// What this run has measured for `expectation`, if that applies to it.
+    pub fn measure_of(&self, expectation: &Expectation) -> Option<f64> {
+        let profile = expectation.profile.as_ref();
+        let applies = profile.is_none_or(|profile| *profile == self.profile);
+        self.measures
+            .get(&expectation.key())
+            .copied()
+            .filter(|_| applies)
+    }
+
+    /// The first failure and the command that repeats the run, as two lines; none if it passed.
+    pub fn describe_failure(&self) -> Option<String> {
+        let failure = self.failures.first()?.lines().next().unwrap_or_default();
+        let replay = self.replay_command();
+        let replay = replay.replacen("storm", "cargo run -p storm --", 1);
+        let (scenario, seed) = (&self.scenario, self.seed);
+        Some(format!(
+            "FAILED {scenario} seed {seed}: {failure}\n       {replay}"
+        ))
     }
 
     /// The command that repeats this run.

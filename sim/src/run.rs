@@ -68,6 +68,7 @@ pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) 
     let seed = plan.seed;
     let (edges, price) = (crate::edges::count(), plan.edge_ps);
     let charged_ns = crate::processor::charged_ns();
+    let polls = crate::polls::count();
     let guard = simdisk::World::install(seed);
     let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     runtime.set_allow_system_thread(true);
@@ -85,6 +86,9 @@ pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) 
         ));
     }
     drop(guard);
+    report.polls = crate::polls::count() - polls;
+    let peak = crate::polls::peak() as f64;
+    report.measures.insert("polls_per_s".to_owned(), peak);
     report.edges = crate::edges::count() - edges;
     report.charged_ns = crate::processor::charged_ns() - charged_ns;
     if price > 0 && report.edges == 0 {
@@ -121,6 +125,7 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
     let capture = recorder.read(|recorded| recorded.capture.cloned());
     world.network.set_capture(capture);
     world.network.add_host(crate::operator::HOST);
+    world.objects.speed_up(scenario.speedup());
     let profile = format!("{:?}", plan.profile).to_lowercase();
     recorder.log(
         "storm",
@@ -395,6 +400,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         report,
         &recorder,
     );
+    report.calls = workers.calls.len() as u64;
     report.operations = history.operations.len() as u64;
     report.acknowledged = history.acknowledged.len() as u64;
     report.errors = history.errors.clone();
@@ -438,9 +444,17 @@ async fn check_final_state(
 ) -> Result<(), String> {
     let recorder = &cluster.recorder;
     let name = cluster.leader().ok_or("no leader at the end")?;
-    let (log, _) = checks::final_state(cluster, &name).await?;
-    let keys: BTreeSet<_> = log.iter().map(|event| event.key.clone()).collect();
-    let finals = checks::read_final_values(cluster, &name, &keys).await?;
+    let (mut log, _) = checks::final_state(cluster, &name).await?;
+    // A write whose client has given up may still arrive between the two readings.
+    let finals = loop {
+        let keys: BTreeSet<_> = log.iter().map(|event| event.key.clone()).collect();
+        let finals = checks::read_final_values(cluster, &name, &keys).await?;
+        let (after, _) = checks::final_state(cluster, &name).await?;
+        if after.len() == log.len() {
+            break finals;
+        }
+        log = after;
+    };
     // Read last: it only grows.
     let statuses = cluster.statuses().into_iter();
     let compacted = statuses.map(|(_, one)| one.compacted_revision.0).max();
@@ -605,6 +619,7 @@ fn copy_recording(report: &mut Report, recorder: &Recorder) {
             .collect();
         report.hash = format!("{:016x}", recorded.hash);
         report.events = recorded.count;
+        report.faults = recorded.faults;
         report.details = Details::of(recorded);
         report.lines = recorded
             .lines

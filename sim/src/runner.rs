@@ -133,7 +133,7 @@ pub fn warm_up() {
 /// Runs all `jobs`, `at_once` at a time, and passes each report to `each` as it arrives. Takes the
 /// next job only when a process is free, so `each` can decide that there are no more.
 pub fn run_all(jobs: impl IntoIterator<Item = Job>, at_once: usize, mut each: impl FnMut(Report)) {
-    run_all_with(jobs, at_once, simulate, |_, report, _| each(report));
+    run_all_with(jobs, at_once, simulate, |_, report| each(report));
 }
 
 /// Runs the plan of `job` in this process.
@@ -141,13 +141,12 @@ pub fn simulate(job: &Job) -> Report {
     run(job.plan(), job.record_level)
 }
 
-/// The same as [`run_all`] with another function for the run. `each` also gets the job, and the
-/// report as the run wrote it, in JSON.
+/// The same as [`run_all`] with another function for the run. `each` also gets the job.
 pub fn run_all_with(
     jobs: impl IntoIterator<Item = Job>,
     at_once: usize,
     work: fn(&Job) -> Report,
-    mut each: impl FnMut(&Job, Report, &[u8]),
+    mut each: impl FnMut(&Job, Report),
 ) {
     let mut waiting = jobs.into_iter();
     let mut children: Vec<Child> = Vec::new();
@@ -168,7 +167,7 @@ pub fn run_all_with(
         for mut child in children {
             match read_some(&mut child) {
                 ChildProgress::More => still.push(child),
-                ChildProgress::End => each(&child.job, finish(&child), &child.bytes),
+                ChildProgress::End => each(&child.job, finish(&child)),
             }
         }
         children = still;

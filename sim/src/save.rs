@@ -128,7 +128,7 @@ pub fn scenario_of(
     plan: &Plan,
     name: &str,
     spread_s: f64,
-    knobs: &BTreeMap<String, u64>,
+    knobs: &BTreeMap<String, Span>,
 ) -> Scenario {
     // The seed may not have drawn a step that an expectation names.
     let mut plan = plan.clone();
@@ -175,6 +175,7 @@ pub fn scenario_of(
             .map(|one| step_of(one, spread_s))
             .collect(),
         random: None,
+        sweep: scenarios::Sweep::default(),
         ..plan.scenario.clone()
     };
     // These have their own clients, and their files must have no workload.

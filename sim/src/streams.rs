@@ -56,6 +56,8 @@ const EQUAL_MAX: Duration = Duration::from_secs(30);
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 /// Length of the group's sessions, milliseconds.
 const SESSION_MS: i32 = 3_000;
+/// The shortest session that brokers accept, milliseconds.
+const SESSION_MS_MIN: i32 = 1_000;
 
 /// The address for Kafka clients of the manager `name`.
 pub fn address(name: &str) -> String {
@@ -94,13 +96,15 @@ impl StreamClients {
             move || done.load(Ordering::Relaxed)
         };
         let value_bytes = self.rng.random_range(0..2) * self.rng.random_range(50..1_500);
+        let speedup = self.cluster.plan.scenario.speedup();
         let (client, rng) = self.client("admin");
         let mut admin = Admin {
             client,
             recorder: self.recorder.clone(),
             rng,
             replicas: self.replicas(),
-            retention_bytes: 40_000,
+            retention_bytes: 40_000 / u64::from(speedup.pow(2)),
+            speedup,
         };
         let is_over = is_done(done);
         self.spawn("admin", async move { admin.run(is_over).await });
@@ -120,7 +124,9 @@ impl StreamClients {
             let (client, rng) = self.client(&name);
             let group = Some("readers".to_owned());
             let fetcher = Fetcher::new(client, self.recorder.clone(), group);
-            let mut member = Member::new(fetcher, rng, "readers", SESSION_MS);
+            let session_ms = (SESSION_MS / speedup.cast_signed()).max(SESSION_MS_MIN);
+            let mut member = Member::new(fetcher, rng, "readers", session_ms);
+            member.speedup = speedup;
             let is_over = is_done(done);
             self.spawn(&name, async move { member.run(is_over).await });
         }
@@ -149,6 +155,7 @@ impl StreamClients {
                     number: 0,
                 },
                 coordinator: None,
+                speedup: self.cluster.plan.scenario.speedup(),
                 is_done: Box::new(move || done.load(Ordering::Relaxed)),
             };
             self.spawn(&name, async move { producer.run(replicas).await });
@@ -288,6 +295,7 @@ impl StreamClients {
             .measures
             .insert("partition_write_ms".to_owned(), slowest_ms);
         let mut history = self.recorder.edit().clone();
+        report.records = history.sent.len() as u64;
         if self.are_offsets_lost() {
             self.cluster
                 .recorder

@@ -73,6 +73,8 @@ struct RecorderState {
     situations: SituationTracker,
     /// Situations that should occur in some runs, with their number of hits.
     probes: BTreeMap<&'static str, u64>,
+    /// Number of steps and incidents that took effect as faults.
+    faults: u64,
     /// Failures.
     failures: Vec<String>,
     /// Ids of nodes by name, once they are known.
@@ -95,6 +97,7 @@ impl Recorder {
             refusals: RefusalChecker::default(),
             situations: SituationTracker::default(),
             probes: BTreeMap::new(),
+            faults: 0,
             failures: Vec::new(),
             ids: BTreeMap::new(),
         };
@@ -168,6 +171,11 @@ impl Recorder {
         *self.lock().probes.entry(probe).or_default() += 1;
     }
 
+    /// Counts a fault that takes effect.
+    pub fn count_fault(&self) {
+        self.lock().faults += 1;
+    }
+
     /// Records a failure.
     pub fn fail(&self, what: impl Into<String>) {
         let what = what.into();
@@ -185,6 +193,7 @@ impl Recorder {
             oracle: &inner.oracle,
             situations: &inner.situations,
             probes: &inner.probes,
+            faults: inner.faults,
             failures: &inner.failures,
             lines: &inner.lines,
             ids: &inner.ids,
@@ -275,6 +284,8 @@ pub struct Recording<'a> {
     pub oracle: &'a RaftChecker,
     pub situations: &'a SituationTracker,
     pub probes: &'a BTreeMap<&'static str, u64>,
+    /// Number of steps and incidents that took effect as faults.
+    pub faults: u64,
     pub failures: &'a [String],
     pub lines: &'a [LogLine],
     pub ids: &'a BTreeMap<String, NodeId>,

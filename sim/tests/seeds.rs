@@ -1,8 +1,8 @@
-//! `cargo test -p sim -- --seeds N`: runs N seeds over all scenarios, from an ordinary build.
+//! `cargo test -p sim -- --seeds N`: makes a sweep of N runs, from an ordinary build.
 //!
 //! This is a launcher, not a test of libtest (`harness = false`): it passes the arguments after
 //! `--` to `storm run`, which `sim-launch` builds with `--cfg madsim` in `target/sim`. Without
-//! arguments it runs a few seeds, so that a plain `cargo test` is quick. With a filter or flags of
+//! arguments it runs a few seeds, so that `cargo test -p sim` is quick. With a filter or flags of
 //! libtest (`cargo test some_name`, `-- --nocapture`) it does nothing, like any test that the
 //! filter excludes.
 #![expect(
@@ -12,15 +12,16 @@
 
 use std::process::ExitCode;
 
-/// Number of runs of a plain `cargo test`.
+/// Number of runs without arguments.
 const SEEDS: &str = "20";
 
 /// Options of `storm run` that select this launcher.
-const OURS: [&str; 7] = [
+const OURS: [&str; 8] = [
     "--seeds",
     "--seed",
     "--first-seed",
     "--scenario",
+    "--evenly",
     "--shard",
     "--jobs",
     "--json",

@@ -39,6 +39,8 @@ pub struct Churn {
     ever_drained: BTreeSet<String>,
     /// Workers that are removed.
     removed_workers: BTreeSet<String>,
+    /// Factor by which tasks start and stop faster; `None` for 1.
+    speedup: Option<u64>,
 }
 
 /// Expected state of a service.
@@ -90,6 +92,14 @@ impl Churn {
         Churn {
             of_nodes: true,
             ..Churn::default()
+        }
+    }
+
+    /// The same with tasks that start and stop `factor` times faster.
+    pub fn sped_up(self, factor: u32) -> Self {
+        Churn {
+            speedup: Some(factor.into()),
+            ..self
         }
     }
 
@@ -246,12 +256,13 @@ impl Churn {
 
     /// Draws a specification with a command that was never used before.
     fn spec(&self, name: String, rng: &mut impl Rng) -> Spec {
-        let slow = format!("{}ms", rng.random_range(0..3_000));
+        let speedup = self.speedup.unwrap_or(1);
+        let slow = format!("{}ms", rng.random_range(0..3_000) / speedup);
         let tag = format!("t{}", self.next);
         let mut spec = Spec::new(name, &["sim", "slow-start", &slow, "tag", &tag]);
         spec.replicas = rng.random_range(1..=COPIES_MAX);
-        spec.stop_grace_ms = rng.random_range(1_000..5_000);
-        spec.update.monitor_ms = rng.random_range(500..3_000);
+        spec.stop_grace_ms = rng.random_range(1_000..5_000) / speedup;
+        spec.update.monitor_ms = rng.random_range(500..3_000) / speedup;
         if rng.random_bool(0.5) {
             spec.update.order = Order::StopFirst;
             spec.update.unavailable_max = rng.random_range(0..=2);

@@ -112,6 +112,8 @@ pub struct ClientConfig {
     pub busy: Vec<(Duration, Duration)>,
     /// Factor for longer pauses outside of the busy times.
     pub calm_factor: u32,
+    /// Factor by which leases are shorter; at least 1.
+    pub speedup: u32,
 }
 
 impl ClientConfig {
@@ -590,8 +592,8 @@ impl Driver {
     async fn lease(&mut self) {
         let (id, _, _) = self.begin();
         let key = format!("lease-{}-{id}", self.number);
-        let ttl = Duration::from_millis(self.rng.random_range(1_500..3_000));
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let ttl_ms = self.rng.random_range(1_500..3_000_u64) / u64::from(self.config.speedup);
+        let ttl = Duration::from_millis(ttl_ms);
         let sent = (self.shared)();
         let Ok(lease) = self.plain.grant_lease(ttl_ms).await else {
             return;
@@ -624,11 +626,14 @@ impl Driver {
             }
             self.check_lease(&mut note).await;
         }
-        for _ in 0..30 {
+        // The first read is just before the end, where it shows a lease that is a little too short.
+        let nearly_over_ns = note.renewed_ns + ttl_ns * 19 / 20;
+        let first = Duration::from_nanos(nearly_over_ns.saturating_sub((self.shared)()));
+        for pause in std::iter::once(first).chain([ttl / 4; 30]) {
             if note.gone_ns.is_some() {
                 break;
             }
-            self.clock.sleep(ttl / 4).await;
+            self.clock.sleep(pause).await;
             self.check_lease(&mut note).await;
         }
         self.recorder.write(|history| history.leases.push(note));

@@ -3,7 +3,7 @@
 
 use crate::sampling::PlannedStep;
 use futures::future::{join, join_all};
-use scenarios::{Action, Trigger};
+use scenarios::Trigger;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -114,10 +114,7 @@ impl<H: Host> Nemesis<H> {
         if destroys {
             log.destroyed = Destroyed::Before;
         }
-        if !matches!(
-            planned.step.action,
-            Action::Command { .. } | Action::FleetCommand { .. } | Action::Observe { .. }
-        ) {
+        if planned.step.action.is_fault() {
             log.faults.push(period);
         }
     }

@@ -309,6 +309,7 @@ fn step(at: f64, action: Action) -> Step {
         at_s: Span::one(tenths(at)),
         when: None,
         chance: 1.0,
+        times: Span::one(1.0),
         label: None,
         text: String::new(),
         action,

@@ -55,6 +55,7 @@ pub fn client_config(scenario: &Scenario, rng: &mut ChaCha8Rng) -> ClientConfig 
         value_len: value_len(&workload.value_bytes, rng),
         busy: Vec::new(),
         calm_factor: workload.calm_factor,
+        speedup: scenario.speedup(),
     }
 }
 
@@ -73,26 +74,42 @@ fn value_len(span: &Span, rng: &mut ChaCha8Rng) -> usize {
 /// Returns the time ranges in which clients are busy: around each step that injects a fault.
 /// Relative to the start of the part with faults.
 pub fn busy_times(steps: &[PlannedStep]) -> Vec<(Duration, Duration)> {
-    let calm = |step: &PlannedStep| {
-        matches!(
-            step.step.action,
-            Action::Command { .. } | Action::FleetCommand { .. } | Action::Observe { .. }
-        )
-    };
-    let breaks = |step: &&PlannedStep| !calm(step);
+    let breaks = |step: &&PlannedStep| step.step.action.is_fault();
     let around = |step: &PlannedStep| (step.at.saturating_sub(BUSY_BEFORE), step.at + BUSY_AFTER);
     steps.iter().filter(breaks).map(around).collect()
 }
 
-/// Draws whether and when a step happens.
-pub fn draw_step(step: &Step, rng: &mut ChaCha8Rng) -> Option<PlannedStep> {
-    let at = seconds(&step.at_s, share(rng));
-    let shares = (0..SHARES).map(|_| share(rng)).collect();
-    rng.random_bool(step.chance).then(|| PlannedStep {
-        at,
-        step: step.clone(),
-        shares,
-    })
+/// Draws whether, how often and when a step happens.
+pub fn draw_step(step: &Step, rng: &mut ChaCha8Rng) -> Vec<PlannedStep> {
+    let times = fixed_or_drawn(&step.times, rng);
+    let draw = |_| PlannedStep {
+        at: seconds(&step.at_s, share(rng)),
+        step: Step {
+            times: Span::one(1.0),
+            ..step.clone()
+        },
+        shares: (0..SHARES).map(|_| share(rng)).collect(),
+    };
+    let mut planned: Vec<PlannedStep> = (0..times).map(draw).collect();
+    if !rng.random_bool(step.chance) {
+        planned.clear();
+    }
+    planned
+}
+
+/// A whole number of a span. A span with one value draws nothing.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "scenarios are checked for negative counts"
+)]
+pub fn fixed_or_drawn(span: &Span, rng: &mut ChaCha8Rng) -> u64 {
+    let (low, high) = (span.low as u64, span.high as u64);
+    if low < high {
+        rng.random_range(low..=high)
+    } else {
+        low
+    }
 }
 
 /// Draws a share in millionths. Such a number does not change when it is written as text and parsed

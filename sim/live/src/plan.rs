@@ -77,7 +77,7 @@ impl Plan {
         let mut client_config = sampling::client_config(scenario, rng);
         let steps = scenario.step.iter();
         let mut steps: Vec<PlannedStep> = steps
-            .filter_map(|step| sampling::draw_step(step, rng))
+            .flat_map(|step| sampling::draw_step(step, rng))
             .collect();
         steps.sort_by_key(|step| step.at);
         client_config.busy = sampling::busy_times(&steps);

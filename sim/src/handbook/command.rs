@@ -1,37 +1,46 @@
-//! `storm handbook`: runs the seeds, then writes the pages or compares them.
+//! `storm handbook`: writes the pages or compares them, and measures those that need it.
 #![expect(clippy::disallowed_macros, reason = "a command uses the terminal")]
 
+use super::figures::Figures;
+use super::files::{self, Files};
+use super::page::{self, Page};
 use super::page_data::summarise;
-use super::{files, live};
+use super::{chart, live};
+use crate::cli::{parallel_runs, scenarios_named};
 use crate::report::Report;
-use crate::run_cache::{self, run_missing};
-use crate::runner::Job;
-use crate::schedule::seeds_for;
-use anyhow::{Result, ensure};
+use crate::runner::{Job, run_all};
+use crate::trace::Level;
+use anyhow::{Result, bail, ensure};
 use clap::Args;
-use scenarios::Scenario;
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use scenarios::{Costs, Scenario};
+use std::path::PathBuf;
+
+/// Each time on the page of a short scenario comes from this many runs.
+const SHORT_RUNS: usize = 1_000;
+/// A short scenario is run in batches of this size until it has enough runs, or ten times as many.
+const SHORT_BATCH: u64 = 250;
+/// Runs of a script, unless they take longer than [`SCRIPT_MS`] of processor time.
+const SCRIPT_RUNS: u64 = 16;
+const SCRIPT_MS: u64 = 30_000;
+/// The page shows one of the runs up to this seed. Only these record their events.
+const SHOWN_SEED_MAX: u64 = 100;
 
 #[derive(Args)]
 pub struct HandbookArgs {
-    /// Seeds per scenario, from 1 (fewer for scenarios with long runs); the committed pages use the
-    /// default
-    #[arg(long, value_name = "N", default_value_t = run_cache::SEEDS)]
-    seeds: u64,
+    /// Measure the pages again. Otherwise only those are measured that lack figures
+    #[arg(long, conflicts_with = "check")]
+    measure: bool,
+    /// Measure only the pages of these scenarios (repeatable)
+    #[arg(long = "scenario", value_name = "NAME", conflicts_with = "check")]
+    scenarios: Vec<String>,
+    /// Runs per page, from seed 1 [default: up to 16; 1000 for each time of a short scenario]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    seeds: Option<u64>,
     /// Folder of the handbook
     #[arg(long, default_value = "docs/handbook")]
     out: PathBuf,
-    /// Only the pages of these scenarios, as a preview in another folder
-    #[arg(
-        long = "scenario",
-        value_name = "NAME",
-        requires = "out",
-        conflicts_with = "check"
-    )]
-    scenarios: Vec<String>,
-    /// Write nothing; list the files that differ from what the runs give, exit code 1 if there are
-    /// any
+    /// Write and run nothing; list the pages whose texts differ from their scenario files, exit
+    /// code 1 if there are any
     #[arg(long)]
     check: bool,
     /// Parallel runs; 0 means one per core
@@ -39,96 +48,95 @@ pub struct HandbookArgs {
     jobs: usize,
 }
 
-/// Builds the handbook; false if a check failed or a page is out of date.
-pub fn handbook(args: &HandbookArgs, at_once: usize) -> Result<bool> {
-    ensure!(args.seeds > 0, "--seeds must be at least 1");
-    let at_once = if args.jobs > 0 { args.jobs } else { at_once };
-    let mut all = crate::cli::scenarios_named(&args.scenarios)?;
-    all.retain(|one| one.handbook);
-    ensure!(!all.is_empty(), "these scenarios have no pages");
-    let mut runs = run_all_seeds(&all, args.seeds, at_once);
-    let (mut models, mut wrong) = (Vec::new(), Vec::new());
-    for scenario in all {
-        match summarise(&scenario, runs.remove(&scenario.name).unwrap_or_default()) {
-            Ok(mut model) => {
-                model.live = live::read(&args.out, &scenario)?;
-                models.push(model);
+/// Updates or checks the handbook; false if a page is out of date.
+pub fn handbook(args: &HandbookArgs) -> Result<bool> {
+    let chosen = scenarios_named(&args.scenarios)?;
+    let has_pages = chosen.iter().any(|scenario| scenario.handbook);
+    ensure!(has_pages, "these scenarios have no pages");
+    let (mut pages, mut charts, mut differences) = (Vec::new(), Files::new(), Vec::new());
+    for scenario in scenarios::with_handbook_page() {
+        let path = args.out.join(format!("{}.md", scenario.name));
+        let text = std::fs::read_to_string(&path).map_err(|error| error.to_string());
+        let kept = text.and_then(|text| Figures::read(&text, &scenario));
+        let is_chosen = chosen.iter().any(|other| other.name == scenario.name);
+        let is_wanted = is_chosen && (args.measure || !args.scenarios.is_empty());
+        let figures = match kept {
+            Ok(figures) if !is_wanted => figures,
+            Err(why) if args.check => {
+                differences.push(format!("{}: {why}", path.display()));
+                continue;
             }
-            Err(why) => wrong.extend(why),
+            // A preview in an empty folder has only the chosen pages.
+            Err(_) if !is_chosen && !path.exists() => continue,
+            _ => measure(args, &scenario, &mut charts)?,
+        };
+        pages.push(Page {
+            live: live::read(&args.out, &scenario)?,
+            scenario,
+            figures,
+        });
+    }
+    let mut files = files::files(&pages);
+    if !args.check {
+        files.append(&mut charts);
+        let changed = files::write(&args.out, &files)?;
+        println!("{changed} files in {} have changed", args.out.display());
+        return Ok(true);
+    }
+    if differences.is_empty() {
+        differences = files::compare(&args.out, &files)?;
+    }
+    for difference in &differences {
+        println!("{difference}");
+    }
+    match differences.len() {
+        0 => println!("{} pages match their scenarios", pages.len()),
+        count => println!("{count} files are out of date: run `storm handbook`"),
+    }
+    Ok(differences.is_empty())
+}
+
+/// Runs a scenario for its page, and adds its chart to `charts`. An error if a run failed.
+fn measure(args: &HandbookArgs, scenario: &Scenario, charts: &mut Files) -> Result<Figures> {
+    let runs = run_for_page(args, scenario);
+    println!("measured {} in {} runs", scenario.name, runs.len());
+    let data = match summarise(scenario, runs) {
+        Ok(data) => data,
+        Err(problems) => bail!("no page was written:\n{}", problems.join("\n")),
+    };
+    let chart = chart::draw(data.shown_run());
+    charts.extend(chart.map(|chart| (format!("{}.svg", scenario.name), chart)));
+    let commit = sim_launch::commit().unwrap_or_else(|| "unknown".to_owned());
+    Ok(page::figures(&data, &commit))
+}
+
+fn run_for_page(args: &HandbookArgs, scenario: &Scenario) -> Vec<Report> {
+    let batch = match args.seeds {
+        Some(seeds) => seeds,
+        None if scenario.short => SHORT_BATCH,
+        None => (SCRIPT_MS / Costs::stored().of(&scenario.name).ms.max(1)).clamp(1, SCRIPT_RUNS),
+    };
+    let mut runs: Vec<Report> = Vec::new();
+    loop {
+        let first = runs.len() as u64 + 1;
+        let job = |seed| {
+            Job::new(
+                scenario,
+                seed,
+                (seed <= SHOWN_SEED_MAX).then_some(Level::Story),
+            )
+        };
+        let jobs = (first..first + batch).map(job);
+        run_all(jobs, parallel_runs(args.jobs), |report| runs.push(report));
+        if args.seeds.is_some() || !scenario.short || has_enough(scenario, &runs) {
+            return runs;
         }
     }
-    if !wrong.is_empty() {
-        wrong.iter().for_each(|why| println!("{why}"));
-        println!("no page was written: {} problems", wrong.len());
-        return Ok(false);
-    }
-    let files = files::files(&models);
-    if args.check {
-        return check(args, &files);
-    }
-    files::write(&args.out, &files, &commit(&args.out))?;
-    println!("wrote {} files to {}", files.len(), args.out.display());
-    Ok(true)
 }
 
-/// Runs all seeds of all scenarios, and records their events.
-fn run_all_seeds(all: &[Scenario], seeds: u64, at_once: usize) -> BTreeMap<String, Vec<Report>> {
-    let mut jobs = Vec::new();
-    for scenario in all {
-        let keep = Some(run_cache::LEVEL);
-        jobs.extend(
-            (1..=seeds_for(scenario, all, seeds)).map(|seed| Job::new(scenario, seed, keep)),
-        );
-    }
-    // Long runs first, so that no core waits for them at the end.
-    jobs.sort_by_key(|job| std::cmp::Reverse(job.scenario.one_in));
-    let total = jobs.len();
-    let mut runs: BTreeMap<String, Vec<Report>> = BTreeMap::new();
-    let kept = run_missing(jobs, at_once, |report| {
-        runs.entry(report.scenario.clone())
-            .or_default()
-            .push(report)
-    });
-    println!("{total} runs, {kept} of them from a sweep");
-    runs
-}
-
-/// The commit that is checked out at the handbook's folder, as pages name it; `unknown` without git
-/// or a repository.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the handbook's command runs in an ordinary process and calls git"
-)]
-fn commit(out: &Path) -> String {
-    let asked = std::process::Command::new("git")
-        .args(["rev-parse", "--short=12", "HEAD"])
-        .current_dir(
-            out.parent()
-                .filter(|dir| dir.is_dir())
-                .unwrap_or(Path::new(".")),
-        )
-        .output();
-    let output = asked.ok().filter(|output| output.status.success());
-    let hash = output.and_then(|output| String::from_utf8(output.stdout).ok());
-    match hash.as_deref().map(str::trim) {
-        Some(hash) if !hash.is_empty() => format!("`{hash}`"),
-        _ => "unknown".to_owned(),
-    }
-}
-
-/// Compares the committed handbook with the result of the runs.
-fn check(args: &HandbookArgs, files: &files::Files) -> Result<bool> {
-    let differ = files::compare(&args.out, files)?;
-    for one in &differ {
-        println!("{one}");
-    }
-    if differ.is_empty() {
-        println!("{} files are up to date", files.len());
-    } else {
-        println!(
-            "{} files are out of date: run `storm handbook` and review the changes",
-            differ.len()
-        );
-    }
-    Ok(differ.is_empty())
+/// Whether each time of a short scenario was measured often enough, or is too rare for that.
+fn has_enough(scenario: &Scenario, runs: &[Report]) -> bool {
+    let times = scenario.expect.iter().filter(|it| it.unit == "ms");
+    let counts = times.map(|time| runs.iter().filter_map(|run| run.measure_of(time)).count());
+    counts.min().unwrap_or(runs.len()) >= SHORT_RUNS || runs.len() >= 10 * SHORT_RUNS
 }

@@ -5,8 +5,7 @@
     reason = "the handbook's files are on the real disk, outside of any run"
 )]
 
-use super::page_data::PageData;
-use super::{chart, page};
+use super::page::{self, MEASURED_AT, Page};
 use anyhow::{Context, Result};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -21,10 +20,6 @@ const BOOK_TOML: &str = "# Written by `storm handbook`. Build: mdbook build docs
 [book]\ntitle = \"Seaworthy handbook\"\nlanguage = \"en\"\nsrc = \".\"\n\n\
 [build]\nbuild-dir = \"../../target/handbook\"\ncreate-missing = false\n";
 
-/// Prefix of the line that names the commit on which a page was built. A page cannot name the
-/// commit that will contain it, so the line names the one before; comparisons ignore it.
-pub const BUILT_ON: &str = "- Built on commit ";
-
 /// The page `about.md`.
 const ABOUT: &str = "\
 # About these pages
@@ -32,6 +27,9 @@ const ABOUT: &str = "\
 Each page has two sources. The advice is written by people, in a scenario file (`scenarios/files/`).
 The numbers, the timeline, the events and the output of commands come from simulated runs of the
 same scenario. `storm handbook` combines them. If a run fails, no page is written.
+
+The figures on a page are from the commit that it names. The **bounds** hold for every commit: CI
+runs each scenario with new seeds, and fails if a run exceeds one.
 
 ## What a run is
 
@@ -69,13 +67,15 @@ terms.
 ## How to reproduce it
 
 ```console
-$ storm handbook --check         # check that these pages match the code
-$ storm handbook                 # write them again
+$ storm handbook --check         # check that the texts match the scenario files
+$ storm handbook                 # update the texts; measure the pages that lack figures
+$ storm handbook --measure       # measure all pages again; --scenario NAME measures one
 $ storm replay NAME --seed N     # print one run, event by event; --html writes it as a page
 ```
 ";
 
-pub fn files(models: &[PageData]) -> Files {
+/// All files but the charts, which change only when a page is measured.
+pub fn files(models: &[Page]) -> Files {
     let mut files = Files::new();
     files.insert("book.toml".to_owned(), BOOK_TOML.to_owned());
     files.insert("about.md".to_owned(), ABOUT.to_owned());
@@ -83,14 +83,11 @@ pub fn files(models: &[PageData]) -> Files {
     files.insert("README.md".to_owned(), index(models));
     for model in models {
         files.insert(format!("{}.md", model.scenario.name), page::write(model));
-        if let Some(drawn) = chart::draw(model.shown_run()) {
-            files.insert(format!("{}.svg", model.scenario.name), drawn);
-        }
     }
     files
 }
 
-fn summary(models: &[PageData]) -> String {
+fn summary(models: &[Page]) -> String {
     let mut out = format!(
         "# Summary\n\n[Seaworthy handbook](README.md)\n\n- [An alert is raised]({ALERTS})\n"
     );
@@ -107,15 +104,10 @@ fn summary(models: &[PageData]) -> String {
     out
 }
 
-fn index(models: &[PageData]) -> String {
-    let runs: usize = models.iter().map(|model| model.runs.len()).sum();
-    let operations: u64 = models
-        .iter()
-        .map(|model| model.sum(|run| run.operations))
-        .sum();
+fn index(models: &[Page]) -> String {
     let mut out = format!(
         "# Seaworthy handbook\n\nWhat can go wrong in a cluster, what it looks like, and what to do. The times come from \
-         {runs} simulated runs with {operations} checked operations, none of which failed: see [about these pages](about.md).\n\n\
+         simulated runs, none of which failed: see [about these pages](about.md).\n\n\
          ## Find your problem\n\n| Page | Summary |\n| --- | --- |\n\
          | [An alert is raised]({ALERTS}) | What each alert means, and what to do first. |\n"
     );
@@ -136,21 +128,15 @@ fn index(models: &[PageData]) -> String {
          4. The error `outcome_unknown` means that the write may have happened. Read the key before you retry, or retry \
          in the same session.\n\n## How long things take\n\n| Page | Measure | Median | Worst |\n| --- | --- | ---: | ---: |\n",
     );
-    for (model, row) in models
-        .iter()
-        .flat_map(|model| model.rows.iter().map(move |row| (model, row)))
-    {
-        let unit = row.expectation.unit.as_str();
-        if unit == "ms" {
-            let (median, worst) = (
-                page::format_amount(row.median, unit),
-                page::format_amount(row.worst, unit),
-            );
-            let limit = match row.expectation.is_minimum() {
-                true => "at least ",
-                false => "",
+    for model in models {
+        for (expectation, cells) in model.rows().filter(|(it, _)| it.unit == "ms") {
+            let (title, text) = (&model.scenario.title, &expectation.text);
+            let (median, worst) = (&cells.median, &cells.worst);
+            let limit = if expectation.is_minimum() {
+                "at least "
+            } else {
+                ""
             };
-            let (title, text) = (&model.scenario.title, &row.expectation.text);
             writeln!(out, "| {title} | {text} | {median} | {limit}{worst} |").ok();
         }
     }
@@ -162,7 +148,7 @@ fn index(models: &[PageData]) -> String {
 }
 
 /// Pages by requirement id, in natural order.
-fn pages_by_requirement(models: &[PageData]) -> Vec<(String, Vec<String>)> {
+fn pages_by_requirement(models: &[Page]) -> Vec<(String, Vec<String>)> {
     let mut covered: BTreeMap<(String, u64), (String, Vec<String>)> = BTreeMap::new();
     for one in models.iter().map(|model| &model.scenario) {
         for id in &one.covers {
@@ -182,9 +168,9 @@ fn sort_key(id: &str) -> (String, u64) {
     (letters.to_owned(), number)
 }
 
-/// Writes the handbook, built on `commit`. A page without other changes keeps its old commit. Pages
-/// of scenarios that no longer exist are removed.
-pub fn write(out: &Path, files: &Files, commit: &str) -> Result<()> {
+/// Writes the files, and returns how many have changed. Pages of scenarios that no longer exist are
+/// removed.
+pub fn write(out: &Path, files: &Files) -> Result<usize> {
     std::fs::create_dir_all(out).with_context(|| format!("creating {}", out.display()))?;
     for entry in std::fs::read_dir(out).with_context(|| format!("reading {}", out.display()))? {
         let path = entry?.path();
@@ -195,44 +181,21 @@ pub fn write(out: &Path, files: &Files, commit: &str) -> Result<()> {
             std::fs::remove_file(path.with_extension("svg")).ok();
         }
     }
+    let mut changed = 0;
     for (name, text) in files {
         let path = out.join(name);
-        if std::fs::read_to_string(&path).is_ok_and(|there| is_same(&there, text)) {
-            continue;
+        if !std::fs::read_to_string(&path).is_ok_and(|there| there == *text) {
+            std::fs::write(&path, text).with_context(|| format!("writing {}", path.display()))?;
+            changed += 1;
         }
-        std::fs::write(&path, with_commit(text, commit))
-            .with_context(|| format!("writing {}", path.display()))?;
     }
-    Ok(())
+    Ok(changed)
 }
 
 /// Whether the file is a page that this program wrote.
 fn is_page(path: &Path) -> bool {
     std::fs::read_to_string(path)
-        .is_ok_and(|text| text.lines().any(|line| line.starts_with(BUILT_ON)))
-}
-
-/// The text with `commit` in its commit line.
-pub fn with_commit(text: &str, commit: &str) -> String {
-    let line = |line: &str| {
-        if line.starts_with(BUILT_ON) {
-            format!("{BUILT_ON}{commit}.\n")
-        } else {
-            line.to_owned()
-        }
-    };
-    text.split_inclusive('\n').map(line).collect()
-}
-
-/// Whether two texts are equal apart from the commit.
-pub fn is_same(one: &str, other: &str) -> bool {
-    without_commit(one).eq(without_commit(other))
-}
-
-/// The lines of a text without its commit line.
-fn without_commit(text: &str) -> impl Iterator<Item = &str> {
-    text.split_inclusive('\n')
-        .filter(|line| !line.starts_with(BUILT_ON))
+        .is_ok_and(|text| text.lines().any(|line| line.starts_with(MEASURED_AT)))
 }
 
 /// The differences between `out` and `files`: one paragraph per file.
@@ -241,7 +204,7 @@ pub fn compare(out: &Path, files: &Files) -> Result<Vec<String>> {
     for (name, right) in files {
         let path = out.join(name);
         match std::fs::read_to_string(&path) {
-            Ok(there) if is_same(&there, right) => {}
+            Ok(there) if there == *right => {}
             Ok(there) => differ.push(format!(
                 "{} {}",
                 path.display(),
@@ -253,7 +216,8 @@ pub fn compare(out: &Path, files: &Files) -> Result<Vec<String>> {
     if out.is_dir() {
         for entry in std::fs::read_dir(out).with_context(|| format!("reading {}", out.display()))? {
             let name = entry?.file_name().to_string_lossy().into_owned();
-            if !files.contains_key(&name) && name != ALERTS {
+            let page = name.strip_suffix(".svg").map(|stem| format!("{stem}.md"));
+            if !files.contains_key(page.as_ref().unwrap_or(&name)) && name != ALERTS {
                 differ.push(format!(
                     "{} is not part of the handbook",
                     out.join(name).display()
@@ -272,7 +236,6 @@ pub fn first_difference(there: &str, right: &str) -> String {
     loop {
         number += 1;
         match (old.next(), new.next()) {
-            (Some(old), Some(new)) if old.starts_with(BUILT_ON) && new.starts_with(BUILT_ON) => {}
             (None, None) => return "differs in its line endings".to_owned(),
             (old, new) if old == new => {}
             (old, new) => {

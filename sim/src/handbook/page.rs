@@ -1,11 +1,18 @@
 //! One page of the handbook, as markdown: what to do comes before the explanation.
 
 use super::events::select_events;
+use super::figures::{COMMANDS, Cells, EVENTS, EVIDENCE, Figures, MEASUREMENTS, TIMELINE};
 use super::live;
 use super::page_data::{PageData, Row};
 use crate::report::Report;
+use scenarios::{Expectation, LiveRecord, Scenario};
 use std::collections::BTreeMap;
 use std::fmt::Write;
+
+/// Begins the line with the heading of a section.
+pub(super) const HEADING: &str = "## ";
+/// Begins the line that names the commit of the figures.
+pub(super) const MEASURED_AT: &str = "- Measured at commit ";
 
 /// Checks of every run, whatever the scenario.
 const CHECKS: [&str; 10] = [
@@ -66,20 +73,56 @@ const PROCEDURE_CHECKS: [&str; 4] = [
     "At the end, all nodes followed one leader and had the same state.",
 ];
 
-pub fn write(model: &PageData) -> String {
-    let scenario = &model.scenario;
-    let run = model.shown_run();
-    let mut page = Page(String::new());
+/// Everything that is on a page.
+pub struct Page {
+    pub scenario: Scenario,
+    pub figures: Figures,
+    /// Recorded live runs.
+    pub live: Option<LiveRecord>,
+}
+
+impl Page {
+    /// The expectations with their figures.
+    pub(super) fn rows(&self) -> impl Iterator<Item = (&Expectation, &Cells)> {
+        self.scenario.expect.iter().zip(&self.figures.rows)
+    }
+}
+
+/// The figures of runs that were made at `commit`.
+pub fn figures(data: &PageData, commit: &str) -> Figures {
+    let run = data.shown_run();
+    let cells = |row: &Row| {
+        let amount = |value| format_amount(value, &row.expectation.unit);
+        Cells {
+            runs: row.runs.to_string(),
+            median: amount(row.median),
+            p99: amount(row.p99),
+            worst: amount(row.worst),
+        }
+    };
+    let trimmed = |text: String| text.trim().to_owned();
+    Figures {
+        rows: data.rows.iter().map(cells).collect(),
+        timeline: trimmed(picture(data, run)),
+        events: trimmed(story(run)),
+        commands: trimmed(commands(run)),
+        evidence: trimmed(evidence(data, run, commit)),
+    }
+}
+
+pub fn write(model: &Page) -> String {
+    let (scenario, figures) = (&model.scenario, &model.figures);
+    let mut page = Markdown(String::new());
     page.line(&format!("# {}\n\n**{}**", scenario.title, scenario.summary));
     page.section("What you see", &scenario.symptoms);
     page.section("What to do", &scenario.what_to_do);
-    page.section("How long it takes", &durations(&model.rows));
+    page.section("How long it takes", &durations(model));
     page.section("What happens", &scenario.what_happens);
-    page.section("Timeline of one run", &picture(model, run));
-    page.section("Events of the same run", &story(run));
-    page.section("Measurements", &measured(model));
+    page.section(TIMELINE, &figures.timeline);
+    page.section(EVENTS, &figures.events);
+    page.section(MEASUREMENTS, &measured(model));
     page.section("Live runs", &live::section(model.live.as_ref()));
-    page.section("Commands and their output", &commands(run));
+    page.section(COMMANDS, &figures.commands);
     let of_streams = STREAM_CHECKS.iter().filter(|_| scenario.workload.streams);
     let checks = match (&scenario.sites, &scenario.procedure) {
         (Some(sites), _) if sites.follower => {
@@ -96,15 +139,15 @@ pub fn write(model: &PageData) -> String {
     let checks: Vec<String> = checks.map(|fact| format!("- {fact}")).collect();
     page.section("Checked in every run", &checks.join("\n"));
     page.section("Prevention", &scenario.prevention);
-    page.section("Evidence", &evidence(model, run));
+    page.section(EVIDENCE, &figures.evidence);
     page.section("Requirements", &covers(&scenario.covers));
     page.0
 }
 
 /// A page while it is written.
-struct Page(String);
+struct Markdown(String);
 
-impl Page {
+impl Markdown {
     fn line(&mut self, text: &str) {
         self.0.push_str(text.trim_end());
         self.0.push('\n');
@@ -113,33 +156,28 @@ impl Page {
     /// Adds a section with its heading, unless the text is empty.
     fn section(&mut self, heading: &str, text: &str) {
         if !text.trim().is_empty() {
-            self.line(&format!("\n## {heading}\n\n{}", text.trim()));
+            self.line(&format!("\n{HEADING}{heading}\n\n{}", text.trim()));
         }
     }
 }
 
 /// Durations that an operator may wait for, one per line.
-fn durations(rows: &[Row]) -> String {
-    let lines = rows
-        .iter()
-        .filter(|row| row.expectation.unit == "ms")
-        .map(|row| {
-            let text = row.expectation.text.trim_end_matches('.');
-            let (median, worst) = (
-                format_amount(row.median, "ms"),
-                format_amount(row.worst, "ms"),
-            );
-            let limit = match row.expectation.is_minimum() {
-                true => "at least",
-                false => "at worst",
-            };
-            match row.runs {
-                1 => format!("- {text}: **{worst}** in the only run that measured it."),
-                runs => {
-                    format!("- {text}: usually **{median}**, {limit} **{worst}** in {runs} runs.")
-                }
-            }
-        });
+fn durations(page: &Page) -> String {
+    let times = page
+        .rows()
+        .filter(|(expectation, _)| expectation.unit == "ms");
+    let lines = times.map(|(expectation, cells)| {
+        let text = expectation.text.trim_end_matches('.');
+        let (median, worst) = (&cells.median, &cells.worst);
+        let limit = match expectation.is_minimum() {
+            true => "at least",
+            false => "at worst",
+        };
+        match cells.runs.as_str() {
+            "1" => format!("- {text}: **{worst}** in the only run that measured it."),
+            runs => format!("- {text}: usually **{median}**, {limit} **{worst}** in {runs} runs."),
+        }
+    });
     let lines: Vec<String> = lines.collect();
     if lines.is_empty() {
         return "Nothing to wait for: service is not interrupted.".to_owned();
@@ -217,31 +255,29 @@ fn story(run: &Report) -> String {
 }
 
 /// The expectations and their measures as a table.
-fn measured(model: &PageData) -> String {
+fn measured(model: &Page) -> String {
     let mut out = "| Id | Measure | Runs | Median | 99 % | Worst | Bound |\n\
                    | --- | --- | ---: | ---: | ---: | ---: | ---: |\n"
         .to_owned();
-    for row in &model.rows {
-        let (one, unit) = (&row.expectation, row.expectation.unit.as_str());
-        let cells = [row.median, row.p99, row.worst]
-            .map(|value| format_amount(value, unit))
-            .join(" | ");
+    for (expectation, cells) in model.rows() {
+        let (id, text) = (&expectation.id, escape_cell(&expectation.text));
+        let Cells {
+            runs,
+            median,
+            p99,
+            worst,
+        } = cells;
+        let bound = bound(expectation);
         // Writing to a string cannot fail.
         writeln!(
             out,
-            "| {} | {} | {} | {cells} | {} |",
-            one.id,
-            escape_cell(&one.text),
-            row.runs,
-            bound(row)
+            "| {id} | {text} | {runs} | {median} | {p99} | {worst} | {bound} |"
         )
         .ok();
     }
-    let promises = model.rows.iter().filter_map(|row| {
-        row.expectation
-            .runbook
-            .as_ref()
-            .map(|text| format!("- {}: {text}", row.expectation.id))
+    let promises = model.rows().filter_map(|(expectation, _)| {
+        let text = expectation.runbook.as_ref()?;
+        Some(format!("- {}: {text}", expectation.id))
     });
     let promises: Vec<String> = promises.collect();
     if !promises.is_empty() {
@@ -252,8 +288,8 @@ fn measured(model: &PageData) -> String {
 }
 
 /// The bounds of an expectation, which every run must meet.
-fn bound(row: &Row) -> String {
-    let (one, unit) = (&row.expectation, row.expectation.unit.as_str());
+fn bound(one: &Expectation) -> String {
+    let unit = one.unit.as_str();
     let each = [
         (one.max, "at most"),
         (one.min, "at least"),
@@ -309,7 +345,7 @@ fn commands(run: &Report) -> String {
 }
 
 /// The runs behind the page, and how to repeat them.
-fn evidence(model: &PageData, run: &Report) -> String {
+fn evidence(model: &PageData, run: &Report, commit: &str) -> String {
     let (first, last) = model.seeds();
     let count = model.runs.len();
     let topologies = model
@@ -327,28 +363,17 @@ fn evidence(model: &PageData, run: &Report) -> String {
         1 => format!("Seed {first}: one run, passed"),
         _ => format!("Seeds {first} to {last}: {count} runs, all passed"),
     };
-    let weight = match model.scenario.one_in {
-        1 => String::new(),
-        many => {
-            format!(" The runs are long: this scenario gets one run for every {many} of others.")
-        }
-    };
     let mut out = format!(
-        "- {seeds}. {topologies}.{set}{weight}\n\
+        "- {seeds}. {topologies}.{set}\n\
          - Simulated time: {minutes:.1} minutes. Operations checked: {}; writes acknowledged: {}.\n\
          - Errors returned to clients: {}.\n\
-         - Version {}; combined trace hash `{}`. The same code and seeds give the same hash and the same page: \
-         `storm handbook --check` verifies that.\n\
-         {}`(none)`.\n\
+         {MEASURED_AT}`{commit}`. At other commits, the same seeds give other runs.\n\
          - Replay the run above: `{replay}`\n\
          - See it as a [page](../replay.md): `{replay} --html`\n\n\
          Events in {}, with the number of runs in which each happened:\n\n| Runs | Event |\n| ---: | --- |\n",
         model.sum(|run| run.operations),
         model.sum(|run| run.acknowledged),
         errors(model),
-        env!("CARGO_PKG_VERSION"),
-        model.hash,
-        super::files::BUILT_ON,
         if count == 1 {
             "one run".to_owned()
         } else {
@@ -386,7 +411,7 @@ fn covers(ids: &[String]) -> String {
 }
 
 /// Escapes text for a table cell.
-fn escape_cell(text: &str) -> String {
+pub(super) fn escape_cell(text: &str) -> String {
     text.replace('|', "\\|")
         .replace('<', "&lt;")
         .replace('>', "&gt;")

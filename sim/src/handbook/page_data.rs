@@ -2,9 +2,8 @@
 //! expectation was not met.
 
 use crate::report::Report;
-use scenarios::{Expectation, LiveRecord, Scenario};
+use scenarios::{Expectation, Scenario};
 use std::collections::BTreeMap;
-use xxhash_rust::xxh3::Xxh3;
 
 /// The data of a page.
 #[derive(Debug)]
@@ -15,10 +14,6 @@ pub struct PageData {
     pub rows: Vec<Row>,
     /// Seed of the run that the page shows.
     pub shown_seed: u64,
-    /// Hash over the traces of all runs, hex.
-    pub hash: String,
-    /// Recorded live runs.
-    pub live: Option<LiveRecord>,
 }
 
 /// An expectation and its measured values.
@@ -51,14 +46,11 @@ pub fn summarise(scenario: &Scenario, mut runs: Vec<Report>) -> Result<PageData,
     if !wrong.is_empty() {
         return Err(wrong);
     }
-    let hash = combined_hash(&runs);
     Ok(PageData {
         scenario: scenario.clone(),
         runs,
         rows,
         shown_seed: shown,
-        hash,
-        live: None,
     })
 }
 
@@ -120,17 +112,8 @@ fn failed(run: &Report) -> Option<String> {
 
 /// Evaluates one expectation over all runs.
 fn row(expectation: &Expectation, runs: &[Report]) -> Result<Row, String> {
-    let key = expectation.key();
-    let mut values: Vec<f64> = runs
-        .iter()
-        .filter(|run| {
-            expectation
-                .profile
-                .as_ref()
-                .is_none_or(|profile| *profile == run.profile)
-        })
-        .filter_map(|run| run.measures.get(&key).copied())
-        .collect();
+    let values = runs.iter().filter_map(|run| run.measure_of(expectation));
+    let mut values: Vec<f64> = values.collect();
     // From good to bad: small values are good, unless the expectation has only a minimum.
     values.sort_by(f64::total_cmp);
     if expectation.is_minimum() {
@@ -173,25 +156,8 @@ pub fn percentile(values: &[f64], share: f64) -> f64 {
     values.get(rank.max(1) - 1).copied().unwrap_or_default()
 }
 
-/// The seed of the first run in which the most labelled steps happened.
+/// The seed of the first run with a timeline in which the most labelled steps happened.
 fn most_eventful_seed(runs: &[Report]) -> Option<u64> {
-    let most = runs.iter().map(|run| run.labels.len()).max()?;
-    runs.iter()
-        .find(|run| run.labels.len() == most)
-        .map(|run| run.seed)
-}
-
-/// A hash over the hashes of all runs, in order of their seeds.
-fn combined_hash(runs: &[Report]) -> String {
-    let mut hash = Xxh3::new();
-    for run in runs {
-        hash.update(
-            format!(
-                "{} {} {} {}\n",
-                run.scenario, run.seed, run.hash, run.events
-            )
-            .as_bytes(),
-        );
-    }
-    format!("{:016x}", hash.digest())
+    let rank = |run: &&Report| (run.timeline.is_none(), std::cmp::Reverse(run.labels.len()));
+    runs.iter().min_by_key(rank).map(|run| run.seed)
 }

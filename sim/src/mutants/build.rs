@@ -48,7 +48,7 @@ impl Built {
         let target = self.dir.join("target").join("sim");
         let mut cargo = cargo(&self.copy);
         cargo.args(["build", "--quiet", "--profile", "sim"]);
-        cargo.args(["--package", "seaworthy", "--bin", "storm"]);
+        cargo.args(["--package", "storm", "--bin", "storm"]);
         cargo.arg("--target-dir").arg(&target);
         let output = cargo.env("RUSTFLAGS", "--cfg madsim").output();
         let output = output.context("starting cargo")?;

@@ -44,6 +44,7 @@ impl Simulator {
         loop {
             let mut args = vec![
                 format!("--seeds={runs}"),
+                "--first-seed=1".to_owned(),
                 format!("--failures-max={failures_max}"),
             ];
             args.extend(scenarios.iter().map(|name| format!("--scenario={name}")));

@@ -208,7 +208,12 @@ fn baseline(simulator: &Simulator) -> Result<Baseline> {
     }
     println!("making {BASELINE_RUNS} runs without a mutant");
     let mut baseline = Baseline::default();
-    for report in simulator.run(0, &[format!("--seeds={BASELINE_RUNS}")])? {
+    let args = [
+        "--evenly",
+        "--first-seed=1",
+        &format!("--seeds={BASELINE_RUNS}"),
+    ];
+    for report in simulator.run(0, &args.map(str::to_owned))? {
         baseline.traces.insert(key(&report), report.hash.clone());
         for function in functions(&report) {
             let scenarios = baseline.scenarios.entry(function).or_default();

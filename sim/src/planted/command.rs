@@ -5,16 +5,18 @@
     reason = "the simulator's command line uses the terminal and writes a report"
 )]
 
-use super::search::{Finding, Hit, check_without_bugs, search};
-use super::{Bug, PlantedBug, all, find, find_scenario};
-use crate::cli::parallel_runs;
+use super::search::{Finding, Hit, Scope, search};
+use super::{Bug, PlantedBug, all, find};
+use crate::cli::{parallel_runs, scenarios_named};
 use crate::plan::Plan;
 use crate::plan_command;
 use crate::replay_command::{ReplayArgs, run_and_show};
 use crate::runner::Job;
 use crate::shrink::shrink;
+use crate::sweep::mix::{Mix, ROUND};
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
+use scenarios::Costs;
 use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
@@ -27,11 +29,17 @@ pub struct PlantedArgs {
     #[command(subcommand)]
     tell: Option<PlantedCommand>,
     /// Maximum number of runs per bug; after that it counts as missed
-    #[arg(long, default_value_t = 1_000)]
-    seeds_max: u64,
+    #[arg(long, value_name = "N", default_value_t = 2_000)]
+    seeds_max: usize,
+    /// First seed of the sweep [default: derived from the sources, as for `storm run`]
+    #[arg(long, value_name = "SEED")]
+    first_seed: Option<u64>,
     /// Search only for this bug (repeatable)
     #[arg(long)]
     bug: Vec<String>,
+    /// Search with the scenario in this file instead, to see what it would find
+    #[arg(long, value_name = "FILE", conflicts_with = "shrink")]
+    file: Option<PathBuf>,
     /// Also shrink each failing plan, with this many tries; at most 20 steps may remain
     #[arg(long, value_name = "RUNS")]
     shrink: Option<u64>,
@@ -61,7 +69,7 @@ enum PlantedCommand {
 }
 
 /// Searches for bugs; false if one was missed, or if its run also fails without it.
-pub fn planted(args: &PlantedArgs) -> Result<bool> {
+pub fn planted(args: &PlantedArgs, seed_of_sources: u64) -> Result<bool> {
     if let Some(PlantedCommand::Replay { bug, without, run }) = &args.tell {
         return replay_with_bug(bug, !without, run);
     }
@@ -77,18 +85,22 @@ pub fn planted(args: &PlantedArgs) -> Result<bool> {
         .transpose()
         .context("creating --json")?;
     let at_once = parallel_runs(args.jobs);
-    let mut findings = Vec::new();
+    let own = args.file.as_deref().map(crate::file::read).transpose()?;
+    let scope = Scope {
+        is_whole_mix: own.is_some(),
+        mix: match own {
+            Some(scenario) => Mix::even(vec![scenario]),
+            None => Mix::by_cost(scenarios::all(), &Costs::stored()),
+        },
+        first_seed: args.first_seed.unwrap_or(seed_of_sources),
+        runs_max: args.seeds_max,
+    };
+    let findings = search(&bugs, &scope, at_once, print_finding);
     let mut are_small = true;
-    for bug in bugs {
-        let finding = search(bug, args.seeds_max, at_once);
-        print_finding(&finding);
+    for (bug, finding) in bugs.iter().zip(&findings) {
         if let (Some(hit), Some(runs_max)) = (&finding.hit, args.shrink) {
             are_small &= shrink_hit(bug, hit, runs_max)?;
         }
-        findings.push(finding);
-    }
-    check_without_bugs(&mut findings, at_once);
-    for finding in &findings {
         for failure in &finding.without {
             println!(
                 "UNSOUND  the run that found {} also fails without the bug: {failure}",
@@ -102,8 +114,9 @@ pub fn planted(args: &PlantedArgs) -> Result<bool> {
     let good = findings.iter().filter(|finding| finding.is_good()).count();
     let runs: u64 = findings.iter().map(|finding| finding.runs).sum();
     let cpu_ms: u64 = findings.iter().map(|finding| finding.cpu_ms).sum();
+    let early = findings.iter().filter(|it| it.is_in_first_round()).count();
     println!(
-        "\n{good} of {} planted bugs found, {runs} runs, {} core s",
+        "\n{good} of {} planted bugs found, {early} within a sweep of {ROUND}; {runs} runs, {} core s",
         findings.len(),
         cpu_ms / 1_000
     );
@@ -139,8 +152,8 @@ fn print_finding(finding: &Finding) {
     match &finding.hit {
         Some(hit) => {
             println!(
-                "found    {:24} after {:4} runs, {seconds:5.1} core s",
-                finding.bug, finding.runs
+                "found    {:24} after {:4} runs, {seconds:5.1} core s, in run {} of the sweep",
+                finding.bug, finding.runs, hit.sweep_run
             );
             println!("         injection: {}", finding.how);
             println!("         by {}: {}", hit.checker, hit.failure);
@@ -175,13 +188,7 @@ fn replay_with_bug(bug: &str, is_active: bool, run: &ReplayArgs) -> Result<bool>
     let Some((name, seed)) = run.run() else {
         bail!("give a scenario and --seed; to replay a plan with a bug, use `storm replay --plan`");
     };
-    let known = bug
-        .scenarios_with_bug()
-        .into_iter()
-        .find(|one| one.name == name);
-    let Some(scenario) = known.or_else(|| find_scenario(name)) else {
-        bail!("unknown scenario '{name}'");
-    };
+    let scenario = scenarios_named(&[name.to_owned()])?.remove(0);
     let job = Job {
         planted_bug: Some(PlantedBug { bug, is_active }),
         ..Job::new(&scenario, seed, Some(run.level()))
@@ -195,7 +202,7 @@ fn shrink_hit(bug: &'static Bug, hit: &Hit, runs_max: u64) -> Result<bool> {
         bug,
         is_active: true,
     });
-    let scenario = plan_command::find_scenario(&hit.scenario, planted)?;
+    let scenario = scenarios_named(std::slice::from_ref(&hit.scenario))?.remove(0);
     let whole = Plan::of(&scenario, hit.seed, planted);
     let small = shrink(&whole, hit.checker, runs_max, plan_command::failures_of_bug);
     let is_small = small.steps.len() <= SHRUNK_STEPS_MAX;

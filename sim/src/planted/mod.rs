@@ -10,8 +10,8 @@
 //! `injector` injects a bug into a run; it acts on files (`data_dir`, `partition_files`), peer
 //! connections (`peer_proxy`), client connections (`client_proxy`, `kafka_proxy`), the executor
 //! (`executor`) or a worker's connections (`worker_proxy`). [`checker`] tells which checker
-//! reported a failure. [`search`] runs seeds until the right checker reports one, and then the same
-//! seed without the bug, which must pass. [`command`] prints the results.
+//! reported a failure. [`search`] makes runs of a sweep until the right checker reports one, and
+//! then the same run without the bug, which must pass. [`command`] prints the results.
 //!
 //! Left out: bugs inside a pure state machine that have no effect at these interfaces (property
 //! tests and fuzzers cover them).
@@ -48,7 +48,7 @@ pub use checker::Checker;
 pub use executor::SharedExecutor;
 pub use injector::BugInjector;
 
-use scenarios::{Expectation, Scenario};
+use scenarios::Expectation;
 use serde::{Deserialize, Serialize};
 use simdisk::CrashMode;
 
@@ -123,7 +123,7 @@ pub struct Bug {
     /// How it is injected without changing the node.
     pub injected_how: &'static str,
     injection: Injection,
-    /// Names of the scenarios in which to search, for [`find_scenario`].
+    /// The scenarios of the sweep in which it can act and be noticed.
     pub scenarios: &'static [&'static str],
     /// Checkers that should find it.
     pub checkers: &'static [Checker],
@@ -191,7 +191,7 @@ static BUGS: [Bug; 31] = [
         description: "nothing is wrong except the expectation",
         injected_how: "the scenario expects fewer than one leader per term",
         injection: Injection::Nothing,
-        scenarios: &["follower-crash"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::Canary],
         crash_mode: None,
     },
@@ -200,7 +200,7 @@ static BUGS: [Bug; 31] = [
         description: "a write is acknowledged before the log is synced",
         injected_how: "disk: syncs of the log and of the store succeed but do nothing; a power loss loses all unsynced data",
         injection: Injection::UnsyncedLog,
-        scenarios: &["power-loss"],
+        scenarios: &["short-managers"],
         checkers: &[
             Checker::Durability,
             Checker::SameEntry,
@@ -216,7 +216,7 @@ static BUGS: [Bug; 31] = [
         description: "a follower acknowledges entries on arrival and writes them later",
         injected_how: "peer proxy: each append is acknowledged immediately, on the follower's own connection to the leader",
         injection: Injection::PeerProtocol(PeerProtocolBug::EarlyAck),
-        scenarios: &["power-loss"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::Majority, Checker::Durability, Checker::SameEntry],
         crash_mode: None,
     },
@@ -225,7 +225,7 @@ static BUGS: [Bug; 31] = [
         description: "a vote is sent before it is on disk",
         injected_how: "peer proxy: each vote request is granted immediately, on the voter's own connection to the candidate",
         injection: Injection::PeerProtocol(PeerProtocolBug::EarlyVote),
-        scenarios: &["leader-crash"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::DurableBeforeSent],
         crash_mode: None,
     },
@@ -234,7 +234,7 @@ static BUGS: [Bug; 31] = [
         description: "when a batch is on disk, the next batch is acknowledged, too",
         injected_how: "peer proxy: each acknowledgement is raised to the last entry that has arrived",
         injection: Injection::PeerProtocol(PeerProtocolBug::AckEverything),
-        scenarios: &["leader-crash", "disk-stall"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::DurableBeforeSent],
         crash_mode: None,
     },
@@ -243,7 +243,7 @@ static BUGS: [Bug; 31] = [
         description: "the log segment with the latest vote is deleted, and the vote is not written again",
         injected_how: "files: after each crash, a log that was trimmed is rewritten without its vote",
         injection: Injection::TrimmedVote,
-        scenarios: &["trimmed-logs"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::DurableBeforeSent],
         crash_mode: None,
     },
@@ -261,7 +261,7 @@ static BUGS: [Bug; 31] = [
         description: "a node changes its incarnation each time it reconnects",
         injected_how: "peer proxy: from the second connection on, the first frame has a different incarnation",
         injection: Injection::PeerProtocol(PeerProtocolBug::NewIncarnation),
-        scenarios: &["follower-crash"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::Refusal],
         crash_mode: None,
     },
@@ -270,7 +270,7 @@ static BUGS: [Bug; 31] = [
         description: "a manager claims to read a feature level that it does not read",
         injected_how: "peer proxy: the answer to each handshake names the next level",
         injection: Injection::PeerProtocol(PeerProtocolBug::ClaimedLevel),
-        scenarios: &["follower-crash"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::FeatureLevel],
         crash_mode: None,
     },
@@ -297,7 +297,7 @@ static BUGS: [Bug; 31] = [
         description: "recovery takes valid entries for a torn tail and removes them",
         injected_how: "files: after a power loss, the log is rewritten without its last three entries",
         injection: Injection::DroppedTail { entries: 3 },
-        scenarios: &["power-loss"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::Durability, Checker::SameEntry, Checker::SameState],
         crash_mode: None,
     },
@@ -306,7 +306,7 @@ static BUGS: [Bug; 31] = [
         description: "after a restart, entries are applied again that the store already contains",
         injected_how: "files: after a clean shutdown, the last entries are applied to the closed store again, by the node's own state machine",
         injection: Injection::AppliedAgain,
-        scenarios: &["clean-restarts"],
+        scenarios: &["short-managers"],
         checkers: &[
             Checker::SameState,
             Checker::Linearizable,
@@ -319,7 +319,7 @@ static BUGS: [Bug; 31] = [
         description: "the log is trimmed beyond the store's last flush, and the store is used without the missing entries",
         injected_how: "files: after a crash, the position of the store is moved past entries that it does not contain",
         injection: Injection::SkippedEntries,
-        scenarios: &["power-loss", "follower-crash"],
+        scenarios: &["short-managers"],
         checkers: &[
             Checker::SameState,
             Checker::Linearizable,
@@ -332,7 +332,7 @@ static BUGS: [Bug; 31] = [
         description: "a store is used although its last entry is another one than in the log",
         injected_how: "files: after each crash, the store's last entry is replaced by another command, by the node's own state machine",
         injection: Injection::OtherHistory,
-        scenarios: &["power-loss", "follower-crash"],
+        scenarios: &["short-managers"],
         checkers: &[
             Checker::SameState,
             Checker::Linearizable,
@@ -345,7 +345,7 @@ static BUGS: [Bug; 31] = [
         description: "the checksums of the log are not verified, and a byte is corrupted",
         injected_how: "files: after each crash, the log is rewritten with one changed byte and valid checksums",
         injection: Injection::UncheckedEntry,
-        scenarios: &["follower-crash"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::SameEntry, Checker::SameState],
         crash_mode: None,
     },
@@ -354,7 +354,7 @@ static BUGS: [Bug; 31] = [
         description: "a removed group comes back after a restart",
         injected_how: "files: after each crash, the log gets a record of the last removed group",
         injection: Injection::ReturnedGroup,
-        scenarios: &["follower-crash", "leader-crash"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::RemovedGroups],
         crash_mode: None,
     },
@@ -363,7 +363,7 @@ static BUGS: [Bug; 31] = [
         description: "messages of a removed group reach its successor",
         injected_how: "peer proxy: messages of older groups are received as messages of the newest one",
         injection: Injection::PeerProtocol(PeerProtocolBug::MixedGroups),
-        scenarios: &["follower-crash", "leader-crash"],
+        scenarios: &["short-managers"],
         checkers: &[
             Checker::OneLeader,
             Checker::OneVote,
@@ -379,7 +379,7 @@ static BUGS: [Bug; 31] = [
         description: "a quiet group does not notice that the node of its leader was restarted",
         injected_how: "peer proxy: the heartbeats of all nodes are received with the same start number",
         injection: Injection::PeerProtocol(PeerProtocolBug::SameStart),
-        scenarios: &["leader-crash", "follower-crash"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::GroupLeader],
         crash_mode: None,
     },
@@ -388,7 +388,7 @@ static BUGS: [Bug; 31] = [
         description: "a leader serves linearizable reads without checking that it still leads",
         injected_how: "client proxy: while the node considers itself the leader, `consistency=local` is added to such requests",
         injection: Injection::ClientApi(ClientApiBug::LocalReads),
-        scenarios: &["paused-leader", "partition-heal"],
+        scenarios: &["paused-leader"],
         checkers: &[Checker::Linearizable],
         crash_mode: None,
     },
@@ -397,7 +397,7 @@ static BUGS: [Bug; 31] = [
         description: "a learner's acknowledgement counts for the quorum",
         injected_how: "peer proxy: a node that came back as a learner repeats its acknowledgements with its old id as a voter",
         injection: Injection::PeerProtocol(PeerProtocolBug::OldIdentity),
-        scenarios: &["lost-disk"],
+        scenarios: &["short-members"],
         checkers: &[Checker::Majority, Checker::Durability, Checker::SameEntry],
         crash_mode: None,
     },
@@ -406,7 +406,7 @@ static BUGS: [Bug; 31] = [
         description: "a voter grants its vote to every candidate of the term with a complete log",
         injected_how: "peer proxy: the refusal of a second candidate in the same term becomes a grant",
         injection: Injection::PeerProtocol(PeerProtocolBug::TwoVotes),
-        scenarios: &["rival-candidates"],
+        scenarios: &["short-managers", "leader-crash"],
         checkers: &[Checker::OneLeader],
         crash_mode: None,
     },
@@ -415,7 +415,7 @@ static BUGS: [Bug; 31] = [
         description: "the checksums of frames are not verified, and a byte is corrupted in transit",
         injected_how: "peer proxy: sometimes a byte of a received entry is changed, and the frame gets a valid checksum",
         injection: Injection::PeerProtocol(PeerProtocolBug::ChangedEntry),
-        scenarios: &["follower-crash"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::SameEntry],
         crash_mode: None,
     },
@@ -424,7 +424,7 @@ static BUGS: [Bug; 31] = [
         description: "a retried write is applied again",
         injected_how: "client proxy: the session headers are hidden from the node",
         injection: Injection::ClientApi(ClientApiBug::NoSession),
-        scenarios: &["leader-crash", "power-loss"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::Sessions],
         crash_mode: None,
     },
@@ -433,7 +433,7 @@ static BUGS: [Bug; 31] = [
         description: "a stale read claims to be fresh",
         injected_how: "client proxy: the age in responses becomes zero",
         injection: Injection::ClientApi(ClientApiBug::ZeroAge),
-        scenarios: &["partition-heal"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::Freshness],
         crash_mode: None,
     },
@@ -442,7 +442,7 @@ static BUGS: [Bug; 31] = [
         description: "later pages of a range are read at the current revision, not at that of the first page",
         injected_how: "client proxy: the revision is removed from such requests",
         injection: Injection::ClientApi(ClientApiBug::CurrentRevision),
-        scenarios: &["reads-at-handover"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::Ranges],
         crash_mode: None,
     },
@@ -451,7 +451,7 @@ static BUGS: [Bug; 31] = [
         description: "a watcher does not receive every change",
         injected_how: "client proxy: one change in fifty becomes a comment in the stream",
         injection: Injection::ClientApi(ClientApiBug::HiddenChanges),
-        scenarios: &["follower-crash"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::Watches],
         crash_mode: None,
     },
@@ -478,7 +478,7 @@ static BUGS: [Bug; 31] = [
         description: "a lease is counted in units that are too short",
         injected_how: "clock: the nodes' clocks run 10 % too fast",
         injection: Injection::ManagerClockDrift { ppm: 100_000 },
-        scenarios: &["short-leases"],
+        scenarios: &["short-managers"],
         checkers: &[Checker::Leases],
         crash_mode: None,
     },
@@ -497,36 +497,6 @@ pub fn find(name: &str) -> Option<&'static Bug> {
     all().find(|bug| bug.name == name)
 }
 
-/// Scenarios for planted bugs that are rare in other scenarios.
-const SCENARIOS: [&str; 16] = [
-    include_str!("faults/clean-restarts.toml"),
-    include_str!("faults/lost-disk.toml"),
-    include_str!("faults/rival-candidates.toml"),
-    include_str!("faults/short-leases.toml"),
-    include_str!("faults/isolated-writer.toml"),
-    include_str!("faults/new-writer.toml"),
-    include_str!("faults/killed-writer.toml"),
-    include_str!("faults/torn-worker-file.toml"),
-    include_str!("faults/paused-worker.toml"),
-    include_str!("faults/paused-writer.toml"),
-    include_str!("faults/short-power-loss.toml"),
-    include_str!("faults/quick-restarts.toml"),
-    include_str!("faults/trimmed-logs.toml"),
-    include_str!("faults/stalled-brokers.toml"),
-    include_str!("faults/unsaved-partitions.toml"),
-    include_str!("faults/saved-partitions.toml"),
-];
-
-/// The scenario called `name`, from these or from the registry.
-pub fn find_scenario(name: &str) -> Option<Scenario> {
-    let own = SCENARIOS
-        .iter()
-        .map(|text| Scenario::parse(text).expect("the built-in scenarios are valid"));
-    own.into_iter()
-        .find(|one| one.name == name)
-        .or_else(|| scenarios::find(name))
-}
-
 impl Bug {
     /// Whether the managers must run groups besides the control group.
     pub fn needs_groups(&self) -> bool {
@@ -543,21 +513,13 @@ impl Bug {
     pub fn needs_etcd(&self) -> bool {
         matches!(self.injection, Injection::ClientApi(bug) if bug.port() == crate::etcd_clients::PORT)
     }
+}
 
-    /// The scenarios in which to search for it.
-    pub fn scenarios_with_bug(&self) -> Vec<Scenario> {
-        let found = self
-            .scenarios
-            .iter()
-            .map(|name| find_scenario(name).expect("the table has known scenarios only"));
-        found
-            .map(|mut scenario| {
-                if self.checkers.contains(&Checker::Canary) {
-                    scenario.expect.push(wrong_expectation());
-                }
-                scenario
-            })
-            .collect()
+impl PlantedBug {
+    /// The expectation that this bug adds to a scenario, if any.
+    pub(crate) fn expectation(self) -> Option<Expectation> {
+        let is_canary = self.is_active && self.bug.checkers.contains(&Checker::Canary);
+        is_canary.then(wrong_expectation)
     }
 }
 

@@ -1,19 +1,18 @@
-//! The search for a planted bug: runs seeds in increasing order until the right checker fails. The
-//! same seeds without their bugs run at the end, all together, so that no core is idle.
+//! The search for planted bugs. Each bug gets those runs of a sweep in which it can act, in the
+//! sweep's order, until the right checker fails. That run is then made without the bug.
 //!
-//! The result does not depend on the number of parallel runs: every run before the first hit is
-//! evaluated, too.
+//! Each bug has one run at a time, so no run is wasted, and the result does not depend on the
+//! number of parallel runs.
 
 use super::{Bug, Checker, PlantedBug};
 use crate::report::Report;
-use crate::runner::{Job, run_all, run_all_with, simulate};
-use scenarios::Scenario;
+use crate::runner::{Job, run_all_with, simulate};
+use crate::sweep::mix::{Mix, ROUND, Run};
 use serde::Serialize;
-use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::cell::RefCell;
 
 /// The result for one bug.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Finding {
     pub bug: &'static str,
     pub words: &'static str,
@@ -26,9 +25,9 @@ pub struct Finding {
     pub others: u64,
     /// The first such failure.
     pub other: Option<String>,
-    /// Failures of the same run without the bug, from [`check_without_bugs`]; must be empty.
+    /// Failures of the same run without the bug; must be empty.
     pub without: Vec<String>,
-    /// Processor time of all runs, milliseconds.
+    /// Processor time of the runs with the bug, milliseconds.
     pub cpu_ms: u64,
 }
 
@@ -37,6 +36,8 @@ pub struct Finding {
 pub struct Hit {
     pub scenario: String,
     pub seed: u64,
+    /// Number of this run in the whole sweep, from 1.
+    pub sweep_run: u64,
     /// The first checker for this bug that failed.
     pub checker: &'static str,
     /// Its failure message.
@@ -50,57 +51,110 @@ impl Finding {
     pub fn is_good(&self) -> bool {
         self.hit.is_some() && self.without.is_empty()
     }
+
+    /// Whether a sweep of [`ROUND`] runs has the run that found the bug.
+    pub fn is_in_first_round(&self) -> bool {
+        self.hit.as_ref().is_some_and(|hit| hit.sweep_run <= ROUND)
+    }
 }
 
-/// Searches for `bug` in at most `runs_max` runs, `at_once` at a time.
-pub fn search(bug: &'static Bug, runs_max: u64, at_once: usize) -> Finding {
-    let scenarios = bug.scenarios_with_bug();
-    let planted = PlantedBug {
-        bug,
-        is_active: true,
-    };
-    let found = Cell::new(false);
-    let many = scenarios.len() as u64;
-    let jobs = (0..runs_max)
-        // The iterator is lazy: no run starts after a hit.
-        .take_while(|_| !found.get())
-        .map(|place| {
-            job(
-                &scenarios[usize::try_from(place % many).unwrap_or(0)],
-                1 + place / many,
-                planted,
-            )
-        });
-    let mut reports: BTreeMap<u64, Report> = BTreeMap::new();
-    run_all(jobs, at_once, |report| {
-        found.set(found.get() || hit(bug, &report).is_some());
-        let scenario = scenarios
-            .iter()
-            .position(|one| one.name == report.scenario)
-            .unwrap_or(0);
-        reports.insert((report.seed - 1) * many + scenario as u64, report);
+/// The search for one bug.
+struct Search<'a> {
+    bug: &'static Bug,
+    /// The runs that are left, each with its number in the sweep.
+    runs: Box<dyn Iterator<Item = (u64, Run<'a>)> + 'a>,
+    /// The last run that was started.
+    current: Option<(u64, Run<'a>)>,
+    is_running: bool,
+    is_done: bool,
+    finding: Finding,
+}
+
+/// The runs in which to search.
+pub struct Scope {
+    pub mix: Mix,
+    pub first_seed: u64,
+    /// Whether to use all scenarios of the mix, and not only those that a bug names.
+    pub is_whole_mix: bool,
+    /// Most runs for one bug.
+    pub runs_max: usize,
+}
+
+/// Searches for each of `bugs`, `at_once` runs at a time. `each` gets each result when it is known.
+pub fn search(
+    bugs: &[&'static Bug],
+    scope: &Scope,
+    at_once: usize,
+    mut each: impl FnMut(&Finding),
+) -> Vec<Finding> {
+    let begin = |bug: &&'static Bug| Search::new(bug, scope);
+    let searches = RefCell::new(bugs.iter().map(begin).collect::<Vec<_>>());
+    // The runner asks again when a run has ended, even if there was no job before.
+    let jobs = std::iter::from_fn(|| searches.borrow_mut().iter_mut().find_map(Search::next_job));
+    run_all_with(jobs, at_once, simulate, |job, report| {
+        let name = job.planted_bug.map(|planted| planted.bug.name);
+        let mut searches = searches.borrow_mut();
+        let search = searches.iter_mut().find(|it| Some(it.bug.name) == name);
+        let search = search.expect("each job is of one of the bugs");
+        search.add(report);
+        if search.is_done {
+            each(&search.finding);
+        }
     });
-    conclude(bug, reports)
+    let searches = searches.into_inner().into_iter();
+    searches.map(|search| search.finding).collect()
 }
 
-/// Evaluates the reports, in the order of their runs.
-fn conclude(bug: &'static Bug, reports: BTreeMap<u64, Report>) -> Finding {
-    let mut finding = Finding {
-        bug: bug.name,
-        words: bug.description,
-        how: bug.injected_how,
-        hit: None,
-        runs: 0,
-        others: 0,
-        other: None,
-        without: Vec::new(),
-        cpu_ms: reports.values().map(|report| report.cpu_us / 1_000).sum(),
-    };
-    for report in reports.into_values() {
-        finding.runs += 1;
-        finding.hit = hit(bug, &report);
+impl<'a> Search<'a> {
+    fn new(bug: &'static Bug, scope: &'a Scope) -> Self {
+        let can_act = move |(_, run): &(u64, Run<'_>)| {
+            scope.is_whole_mix || bug.scenarios.contains(&run.scenario.name.as_str())
+        };
+        let sweep = (1..).zip(scope.mix.runs(scope.first_seed));
+        let mut runs = Box::new(sweep.filter(can_act).take(scope.runs_max));
+        Search {
+            bug,
+            current: runs.next(),
+            runs,
+            is_running: false,
+            is_done: false,
+            finding: Finding {
+                bug: bug.name,
+                words: bug.description,
+                how: bug.injected_how,
+                ..Finding::default()
+            },
+        }
+    }
+
+    /// The next run, unless one is under way: with the bug, or the one that found it, without.
+    fn next_job(&mut self) -> Option<Job> {
+        let (_, run) = self.current.filter(|_| !self.is_running && !self.is_done)?;
+        self.is_running = true;
+        let planted = PlantedBug {
+            bug: self.bug,
+            is_active: self.finding.hit.is_none(),
+        };
+        Some(Job {
+            planted_bug: Some(planted),
+            ..Job::new(run.scenario, run.seed, None)
+        })
+    }
+
+    /// Takes the report of the current run.
+    fn add(&mut self, report: Report) {
+        self.is_running = false;
+        let finding = &mut self.finding;
         if finding.hit.is_some() {
-            break;
+            (finding.without, self.is_done) = (report.failures, true);
+            return;
+        }
+        finding.runs += 1;
+        finding.cpu_ms += report.cpu_us / 1_000;
+        let sweep_run = self.current.map_or(0, |(number, _)| number);
+        finding.hit = hit(self.bug, &report, sweep_run);
+        if finding.hit.is_some() {
+            return;
         }
         if let Some(failure) = report.failures.first() {
             finding.others += 1;
@@ -108,45 +162,13 @@ fn conclude(bug: &'static Bug, reports: BTreeMap<u64, Report>) -> Finding {
                 format!("{} seed {}: {failure}", report.scenario, report.seed)
             });
         }
-    }
-    finding
-}
-
-/// Runs the seed of each hit again, without the bug.
-pub fn check_without_bugs(findings: &mut [Finding], at_once: usize) {
-    let jobs: Vec<Job> = findings.iter().filter_map(job_without_bug).collect();
-    run_all_with(jobs, at_once, simulate, |job, report, _| {
-        let bug = job.planted_bug.map(|planted| planted.bug.name);
-        if let Some(finding) = findings.iter_mut().find(|one| Some(one.bug) == bug) {
-            finding.without = report.failures;
-        }
-    });
-}
-
-/// The run that found a bug, without the bug.
-fn job_without_bug(finding: &Finding) -> Option<Job> {
-    let (hit, bug) = (finding.hit.as_ref()?, super::find(finding.bug)?);
-    if bug.injection == super::Injection::Nothing {
-        return None;
-    }
-    let scenarios = bug.scenarios_with_bug();
-    let scenario = scenarios.iter().find(|one| one.name == hit.scenario)?;
-    let planted = PlantedBug {
-        bug,
-        is_active: false,
-    };
-    Some(job(scenario, hit.seed, planted))
-}
-
-fn job(scenario: &Scenario, seed: u64, planted: PlantedBug) -> Job {
-    Job {
-        planted_bug: Some(planted),
-        ..Job::new(scenario, seed, None)
+        self.current = self.runs.next();
+        self.is_done = self.current.is_none();
     }
 }
 
 /// The hit, if a checker for `bug` failed in `report`.
-fn hit(bug: &Bug, report: &Report) -> Option<Hit> {
+fn hit(bug: &Bug, report: &Report, sweep_run: u64) -> Option<Hit> {
     let spoke: Vec<(Checker, &String)> = report
         .failures
         .iter()
@@ -161,6 +183,7 @@ fn hit(bug: &Bug, report: &Report) -> Option<Hit> {
     Some(Hit {
         scenario: report.scenario.clone(),
         seed: report.seed,
+        sweep_run,
         checker: checker.name(),
         failure: failure.lines().next().unwrap_or_default().to_owned(),
         checkers: checkers.into_iter().map(Checker::name).collect(),

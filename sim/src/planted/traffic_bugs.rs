@@ -110,7 +110,7 @@ pub(super) static TRAFFIC_BUGS: &[Bug] = &[
         description: "a request that is not idempotent is sent again",
         injected_how: "callers: POST reaches the proxy as PUT",
         injection: Injection::Traffic(TrafficBug::RetriedPost),
-        scenarios: &["calls-task-crash"],
+        scenarios: &["short-callers"],
         checkers: &[Checker::AtMostOnce],
         crash_mode: None,
     },

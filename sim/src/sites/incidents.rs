@@ -30,7 +30,7 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
         Incident::BothRestart => {
             tokio::join!(pair.power_off(0), pair.power_off(1));
             pair.power_on(pair.draw(0..2) as usize);
-            pair.pause(0..5_000).await;
+            pair.linger(0..5_000).await;
             return Ok(None);
         }
         Incident::AllLinksLost => {
@@ -128,7 +128,7 @@ pub(super) fn describe(incident: Incident) -> &'static str {
 }
 
 async fn force(pair: &Pair, standby: usize, flags: &str) -> Result<Failover, String> {
-    pair.pause(0..1_000).await;
+    pair.linger(0..1_000).await;
     let flags = match pair.bug {
         Some(SiteBug::WitnessNotAsked) => " --without-witness",
         _ => flags,
@@ -332,7 +332,7 @@ async fn disturb(pair: &Pair, incident: Incident) {
 /// Returns at a random moment of the standby's full copy.
 pub(super) async fn fall_behind(pair: &Pair, standby: usize) {
     pair.power_off(standby).await;
-    pair.pause(2_000..4_000).await;
+    pair.linger(2_000..4_000).await;
     if let Some(primary) = pair.leader(1 - standby) {
         let revision = primary.status().revision.0;
         let op = Some(Op::Compact(Compact { revision }));

@@ -129,7 +129,12 @@ async fn change_others(
     let command = match pair.draw(0..24) {
         0 => return client.grant_lease(600_000).await.map(drop),
         1 | 2 => {
-            let lease = Some(client.grant_lease(1_500).await?.id);
+            let lease = Some(
+                client
+                    .grant_lease(1_500 / u64::from(pair.speedup()))
+                    .await?
+                    .id,
+            );
             let options = WriteOptions {
                 lease,
                 ..WriteOptions::default()

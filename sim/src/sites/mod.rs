@@ -173,7 +173,7 @@ impl Pair {
         }
         load::start(self, 0);
         topics::start(self, 0);
-        self.pause(200..1_500).await;
+        self.linger(200..1_500).await;
         self.pair("").await?;
         load::start(self, 1);
         topics::start(self, 1);
@@ -193,15 +193,16 @@ impl Pair {
         madsim::task::spawn(bugs::inject(self.clone()));
         for choices in sites.incidents.iter().filter(|choices| !choices.is_empty()) {
             let incident = choices[self.pair_state().rng.random_range(0..choices.len())];
-            self.pause(1_000..2_500).await;
+            self.linger(1_000..2_500).await;
             self.recorder.log(
                 "storm",
                 Level::Story,
                 format!("— {}", incidents::describe(incident)),
             );
+            self.recorder.count_fault();
             let (printed, ()) = tokio::join!(incidents::run(self, incident), chain::disturb(self));
             let printed = printed?;
-            self.pause(500..1_500).await;
+            self.linger(500..1_500).await;
             let former = self.pair_state().primary;
             let state = self.settle().await?;
             checks::check_writes(self, incident, former, printed, &state)?;
@@ -350,6 +351,15 @@ impl Pair {
 
     async fn pause(&self, ms: std::ops::Range<u64>) {
         madsim::time::sleep(Duration::from_millis(self.draw(ms))).await;
+    }
+
+    /// A pause between the stages of an incident. Short runs make it shorter.
+    async fn linger(&self, ms: std::ops::Range<u64>) {
+        madsim::time::sleep(Duration::from_millis(self.draw(ms)) / self.speedup()).await;
+    }
+
+    fn speedup(&self) -> u32 {
+        self.sites[0].plan.scenario.speedup()
     }
 
     fn measure(&self, name: &str, value: Duration) {

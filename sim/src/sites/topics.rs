@@ -97,10 +97,16 @@ async fn unless_resting(pair: &Pair, request: impl Future<Output = Result<(), Er
     }
 }
 
+/// Replicas of each topic: three, or all managers of a smaller site.
+fn replicas(pair: &Pair) -> i16 {
+    i16::try_from(pair.sites[0].plan.nodes).map_or(3, |nodes| nodes.min(3))
+}
+
 async fn produce(pair: Pair, site: usize) {
     let tasks = TaskGroup::default();
     let client = client(&pair, "producer", site, &tasks);
-    let create = body(json!({ "name": ORDERS, "partitions": 2, "replicas": 3 }));
+    let create = json!({ "name": ORDERS, "partitions": 2, "replicas": replicas(&pair) });
+    let create = body(create);
     while site == 0
         && client
             .call(Call::<ShowTopic>::new().with(&TOPIC, ORDERS))
@@ -170,12 +176,13 @@ async fn transact(pair: Pair, site: usize) {
             number: 0,
         },
         coordinator: None,
+        speedup: pair.speedup(),
         is_done: Box::new(move || !state.pair_state().is_writing),
     };
     loop {
         pair.pause(50..100).await;
         let running = async {
-            producer.run(3).await;
+            producer.run(replicas(&pair)).await;
             Ok(())
         };
         unless_resting(&pair, running).await;

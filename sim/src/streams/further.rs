@@ -39,6 +39,7 @@ impl StreamClients {
                 rng,
                 replicas: self.replicas(),
                 retention_bytes: 0,
+                speedup: 1,
             };
             let topic = (WIDE, wanted.partitions.cast_signed(), admin.replicas);
             self.spawn("creator", async move {

@@ -37,7 +37,7 @@ use workloads::churn::{Churn, ChurnAction, Step};
 /// Longest time until all workers have joined, and until services have converged at the start and
 /// after the faults.
 pub const SERVICES_CONVERGE_MAX: Duration = Duration::from_secs(180);
-/// How long everything must then stay unchanged.
+/// How long everything must then stay unchanged; less in short runs, whose timers are shorter.
 pub const STABLE_TIME: Duration = Duration::from_secs(15);
 /// From the registration of a worker until it has a lease, and managers have its reports.
 const FIRST_HEARTBEAT_TIME: Duration = Duration::from_secs(1);
@@ -164,7 +164,7 @@ pub async fn wait_registered_after<T>(
 pub async fn check_stays_converged(cluster: &Cluster) {
     let begin = cluster.recorder.now();
     let starts = cluster.process_log.runs().len();
-    while cluster.recorder.now() - begin < STABLE_TIME {
+    while cluster.recorder.now() - begin < STABLE_TIME / cluster.plan.scenario.speedup() {
         madsim::time::sleep(POLL_INTERVAL).await;
         let wrong = not_converged(cluster);
         if !wrong.is_empty() {
@@ -206,10 +206,11 @@ async fn wait_until(cluster: &Cluster, longest: Duration, holds: impl Fn() -> bo
 /// must result.
 pub async fn churn(cluster: Cluster, pause: Span, of_nodes: bool, done: Arc<AtomicBool>) -> Churn {
     let mut rng = cluster.world.rngs().stream("churn");
-    let mut churn = match of_nodes {
+    let churn = match of_nodes {
         true => Churn::of_nodes(),
         false => Churn::default(),
     };
+    let mut churn = churn.sped_up(cluster.plan.scenario.speedup());
     while pause.high > 0.0 && !done.load(Ordering::Relaxed) {
         let step = churn.next(&cluster.worker_names(), &mut rng);
         apply_step(&cluster, &mut churn, step).await;

@@ -4,7 +4,8 @@
 
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {
-    sim::cli::main()
+    let first_seed = env!("STORM_FIRST_SEED").parse();
+    sim::cli::main(first_seed.expect("the build script prints a number"))
 }
 
 #[cfg(not(madsim))]

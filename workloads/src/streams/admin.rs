@@ -9,12 +9,15 @@ use kafka::messages::admin::{
 };
 use kafka::messages::cluster::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use rand::Rng;
+use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 use stream::ErrorCode;
 
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Number of topics in a short run.
+const SHORT_TOPICS: usize = 3;
 /// Name of the topic that is removed and created again.
 const REPLACED: &str = "replaced";
 /// Settings of the compacted topic. Reading it at the end takes less time than tombstones stay.
@@ -35,13 +38,15 @@ pub struct Admin {
     pub replicas: i16,
     /// `retention.bytes` of the topic that has it.
     pub retention_bytes: u64,
+    /// Above 1, only some of the topics are created, and the replaced one lives much shorter.
+    pub speedup: u32,
 }
 
 impl Admin {
     /// Creates the topics, and changes them until `is_done`.
     pub async fn run(&mut self, is_done: impl Fn() -> bool) {
         let (partitions, retention) = (self.rng.random_range(1..=3), self.retention_bytes);
-        let topics = [
+        let mut topics = vec![
             ("replicated", partitions, self.replicas, None),
             ("single", 1, 1, None),
             (REPLACED, 1, self.replicas, None),
@@ -49,13 +54,19 @@ impl Admin {
             (COMPACTED, 1, self.replicas, None),
             (TIERED, 1, self.replicas, None),
         ];
+        if self.speedup > 1 {
+            // A short run would spend half of its time on creating them all.
+            topics[1..].shuffle(&mut self.rng);
+            topics.truncate(SHORT_TOPICS);
+        }
+        let replaces = topics.iter().any(|(name, ..)| *name == REPLACED);
         for (name, partitions, replicas, retention) in topics {
             self.create((name, partitions, replicas), retention, &is_done)
                 .await;
         }
-        while !is_done() {
+        while replaces && !is_done() {
             let pause = Duration::from_millis(self.rng.random_range(2_000..15_000));
-            self.client.clock.sleep(pause).await;
+            self.client.clock.sleep(pause / self.speedup.pow(2)).await;
             if is_done() || !self.remove(REPLACED, &is_done).await {
                 return;
             }

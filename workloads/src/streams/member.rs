@@ -27,6 +27,8 @@ const PROTOCOL: &str = "range";
 pub struct Member {
     pub fetcher: Fetcher,
     pub rng: ChaCha8Rng,
+    /// Factor by which it stays in its group, and out of it, shorter. Above 1 it also commits more.
+    pub speedup: u32,
     group: String,
     /// How long the member may be silent, milliseconds.
     session_ms: i32,
@@ -41,6 +43,7 @@ impl Member {
         Member {
             fetcher,
             rng,
+            speedup: 1,
             group: group.to_owned(),
             session_ms,
             id: String::new(),
@@ -65,7 +68,7 @@ impl Member {
             if self.rng.random_bool(0.2) {
                 self.leave(&coordinator).await;
                 let pause = Duration::from_millis(self.rng.random_range(0..3_000));
-                clock.sleep(pause).await;
+                clock.sleep(pause / self.speedup).await;
             }
         }
     }
@@ -277,14 +280,19 @@ impl Member {
     /// Reads and commits until the group changes, or for a while.
     async fn consume(&mut self, coordinator: &str, is_done: &impl Fn() -> bool) {
         let rounds = match self.topic {
-            Some(_) => i32::MAX,
-            None => self.rng.random_range(5..60),
+            Some(_) => u32::MAX,
+            None => self.rng.random_range(5..60) / self.speedup,
         };
         for _ in 0..rounds {
             if is_done() {
                 return;
             }
             let count = self.fetcher.fetch(Duration::from_millis(200)).await;
+            // Real clients also commit before a heartbeat has told them of a change.
+            let is_hasty = self.speedup > 1 && self.rng.random_bool(0.5);
+            if is_hasty && self.commit(coordinator).await.is_none() {
+                return;
+            }
             let request = HeartbeatRequest {
                 group_id: self.group.clone(),
                 generation_id: self.generation,

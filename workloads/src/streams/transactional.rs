@@ -41,6 +41,8 @@ pub struct TransactionalProducer {
     /// The id of the next transaction.
     pub next: RecordId,
     pub coordinator: Option<String>,
+    /// Factor by which pauses and the time-out of transactions are shorter.
+    pub speedup: u32,
     pub is_done: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
@@ -69,7 +71,7 @@ impl TransactionalProducer {
         loop {
             self.transact(&mut epoch).await?;
             let pause = Duration::from_millis(self.rng.random_range(0..1_500));
-            self.client.clock.sleep(pause).await;
+            self.client.clock.sleep(pause / self.speedup).await;
         }
     }
 
@@ -100,7 +102,7 @@ impl TransactionalProducer {
             6 => {
                 let pause =
                     Duration::from_millis(self.rng.random_range(0..2_000) + u64::from(TIMEOUT_MS));
-                self.client.clock.sleep(pause).await;
+                self.client.clock.sleep(pause / self.speedup).await;
                 record(Ending::Unknown);
             }
             _ => record(Ending::Unknown),
@@ -141,7 +143,7 @@ impl TransactionalProducer {
     async fn init(&mut self) -> Option<Epoch> {
         let request = InitProducerIdRequest {
             transactional_id: Some(self.client.name.clone()),
-            transaction_timeout_ms: TIMEOUT_MS.into(),
+            transaction_timeout_ms: (u32::from(TIMEOUT_MS) / self.speedup).cast_signed(),
             ..InitProducerIdRequest::default()
         };
         let code = |answer: &InitProducerIdResponse| answer.error_code;

@@ -100,7 +100,7 @@ fn run_the_escapes() {
         planted_bug: None,
         plan: None,
     });
-    run_all_with(jobs, 1, escape, |_, report, _| {
+    run_all_with(jobs, 1, escape, |_, report| {
         println!("seed {}: {:?}", report.seed, report.failures);
     });
 }

@@ -1,5 +1,7 @@
 //! The pure parts of the handbook: statistics, charts and checks; equal runs give equal bytes.
 
+use sim::handbook::figures::Figures;
+use sim::handbook::page::Page;
 use sim::handbook::page_data::{percentile, summarise};
 use sim::handbook::tracks::{Span, tracks};
 use sim::handbook::{chart, files, live, page};
@@ -80,6 +82,15 @@ fn runs(scenario: &scenarios::Scenario, count: u64) -> Vec<Report> {
         .collect()
 }
 
+/// The page of `scenario` with the figures of `runs`.
+fn page_of(scenario: &scenarios::Scenario, runs: Vec<Report>) -> Page {
+    Page {
+        scenario: scenario.clone(),
+        figures: page::figures(&summarise(scenario, runs).unwrap(), "cccc"),
+        live: None,
+    }
+}
+
 #[test]
 fn percentiles_are_the_nearest_rank() {
     let values: Vec<f64> = (1..=100).map(f64::from).collect();
@@ -129,7 +140,7 @@ fn resumed_node_has_its_state_from_before_the_pause() {
 #[test]
 fn equal_runs_give_equal_bytes_in_any_order() {
     for scenario in scenarios::with_handbook_page() {
-        let one = summarise(&scenario, runs(&scenario, 12)).unwrap();
+        let one = page_of(&scenario, runs(&scenario, 12));
         let mut shuffled = runs(&scenario, 12);
         shuffled.reverse();
         shuffled.swap(2, 7);
@@ -137,7 +148,7 @@ fn equal_runs_give_equal_bytes_in_any_order() {
             // The cost of a run must not change a page.
             run.cpu_us = 123;
         }
-        let other = summarise(&scenario, shuffled).unwrap();
+        let other = page_of(&scenario, shuffled);
         assert_eq!(files::files(&[one]), files::files(&[other]));
     }
 }
@@ -184,7 +195,7 @@ fn page_shows_live_runs_and_rejects_outdated_ones() {
         one.text,
         one.max.unwrap()
     );
-    let mut model = summarise(&scenario, runs(&scenario, 12)).unwrap();
+    let mut model = page_of(&scenario, runs(&scenario, 12));
     assert!(!page::write(&model).contains("## Live runs"));
     model.live = Some(live::parse(&text, &scenario).unwrap());
     let page = page::write(&model);
@@ -253,8 +264,8 @@ fn check_names_the_first_different_line() {
     );
     let folder = std::env::temp_dir().join(format!("handbook-check-{}", std::process::id()));
     let scenario = scenarios::find("power-loss").unwrap();
-    let files = files::files(&[summarise(&scenario, runs(&scenario, 12)).unwrap()]);
-    files::write(&folder, &files, "`cccc`").unwrap();
+    let files = files::files(&[page_of(&scenario, runs(&scenario, 12))]);
+    files::write(&folder, &files).unwrap();
     assert!(files::compare(&folder, &files).unwrap().is_empty());
     std::fs::write(folder.join("power-loss.md"), "# Old\n").unwrap();
     std::fs::write(folder.join("gone.md"), "").unwrap();
@@ -263,32 +274,30 @@ fn check_names_the_first_different_line() {
     std::fs::remove_dir_all(&folder).unwrap();
 }
 
-/// A page names a new commit only when the page changes, and the commit alone is no difference.
 #[test]
-fn pages_that_differ_only_in_the_commit_are_equal() {
-    let page = format!("# A page\n{}`(none)`.\nend\n", files::BUILT_ON);
-    let first = files::with_commit(&page, "`aaaa`");
-    assert_eq!(
-        first,
-        format!("# A page\n{}`aaaa`.\nend\n", files::BUILT_ON)
-    );
-    assert!(files::is_same(&first, &page));
-    assert!(!files::is_same(&first, &page.replace("end", "END")));
+fn figures_are_read_back_from_every_page() {
+    for scenario in scenarios::with_handbook_page() {
+        let page = page_of(&scenario, runs(&scenario, 12));
+        let read = Figures::read(&page::write(&page), &scenario);
+        assert_eq!(read, Ok(page.figures), "{}", scenario.name);
+    }
+}
 
-    let out = std::env::temp_dir().join(format!("seaworthy-book-{}", std::process::id()));
-    let files: files::Files = [("page.md".to_owned(), page.clone())].into();
-    files::write(&out, &files, "`aaaa`").expect("written");
-    files::write(&out, &files, "`bbbb`").expect("nothing to write");
-    assert_eq!(
-        files::compare(&out, &files).expect("compared"),
-        Vec::<String>::new()
-    );
-    let read = || std::fs::read_to_string(out.join("page.md")).expect("there");
-    assert_eq!(read(), first, "nothing else has changed");
-
-    let changed: files::Files = [("page.md".to_owned(), page.replace("end", "END"))].into();
-    assert_eq!(files::compare(&out, &changed).expect("compared").len(), 1);
-    files::write(&out, &changed, "`bbbb`").expect("written");
-    assert!(read().contains("`bbbb`"), "it is another page now");
-    std::fs::remove_dir_all(&out).expect("removed");
+#[test]
+fn new_text_or_bound_keeps_the_figures_and_a_new_expectation_needs_runs() {
+    let mut scenario = scenarios::find("leader-crash").unwrap();
+    let old = page::write(&page_of(&scenario, runs(&scenario, 12)));
+    scenario.what_to_do = "Have a coffee.".to_owned();
+    scenario.expect[1].max = Some(777.0);
+    let new = page::write(&Page {
+        figures: Figures::read(&old, &scenario).unwrap(),
+        scenario: scenario.clone(),
+        live: None,
+    });
+    assert!(new.contains("Have a coffee.") && new.contains("at most 777 ms"));
+    assert!(new.contains("Measured at commit `cccc`"));
+    assert_eq!(new, page::write(&page_of(&scenario, runs(&scenario, 12))));
+    scenario.expect[1].text = "Something else.".to_owned();
+    let why = Figures::read(&old, &scenario).unwrap_err();
+    assert_eq!(why, "no figures for T-3 (Something else.)");
 }

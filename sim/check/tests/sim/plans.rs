@@ -33,7 +33,7 @@ fn auth_is_drawn_in_a_share_of_runs_and_changes_nothing_else() {
         };
         assert_eq!(rest.to_json(), without.to_json(), "seed {seed}");
     }
-    assert!((30..=80).contains(&count), "{count} of 400");
+    assert!((5..=35).contains(&count), "{count} of 400");
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn failure_kind_ignores_numbers() {
 
 #[test]
 fn saved_plan_is_a_scenario_with_the_same_cluster_clients_and_steps() {
-    let knobs = BTreeMap::from([("snapshot_entries".to_owned(), 33)]);
+    let knobs = BTreeMap::from([("snapshot_entries".to_owned(), scenarios::Span::one(33.0))]);
     for scenario in scenarios::all() {
         let (name, plan) = (&scenario.name, Plan::of(&scenario, 1, None));
         let saved = save::scenario_of(&plan, "saved", 0.4, &knobs);

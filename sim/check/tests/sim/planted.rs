@@ -8,14 +8,12 @@ use std::collections::BTreeSet;
 fn each_bug_has_a_unique_name_scenarios_and_checkers() {
     let names: BTreeSet<&str> = all().map(|bug| bug.name).collect();
     assert_eq!(names.len(), all().count());
+    let sweep = scenarios::all();
     for bug in all() {
         assert!(find(bug.name).is_some_and(|found| std::ptr::eq(found, bug)));
-        assert_eq!(
-            bug.scenarios_with_bug().len(),
-            bug.scenarios.len(),
-            "{}",
-            bug.name
-        );
+        let is_in_sweep = |name: &&str| sweep.iter().any(|scenario| scenario.name == *name);
+        assert!(!bug.scenarios.is_empty(), "{}", bug.name);
+        assert!(bug.scenarios.iter().all(is_in_sweep), "{}", bug.name);
         assert!(!bug.checkers.is_empty(), "{}", bug.name);
     }
 }

@@ -1,0 +1,171 @@
+//! Which runs a sweep has, and the checks of its summary.
+
+use scenarios::{Cost, Costs, Scenario};
+use sim::report::Report;
+use sim::sweep::mix::{Mix, ROUND, Run, Shard};
+use sim::sweep::summary::Summary;
+use std::collections::BTreeSet;
+
+const FIRST_SEED: u64 = 7_000_000;
+
+fn stored_mix() -> Mix {
+    Mix::by_cost(scenarios::all(), &Costs::stored())
+}
+
+fn key(run: Run<'_>) -> (String, u64) {
+    (run.scenario.name.clone(), run.seed)
+}
+
+fn sweep(mix: &Mix, first_seed: u64, runs: u64) -> Vec<(String, u64)> {
+    let runs = usize::try_from(runs).unwrap();
+    mix.runs(first_seed).take(runs).map(key).collect()
+}
+
+#[test]
+fn round_has_each_script_twice_and_a_thousand_runs_of_the_four_outages() {
+    let runs = sweep(&stored_mix(), FIRST_SEED, ROUND);
+    let count = |name: &str| runs.iter().filter(|(other, _)| other == name).count();
+    for scenario in scenarios::all() {
+        let name = scenario.name;
+        assert!(count(&name) >= 2, "{name}");
+        let has_page = scenario.handbook && !scenario.short;
+        let fixed = scenario.sweep.regressions.into_iter();
+        for seed in fixed.chain(has_page.then_some(1)) {
+            assert!(runs.contains(&(name.clone(), seed)), "{name} {seed}");
+        }
+    }
+    for name in ["leader-crash", "partition-heal", "disk-stall", "clock-skew"] {
+        assert!(count(name) >= 1_000, "{name}");
+    }
+}
+
+/// Fifteen minutes on two cores.
+#[test]
+fn round_keeps_its_budget_by_the_stored_costs() {
+    let (mix, costs) = (stored_mix(), Costs::stored());
+    let cost_ms = |(scenario, runs): (&Scenario, u64)| costs.of(&scenario.name).ms * runs;
+    let total_s = mix.shares().map(cost_ms).sum::<u64>() / 1_000;
+    assert!(total_s <= 1_800, "{total_s} core s");
+}
+
+#[test]
+fn processor_time_is_divided_by_weight() {
+    let named = |name: &str, weight| {
+        let mut scenario = Scenario::parse("").unwrap();
+        (scenario.name, scenario.sweep.weight) = (name.to_owned(), weight);
+        scenario
+    };
+    let cost = |name: &str, ms| (name.to_owned(), Cost { ms, polls: 1 });
+    let costs = Costs([cost("a", 10), cost("b", 30), cost("long", 1_000_000)].into());
+    let mix = Mix::by_cost(vec![named("a", 1), named("b", 3), named("long", 1)], &costs);
+    let counts: Vec<u64> = mix.shares().map(|(_, runs)| runs).collect();
+    assert_eq!(counts, [4_999, 4_999, 2]);
+}
+
+#[test]
+fn other_first_seed_repeats_only_the_fixed_seeds() {
+    let mix = stored_mix();
+    let before = BTreeSet::from_iter(sweep(&mix, FIRST_SEED, ROUND));
+    for (name, seed) in sweep(&mix, FIRST_SEED + 1_000_000, ROUND) {
+        if before.contains(&(name.clone(), seed)) {
+            let regressions = scenarios::find(&name).map(|it| it.sweep.regressions);
+            assert!(
+                seed == 1 || regressions.unwrap().contains(&seed),
+                "{name} {seed}"
+            );
+        }
+    }
+}
+
+#[test]
+fn shards_have_each_run_of_the_sweep_once() {
+    let mix = stored_mix();
+    let whole = sweep(&mix, FIRST_SEED, 25_001);
+    assert_eq!(BTreeSet::from_iter(&whole).len(), whole.len());
+    for count in [1, 7, 50] {
+        let shard = |number| format!("{number}/{count}").parse::<Shard>().unwrap();
+        let parts = (1..=count).flat_map(|number| shard(number).select(whole.iter()));
+        let (mut parts, mut whole) = (Vec::from_iter(parts), Vec::from_iter(&whole));
+        parts.sort();
+        whole.sort();
+        assert!(parts == whole, "{count} shards");
+    }
+    for wrong in ["0/4", "5/4", "1/0", "2", "a/b"] {
+        assert!(wrong.parse::<Shard>().is_err(), "{wrong}");
+    }
+}
+
+#[test]
+fn even_mix_gives_each_scenario_the_same_seeds() {
+    let all = scenarios::all();
+    let runs = sweep(&Mix::even(all.clone()), 5, 2 * all.len() as u64);
+    let of = |scenario: &Scenario| [5, 6].map(|seed| (scenario.name.clone(), seed));
+    let expected: BTreeSet<_> = all.iter().flat_map(of).collect();
+    assert_eq!(BTreeSet::from_iter(runs), expected);
+}
+
+/// The summary of `runs` runs, which `edit` changes by their seed.
+fn summarise(scenario: &Scenario, runs: u64, edit: impl Fn(&mut Report)) -> Summary {
+    let mut summary = Summary::new([scenario]);
+    for seed in 1..=runs {
+        let mut report = Report {
+            scenario: scenario.name.clone(),
+            seed,
+            ..Report::default()
+        };
+        edit(&mut report);
+        assert!(summary.add(&report));
+    }
+    summary
+}
+
+#[test]
+fn missing_probe_fails_only_if_chance_cannot_explain_it() {
+    let scenario = Scenario::parse("name = 's'\nprobes = { rain = 20, snow = 30 }").unwrap();
+    let problems = |runs| {
+        let rain_once = |report: &mut Report| {
+            report
+                .probes
+                .extend((report.seed == 1).then(|| ("rain".to_owned(), 3)));
+        };
+        summarise(&scenario, runs, rain_once).scenario_problems()
+    };
+    assert_eq!(problems(414), [] as [&str; 0]);
+    assert_eq!(
+        problems(415),
+        ["probe never hit: snow in 415 runs of s, expected in 1 of 30"]
+    );
+    assert!((1.0 - 1.0 / 30.0_f64).powi(415) < 1e-6);
+}
+
+#[test]
+fn median_fails_only_if_chance_cannot_explain_it() {
+    let scenario = Scenario::parse("expect = [{ measure = 'm', median_max = 5 }]").unwrap();
+    let fails = |runs, above| {
+        let measure = |report: &mut Report| {
+            let value = if report.seed <= above { 6.0 } else { 5.0 };
+            report.measures.insert("m".to_owned(), value);
+        };
+        !summarise(&scenario, runs, measure)
+            .scenario_problems()
+            .is_empty()
+    };
+    assert!(!fails(2, 2) && !fails(1_000, 550));
+    assert!(fails(30, 30) && fails(1_000, 600));
+}
+
+#[test]
+fn empty_or_expensive_runs_fail_the_sweep() {
+    let scenario = Scenario::parse("name = 's'\nshort = true").unwrap();
+    let costs = Costs([("s".to_owned(), Cost { ms: 1, polls: 100 })].into());
+    let problems = |faults, records, polls| {
+        let edit = |it: &mut Report| (it.faults, it.records, it.polls) = (faults, records, polls);
+        summarise(&scenario, ROUND, edit)
+            .mix_problems(&costs)
+            .concat()
+    };
+    assert_eq!(problems(3, 100, 120), "");
+    assert!(problems(2, 100, 100).contains("do too little"));
+    assert!(problems(3, 99, 100).contains("do too little"));
+    assert!(problems(3, 100, 121).contains("more expensive"));
+}

@@ -1,0 +1,166 @@
+//! `storm determinism`: makes the runs of a sweep twice, and compares their traces.
+#![expect(
+    clippy::disallowed_macros,
+    clippy::disallowed_methods,
+    reason = "a command uses the terminal, and starts processes"
+)]
+
+use super::command::SweepArgs;
+use super::mix::Run;
+use crate::cli::FIXED_ADDRESSES;
+use crate::edge_build::CpuArgs;
+use crate::plan::Plan;
+use crate::report::Report;
+use crate::runner::{Job, run_all};
+use crate::trace::Level;
+use anyhow::{Context, Result};
+use scenarios::Scenario;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::Stdio;
+
+/// One of this many runs is repeated in a fresh process.
+const FRESH_EVERY: usize = 8;
+
+/// Hash, events and polls of each run, by scenario and seed.
+type Traces = BTreeMap<(String, u64), (String, u64, u64)>;
+
+/// Makes each run twice, in ways that must not change it. The first one records its events. The
+/// second one has another number of neighbours, and its plan was written and read as JSON; or it
+/// has a fresh process, as a replay does. Returns whether all traces are equal.
+pub(crate) fn determinism(args: &SweepArgs, seed_of_sources: u64) -> Result<bool> {
+    let (mix, first_seed) = (args.mix()?, args.first_seed(seed_of_sources));
+    let runs: Vec<Run<'_>> = mix.runs(first_seed).take(args.seeds).collect();
+    let (mut first, mut second) = (Traces::new(), Traces::new());
+    let recorded = runs.iter().enumerate().map(|(index, run)| Job {
+        // The capture for the replay page needs much memory in long runs.
+        record_level: Some(if run.scenario.short && index % 4 == 1 {
+            Level::Traffic
+        } else {
+            Level::Story
+        }),
+        ..args.job(*run)
+    });
+    run_all(recorded, args.at_once(), |report| add(&mut first, report));
+    let (mut fresh, mut from_json) = (Vec::new(), Vec::new());
+    for (index, run) in runs.iter().enumerate() {
+        if index % FRESH_EVERY == 0 {
+            fresh.push(run);
+        } else {
+            let text = args.job(*run).plan().to_json();
+            let plan = text.and_then(|text| Plan::from_json(&text));
+            from_json.push(Job::from_plan(plan.map_err(anyhow::Error::msg)?, None));
+        }
+    }
+    run_all(from_json, args.at_once() + 1, |report| {
+        add(&mut second, report)
+    });
+    for some in fresh.chunks(args.at_once()) {
+        let start = |(core, run): (usize, &&Run<'_>)| {
+            NewProcess::start(&run.scenario.name, run.seed, &args.cpu, core)
+        };
+        let started: Result<Vec<_>> = some.iter().enumerate().map(start).collect();
+        for process in started? {
+            add(&mut second, process.report()?);
+        }
+    }
+    let mut failed = 0;
+    for run in &runs {
+        let key = (run.scenario.name.clone(), run.seed);
+        if first.get(&key) != second.get(&key) {
+            failed += 1;
+            println!("DIFFERS {} seed {}", run.scenario.name, run.seed);
+            show_first_difference(run.scenario, run.seed, args.cpu.edge_ps());
+        }
+    }
+    println!("{} passed, {failed} failed", runs.len() - failed);
+    Ok(failed == 0)
+}
+
+fn add(traces: &mut Traces, report: Report) {
+    let trace = (report.hash, report.events, report.polls);
+    traces.insert((report.scenario, report.seed), trace);
+}
+
+/// A fresh process of this program that runs one seed.
+struct NewProcess {
+    process: std::process::Child,
+    /// File for its report.
+    file: PathBuf,
+}
+
+impl NewProcess {
+    /// Starts it on the core with the index `core`.
+    #[expect(unsafe_code, reason = "std has no safe API for the core of a process")]
+    fn start(scenario: &str, seed: u64, cpu: &CpuArgs, core: usize) -> Result<NewProcess> {
+        use std::os::unix::process::CommandExt;
+        let name = format!("storm-{}-{scenario}-{seed}.json", std::process::id());
+        let file = std::env::temp_dir().join(name);
+        let mut program = std::process::Command::new(std::env::current_exe()?);
+        program.args(["run", "--scenario", scenario, "--json"]);
+        program.arg(&file).args(["--seed", &seed.to_string()]);
+        if cpu.edge_ps() > 0 {
+            program.args(["--cpu", &cpu.edge_ps().to_string()]);
+        }
+        program.env_remove(FIXED_ADDRESSES);
+        program.stdout(Stdio::null()).stderr(Stdio::piped());
+        // A run takes the first core that its program may use.
+        let pin = move || {
+            simdisk::World::pin_to_core(core);
+            Ok(())
+        };
+        // SAFETY: this process has one thread, so its copy may do everything.
+        unsafe { program.pre_exec(pin) };
+        let process = program.spawn().context("starting this program again")?;
+        Ok(NewProcess { process, file })
+    }
+
+    /// Waits for its report.
+    fn report(self) -> Result<Report> {
+        // The verdict does not matter here; a process that did not run leaves no report.
+        let output = self.process.wait_with_output()?;
+        let text = std::fs::read_to_string(&self.file).unwrap_or_default();
+        std::fs::remove_file(&self.file).ok();
+        serde_json::from_str(text.lines().next().unwrap_or_default()).with_context(|| {
+            format!(
+                "no report in {}: {}",
+                self.file.display(),
+                String::from_utf8_lossy(&output.stderr)
+            )
+        })
+    }
+}
+
+/// Prints the first line that differs between two runs of a seed.
+fn show_first_difference(scenario: &Scenario, seed: u64, edge_ps: u32) {
+    let mut both = Vec::new();
+    for _ in 0..2 {
+        run_all(
+            vec![Job::new(scenario, seed, Some(Level::All)).with_edge_price(edge_ps)],
+            1,
+            |report| both.push(report),
+        );
+    }
+    let [a, b] = both.as_slice() else { return };
+    let show = |line: Option<&crate::report::EventLine>| {
+        line.map_or("(ended)".to_owned(), |line| {
+            format!(
+                "{:.6} s {} {}",
+                line.at_us as f64 / 1e6,
+                line.place,
+                line.text
+            )
+        })
+    };
+    for place in 0..a.lines.len().max(b.lines.len()) {
+        let (one, other) = (show(a.lines.get(place)), show(b.lines.get(place)));
+        if one != other {
+            println!("  line {place}:\n    {one}\n    {other}");
+            return;
+        }
+    }
+    println!(
+        "  all recorded lines are equal; file operations or random draws differ (hashes {} and {})",
+        a.hash, b.hash
+    );
+}
