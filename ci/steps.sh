@@ -1,0 +1,63 @@
+# What `ci/test` and `.ci/run` share. All steps run, even after a failure.
+# shellcheck shell=bash
+
+# The steps that the caller has named; none means all.
+wanted=("$@")
+# No step starts after this many seconds; the caller may set it.
+start_until_s=
+passed=0
+failed=()
+left_out=()
+table=()
+
+# The simulation build has its own cfg, profile and target directory, so that the two builds do not
+# invalidate each other.
+sim() {
+    local command=$1
+    shift
+    RUSTFLAGS="${RUSTFLAGS:+$RUSTFLAGS }--cfg madsim" \
+        cargo "$command" --locked --profile sim --target-dir target/sim "$@"
+}
+
+# step NAME BUDGET COMMAND...: runs one check. BUDGET is its processor time in seconds, or `-`.
+step() {
+    local name=$1 budget_s=$2 code=0 times real_s user_s system_s note=
+    shift 2
+    known+=("$name")
+    [[ ${#wanted[@]} -eq 0 || " ${wanted[*]} " == *" $name "* ]] || return 0
+    if [[ -n $start_until_s && $SECONDS -gt $start_until_s ]]; then
+        left_out+=("$name")
+        return 0
+    fi
+    echo "${GITHUB_ACTIONS:+::group::}== $name: $*"
+    times=$(mktemp)
+    # A subshell, so that a function stops at its first failing command: `f || ...` would disable
+    # errexit.
+    set +e
+    { TIMEFORMAT='%0R %0U %0S' && time { (set -e; "$@") 2>&3 3>&-; }; } 3>&2 2> "$times"
+    code=$?
+    set -e
+    read -r real_s user_s system_s < <(tail -n 1 "$times")
+    rm "$times"
+    [[ -z ${GITHUB_ACTIONS:-} ]] || echo "::endgroup::"
+    if [[ $code -eq 0 ]]; then passed=$((passed + 1)); else failed+=("$name") note=FAILED; fi
+    [[ $budget_s == - || $((user_s + system_s)) -le $budget_s ]] || note+=" over its budget"
+    table+=("$(printf '%-12s %7d %7d %7s  %s' "$name" "$real_s" $((user_s + system_s)) "$budget_s" "$note")")
+    echo "-- $name: exit code $code after $real_s s"
+}
+
+# Prints the times. The last line is `N passed, N failed`; the exit code matches it.
+finish() {
+    local name
+    for name in "${wanted[@]}"; do
+        [[ " ${known[*]} " == *" $name "* ]] && continue
+        echo "unknown step '$name'; the steps are: ${known[*]}"
+        failed+=("$name")
+    done
+    printf '\n%-12s %7s %7s %7s\n' step 'real s' 'core s' budget
+    printf '%s\n' "${table[@]}"
+    [[ ${#left_out[@]} -eq 0 ]] ||
+        echo "left out after $((start_until_s / 60)) minutes: ${left_out[*]}"
+    echo "$passed passed, ${#failed[@]} failed"
+    [[ ${#failed[@]} -eq 0 ]]
+}
