@@ -281,7 +281,7 @@ impl Remote {
     }
 
     /// The cluster as its leader reports it. Asks all endpoints and all members that they know at
-    /// the same time: the node that reported `cluster` may be cut off, or no longer a member.
+    /// the same time: the node that reported `cluster` may be cut off, or not a member.
     async fn find_leader(&self, cluster: &Value) -> Option<Value> {
         let mut remote = self.clone();
         remote.timeout = self.timeout.min(CONNECT_TIMEOUT);
@@ -289,6 +289,7 @@ impl Remote {
         let mut answers = FuturesUnordered::new();
         let mut found = self.endpoints.clone();
         found.extend(member_addresses(cluster));
+        let mut wanted = cluster_id(cluster);
         loop {
             for address in found.drain(..) {
                 if asked.insert(address.clone()) {
@@ -301,7 +302,10 @@ impl Remote {
                 continue;
             };
             // A node of another cluster may use the address now.
-            if seen.get("cluster_id") != cluster.get("cluster_id") {
+            let Some(id) = cluster_id(&seen) else {
+                continue;
+            };
+            if *wanted.get_or_insert_with(|| id.clone()) != id {
                 continue;
             }
             if is_of_leader(&seen) {
@@ -323,9 +327,16 @@ fn member_addresses(cluster: &Value) -> impl Iterator<Item = String> {
     addresses.filter_map(|one| Some(one.get("http")?.as_str()?.to_owned()))
 }
 
+/// The id of the reported cluster; none if the node has not joined one, and so knows no members.
+fn cluster_id(cluster: &Value) -> Option<Value> {
+    let id = cluster.get("cluster_id").cloned().unwrap_or_default();
+    (!members_of(cluster).is_empty()).then_some(id)
+}
+
 /// Whether the node that reported `cluster` is its leader.
 pub(super) fn is_of_leader(cluster: &Value) -> bool {
-    let leader = cluster.get("leader");
+    // Zero stands for no leader, and for the id of a node that has not joined.
+    let leader = cluster.get("leader").filter(|leader| **leader != 0);
     leader.is_some() && leader == cluster.get("id")
 }
 

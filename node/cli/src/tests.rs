@@ -373,6 +373,18 @@ async fn members_are_listed_by_the_leader_if_the_first_manager_is_cut_off() {
 }
 
 #[tokio::test]
+async fn members_are_listed_by_the_leader_if_the_first_manager_has_not_joined() {
+    let leader = cluster_fake().await;
+    let empty = json!({"cluster_id": "00", "id": 0, "leader": 0, "members": []});
+    let mut empty = TestTerminal::new(move |_| ok(empty.clone())).await;
+    let endpoints = format!("{},{}", empty.address, leader.address);
+    let name = "SEAWORTHY_ENDPOINTS".into();
+    empty.variables.insert(name, endpoints);
+    let listed = empty.run("cluster members").await;
+    assert!(listed.out.contains("n1    leader"), "{}", listed.out);
+}
+
+#[tokio::test]
 async fn a_removal_with_an_unknown_outcome_is_repeated_after_pauses() {
     let count = AtomicU32::new(0);
     let fake = TestTerminal::new(move |_| match count.fetch_add(1, Ordering::Relaxed) {
