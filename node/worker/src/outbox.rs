@@ -54,14 +54,19 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// Starts a new registration: drops the messages of the previous one. Reports are added
-    /// again after the registration.
+    /// Starts a new registration: drops the messages of the previous one.
     pub(super) fn begin(&self) {
         *self.lock() = Unsent::default();
     }
 
+    /// Also drops reports that have arrived since [`Outbox::begin`], because they had waited for
+    /// the disk. Managers acknowledge a number with all lower ones, so none may be sent without its
+    /// predecessors. The core adds all reports again after the registration.
     pub(super) fn register(&self, registration: Box<Registration>) {
-        self.put(|waiting| waiting.registration = Some(registration));
+        self.put(|waiting| {
+            waiting.reports.clear();
+            waiting.registration = Some(registration);
+        });
     }
 
     pub(super) fn heartbeat(&self, heartbeat: Heartbeat) {
@@ -134,7 +139,8 @@ impl Outbox {
 mod tests {
     use super::*;
     use base::types::TaskId;
-    use fleet::report::Observation;
+    use fleet::report::{Identity, Observation};
+    use futures::FutureExt as _;
     use service::State;
 
     fn report(number: u64, task: u64) -> Report {
@@ -190,5 +196,22 @@ mod tests {
             outbox.next_message(9).await,
             Message::Heartbeat(test_heartbeat(3))
         );
+    }
+
+    #[tokio::test]
+    async fn a_late_report_of_the_previous_registration_does_not_overtake_older_ones() {
+        let outbox = Outbox::default();
+        outbox.report(report(1, 1));
+        outbox.begin();
+        outbox.report(report(2, 2));
+        outbox.register(Box::new(Registration {
+            identity: Identity::default(),
+            epoch: Epoch(1),
+            assignments_version: 1,
+            process_restarted: false,
+            tasks: BTreeMap::new(),
+            newest_report: 2,
+        }));
+        assert_eq!(outbox.next_message(9).now_or_never(), None);
     }
 }
