@@ -440,7 +440,7 @@ operations! {
 
     /// Returns the leader and the members with their replication state.
     ShowCluster: GET "/v1/cluster" -> Json<ClusterAnswer>,
-        Node, Read, [], [NoLeader];
+        Node, Read, [LINEARIZABLE], [NoLeader, NotLeader, Timeout];
     /// Returns the health of all managers. This one asks the others, at most for two seconds.
     ShowManagersHealth: GET "/v1/cluster/health" -> Json<ManagersHealthAnswer>,
         Node, Read, [], [];
@@ -634,7 +634,7 @@ operations! {
         Node, Admin, [], [Timeout, Conflict, ReadOnly, ShuttingDown, Poisoned];
     /// Alias of `/v1/cluster`.
     RunbookListMembers: GET "/admin/cluster/members" -> Json<ClusterAnswer>,
-        Node, Read, [], [NoLeader];
+        Node, Read, [LINEARIZABLE], [NoLeader, NotLeader, Timeout];
     /// Lists the partitions with a replica on a manager. There are none after its drain.
     RunbookListPartitionsOf: GET "/admin/brokers/{id}/partitions" -> Json<RunbookPartitions>,
         Node, Read, [MEMBER], [Conflict];

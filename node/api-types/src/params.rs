@@ -436,6 +436,8 @@ params! {
 
     /// Remove the manager although it has the only copies of records, which are lost then.
     LOSE_RECORDS: bool = Query "lose_records";
+    /// Answer only with all changes that are committed by now. That needs a majority.
+    LINEARIZABLE: bool = Query "linearizable";
 
     /// Output stream; `stdout` by default.
     STREAM: OutputStream = Query "stream";

@@ -9,7 +9,7 @@ use api_types::cluster::{
     ClusterAnswer, MemberAnswer, MemberRequest, RaftState, RunbookLeader, RunbookLeave,
     RunbookNode, RunbookNodes, SnapshotAnswer, Suffrage, TransferRequest,
 };
-use api_types::params::{LOSE_RECORDS, MEMBER};
+use api_types::params::{LINEARIZABLE, LOSE_RECORDS, MEMBER};
 use base::error::{Code, Error};
 use base::types::{NodeId, Role};
 use fleet::Command;
@@ -27,7 +27,11 @@ const MOVE_CHECK_PAUSE: Duration = Duration::from_millis(100);
 const TRANSFER_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) async fn show(call: ApiRequest) -> Result<Reply<ClusterAnswer>, Error> {
-    reply(cluster_answer(&call.api.handle.status()))
+    let handle = &call.api.handle;
+    if call.flag(&LINEARIZABLE) {
+        handle.read_fleet(Consistency::Linearizable, None).await?;
+    }
+    reply(cluster_answer(&handle.status()))
 }
 
 pub(super) async fn add(

@@ -4,14 +4,15 @@ use super::args::{Cluster, Output};
 use super::args_fleet::Members;
 use super::context::{CommandOutput, Context, HostCommand};
 use super::exit::{Error, Exit};
-use super::remote::{Remote, is_of_leader};
+use super::remote::{Remote, is_of_leader, members_of};
 use super::table;
 use api_types::Call;
 use api_types::cluster::{MemberRequest, TransferRequest};
 use api_types::operations::{
-    AddMember, DemoteMember, PromoteMember, RemoveMember, TakeSnapshot, TransferLeadership,
+    AddMember, DemoteMember, PromoteMember, RemoveMember, ShowCluster, TakeSnapshot,
+    TransferLeadership,
 };
-use api_types::params::{LOSE_RECORDS, MEMBER};
+use api_types::params::{LINEARIZABLE, LOSE_RECORDS, MEMBER};
 use base::error;
 use base::types::NodeId;
 use http_client::{Attempts, Retry};
@@ -252,20 +253,27 @@ pub(super) async fn resolve_member(member: &str, remote: &Remote) -> Result<Node
     if let Ok(id) = member.parse() {
         return Ok(NodeId(id));
     }
+    let find = |members: &[Value]| {
+        let mut members = members.iter();
+        let found = members.find(|one| table::field(one, "name") == member)?;
+        found.get("id")?.as_u64().map(NodeId)
+    };
     let (cluster, members) = remote.members().await?;
-    let names: Vec<String> = members
-        .iter()
-        .map(|one| table::field(one, "name"))
-        .collect();
-    let found = names.iter().position(|name| name == member);
-    let id = found.and_then(|at| members[at].get("id")?.as_u64());
+    if let Some(id) = find(&members) {
+        return Ok(id);
+    }
     // A manager that has just started, or is behind, does not know all members.
-    if id.is_none() && (members.is_empty() || !is_of_leader(&cluster)) {
+    if members.is_empty() || !is_of_leader(&cluster) {
         let message = format!("cannot look up the member {member}: no leader responds");
         let error = error::Error::new(error::Code::NoLeader, message);
         return Err(error.hint("try again, or use the member's id").into());
     }
-    id.map(NodeId).ok_or_else(|| {
+    // So may a leader: one with a slow disk, or one that has just been replaced.
+    let call = Call::<ShowCluster>::new().with(&LINEARIZABLE, true);
+    let cluster = remote.send(call).await?;
+    let members = members_of(&cluster);
+    find(members).ok_or_else(|| {
+        let names = Vec::from_iter(members.iter().map(|one| table::field(one, "name")));
         error::Error::new(error::Code::NotFound, format!("no member named {member}"))
             .hint(format!("members: {}", names.join(", ")))
             .into()

@@ -316,7 +316,7 @@ impl Remote {
     }
 }
 
-fn members_of(cluster: &Value) -> &[Value] {
+pub(super) fn members_of(cluster: &Value) -> &[Value] {
     let members = cluster.get("members").and_then(Value::as_array);
     members.map_or(&[], Vec::as_slice)
 }

@@ -35,7 +35,7 @@ fn member(id: u64, role: &str, http: &str) -> Value {
 /// A cluster of two members, both at the same address.
 fn cluster(asked: &RecordedRequest, http: &str) -> (u16, String) {
     match asked.line.as_str() {
-        "GET /v1/cluster" => ok(
+        "GET /v1/cluster" | "GET /v1/cluster?linearizable=true" => ok(
             json!({"cluster_id": "ab", "id": 1, "name": "n1", "leader": 1, "term": 3, "commit_index": 7,
             "applied_index": 7, "revision": 5, "members": [member(1, "leader", http), member(2, "follower", http)]}),
         ),
