@@ -28,17 +28,18 @@ impl Spawner {
         Spawner(Some(Arc::new(driver)))
     }
 
-    /// Spawns `work` on the current async runtime.
+    /// Spawns `work` on the current async runtime. It is boxed, so that the runtime's code for a
+    /// task is compiled once, and large futures are not copied from wrapper to wrapper.
     #[allow(
         clippy::disallowed_methods,
-        reason = "the only place that spawns tasks; the simulator uses the other branch"
+        reason = "the only place that spawns tasks"
     )]
     #[track_caller]
-    fn start(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        match &self.0 {
-            None => tokio::spawn(work),
-            Some(driver) => tokio::spawn(driver.wrap(Box::pin(work), Location::caller())),
-        }
+    fn start(&self, work: BoxFuture<'static, ()>) -> JoinHandle<()> {
+        tokio::spawn(match &self.0 {
+            None => work,
+            Some(driver) => driver.wrap(work, Location::caller()),
+        })
     }
 }
 
@@ -106,14 +107,19 @@ impl TaskGroup {
     /// Starts `work`. It is dropped at its next await when the group stops.
     #[track_caller]
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(work));
+    }
+
+    #[track_caller]
+    fn spawn_boxed(&self, work: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
-        let handle = self.spawner.start(async move {
+        let handle = self.spawner.start(Box::pin(async move {
             tokio::select! {
                 biased; // A stopped node does no more work, even if some is ready.
                 () = stop.cancelled() => {}
                 () = work => {}
             }
-        });
+        }));
         let mut running = self
             .running
             .lock()
@@ -125,6 +131,7 @@ impl TaskGroup {
     #[track_caller]
     pub fn spawn_unfinished(&self, work: impl Future<Output = ()> + Send + 'static) {
         let unfinished = Unfinished::new(&self.unfinished);
+        let work: BoxFuture<'static, ()> = Box::pin(work);
         self.spawn(async move {
             work.await;
             drop(unfinished);
@@ -142,7 +149,7 @@ impl TaskGroup {
     #[track_caller]
     pub fn detach(&self, work: impl Future<Output = ()> + Send + 'static) {
         // The handle is not needed: no one waits for this task.
-        drop(self.spawner.start(work));
+        drop(self.spawner.start(Box::pin(work)));
     }
 
     /// Cancels all tasks of the group and waits until they have ended.
