@@ -121,8 +121,12 @@ impl ClusterBroker {
         let coordinator = Coordinator::new(options.groups, incarnation, env.clock.clone());
         tasks.spawn(coordinator.clone().run_timer());
         let reads = env.io_threads.open("stream-read");
-        let retention = retention::run(Arc::clone(&shared), coordinator.clone(), reads.clone());
-        tasks.spawn(retention);
+        tasks.spawn(retention::run(
+            Arc::clone(&shared),
+            coordinator.clone(),
+            reads.clone(),
+            knobs.stream_compaction_interval,
+        ));
         let scrubber = Scrubber {
             shared: Arc::clone(&shared),
             thread: reads.clone(),

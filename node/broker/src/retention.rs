@@ -20,8 +20,8 @@ use stream::partition::{self, AdvanceStart};
 use stream::topics::Settings;
 use stream_log::Retention;
 
-/// How often old records are looked for.
-const INTERVAL: Duration = Duration::from_secs(10);
+/// Old records are looked for at least this often, and at least as often as keys to compact.
+const INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// A partition that is in use all the time is saved after so many intervals.
 const SAVED_AFTER: u32 = 6;
@@ -37,11 +37,17 @@ const USE_RECORDED_MS: i64 = 24 * 3_600_000;
 const COORDINATOR_GRACE: Duration = Duration::from_secs(3_600);
 
 /// Runs as long as the broker.
-pub(crate) async fn run(shared: Arc<Shared>, coordinator: Coordinator, thread: IoThread) {
+pub(crate) async fn run(
+    shared: Arc<Shared>,
+    coordinator: Coordinator,
+    thread: IoThread,
+    compaction_interval: Duration,
+) {
+    let interval = compaction_interval.min(INTERVAL_MAX);
     let mut rounds = 0_u32;
     let mut coordinates = None;
     loop {
-        shared.clock.sleep(INTERVAL).await;
+        shared.clock.sleep(interval).await;
         rounds = rounds.wrapping_add(1);
         save(&shared, rounds.is_multiple_of(SAVED_AFTER)).await;
         let (state, now_ms) = (Arc::clone(&shared), shared.wall_ms());
