@@ -157,7 +157,7 @@ pub fn run_all_with(
             let place = (0..)
                 .find(free)
                 .expect("there are more numbers than children");
-            children.push(start(job, place, work));
+            children.push(start(job, place, at_once <= 1, work));
         }
         if children.is_empty() {
             return;
@@ -174,7 +174,7 @@ pub fn run_all_with(
     }
 }
 
-fn start(job: Job, place: usize, work: fn(&Job) -> Report) -> Child {
+fn start(job: Job, place: usize, is_alone: bool, work: fn(&Job) -> Report) -> Child {
     let mut ends = [0; 2];
     // SAFETY: pipe fills the two ends; this process has one thread, so the child is a full copy of
     // it.
@@ -190,7 +190,11 @@ fn start(job: Job, place: usize, work: fn(&Job) -> Report) -> Child {
     if pid == 0 {
         // SAFETY: the reading end belongs to the parent.
         unsafe { libc::close(ends[0]) };
-        child_main(&job, place, work, ends[1]);
+        match is_alone {
+            true => simdisk::World::stay_on_core(),
+            false => simdisk::World::pin_to_core(place),
+        }
+        child_main(&job, work, ends[1]);
     }
     // SAFETY: the writing end belongs to the child; the reading end is ours alone.
     let pipe = unsafe {
@@ -209,8 +213,7 @@ fn start(job: Job, place: usize, work: fn(&Job) -> Report) -> Child {
 }
 
 /// The child: runs the job inside the seccomp filter, reports, and exits without cleanup.
-fn child_main(job: &Job, place: usize, work: fn(&Job) -> Report, pipe: i32) -> ! {
-    simdisk::World::pin_to_core(place);
+fn child_main(job: &Job, work: fn(&Job) -> Report, pipe: i32) -> ! {
     limit_cpu(job.cpu_limit());
     let lost = |why: String| Report::without_result(&job.scenario.name, job.seed, why);
     let report = match seccomp::install(pipe) {

@@ -96,10 +96,29 @@ impl World {
             let cores: Vec<usize> = (0..libc::CPU_SETSIZE as usize)
                 .filter(|core| libc::CPU_ISSET(*core, &allowed))
                 .collect();
-            let mut set: libc::cpu_set_t = std::mem::zeroed();
-            libc::CPU_SET(cores[nth % cores.len()], &mut set);
-            libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &set);
+            pin(cores[nth % cores.len()]);
         }
+    }
+
+    /// Pins the calling process to the core that the kernel has chosen for it. For a single run,
+    /// which must not compete with those of other commands for the first core.
+    pub fn stay_on_core() {
+        // SAFETY: has no arguments; a failure is a negative number.
+        if let Ok(core) = usize::try_from(unsafe { libc::sched_getcpu() }) {
+            pin(core);
+        }
+    }
+}
+
+fn pin(core: usize) {
+    if core >= libc::CPU_SETSIZE as usize {
+        return;
+    }
+    // SAFETY: the set is plain memory of the size given; on failure nothing changes.
+    unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        libc::CPU_SET(core, &mut set);
+        libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &set);
     }
 }
 
