@@ -10,6 +10,11 @@ failed=()
 left_out=()
 table=()
 
+# Cargo chooses the features of a dependency for all packages of a command together. Other packages
+# can mean other features, and then the node is built again. So this selection is always the same.
+# There are no doctests, and rustdoc would need minutes to find that out.
+packages=(--locked --workspace --exclude ci --exclude sim --tests)
+
 # The simulation build has its own cfg, profile and target directory, so that the two builds do not
 # invalidate each other.
 sim() {

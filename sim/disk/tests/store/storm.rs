@@ -456,7 +456,8 @@ fn sweep(title: &str, seeds: u64, times: usize, plan: impl Fn(u64) -> Plan) -> b
 }
 
 pub(crate) fn main() {
-    let mut seeds = 50;
+    // The sweep has the store under faults, too. `ci/nightly store` runs many more seeds.
+    let mut seeds = 4;
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
         if arg == "--seeds" {
@@ -480,7 +481,7 @@ pub(crate) fn main() {
     };
     good &= sweep(
         "three nodes, kills and crashes, twice",
-        seeds.min(30),
+        seeds.div_ceil(2),
         2,
         three,
     );
@@ -490,14 +491,19 @@ pub(crate) fn main() {
         crashes: 10,
         ..QUIET
     };
-    good &= sweep("five nodes, twice", seeds.min(5), 2, five);
+    good &= sweep("five nodes, twice", seeds.div_ceil(10), 2, five);
     let each = |op| Plan {
         seed: op,
         crashes: 1,
         first: Some(op + 1),
         ..QUIET
     };
-    good &= sweep("a crash at each of the first calls", seeds * 8, 1, each);
+    good &= sweep(
+        "a crash at each of the first calls",
+        (seeds * 25).min(400),
+        1,
+        each,
+    );
     let strict = |seed| Plan {
         seed,
         strict: true,
@@ -516,7 +522,7 @@ pub(crate) fn main() {
         lies: true,
         ..QUIET
     };
-    let tries = seeds.min(20);
+    let tries = seeds.clamp(5, 20);
     let reports = run_all((0..tries).map(liar));
     let caught = reports.iter().filter(|report| report.is_err()).count() as u64;
     println!("control: lying syncs detected in {caught} of {tries} seeds");
