@@ -27,7 +27,7 @@ const FILES: &[(&str, &str)] = files![
     "fast-failover",
     "worker-cut-off",
     "mass-false-down",
-    "volume-lease",
+    "worker-lease",
     "rolling-update",
     "drain",
     "deploy-and-scale",

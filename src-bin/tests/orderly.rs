@@ -337,7 +337,7 @@ fn program_behind_a_shell_gets_its_grace_period() {
 }
 
 #[test]
-fn stopping_a_worker_gives_databases_their_grace_period() {
+fn stopping_a_worker_gives_leased_tasks_their_grace_period() {
     let dir = tempfile::tempdir().unwrap();
     let servers = cluster(dir.path());
     let mut worker = Worker::start(dir.path(), &servers, Rights::Ours);
@@ -348,7 +348,7 @@ fn stopping_a_worker_gives_databases_their_grace_period() {
         &json!({
             "name": "db",
             "command": ["sh", "-c", script],
-            "volumes": [{ "volume": "data", "target": "/data" }],
+            "lease": true,
         }),
     );
     let first = until(WAIT_TIMEOUT, "the database", || worker.task());
@@ -358,7 +358,7 @@ fn stopping_a_worker_gives_databases_their_grace_period() {
     assert!(!is_alive(first.0.split('.').next().unwrap()));
     worker.start_again();
     let (_, attempts) = until(WAIT_TIMEOUT, "the database again", || worker.task());
-    assert_eq!(attempts, 2, "the same task, where its volume is");
+    assert_eq!(attempts, 2, "the same task");
     until(WAIT_TIMEOUT, "its output", || {
         worker.file("ends").filter(|text| text == "up\nflushed\nup")
     });
@@ -375,7 +375,7 @@ fn stopping_a_worker_gives_databases_their_grace_period() {
 
 /// `timeout` leaves the process group that the watchdog kills.
 #[test]
-fn single_writer_in_its_own_group_ends_with_its_worker() {
+fn leased_task_in_its_own_group_ends_with_its_worker() {
     for rights in Rights::with_and_without_cgroups() {
         let dir = tempfile::tempdir().unwrap();
         let servers = cluster(dir.path());
@@ -383,7 +383,7 @@ fn single_writer_in_its_own_group_ends_with_its_worker() {
         let spec = json!({
             "name": "db",
             "command": ["timeout", "300", "sh", "-c", "echo $$ >pid; exec sleep 300"],
-            "volumes": [{ "volume": "data", "target": "/data" }],
+            "lease": true,
         });
         create(&servers, &spec);
         let pid = until(WAIT_TIMEOUT, "the writer", || worker.file("pid"));

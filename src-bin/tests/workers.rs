@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 /// Timeout of every wait.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a worker may run tasks with single-writer volumes without contact to managers.
+/// How long a worker may run tasks with a lease without contact to managers.
 const LEASE: Duration = Duration::from_secs(30);
 
 /// The command `line`, with its log in `home`.
@@ -118,14 +118,14 @@ fn joined(dir: &Path) -> (Vec<Server>, Worker) {
 }
 
 #[test]
-fn single_writer_task_is_killed_when_its_worker_hangs() {
+fn leased_task_is_killed_when_its_worker_hangs() {
     let dir = tempfile::tempdir().unwrap();
     let (servers, worker) = joined(dir.path());
     let http = servers[0].http;
     let spec = json!({
         "name": "db",
         "command": ["sh", "-c", "trap '' TERM; while :; do sleep 1; done"],
-        "volumes": [{ "volume": "data", "target": "/data" }],
+        "lease": true,
         "restart": { "delay_ms": 100 },
     });
     let _: Value = ask(http, "POST", "/v1/services", &spec.to_string()).unwrap();
@@ -200,17 +200,41 @@ fn tasks_survive_their_worker_and_restart_after_a_kill() {
 }
 
 #[test]
+fn database_survives_its_managers_and_its_worker() {
+    let dir = tempfile::tempdir().unwrap();
+    let (servers, mut worker) = joined(dir.path());
+    let spec = json!({
+        "name": "db",
+        "command": ["sleep", "1000"],
+        "volumes": [{ "volume": "data", "target": "/data" }],
+        "restart": { "delay_ms": 100 },
+    });
+    let _: Value = ask(servers[0].http, "POST", "/v1/services", &spec.to_string()).unwrap();
+    let first = until(WAIT_TIMEOUT, "the task", || worker.running(1));
+
+    drop(servers);
+    worker.kill_and_start();
+    let again = until(WAIT_TIMEOUT, "the same task", || worker.running(1));
+    assert!(again == first && is_alive(&first[0]));
+
+    signal(&first[0], "KILL");
+    let next = until(WAIT_TIMEOUT, "a restart without managers", || {
+        worker.running(1).filter(|now| *now != first)
+    });
+    signal(&next[0], "KILL");
+}
+
+#[test]
 fn quit_cancels_a_restart_and_stops_all_tasks() {
     let dir = tempfile::tempdir().unwrap();
     let (servers, mut worker) = joined(dir.path());
     let (http, shown) = (servers[0].http, dir.path().display());
-    // The single writer only notes TERM, and ends with the file `up`.
+    // The leased task only notes TERM, and ends with the file `up`.
     let script = format!(
         "trap 'touch {shown}/term' TERM; touch {shown}/up; while [ -e {shown}/up ]; do sleep 0.1; done"
     );
-    let volumes = json!([{ "volume": "data", "target": "/data" }]);
     for spec in [
-        json!({ "name": "db", "command": ["sh", "-c", script], "volumes": volumes }),
+        json!({ "name": "db", "command": ["sh", "-c", script], "lease": true }),
         json!({ "name": "web", "command": ["sleep", "1000"] }),
     ] {
         let _: Value = ask(http, "POST", "/v1/services", &spec.to_string()).unwrap();

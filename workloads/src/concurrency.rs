@@ -99,6 +99,7 @@ mod tests {
             slot: task,
             version: 1,
             volumes: Vec::new(),
+            needs_lease: false,
             ports: vec![80],
             reserved: Amounts {
                 cpu_milli: 600,

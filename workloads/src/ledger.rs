@@ -33,6 +33,8 @@ pub struct TaskProcess {
     pub version: u64,
     /// Single-writer volumes.
     pub volumes: Vec<String>,
+    /// Whether its service asks for a lease.
+    pub needs_lease: bool,
     /// Reserved ports of the machine.
     pub ports: Vec<u16>,
     /// Reserved capacity.

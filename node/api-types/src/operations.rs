@@ -277,7 +277,7 @@ operations! {
     ActivateNode: POST "/v1/nodes/{name}/activate" -> Json<WriteHeader>,
         Write, Admin, [NODE], [NotFound, Conflict];
     /// Restarts a worker with the program that is installed on its machine. Its tasks keep running,
-    /// except those with a single-writer volume.
+    /// except those with a lease.
     RestartWorker: POST "/v1/nodes/{name}/restart" -> Json<RestartAnswer>,
         Write, Admin, [NODE], [NotFound, Conflict, Unreachable];
     /// Sets and removes labels of a worker. Labels that are not in the request stay unchanged.

@@ -201,7 +201,12 @@ fn describe_task(service: &Service, task: &Task, info: &TaskInfo) -> String {
         let whose = if runs { "; previous attempt " } else { ": " };
         text += &format!("{whose}{why}");
     }
-    if task.is_lost() {
+    if task.is_lost() && task.is_single_writer() && !task.needs_lease {
+        text += &format!(
+            "; {node} is down, but the task may still run there and holds its volume: \
+             if that machine is certainly dead, use `seaworthy node rm --force {node}`"
+        );
+    } else if task.is_lost() {
         text += &format!("; {node} is down, so the task is presumed dead");
     }
     if task.version != service.current.template_version && !task.state.is_end() {

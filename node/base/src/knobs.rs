@@ -237,8 +237,8 @@ knobs! {
     worker_queue_len_max: usize = 1_024, (4, 256);
     /// Time without contact after which a worker is marked down.
     worker_down: Duration = Duration::from_millis(30_000), (5_000, 30_000);
-    /// Time after an acknowledged heartbeat for which a worker may run tasks with single-writer
-    /// volumes.
+    /// Time after an acknowledged heartbeat for which a worker may run tasks that need a
+    /// lease.
     worker_lease: Duration = Duration::from_millis(30_000), (10_000, 30_000);
     /// Calls of workers waiting for the leader's manager; more are rejected as overload.
     worker_calls_max: usize = 4_096, (64, 1_024);

@@ -78,8 +78,8 @@ pub(super) async fn run(
                 let (known, _) = remote.list(call).await?;
                 let dirs = unused_dirs(&running, &volumes.volumes).into_iter();
                 unused.extend(dirs.map(|dir| (node.name.clone(), dir)));
-                let writers = single_writers(&running, remote).await?;
-                rows.extend(compare(&node.name, running, &known.tasks, &writers));
+                let leased = leased_services(&running, remote).await?;
+                rows.extend(compare(&node.name, running, &known.tasks, &leased));
             }
             Err(error) => silent.push((node.name.clone(), error.to_string())),
         }
@@ -140,19 +140,18 @@ fn unused_dirs(running: &[WorkerTaskInfo], known: &[VolumeInfo]) -> BTreeSet<Str
     dirs.filter(|dir| !known.contains(*dir)).cloned().collect()
 }
 
-/// The services of these tasks that have a single-writer volume.
-async fn single_writers(
+/// The services of these tasks that have a lease.
+async fn leased_services(
     running: &[WorkerTaskInfo],
     remote: &Remote,
 ) -> Result<BTreeSet<String>, Error> {
-    let with_volumes = running.iter().filter(|task| !task.volumes.is_empty());
-    let names: BTreeSet<&String> = with_volumes.map(|task| &task.service_name).collect();
-    let mut writers = BTreeSet::new();
+    let names: BTreeSet<&String> = running.iter().map(|task| &task.service_name).collect();
+    let mut leased = BTreeSet::new();
     for name in names {
         let call = Call::<ShowService>::new().with(&SERVICE, name.clone());
         match remote.call(call).await {
-            Ok((answer, _)) if answer.service.spec.is_single_writer() => {
-                writers.insert(name.clone());
+            Ok((answer, _)) if answer.service.spec.lease => {
+                leased.insert(name.clone());
             }
             // A service that is newer than the backup is unknown, and its tasks stop.
             Err(Error::Remote(error)) if error.code == Code::NotFound => {}
@@ -160,7 +159,7 @@ async fn single_writers(
             Ok(_) => {}
         }
     }
-    Ok(writers)
+    Ok(leased)
 }
 
 /// Compares the tasks that a worker has with those that the cluster expects there.
@@ -168,7 +167,7 @@ fn compare(
     worker: &str,
     running: Vec<WorkerTaskInfo>,
     known: &[TaskInfo],
-    single_writers: &BTreeSet<String>,
+    leased: &BTreeSet<String>,
 ) -> Vec<Row> {
     let expected = known.iter().filter(|task| !task.state.is_end());
     let mut expected: BTreeMap<u64, &TaskInfo> = expected.map(|task| (task.id.0, task)).collect();
@@ -177,7 +176,7 @@ fn compare(
         let known = expected.remove(&task.task.0);
         let wanted = known.is_some_and(|known| known.desired == Desired::Run);
         let is_lost = known.is_some_and(|known| known.lost_ms.is_some());
-        let is_uncertain = is_lost || single_writers.contains(&task.service_name);
+        let is_uncertain = is_lost || leased.contains(&task.service_name);
         let outcome = match (task.state.is_end(), wanted) {
             (false, true) if is_uncertain => TaskOutcome::MayBeReplaced,
             (false, true) => TaskOutcome::Continues,

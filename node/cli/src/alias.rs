@@ -63,7 +63,7 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["node", "fence"],
-        "nothing has to be fenced: a manager without a majority accepts no writes, and a worker without a lease stops its single-writer tasks",
+        "nothing has to be fenced: a manager without a majority accepts no writes, and a volume never gets a writer on a second worker",
     ),
     (
         &["node", "rejoin"],

@@ -40,9 +40,12 @@ pub async fn run(
         Node::Rm { name, force } => {
             let call = Call::<RemoveNode>::new().with(&NODE, name.clone());
             let json = remote.send(call.with(&FORCE, force)).await?;
-            let text = format!(
+            let mut text = format!(
                 "node {name} removed; to let the machine rejoin, create a new token: seaworthy cluster token\n"
             );
+            if force {
+                text += "warning: its tasks may still run until it reaches a manager\n";
+            }
             CommandOutput { json, text }
         }
         Node::Label { name, labels } => {

@@ -22,7 +22,7 @@ use serde_json::json;
 /// What happens to the tasks of a worker that restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Mode {
-    /// Tasks keep running; those with a single-writer volume stop and start again
+    /// Tasks keep running; those with a lease stop and start again
     #[default]
     InPlace,
     /// Tasks move to other workers first; the worker is activated again afterwards
@@ -291,7 +291,7 @@ async fn restart_process(name: &str, remote: &Remote, context: &Context) -> Resu
         if !is_ready(&node) || epoch(node) == before {
             return Ok(Some(format!("{name} has not registered since its restart")));
         }
-        // The old process can register too, while it waits for single-writer tasks to stop.
+        // The old process can register too, while it waits for tasks with a lease to stop.
         let tasks = Call::<ListWorkerTasks>::new().with(&NODE, name);
         let uptime_ms = remote.call(tasks).await?.0.uptime_ms.unwrap_or(0);
         let is_old = u128::from(uptime_ms) > remote.clock.now().since(asked).as_millis();

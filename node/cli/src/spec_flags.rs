@@ -62,6 +62,10 @@ pub struct SpecFlags {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", help_heading = PLACEMENT_HEADING)]
     pub cluster_dns: Option<bool>,
+    /// Never run a task twice: it stops with its worker's process, and within 30 s without managers
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", help_heading = PLACEMENT_HEADING)]
+    pub lease: Option<bool>,
     /// Mount a volume for one task at a time or, with :shared, for all tasks of its worker. Without
     /// an image, the task finds it at the path in SEAWORTHY_VOLUME_NAME instead. Other options:
     /// ro, and per-replica for a volume NAME-SLOT for each replica
@@ -216,6 +220,7 @@ fn apply_placement(flags: &SpecFlags, spec: &mut Spec) {
     replace(&mut spec.routes, &flags.route);
     replace(&mut spec.upstreams, &flags.upstream);
     spec.cluster_dns = flags.cluster_dns.unwrap_or(spec.cluster_dns);
+    spec.lease = flags.lease.unwrap_or(spec.lease);
     if !flags.publish.is_empty() {
         spec.ports.clone_from(&flags.publish);
     }

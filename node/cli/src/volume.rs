@@ -36,7 +36,10 @@ pub async fn run(
             CommandOutput { json, text }
         }
         Volume::Rm { name } => {
-            let text = format!("volume {name} removed; its files stay on the node\n");
+            let text = format!(
+                "volume {name} removed; its files stay on the node\n\
+                 if that node was removed by force, a task may still run there and write to them\n"
+            );
             let call = Call::<RemoveVolume>::new().with(&VOLUME, name);
             let json = remote.send(call).await?;
             CommandOutput { json, text }

@@ -36,7 +36,7 @@ Signals:
   QUIT       stop the worker and all its tasks, exit with code 0
 
 Tasks keep running while the worker is stopped, and it takes them over at the next start. Only tasks
-with a single-writer volume stop with the worker. --stop-tasks stops all tasks.")]
+with a lease stop with the worker. --stop-tasks stops all tasks.")]
     Start(Box<Start>),
 }
 

@@ -132,7 +132,7 @@ pub enum Command {
         labels: BTreeMap<String, Option<String>>,
     },
     /// Removes a worker. Its tasks are marked lost and end. Refused while the worker is ready and
-    /// has tasks, or is down and may run tasks with single-writer volumes, unless `force` is set.
+    /// has tasks, or is down and may run tasks that must not run twice, unless `force` is set.
     /// Returns [`CommandResult::Nothing`].
     WorkerRemove {
         name: String,

@@ -1,9 +1,9 @@
 //! When the leases of workers expire: those that this leader granted, and those that earlier
 //! leaders may have granted.
 //!
-//! A worker needs a lease to run tasks with single-writer volumes. The worker counts its lease from
-//! before it sent the heartbeat. The leader counts from after its reply, and adds the maximum clock
-//! drift. So the lease never expires at the leader before it expires at the worker.
+//! A worker needs a lease to run tasks of services that ask for one. The worker counts its lease
+//! from before it sent the heartbeat. The leader counts from after its reply, and adds the maximum
+//! clock drift. So the lease never expires at the leader before it expires at the worker.
 
 use base::types::WorkerId;
 use rt::Instant;

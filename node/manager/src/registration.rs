@@ -145,7 +145,7 @@ fn check_replacement(
     let left = leases.remaining(worker.id, now);
     if !left.is_zero() && needs_lease(fleet, worker.id) {
         let message = format!(
-            "the previous worker {name} may run tasks with single-writer volumes for another {} s",
+            "the previous worker {name} may run tasks with a lease for another {} s",
             left.as_secs() + 1
         );
         let hint =
@@ -155,10 +155,10 @@ fn check_replacement(
     Ok(())
 }
 
-/// Whether a worker needs a lease: it has an unfinished task with a single-writer volume.
+/// Whether a worker has an unfinished task that needs a lease.
 pub(super) fn needs_lease(fleet: &Fleet, worker: WorkerId) -> bool {
     let mut tasks = fleet.view.tasks.of_worker(worker);
-    tasks.any(|task| !task.state.is_end() && task.is_single_writer())
+    tasks.any(|task| !task.state.is_end() && task.needs_lease)
 }
 
 /// The record of a worker whose registration `epoch` is valid; otherwise the reply that it is not.
@@ -260,6 +260,7 @@ mod tests {
             worker: Some(WorkerId(5)),
             state: State::Running,
             volumes: vec![mount],
+            needs_lease: true,
             ..Task::default()
         };
         fleet.view.workers.insert(worker.id, worker);
@@ -441,11 +442,11 @@ mod tests {
     }
 
     #[test]
-    fn only_workers_with_unfinished_single_writer_tasks_need_a_lease() {
+    fn a_volume_alone_needs_no_lease() {
         let mut fleet = fleet(Status::Ready);
         assert!(needs_lease(&fleet, WorkerId(5)));
         let task = fleet.view.tasks.get_mut(&TaskId(1)).unwrap();
-        task.volumes[0].shared = true;
+        task.needs_lease = false;
         assert!(!needs_lease(&fleet, WorkerId(5)));
     }
 }

@@ -172,6 +172,7 @@ impl ClusterView {
             changed_ms: now_ms,
             reservations: spec.resources.reservations,
             volumes: spec.volumes_of(slot),
+            needs_lease: spec.lease,
             ports: spec.host_ports(),
             failures,
             ..Task::default()

@@ -88,11 +88,11 @@
 //! nowhere, although the previous version would fit, counts as a failure of its rollout after
 //! `progress_ms`.
 //!
-//! # Single-writer volumes
+//! # Single-writer volumes and leases
 //!
-//! Always stop-first. A lost task with such a volume blocks its slot, and blocks the volume for all
-//! other tasks, until [`model::Leases`] says that the lease of its worker has certainly expired by
-//! the leader's monotonic clock.
+//! Both are always stop-first. A lost task with such a volume may still run, so it holds the volume
+//! until its worker reports its end or is removed. A lost task with a lease blocks its slot until
+//! [`model::Leases`] says that the lease has certainly expired by the leader's monotonic clock.
 //!
 //! # Caveats
 //!

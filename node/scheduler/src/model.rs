@@ -150,6 +150,9 @@ pub struct Task {
     /// Resources that are reserved for it.
     pub reservations: Amounts,
     pub volumes: Vec<Mount>,
+    /// Whether it runs only while its worker has a lease.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_lease: bool,
     /// Ports of the worker that only this task may use.
     pub ports: Vec<u16>,
     /// Versions of its secrets. Set by the assignment.
@@ -263,7 +266,7 @@ pub struct LeaderContext {
     /// before is unknown, so durations (such as a task's time to start or to prove itself) are
     /// measured from this time at the earliest.
     pub clock_stable_since_ms: u64,
-    /// How long workers may still run tasks with single-writer volumes.
+    /// How long workers may still run tasks that need a lease.
     pub leases: Leases,
     pub limits: Limits,
     /// When each worker last had nothing left to report, as a time stamp. None: all workers just
@@ -393,12 +396,13 @@ impl Task {
         self.volumes.iter().any(|mount| !mount.shared)
     }
 
-    /// Milliseconds until it has certainly ended although no end was reported. None: only a report
-    /// of its worker can tell.
+    /// Milliseconds until it counts as ended although no end was reported. None: only a report of
+    /// its worker can tell.
     pub fn presumed_end_ms(&self, leases: &Leases) -> Option<u64> {
         match self.worker {
             _ if self.lost_ms.is_none() => None,
-            Some(worker) if self.is_single_writer() => Some(leases.remaining_ms(worker)),
+            Some(worker) if self.needs_lease => Some(leases.remaining_ms(worker)),
+            Some(_) if self.is_single_writer() => None,
             _ => Some(0),
         }
     }

@@ -124,11 +124,19 @@ impl<'a> Round<'a> {
                 self.changes.push(Change::MarkLost { task: id });
             }
             Some(Status::Ready) if task.lost_ms.is_some() => self.on_worker_back(task, slot),
-            Some(_) => {
-                // Other tasks may wait for its lease.
-                let wait_ms = task.presumed_end_ms(&self.context.leases).unwrap_or(0);
-                self.is_due(self.context.now_ms + wait_ms);
-            }
+            Some(_) if task.needs_lease => self.check_lease(task),
+            Some(_) => {}
+        }
+    }
+
+    /// Gives up a lost task whose lease has expired. This comes before its slot gets another task:
+    /// otherwise its worker could return, get a new lease, and start it beside that one.
+    fn check_lease(&mut self, task: &Task) {
+        let Some(wait_ms) = task.presumed_end_ms(&self.context.leases) else {
+            return;
+        };
+        if self.is_due(self.context.now_ms + wait_ms) && task.desired == Desired::Run {
+            self.set_desired(task, Desired::Stop);
         }
     }
 
@@ -251,7 +259,7 @@ impl<'a> Round<'a> {
         if self.is_absent(service, slot) {
             return false;
         }
-        match slot.availability(&self.context.leases) {
+        match slot.availability(&service.current.spec, &self.context.leases) {
             SlotAvailability::Open => true,
             SlotAvailability::Blocked => false,
             SlotAvailability::Lease(wait_ms) => self.is_due(self.context.now_ms + wait_ms),

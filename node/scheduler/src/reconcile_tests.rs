@@ -623,7 +623,8 @@ fn random_faults(seed: u64) {
     web.update.unavailable_max = 1;
     web.update.canary_percent = vec![25];
     web.update.canary_window_ms = 10_000;
-    let db = with_volume(spec("db", 1), "data");
+    let mut db = with_volume(spec("db", 1), "data");
+    (db.lease, batch.lease) = (seed % 3 == 1, seed % 3 == 2);
     let mut job = spec("job", 3);
     job.mode = [Mode::Replicated, Mode::Global][seed as usize % 2];
     job.restart.condition = RestartCondition::OnFailure;

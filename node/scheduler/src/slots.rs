@@ -51,12 +51,14 @@ impl<'a> Slot<'a> {
         newest_first.find(|task| task.version == version)
     }
 
-    /// Whether the other tasks of the slot allow a new one.
-    pub(super) fn availability(&self, leases: &Leases) -> SlotAvailability {
+    /// Whether the other tasks of the slot allow a new one of `spec`.
+    pub(super) fn availability(&self, spec: &Spec, leases: &Leases) -> SlotAvailability {
         let mut gate = SlotAvailability::Open;
         for task in self.tasks.iter().filter(|task| !task.state.is_end()) {
             match task.presumed_end_ms(leases) {
                 Some(0) => (),
+                // The new task waits for that volume, and says so.
+                None if task.is_lost() && self.needs_volume_of(spec, task) => (),
                 None => return SlotAvailability::Blocked,
                 Some(wait_ms) => {
                     gate = match gate {
@@ -69,6 +71,13 @@ impl<'a> Slot<'a> {
             }
         }
         gate
+    }
+
+    /// Whether a task of `spec` in this slot has a volume that `holder` uses alone.
+    fn needs_volume_of(&self, spec: &Spec, holder: &Task) -> bool {
+        let wanted = spec.volumes_of(self.number);
+        let mut held = holder.volumes.iter().filter(|mount| !mount.shared);
+        held.any(|mount| wanted.iter().any(|other| other.volume == mount.volume))
     }
 
     /// Whether its job is done and no other version is wanted.
@@ -148,13 +157,11 @@ pub(super) struct ReplacementPolicy {
 }
 
 impl ReplacementPolicy {
-    /// The replacement policy of `spec`. Always stop-first if two tasks of a slot can never run at
-    /// the same time: a single-writer volume, or a port on the only worker of a global task.
-    /// Stop-first with `unavailable_max` 0 could never start, so it means 1.
+    /// The replacement policy of `spec`. Stop-first with `unavailable_max` 0 could never start, so
+    /// it means 1.
     pub(super) fn new(spec: &Spec) -> Self {
         let update = &spec.update;
-        let never_two =
-            spec.is_single_writer() || spec.mode == Mode::Global && !spec.host_ports().is_empty();
+        let never_two = spec.is_always_stop_first();
         let start_first = update.order == Order::StartFirst && update.surge_max > 0 && !never_two;
         let least = if start_first { 0 } else { 1 };
         ReplacementPolicy {

@@ -3,8 +3,8 @@
 //!
 //! Time advances in steps. After each step the reconciler runs and its plan is applied (with
 //! faults: not always, or only in part). Then the invariants are checked, and that the plan equals
-//! the plan of a new reconciler. Disconnected machines keep their tasks, and stop single-writer
-//! tasks when their lease expires.
+//! the plan of a new reconciler. Disconnected machines keep their tasks, and stop those with a
+//! lease when it expires.
 
 use super::change::Change;
 use super::model::*;
@@ -65,7 +65,9 @@ struct Proc {
     reported_restarts: u32,
     next_ms: u64,
     seen_desired: Desired,
+    /// What no other process may use: its single-writer volumes and, with a lease, its slot.
     alone: Vec<String>,
+    needs_lease: bool,
     cpu_milli: u64,
     ports: Vec<u16>,
 }
@@ -238,6 +240,8 @@ impl SimulatedCluster {
         let here = |task: &&Task| task.worker == Some(id) && !task.state.is_end();
         for task in self.view.tasks.values().filter(here) {
             let alone = task.volumes.iter().filter(|mount| !mount.shared);
+            let alone = alone.map(|mount| mount.volume.clone());
+            let slot = format!("slot {} of service {}", task.slot, task.service);
             machine.procs.entry(task.id).or_insert(Proc {
                 service: task.service,
                 version: task.version,
@@ -247,7 +251,8 @@ impl SimulatedCluster {
                 reported_restarts: 0,
                 next_ms: self.now_ms,
                 seen_desired: task.desired,
-                alone: alone.map(|mount| mount.volume.clone()).collect(),
+                alone: alone.chain(task.needs_lease.then_some(slot)).collect(),
+                needs_lease: task.needs_lease,
                 cpu_milli: task.reservations.cpu_milli,
                 ports: task.ports.clone(),
             });
@@ -261,7 +266,7 @@ impl SimulatedCluster {
             .values_mut()
             .filter(|proc| !proc.state.is_end())
         {
-            if !proc.alone.is_empty() && lease_over {
+            if proc.needs_lease && lease_over {
                 proc.state = State::Failed;
                 continue;
             }
@@ -541,7 +546,7 @@ impl SimulatedCluster {
         }
     }
 
-    /// No two processes use the same single-writer volume.
+    /// No two processes use the same single-writer volume, or the same slot with a lease.
     fn check_volumes(&self) {
         let mut held = BTreeMap::new();
         for machine in self.machines.values() {

@@ -157,8 +157,8 @@ impl Spec {
     fn check_update(&self, faults: &mut Vec<String>) {
         let update = &self.update;
         let cannot_progress = update.surge_max == 0 && update.unavailable_max == 0;
-        // A single writer is always updated stop-first, with at least one task unavailable.
-        if cannot_progress && !self.is_single_writer() {
+        // Stop-first always has at least one task unavailable.
+        if cannot_progress && !self.is_always_stop_first() {
             faults.push(
                 "`update.surge_max` and `update.unavailable_max` are both 0, so no rollout could start: set one of them to 1 or more"
                     .to_owned(),

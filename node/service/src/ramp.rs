@@ -2,7 +2,7 @@
 
 use crate::Spec;
 use crate::check::{LIST_LEN_MAX, TIME_MS_MAX};
-use crate::spec::{Mode, OnFailure, Order};
+use crate::spec::{OnFailure, Order};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -57,8 +57,6 @@ impl Spec {
                 "`update.ramp.steps_percent` must have 1 to {LIST_LEN_MAX} rising steps from 1 to 100, such as [10, 50, 100]"
             ));
         }
-        let has_one_task =
-            self.is_single_writer() || self.mode == Mode::Global && !self.host_ports().is_empty();
         for (is_wrong, text) in [
             (
                 !(HOLD_MS_MIN..=TIME_MS_MAX).contains(&ramp.hold_ms),
@@ -69,8 +67,8 @@ impl Spec {
                 "needs an `errors_max_percent` of at most 100",
             ),
             (
-                has_one_task || self.schedule.is_some(),
-                "runs two versions at once, which a single-writer volume, a host port of a global service and a schedule do not allow: remove it",
+                self.is_always_stop_first() || self.schedule.is_some(),
+                "runs two versions at once, which a single-writer volume, a lease, a host port of a global service and a schedule do not allow: remove it",
             ),
             (
                 update.order != Order::StartFirst || update.surge_max == 0,

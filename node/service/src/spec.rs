@@ -92,6 +92,10 @@ pub struct Spec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub volumes: Vec<Mount>,
+    /// For a service that must never run twice. Its tasks run only while their worker has a lease
+    /// from the managers: they stop with the worker's process, and within 30 s without managers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lease: bool,
     /// Secrets, available to tasks as files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
@@ -257,7 +261,7 @@ pub enum RestartCondition {
 #[serde(deny_unknown_fields)]
 pub struct Update {
     /// Whether the new or the old task goes first. Always stop-first for services with a
-    /// single-writer volume.
+    /// single-writer volume or a lease.
     #[serde(default)]
     pub order: Order,
     /// Maximum number of tasks above the wanted number, for start-first.
@@ -491,6 +495,7 @@ impl Spec {
             placement: Placement::default(),
             standby: Standby::default(),
             volumes: Vec::new(),
+            lease: false,
             secrets: Vec::new(),
             ports: Vec::new(),
             expose: Vec::new(),
@@ -517,10 +522,15 @@ impl Spec {
         files.chain(&self.container.registry_secret)
     }
 
-    /// Whether two tasks of one slot may never run at the same time, whatever the update policy
-    /// says.
+    /// Whether it has a volume that only one task may use at a time.
     pub fn is_single_writer(&self) -> bool {
         self.volumes.iter().any(|mount| !mount.shared)
+    }
+
+    /// Whether two tasks of one slot cannot run at the same time, whatever the update policy says.
+    pub fn is_always_stop_first(&self) -> bool {
+        let needs_one_port = self.mode == Mode::Global && !self.host_ports().is_empty();
+        self.lease || self.is_single_writer() || needs_one_port
     }
 
     /// Whether a change from `self` to `other` needs new tasks: more than labels, number of tasks

@@ -485,6 +485,15 @@ impl Agent {
     fn task(&self, id: TaskId, effect: task_types::Effect) {
         let around = &self.context;
         if let task_types::Effect::Signal { handle, signal, .. } = &effect {
+            if let Some(task) = self.worker.task(id).filter(|task| task.is_losing_lease()) {
+                tracing::warn!(
+                    worker = around.name,
+                    service = task.assignment().spec.name,
+                    task = %id,
+                    ?signal,
+                    "stopping a task: it needs a lease, and no manager has renewed it"
+                );
+            }
             return around.executor.signal(handle, *signal);
         }
         let Some(task) = self.worker.task(id) else {
@@ -614,7 +623,7 @@ impl Agent {
     /// Begins a shutdown, once. Returns the number of tasks that have not ended, and how long the
     /// last of them may still take.
     fn shut_down(&mut self, is_all: bool, grace_max: Duration) -> (usize, Duration) {
-        // A stop of all tasks may follow one of the single writers.
+        // A stop of all tasks may follow one of those with a lease.
         if self
             .stops_all_tasks
             .is_none_or(|was_all| is_all && !was_all)

@@ -39,7 +39,10 @@ impl Task {
     pub(super) fn launch(&mut self, now_ms: u64, timing: &Timing, effects: &mut Vec<Effect>) {
         assert!(!self.must_stop(), "nothing starts once the task must stop");
         if self.lease_stop_ms(timing) <= now_ms {
-            return self.set_message("waiting for the lease of its volumes");
+            return self.set_message(match self.assignment.spec.lease {
+                true => "waiting for a lease from the managers",
+                false => "waiting for the end of an earlier process",
+            });
         }
         self.attempts = self.attempts.saturating_add(1);
         self.message.clear();

@@ -9,8 +9,9 @@
 //! Invariants:
 //! - Assignments older than those on disk are never applied (compared by epoch, then version).
 //! - A report is on disk under its number before it is sent.
-//! - A task with a single-writer volume has a permit only while the lease lasts, while there is no
-//!   orphan, and while no other task uses the volume.
+//! - A task that needs the lease has a permit only while the lease lasts.
+//! - A task with a single-writer volume starts only while there is no orphan, and while no other
+//!   task uses the volume.
 //!
 //! Time is the worker's own, summed over all its runs ([`Worker::time_ms`]); it does not advance
 //! while the worker is down.
@@ -390,7 +391,7 @@ impl Worker {
         for given in tasks {
             let (id, desired) = (given.task, given.desired);
             let is_new = !self.saved.tasks.contains_key(&id);
-            if given.spec.is_single_writer() && (is_new || has_missed_lease) {
+            if given.spec.lease && (is_new || has_missed_lease) {
                 // The task needs a lease, and only a heartbeat gets one.
                 self.heartbeat_at_ms = now_ms;
             }
@@ -408,7 +409,7 @@ impl Worker {
     /// If the worker is shutting down, stops a task that cannot run without it.
     fn stop_for_shutdown(&mut self, id: TaskId, now_ms: u64, effects: &mut Vec<Effect>) {
         let Some(retires) = self.shutdown else { return };
-        let is_tied = |task: &Task| task.assignment().spec.is_single_writer();
+        let is_tied = |task: &Task| task.assignment().spec.lease;
         if retires.all_tasks || self.task(id).is_some_and(is_tied) {
             let grace_max_ms = retires.grace_max_ms;
             let retire = task_types::Input::Shutdown { grace_max_ms };
@@ -467,10 +468,12 @@ impl Worker {
         }
         for id in self.ids() {
             let Some(task) = self.task(id) else { continue };
-            let until_ms = match task.may_have_process() {
-                true if !task.assignment().spec.is_single_writer() => NO_LEASE_NEEDED,
-                true => self.lease.until_ms(),
-                false => self.permit_to_start(task, &held),
+            let until_ms = if !task.may_have_process() && self.is_in_use(task, &held) {
+                0
+            } else if task.assignment().spec.lease {
+                self.lease.until_ms()
+            } else {
+                NO_LEASE_NEEDED
             };
             if !task.may_have_process() && task.is_waiting() && until_ms > now_ms {
                 held.extend(volumes(task).map(str::to_owned));
@@ -481,21 +484,15 @@ impl Worker {
         }
     }
 
-    /// The permit of a task without a process, while other tasks use the volumes in `held`.
-    fn permit_to_start(&self, task: &Task, held: &BTreeSet<String>) -> u64 {
-        let id = task.assignment().task;
-        let own_orphan = self
-            .orphans
-            .range((id, 0)..=(id, u32::MAX))
-            .next()
-            .is_some();
-        if !task.assignment().spec.is_single_writer() {
-            return if own_orphan { 0 } else { NO_LEASE_NEEDED };
+    /// Whether a task must not start because of another process: an orphan, or a task that uses one
+    /// of the volumes in `held`. Nothing is known about the volumes and slots of orphans.
+    fn is_in_use(&self, task: &Task, held: &BTreeSet<String>) -> bool {
+        let (id, spec) = (task.assignment().task, &task.assignment().spec);
+        if spec.is_single_writer() || spec.lease {
+            return !self.orphans.is_empty() || volumes(task).any(|volume| held.contains(volume));
         }
-        if !self.orphans.is_empty() || volumes(task).any(|volume| held.contains(volume)) {
-            return 0;
-        }
-        self.lease.until_ms()
+        let mut own_orphans = self.orphans.range((id, 0)..=(id, u32::MAX));
+        own_orphans.next().is_some()
     }
 
     /// Steps one task, and numbers its reports.

@@ -65,7 +65,7 @@ pub trait Executor: Send + Sync {
     /// Starts an attempt. Returns as soon as the process exists; after an error there is no
     /// process.
     ///
-    /// Processes of a single-writer task die with the worker's process and when the lease ends
+    /// Processes of a task with a lease die with the worker's process and when the lease ends
     /// ([`Executor::lease`]); after the end of the lease none is started.
     ///
     /// `secrets` are plaintext: write them to memory only, and remove them before `wait` or
@@ -77,7 +77,7 @@ pub trait Executor: Send + Sync {
         secrets: Vec<SecretFile>,
     ) -> BoxFuture<'static, Result<ProcessHandle, ExecutorError>>;
 
-    /// Sets the end of the lease, on the worker's clock. Processes of single-writer tasks are
+    /// Sets the end of the lease, on the worker's clock. Processes of tasks that need it are
     /// killed then, even if the worker hangs. A later call replaces the value. Before the first
     /// call there is no lease.
     fn lease(&self, until: Instant);

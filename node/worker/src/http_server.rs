@@ -404,7 +404,7 @@ fn page(status: &Status) -> String {
     );
     gauge(
         "seaworthy_worker_lease_seconds",
-        "Remaining time of this worker's lease on single-writer volumes.",
+        "Remaining time of this worker's lease, for services that ask for one.",
         &[(String::new(), status.lease_left_ms as f64 / 1_000.0)],
     );
     gauge(

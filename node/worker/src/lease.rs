@@ -1,4 +1,4 @@
-//! The worker's view of its lease: the right to run tasks with single-writer volumes
+//! The worker's view of its lease: the right to run tasks of services that ask for one
 //! (docs/orchestration.md, section 3).
 //!
 //! Answered heartbeats grant the lease. It counts from the time before the heartbeat was sent, so

@@ -59,15 +59,17 @@
 //! The worker has its own time ([`Worker::time_ms`]), which continues from the value on disk. So a
 //! restart neither shortens a restart delay nor makes a short run look long.
 //!
-//! # Single writers
+//! # Single writers and leases
 //!
-//! A task with a single-writer volume runs only while it has a permit. The permit follows the
+//! Of two tasks with the same single-writer volume, the second waits until the first has no
+//! process. That needs no manager: no other worker has these files.
+//!
+//! A task of a service with `lease` runs only while it has a permit. The permit follows the
 //! worker's lease. The lease counts from before the answered heartbeat was sent (`lease`), and it
 //! is accepted only from managers whose assignments the worker has. The process is killed one
 //! second before the lease ends. It is also tied to the worker's process and to the lease, which
 //! watchdogs enforce ([`Executor::lease`](executor::Executor::lease)): a worker that is stopped or
-//! hangs leaves no writer behind. Of two tasks with the same volume, the second waits until the
-//! first has no process.
+//! hangs leaves no such process behind.
 //!
 //! # Reading order
 //!
@@ -88,8 +90,8 @@
 //!   registration names reports that are not written yet. If managers are unavailable at the same
 //!   time, they mark the worker down when they return, until the disk has free space.
 //! - A machine that is suspended does not enforce the end of a lease while it sleeps. A virtual
-//!   machine whose clocks stop meanwhile does not even do so afterwards. Do not place single
-//!   writers on machines that are suspended.
+//!   machine whose clocks stop meanwhile does not even do so afterwards. Do not place tasks
+//!   with a lease on machines that are suspended.
 //! - A process that cannot be killed (uninterruptible sleep on a dead disk) outlives its lease. The
 //!   task stays `stopping`, and its message says so.
 //! - Each change writes the whole file: about a megabyte for 1,000 tasks. Changes that wait

@@ -118,7 +118,7 @@ impl ProcessExecutor {
 
     /// What terminates a task's process.
     pub(super) fn kill_with(&self, assignment: &Assignment) -> KillWith {
-        match assignment.spec.is_single_writer() {
+        match assignment.spec.lease {
             true => KillWith::Lease,
             false => self.kill_with,
         }

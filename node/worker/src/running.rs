@@ -382,13 +382,12 @@ impl RunningWorker {
     }
 
     /// The slow part of [`RunningWorker::stop`]. Either kind of stop may interrupt or follow it.
-    pub async fn stop_single_writers(&self) {
+    pub async fn stop_leased_tasks(&self) {
         self.stop_tasks(false, Duration::MAX).await;
     }
 
-    /// Stops the worker gracefully. Its tasks keep running, except those with a single-writer
-    /// volume, which need the worker: they are stopped first and have their grace period, while the
-    /// worker keeps its lease.
+    /// Stops the worker gracefully. Its tasks keep running, except those with a lease, which need
+    /// the worker: they are stopped first and have their grace period, while it keeps the lease.
     pub async fn stop(self) {
         self.stop_tasks(false, Duration::MAX).await;
         self.stop_loop().await;

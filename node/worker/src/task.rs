@@ -230,6 +230,11 @@ impl Task {
         )
     }
 
+    /// Whether its process is being stopped because the lease expires.
+    pub(super) fn is_losing_lease(&self) -> bool {
+        matches!(self.phase, Phase::Stopping { cause, .. } if cause == StopCause::LeaseExpiry)
+    }
+
     /// Whether the process must end before the worker does, and still runs.
     pub fn blocks_shutdown(&self) -> bool {
         self.is_shutting_down && self.may_have_process()

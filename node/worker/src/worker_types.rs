@@ -122,7 +122,7 @@ pub enum Input {
     },
     /// An event for one task.
     Task(TaskId, task_types::Input),
-    /// The worker is shutting down. Tasks with a single-writer volume cannot run without it: they
+    /// The worker is shutting down. Tasks that need a lease cannot run without it: they
     /// are stopped now and start again after the worker's restart.
     Shutdown {
         /// Whether to stop all other tasks too.

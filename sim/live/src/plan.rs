@@ -429,7 +429,7 @@ mod tests {
             "task-crash",
             "worker-crash",
             "worker-cut-off",
-            "volume-lease",
+            "worker-lease",
             "rolling-update",
             "autonomy",
             "drain",
@@ -454,7 +454,7 @@ mod tests {
 
     #[test]
     fn differences_for_workers_are_reported() {
-        let differences = plan("volume-lease", 1).differences().join("\n");
+        let differences = plan("worker-lease", 1).differences().join("\n");
         assert!(
             differences.contains("skipped, because all processes share this machine's clock"),
             "{differences}"

@@ -238,6 +238,8 @@ impl Processes {
             slot: begins.slot,
             version: 0,
             volumes: begins.volumes,
+            // Only the simulator sees leases.
+            needs_lease: false,
             ports: Vec::new(),
             reserved: service::spec::Amounts::default(),
             started: now,

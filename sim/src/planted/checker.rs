@@ -37,7 +37,7 @@ pub enum Checker {
     Canary,
     /// A volume has one writer at any time.
     Writers,
-    /// A single-writer task runs only while its worker has a lease.
+    /// A task that needs a lease runs only while its worker has one.
     VolumeLease,
     /// Attempts of a task run one after the other, on one worker.
     OneAttempt,
@@ -298,7 +298,7 @@ impl Checker {
             Checker::Leases => "leases",
             Checker::Canary => "canary",
             Checker::Writers => "one writer per volume",
-            Checker::VolumeLease => "leases of single writers",
+            Checker::VolumeLease => "leases of tasks",
             Checker::OneAttempt => "one attempt at a time",
             Checker::Slots => "one task per slot",
             Checker::Capacity => "machine capacity",

@@ -91,7 +91,7 @@ pub(super) static WORKER_BUGS: [Bug; 30] = [
     },
     Bug {
         name: "writer-without-watchdog",
-        description: "a single-writer task outlives its worker's process",
+        description: "a task with a lease outlives its worker's process",
         injected_how: "machine: watchdogs kill nothing when a worker's process ends",
         injection: Injection::NoWatchdogs,
         scenarios: &["short-workers"],

@@ -233,8 +233,7 @@ pub(super) async fn with_workers(run: &Run, load: &Load, delay: Duration) -> Res
     run.step("The operator adopts the workers.");
     let preview = run.succeed("backup adopt").await?;
     let stops = |line: &str| line.contains(LATE_SERVICE) && line.contains("stops");
-    // Single writers end with their lease.
-    check_tasks(run, lost_at, |task| task.volumes.is_empty())?;
+    check_tasks(run, lost_at, |task| !task.needs_lease)?;
     if !preview.text.lines().any(stops) {
         return Err(format!(
             "the preview does not name the task that stops: {}",
@@ -249,7 +248,7 @@ pub(super) async fn with_workers(run: &Run, load: &Load, delay: Duration) -> Res
     run.succeed("node ls").await?;
     run.recorder.sometimes("workers were adopted");
     check_tasks(run, lost_at, |task| {
-        task.volumes.is_empty() && task.service != LATE_SERVICE
+        !task.needs_lease && task.service != LATE_SERVICE
     })
 }
 

@@ -1,8 +1,8 @@
 //! The machine under a simulated worker: its process table, which outlives the worker's process,
 //! and an executor for it.
 //!
-//! Killing the worker leaves processes running, except those that are tied to it (single-writer
-//! volumes), which their watchdogs kill within a moment. Power loss ends everything. Stopping the
+//! Killing the worker leaves processes running, except those that are tied to it (they need
+//! a lease), which their watchdogs kill within a moment. Power loss ends everything. Stopping the
 //! worker (SIGSTOP) stops nothing else: watchdogs use the machine's clock and the end of the last
 //! lease they were given. A process that an earlier worker process started is not a child of the
 //! new one: its end is seen, its exit code is not.
@@ -287,6 +287,7 @@ impl Machine {
             slot: assignment.slot,
             version: assignment.version,
             volumes: alone.map(|mount| mount.volume.clone()).collect(),
+            needs_lease: spec.lease,
             ports: spec.host_ports(),
             reserved: spec.resources.reservations,
             started: from,
@@ -306,7 +307,7 @@ impl Machine {
             behaviour,
             started: from,
             worker_start: parent,
-            is_tied: spec.is_single_writer(),
+            is_tied: spec.lease,
             log_index: place,
             ended: watch::Sender::new(None),
         };
@@ -479,7 +480,7 @@ impl Executor for SimExecutor {
             if this.machine.is_failing() || this.machine.random_bool(behaviour.start_fails) {
                 return Err(temporary_error("cannot start a process now"));
             }
-            let is_tied = assignment.spec.is_single_writer();
+            let is_tied = assignment.spec.lease;
             if is_tied && this.machine.table().lease_until <= this.clock.now() {
                 return Err(temporary_error("the worker's lease has ended"));
             }

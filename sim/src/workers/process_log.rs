@@ -65,15 +65,13 @@ impl ProcessLog {
             .map_or(Duration::ZERO, |granted| *granted + self.lease)
     }
 
-    /// Checks that no single-writer task runs at `now`, on `host` or anywhere, after the lease of
-    /// its worker has ended.
+    /// Checks that no task that needs a lease runs at `now`, on `host` or anywhere, after the lease
+    /// of its worker has ended.
     pub fn check_leases(&self, host: Option<&str>, now: Duration) {
         let there: Vec<(String, String)> = {
             let runs = self.lock();
             let alone = runs.iter().filter(|run| {
-                run.ended.is_none()
-                    && !run.volumes.is_empty()
-                    && host.is_none_or(|host| run.host == host)
+                run.ended.is_none() && run.needs_lease && host.is_none_or(|host| run.host == host)
             });
             alone.map(|run| (run.host.clone(), describe(run))).collect()
         };
@@ -82,7 +80,7 @@ impl ProcessLog {
         }
     }
 
-    /// Checks one single-writer task that runs at `now`.
+    /// Checks one task with a lease that runs at `now`.
     fn check_lease(&self, host: &str, task: &str, now: Duration) {
         let end = self.lease_end(host);
         if now > end {
@@ -92,13 +90,13 @@ impl ProcessLog {
         }
     }
 
-    /// The worker of `host` has stopped gracefully. Its watchdogs now kill the single writers, so
+    /// The worker of `host` has stopped gracefully. Its watchdogs now kill the leased tasks, so
     /// each one that it has `started` before its own signal must have had a stop signal.
     pub fn check_stop_signals(&self, host: &str, started: std::ops::Range<Duration>) {
         for run in self.runs() {
             let is_own = run.host == host && started.contains(&run.started);
             let is_unaware = run.ended.is_none() && run.stop_requested.is_none();
-            if is_own && is_unaware && !run.volumes.is_empty() {
+            if is_own && is_unaware && run.needs_lease {
                 self.recorder.fail(format!(
                     "no_grace_period: the worker of {host} has stopped, but {} got no stop signal",
                     describe(&run)
@@ -124,7 +122,8 @@ impl ProcessLog {
     }
 
     /// Adds a process that starts, and returns its index. Fails the run if a volume gets a second
-    /// writer (U-9), if a writer has no lease, or if the machine is overcommitted.
+    /// writer (U-9), if a task with a lease runs twice or without it, or if the machine is
+    /// overcommitted.
     pub fn process_started(&self, run: TaskProcess) -> usize {
         let text = format!(
             "{} starts ({}, version {})",
@@ -139,6 +138,16 @@ impl ProcessLog {
             if other.may_share(&run, run.started) {
                 continue;
             }
+            let is_same_slot = (&other.service, other.slot) == (&run.service, run.slot);
+            if is_same_slot && other.needs_lease && run.needs_lease {
+                violations.push(format!(
+                    "writers_at_once: a slot with a lease has two processes: {} on {} and {} on {}",
+                    describe(other),
+                    other.host,
+                    describe(&run),
+                    run.host
+                ));
+            }
             if let Some(volume) = other.volumes.iter().find(|one| run.volumes.contains(one)) {
                 violations.push(format!(
                     "writers_at_once: volume {volume} has two writers: {} on {} and {} on {}",
@@ -150,12 +159,12 @@ impl ProcessLog {
             }
         }
         violations.extend(self.overcommitted(&runs, &run));
-        let (host, task, alone) = (run.host.clone(), describe(&run), !run.volumes.is_empty());
+        let (host, task, needs_lease) = (run.host.clone(), describe(&run), run.needs_lease);
         let begins = run.started;
         runs.push(run);
         let place = runs.len() - 1;
         drop(runs);
-        if alone {
+        if needs_lease {
             self.check_lease(&host, &task, begins);
         }
         violations
@@ -212,7 +221,7 @@ impl ProcessLog {
         if run.ended.is_some() {
             return;
         }
-        if !run.volumes.is_empty() {
+        if run.needs_lease {
             self.check_lease(&run.host, &describe(run), now);
         }
         run.ended = Some(now);

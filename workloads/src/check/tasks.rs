@@ -193,6 +193,7 @@ mod tests {
             slot: 1,
             version: 1,
             volumes: vec!["data".to_owned()],
+            needs_lease: false,
             ports: Vec::new(),
             reserved: Amounts::default(),
             started: Duration::from_secs(from),

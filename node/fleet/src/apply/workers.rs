@@ -210,7 +210,10 @@ impl Fleet {
         let all = self.view.tasks.values();
         let tasks = all.filter(|task| task.worker == Some(id) && !task.state.is_end());
         let (count, alone) = tasks.clone().fold((0, 0), |(count, alone), task| {
-            (count + 1, alone + u32::from(task.is_single_writer()))
+            (
+                count + 1,
+                alone + u32::from(task.is_single_writer() || task.needs_lease),
+            )
         });
         if !force && !down && count > 0 {
             let message = format!(
@@ -220,7 +223,7 @@ impl Fleet {
         }
         if !force && alone > 0 {
             let message = format!(
-                "worker {name} is down but may still run {alone} tasks with single-writer volumes: use `node rm --force {name}` only \
+                "worker {name} is down but may still run {alone} tasks with single-writer volumes or leases: use `node rm --force {name}` only \
                  if its machine is certainly dead"
             );
             return refuse(Refusal::Conflict, message);
@@ -236,7 +239,11 @@ impl Fleet {
         self.view.workers.remove(&id);
         self.worker_details.remove(&id);
         self.mark_dirty(Key::Worker(id));
-        let suffix = if force { " by force" } else { "" };
+        let suffix = match (force, count) {
+            (false, _) => "",
+            (true, 0) => " by force",
+            (true, _) => " by force; its tasks may still run on its machine",
+        };
         let message = format!("worker {name} removed{suffix}");
         self.emit("node.removed", id, message, at);
         Ok(CommandResult::Nothing)

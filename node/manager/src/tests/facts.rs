@@ -21,9 +21,10 @@ use service::{Spec, State};
 use state::MemberChange;
 use std::time::Duration;
 
-/// A service with a single-writer volume.
+/// A service with a single-writer volume and a lease.
 fn writer() -> Command {
     let mut spec = Spec::new("db", &["db"]);
+    spec.lease = true;
     spec.volumes.push(Mount {
         volume: "data".to_owned(),
         target: "/data".to_owned(),
@@ -568,12 +569,7 @@ async fn a_thousand_heartbeats_with_leases_need_few_reads() {
                 id: base::types::TaskId(number as u64 + 1),
                 worker: Some(*worker),
                 state: State::Running,
-                volumes: vec![Mount {
-                    volume: format!("v{number}"),
-                    target: "/v".to_owned(),
-                    shared: false,
-                    ..Default::default()
-                }],
+                needs_lease: true,
                 ..scheduler::model::Task::default()
             };
             behind.fleet.view.tasks.insert(task.id, task);

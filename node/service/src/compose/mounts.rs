@@ -110,8 +110,8 @@ fn long_port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
 }
 
 /// Containers of a Compose file may always share a volume. Here a volume is shared only if more
-/// than one task uses it. A volume with one task keeps a single writer, so that the task never runs
-/// twice.
+/// than one task uses it. A volume with one task keeps a single writer, so that an update never
+/// runs two.
 pub(super) fn share_volumes(specs: &mut [Spec], report: &mut Report) {
     let mut users: BTreeMap<String, usize> = BTreeMap::new();
     for spec in specs.iter() {

@@ -13,7 +13,7 @@
 //! tasks/ID/bundle/       rootfs, the task's view of the image; config.json of the newest attempt
 //! ```
 //!
-//! A single-writer container ends with its worker: the watchdog tells the runtime to kill the
+//! A container with a lease ends with its worker: the watchdog tells the runtime to kill the
 //! container before it kills the runtime.
 //!
 //! Map: `image`, manifests and configurations (pure); `tree`, path lookup that stays inside a

@@ -322,20 +322,20 @@ async fn a_container_does_not_outlive_its_runtime() {
 }
 
 #[tokio::test]
-async fn a_single_writer_container_is_killed_when_its_worker_ends() {
+async fn a_leased_container_is_killed_when_its_worker_ends() {
     let worker = TestWorker::new();
     let mut writer = Arc::unwrap_or_clone(worker.script(1, "echo up; sleep 1000"));
-    Arc::make_mut(&mut writer.spec).volumes.push(data());
+    Arc::make_mut(&mut writer.spec).lease = true;
     worker.start(Arc::new(writer)).await;
     worker.wait_for_output(1, "up").await;
     worker.dies_and_takes_all_with_it().await;
 }
 
 #[tokio::test]
-async fn a_single_writer_container_is_killed_when_its_lease_ends() {
+async fn a_leased_container_is_killed_when_its_lease_ends() {
     let worker = TestWorker::new();
     let mut writer = Arc::unwrap_or_clone(worker.script(1, "trap '' TERM; echo up; sleep 1000"));
-    Arc::make_mut(&mut writer.spec).volumes.push(data());
+    Arc::make_mut(&mut writer.spec).lease = true;
     worker.lease(Duration::from_secs(2));
     let handle = worker.start(Arc::new(writer)).await;
     worker.wait_for_output(1, "up").await;

@@ -324,7 +324,7 @@ async fn a_removed_worker_stops_its_tasks_and_reports_why() {
 }
 
 #[tokio::test]
-async fn a_single_writer_is_stopped_before_its_lease_expires() {
+async fn a_leased_task_is_stopped_before_its_lease_expires() {
     let cluster = TestCluster::new(1).await;
     cluster.script().lease_ms = 1_500;
     let worker = cluster.start().await;
@@ -473,7 +473,7 @@ async fn without_disk_and_registration_the_number_of_waiting_effects_is_bounded(
 }
 
 #[tokio::test]
-async fn a_stopping_worker_stops_single_writers_first_and_keeps_its_lease() {
+async fn a_stopping_worker_stops_leased_tasks_first_and_keeps_its_lease() {
     let cluster = TestCluster::new(1).await;
     cluster.script().lease_ms = 30_000;
     let worker = cluster.start().await;

@@ -46,8 +46,16 @@ pub(super) fn assignment(id: u64, spec: Spec) -> Assignment {
     }
 }
 
-/// A service with a single-writer volume.
+/// A service with a single-writer volume and a lease.
 pub(super) fn writer(volume: &str) -> Spec {
+    Spec {
+        lease: true,
+        ..database(volume)
+    }
+}
+
+/// A service with a single-writer volume.
+pub(super) fn database(volume: &str) -> Spec {
     let mut spec = Spec::new("db", &["db"]);
     spec.volumes.push(Mount {
         volume: volume.to_owned(),
@@ -77,7 +85,7 @@ fn kind(number: u16) -> Spec {
         0 | 1 => Spec::new("plain", &["a"]),
         2 => checked(),
         3 | 4 => writer("v"),
-        5 => writer("w"),
+        5 => database(["v", "w"][usize::from(number / 8 % 2)]),
         _ => Spec::new("job", &["b"]),
     };
     spec.restart.condition = match number / 8 % 4 {

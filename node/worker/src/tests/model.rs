@@ -68,8 +68,8 @@ pub(super) struct Model {
     pub(super) now_ms: u64,
     pub(super) behind_ms: u64,
     pub(super) disk: Vec<u8>,
-    /// Live processes, with the volume that each writes to.
-    pub(super) processes: BTreeMap<(TaskId, u32), (ProcessHandle, Option<String>)>,
+    /// Live processes, with their specifications.
+    pub(super) processes: BTreeMap<(TaskId, u32), (ProcessHandle, service::Spec)>,
     pub(super) born: u64,
     pub(super) pending: VecDeque<Pending>,
     /// The assignments, and the managers' view of the worker.
@@ -376,16 +376,16 @@ impl Model {
             .get(&task)
             .map(|(_, number)| kind(*number))
             .unwrap();
-        let volume = spec.volumes.first().map(|mount| mount.volume.clone());
-        if volume.is_some() {
+        if let Some(volume) = spec.volumes.first() {
             self.coverage.writers += 1;
-            let same = self.processes.values().any(|(_, held)| *held == volume);
+            let mut others = self.processes.values();
+            let same = others.any(|(_, other)| other.volumes.contains(volume));
             assert!(!same, "{task}: two processes with volume {volume:?}");
         }
         self.born += 1;
         let handle = ProcessHandle(self.born.to_string());
         self.processes
-            .insert((task, attempt), (handle.clone(), volume));
+            .insert((task, attempt), (handle.clone(), spec));
         handle
     }
 
@@ -413,7 +413,7 @@ impl Model {
     }
 
     /// The worker's process ends in the middle of its last effects, and restarts with the durable
-    /// state and the processes that still run. Processes of single-writer tasks have died with it.
+    /// state and the processes that still run. Processes of tasks with a lease have died with it.
     fn crash(&mut self, a: u16, b: u16) {
         if self.config.is_gentle {
             self.disk = disk::encode(self.worker.saved());
@@ -435,7 +435,7 @@ impl Model {
         } else {
             let effects = self.worker.step(Input::Tick, self.now_ms - self.behind_ms);
             self.carry_out(effects, usize::from(a % 4));
-            self.processes.retain(|_, (_, volume)| volume.is_none());
+            self.processes.retain(|_, (_, spec)| !spec.lease);
             self.now_ms += u64::from(b);
             // The operating system already has some of the pending starts: these processes start
             // anyway.
@@ -479,12 +479,9 @@ impl Model {
 
     /// The invariants that must hold after every step.
     fn judge(&self) {
-        for ((task, attempt), (_, volume)) in &self.processes {
-            let in_time = volume.is_none() || self.now_ms < self.granted_until_ms;
-            assert!(
-                in_time,
-                "{task}.{attempt} writes to {volume:?} after its lease"
-            );
+        for ((task, attempt), (_, spec)) in &self.processes {
+            let in_time = !spec.lease || self.now_ms < self.granted_until_ms;
+            assert!(in_time, "{task}.{attempt} runs after its lease");
         }
         for task in self.worker.tasks() {
             let state = task.observation().state;

@@ -204,7 +204,7 @@ async fn running_tasks_are_found_again_and_watched() {
 }
 
 #[tokio::test]
-async fn a_single_writer_is_killed_when_its_worker_ends() {
+async fn a_leased_task_is_killed_when_its_worker_ends() {
     let worker = TestWorker::new();
     worker.lease(WAIT_TIMEOUT);
     let mut spec = super::writer("data-1");
@@ -250,7 +250,7 @@ async fn a_watchdog_does_not_outlive_its_task() {
 }
 
 #[tokio::test]
-async fn a_single_writer_is_killed_by_its_watchdog_when_its_lease_ends() {
+async fn a_leased_task_is_killed_by_its_watchdog_when_its_lease_ends() {
     let worker = TestWorker::new();
     let mut spec = super::writer("v");
     spec.command = ["sh", "-c", "trap '' TERM; echo up; sleep 1000; sleep 1000"]
@@ -275,7 +275,7 @@ async fn a_single_writer_is_killed_by_its_watchdog_when_its_lease_ends() {
 }
 
 #[tokio::test]
-async fn no_single_writer_starts_without_a_lease() {
+async fn no_leased_task_starts_without_a_lease() {
     let worker = TestWorker::new();
     let mut spec = super::writer("v");
     spec.command = ["sh", "-c", "echo up"].map(str::to_owned).to_vec();

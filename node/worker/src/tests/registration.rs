@@ -1,6 +1,6 @@
 //! Tests of a worker's registration, assignments and restarts, step by step.
 
-use super::{assignment, timing, writer};
+use super::{assignment, database, timing, writer};
 use crate::core::Worker;
 use crate::task_types::{Effect, Input, ProcessHandle, Signal};
 use crate::worker_types;
@@ -308,7 +308,23 @@ fn a_lease_that_overtook_its_assignments_is_requested_again_at_once() {
 }
 
 #[test]
-fn a_restarted_worker_has_no_lease_and_its_single_writers_wait() {
+fn a_database_needs_no_lease_and_is_taken_over_after_a_restart() {
+    let mut before = worker(vec![assignment(1, database("v"))]);
+    start(&mut before, 1);
+    let found = vec![RunningAttempt {
+        task: TaskId(1),
+        attempt: 1,
+        handle: ProcessHandle("1.1".to_owned()),
+    }];
+    let (mut after, effects) = Worker::resume(before.saved().clone(), found, timing());
+    assert_eq!(effects, []);
+    assert_eq!(after.step(worker_types::Input::Tick, 86_400_000), []);
+    let seen = after.task(TaskId(1)).unwrap().observation();
+    assert_eq!((seen.state, seen.attempts), (State::Running, 1));
+}
+
+#[test]
+fn a_restarted_worker_has_no_lease_and_its_leased_tasks_wait() {
     let mut before = worker(vec![assignment(1, writer("v"))]);
     grant(&mut before, 1, 1);
     start(&mut before, 1);
@@ -343,7 +359,7 @@ fn a_restarted_worker_has_no_lease_and_its_single_writers_wait() {
     assert_eq!(
         kills.count(),
         1,
-        "a single writer that survived its worker is killed immediately"
+        "a leased task that survived its worker is killed immediately"
     );
 }
 

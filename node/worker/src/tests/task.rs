@@ -367,7 +367,7 @@ fn a_renewed_lease_is_used_and_a_short_one_shortens_the_grace_period() {
 }
 
 #[test]
-fn a_single_writer_waits_for_its_lease() {
+fn a_leased_task_waits_for_its_lease() {
     let mut task = TestTask::new(writer("v"));
     task.step(Input::Tick);
     task.step(Input::Prepared(Ok(Default::default())));
@@ -376,7 +376,7 @@ fn a_single_writer_waits_for_its_lease() {
         task.task
             .observation()
             .message
-            .contains("lease of its volumes")
+            .contains("a lease from the managers")
     );
     let effects = task.step(Input::Permit { until_ms: 30_000 });
     assert!(effects.contains(&Effect::Start {
@@ -386,7 +386,7 @@ fn a_single_writer_waits_for_its_lease() {
 }
 
 #[test]
-fn a_single_writer_stops_gracefully_with_its_worker_and_restarts_with_it() {
+fn a_leased_task_stops_gracefully_with_its_worker_and_restarts_with_it() {
     let mut task = TestTask::run(writer("v"), 100_000);
     task.now_ms = 1_000;
     let retire = Input::Shutdown {

@@ -4,7 +4,7 @@
 //! the tasks, too. A second TERM or INT ends the process immediately. The tasks survive that, too:
 //! the worker takes them over at the next start. The same holds for its proxy. A manager can
 //! request a restart: the worker stops gracefully without its tasks, and then runs the installed
-//! program. A signal cancels a restart that still waits for tasks with single-writer volumes.
+//! program. A signal cancels a restart that still waits for tasks with a lease.
 
 use crate::{logs, restart};
 use base::config::LogFormat;
@@ -58,7 +58,7 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
     let ready_to_restart = async {
         worker.restart_requested().await;
         tracing::info!("restart requested");
-        worker.stop_single_writers().await;
+        worker.stop_leased_tasks().await;
     };
     let (stop_tasks, restarts) = tokio::select! {
         biased; // A worker that has ended needs no signal.
