@@ -121,12 +121,9 @@ impl ClusterBroker {
         let coordinator = Coordinator::new(options.groups, incarnation, env.clock.clone());
         tasks.spawn(coordinator.clone().run_timer());
         let reads = env.io_threads.open("stream-read");
-        tasks.spawn(retention::run(
-            Arc::clone(&shared),
-            coordinator.clone(),
-            reads.clone(),
-            knobs.stream_compaction_interval,
-        ));
+        let (state, interval) = (Arc::clone(&shared), knobs.stream_compaction_interval);
+        let retention = retention::run(state, coordinator.clone(), reads.clone(), interval);
+        tasks.spawn(retention);
         let scrubber = Scrubber {
             shared: Arc::clone(&shared),
             thread: reads.clone(),
