@@ -126,7 +126,15 @@ impl Report {
             other => format!(" --cpu {other}"),
         };
         match &self.file {
-            Some(file) => format!("storm replay --file {file} --seed {}{cpu}", self.seed),
+            Some(file) => {
+                let is_plain = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
+                let file = if file.chars().all(is_plain) {
+                    file.clone()
+                } else {
+                    format!("'{}'", file.replace('\'', r"'\''"))
+                };
+                format!("storm replay --file {file} --seed {}{cpu}", self.seed)
+            }
             None => format!("storm replay {} --seed {}{cpu}", self.scenario, self.seed),
         }
     }

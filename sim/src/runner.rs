@@ -215,6 +215,8 @@ fn start(job: Job, place: usize, is_alone: bool, work: fn(&Job) -> Report) -> Ch
 /// The child: runs the job inside the seccomp filter, reports, and exits without cleanup.
 fn child_main(job: &Job, work: fn(&Job) -> Report, pipe: i32) -> ! {
     limit_cpu(job.cpu_limit());
+    // SAFETY: takes only numbers. If it fails, a run may outlive a sweep that is killed.
+    unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
     let lost = |why: String| Report::without_result(&job.scenario.name, job.seed, why);
     let report = match seccomp::install(pipe) {
         Ok(()) => run_on_new_thread(job, work)

@@ -14,6 +14,7 @@ use crate::report::Report;
 use crate::runner::{Job, run_all};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use clap::builder::RangedU64ValueParser;
 use indicatif::{ProgressBar, ProgressStyle};
 use scenarios::{Costs, Scenario};
 use std::cell::Cell;
@@ -26,11 +27,15 @@ use std::time::Instant;
 /// The file with the stored costs, in the sources of this program.
 const COSTS_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scenarios/costs.toml");
 
+/// Largest sweep: years of a core.
+const RUNS_MAX: u64 = 1_000_000_000;
+
 /// Which runs to make.
 #[derive(Args)]
 pub(crate) struct SweepArgs {
     /// Number of runs. Most are short; 10000 have every scenario at least twice
     #[arg(long, value_name = "N", default_value_t = 300)]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=RUNS_MAX))]
     pub(crate) seeds: usize,
     /// First seed of each scenario [default: derived from the sources, so new after each change]
     #[arg(long, value_name = "SEED")]
@@ -79,14 +84,18 @@ pub(crate) struct MergeArgs {
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Number of runs that the files must have together
-    #[arg(long, value_name = "N")]
-    seeds: Option<u64>,
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    seeds: u64,
+    /// The shards had --evenly or --scenario: do not check the density and cost of their runs
+    #[arg(long)]
+    evenly: bool,
 }
 
 impl SweepArgs {
     /// The chosen scenarios, divided as the flags say.
     pub(crate) fn mix(&self) -> Result<Mix> {
         let scenarios = scenarios_named(&self.scenario)?;
+        check_names(&scenarios)?;
         Ok(if self.is_by_cost() {
             Mix::by_cost(scenarios, &Costs::stored())
         } else {
@@ -133,8 +142,21 @@ impl RunArgs {
             files.insert(scenario.name.clone(), path.display().to_string());
             scenarios.push(scenario);
         }
+        check_names(&scenarios)?;
         Ok((Mix::even(scenarios), files))
     }
+}
+
+/// Reports and summaries know a scenario only by its name.
+fn check_names(scenarios: &[Scenario]) -> Result<()> {
+    let mut seen = BTreeSet::new();
+    for Scenario { name, .. } in scenarios {
+        ensure!(
+            seen.insert(name),
+            "two scenarios have the name '{name}': name each once, and change `name` in a copy"
+        );
+    }
+    Ok(())
 }
 
 /// Makes the runs and prints their summary. Returns whether all checks passed.
@@ -149,6 +171,10 @@ pub(crate) fn run(args: &RunArgs, seed_of_sources: u64) -> Result<bool> {
         |path: &PathBuf| File::create(path).with_context(|| format!("creating {}", path.display()));
     let mut json = args.json.as_ref().map(create).transpose()?;
     let total = shard.select(0..count).count();
+    ensure!(
+        total > 0,
+        "this shard of {count} runs is empty: use fewer shards"
+    );
     println!("{total} runs, first seed {first_seed}");
     let (bar, began) = (progress(total as u64), Instant::now());
     let mut summary = Summary::new(mix.shares().map(|(scenario, _)| scenario));
@@ -198,6 +224,11 @@ pub(crate) fn merge(args: &MergeArgs) -> Result<bool> {
             let report: Report = serde_json::from_str(&line.with_context(place)?)
                 .with_context(|| format!("{}: not a report of `storm run --json`", place()))?;
             let name = &report.scenario;
+            ensure!(
+                report.file.is_none(),
+                "{}: a run with --file cannot be merged, because its bounds are not known here",
+                place()
+            );
             if !seen.insert((name.clone(), report.seed)) {
                 repeated.push(format!("{name} seed {} in {}", report.seed, place()));
                 continue;
@@ -212,8 +243,11 @@ pub(crate) fn merge(args: &MergeArgs) -> Result<bool> {
         let count = repeated.len();
         problems.push(format!("{count} runs appear twice, such as {first}"));
     }
-    if let Some(wanted) = args.seeds.filter(|wanted| *wanted != summary.runs()) {
-        let runs = summary.runs();
+    if !args.evenly {
+        problems.extend(summary.mix_problems(&Costs::stored()));
+    }
+    let (runs, wanted) = (summary.runs(), args.seeds);
+    if runs != wanted {
         problems.push(format!(
             "the files have {runs} different runs instead of {wanted}"
         ));

@@ -67,7 +67,9 @@ pub(crate) fn determinism(args: &SweepArgs, seed_of_sources: u64) -> Result<bool
     let mut failed = 0;
     for run in &runs {
         let key = (run.scenario.name.clone(), run.seed);
-        if first.get(&key) != second.get(&key) {
+        if !first.contains_key(&key) || !second.contains_key(&key) {
+            failed += 1;
+        } else if first[&key] != second[&key] {
             failed += 1;
             println!("DIFFERS {} seed {}", run.scenario.name, run.seed);
             show_first_difference(run.scenario, run.seed, args.cpu.edge_ps());
@@ -77,7 +79,11 @@ pub(crate) fn determinism(args: &SweepArgs, seed_of_sources: u64) -> Result<bool
     Ok(failed == 0)
 }
 
+/// A run that has died has no trace. Two of them would look equal.
 fn add(traces: &mut Traces, report: Report) {
+    if report.hash.is_empty() {
+        return println!("{}", report.describe_failure().unwrap_or_default());
+    }
     let trace = (report.hash, report.events, report.polls);
     traces.insert((report.scenario, report.seed), trace);
 }

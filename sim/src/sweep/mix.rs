@@ -83,7 +83,7 @@ impl Mix {
     pub fn runs(&self, first_seed: u64) -> impl Iterator<Item = Run<'_>> {
         let order = self.order(first_seed);
         let mut made = vec![0; self.scenarios.len()];
-        let drawn = order.into_iter().cycle().map(move |index| {
+        let drawn = order.into_iter().cycle().filter_map(move |index| {
             let (scenario, turn) = (&self.scenarios[index], made[index]);
             made[index] += 1;
             let is_fixed = self.has_fixed_seeds && scenario.handbook && !scenario.short;
@@ -92,7 +92,9 @@ impl Mix {
             } else {
                 first_seed.wrapping_add(turn)
             };
-            Run { scenario, seed }
+            let is_saved = self.has_fixed_seeds && scenario.sweep.regressions.contains(&seed);
+            let is_repeated = is_saved || is_fixed && turn > 0 && seed == HANDBOOK_SEED;
+            (!is_repeated).then_some(Run { scenario, seed })
         });
         let saved = regressions(&self.scenarios).filter(|_| self.has_fixed_seeds);
         saved.chain(drawn)

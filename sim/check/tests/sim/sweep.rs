@@ -96,6 +96,16 @@ fn shards_have_each_run_of_the_sweep_once() {
 }
 
 #[test]
+fn counted_seeds_skip_the_fixed_ones() {
+    let mix = stored_mix();
+    let saved = scenarios::all().into_iter();
+    for first_seed in saved.flat_map(|it| it.sweep.regressions).chain([0, 1]) {
+        let runs = sweep(&mix, first_seed, ROUND);
+        assert_eq!(BTreeSet::from_iter(&runs).len(), runs.len(), "{first_seed}");
+    }
+}
+
+#[test]
 fn even_mix_gives_each_scenario_the_same_seeds() {
     let all = scenarios::all();
     let runs = sweep(&Mix::even(all.clone()), 5, 2 * all.len() as u64);
