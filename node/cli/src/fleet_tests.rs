@@ -228,6 +228,30 @@ async fn wait_prints_progress_and_fails_if_not_converged() {
 }
 
 #[tokio::test]
+async fn wait_says_once_why_tasks_do_not_run() {
+    let polls = AtomicUsize::new(0);
+    let fake = TestTerminal::new(move |asked| match asked.line.as_str() {
+        "POST /v1/services/web/scale" => written(2),
+        "GET /v1/services/web" => {
+            let is_late = polls.fetch_add(1, Ordering::Relaxed) >= 8;
+            ok(web(2, if is_late { 2 } else { 0 }, "completed"))
+        }
+        "GET /v1/services/web/tasks" => {
+            let mut tasks = [task(7, 1, "preparing"), task(8, 2, "preparing")];
+            for task in &mut tasks {
+                (task["message"], task["exit"]) = (json!("no image ngnix"), json!(null));
+            }
+            ok(json!({"tasks": tasks, "revision": 1, "applied_index": 4}))
+        }
+        other => panic!("unexpected request {other}"),
+    })
+    .await;
+    let typed = fake.run("service scale web=2 --wait").await;
+    let lines = "web: 0/2 running\nweb.1: no image ngnix\nweb: 2/2 running\n";
+    assert_eq!(typed.err, lines);
+}
+
+#[tokio::test]
 async fn services_and_tasks_are_tables() {
     let fake = TestTerminal::new(|asked| match asked.line.as_str() {
         "GET /v1/services" => {

@@ -28,6 +28,10 @@ use std::time::Duration;
 
 /// Poll interval of `--wait`.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// `--wait` asks why tasks do not run at one of this many polls.
+const POLLS_PER_REASON: u32 = 8;
+/// Most different reasons that one wait prints.
+const REASONS_MAX: usize = 5;
 
 pub async fn run(
     verb: Service,
@@ -406,7 +410,9 @@ pub(super) async fn wait_until_converged(
 ) -> Result<(), Error> {
     let mut last_printed = String::new();
     let mut converged_since = None;
+    let (mut polls, mut reasons) = (0_u32, BTreeSet::new());
     loop {
+        polls += 1;
         let now = show(name, remote).await?;
         let line = progress(&now);
         if line != last_printed {
@@ -425,6 +431,9 @@ pub(super) async fn wait_until_converged(
             }
         } else {
             converged_since = None;
+            if polls.is_multiple_of(POLLS_PER_REASON) {
+                print_new_reasons(name, &mut reasons, remote, context).await;
+            }
         }
         if now.rollout.phase == Phase::Paused {
             let message = format!("the rollout of {name} is paused");
@@ -439,6 +448,31 @@ pub(super) async fn wait_until_converged(
             return Err(Error::local(message, hint));
         }
         remote.clock.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Prints why tasks of `name` do not run, unless that reason is in `printed`.
+async fn print_new_reasons(
+    name: &str,
+    printed: &mut BTreeSet<String>,
+    remote: &Remote,
+    context: &Context,
+) {
+    // The wait does not depend on this answer.
+    let Ok((answer, _)) = remote.list(of::<ListServiceTasks>(name)).await else {
+        return;
+    };
+    for task in visible_tasks(answer.tasks, false) {
+        let is_fine = matches!(
+            task.state,
+            service::State::Running | service::State::Complete
+        );
+        let is_missing = task.desired == service::Desired::Run && (task.restarting || !is_fine);
+        let reason = exit_reason(task.exit, &task.message);
+        if is_missing && !reason.is_empty() && printed.len() < REASONS_MAX && printed.insert(reason)
+        {
+            context.err(&format!("{name}.{}: {}\n", task.slot, exit_text(&task)));
+        }
     }
 }
 
