@@ -258,11 +258,12 @@ async fn deleting_keys_frees_a_full_disk() {
     // All keys, then a fifth of them: the less is deleted, the more must be copied.
     for share in [1, 5, 5] {
         next = fill(&node.handle, next).await;
+        // Writes resume before all space of the last round is free, and can stop again.
+        while next - first < 50 {
+            resumed(&node.handle, next).await;
+            next = fill(&node.handle, next + 1).await;
+        }
         let freed = first + (next - first).div_ceil(share);
-        assert!(
-            freed - first >= 10,
-            "too few keys fit on the disk: {first}..{next}"
-        );
         let (keys, deleted) = (next - first, freed - first);
         free(&node.handle, first, freed).await;
         let since = clock.now();
