@@ -1,8 +1,15 @@
 # What `ci/test` and `.ci/run` share. All steps run, even after a failure.
 # shellcheck shell=bash
 
+# Test programs catch Ctrl-C themselves, and then the next step would start.
+trap 'exit 130' INT
+
 # The steps that the caller has named; none means all.
 wanted=("$@")
+known=$(awk '$1 == "step" { printf "%s ", $2 }' "$0")
+for name in "${wanted[@]}"; do
+    [[ " $known" == *" $name "* ]] || { echo "unknown step '$name'; the steps are: $known"; exit 2; }
+done
 # No step starts after this many seconds; the caller may set it.
 start_until_s=
 passed=0
@@ -28,7 +35,6 @@ sim() {
 step() {
     local name=$1 budget_s=$2 code=0 times real_s user_s system_s note=
     shift 2
-    known+=("$name")
     [[ ${#wanted[@]} -eq 0 || " ${wanted[*]} " == *" $name "* ]] || return 0
     if [[ -n $start_until_s && $SECONDS -gt $start_until_s ]]; then
         left_out+=("$name")
@@ -53,12 +59,6 @@ step() {
 
 # Prints the times. The last line is `N passed, N failed`; the exit code matches it.
 finish() {
-    local name
-    for name in "${wanted[@]}"; do
-        [[ " ${known[*]} " == *" $name "* ]] && continue
-        echo "unknown step '$name'; the steps are: ${known[*]}"
-        failed+=("$name")
-    done
     printf '\n%-12s %7s %7s %7s\n' step 'real s' 'core s' budget
     printf '%s\n' "${table[@]}"
     [[ ${#left_out[@]} -eq 0 ]] ||
