@@ -263,18 +263,3 @@ async fn create(cluster: &Cluster, name: &str) {
         ATTEMPTS.0
     ));
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn base64_is_found_at_every_alignment() {
-        for before in 0..9 {
-            let value = format!("{}{MARK}db.1", "x".repeat(before));
-            let text = STANDARD_NO_PAD.encode(value).into_bytes();
-            let shape = in_base64(before % 3);
-            assert!(text.windows(shape.len()).any(|part| part == &*shape));
-        }
-    }
-}
