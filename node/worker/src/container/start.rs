@@ -169,7 +169,7 @@ pub(super) fn advice(output: &str) -> &'static str {
     match output.contains("cgroups in hybrid mode") {
         true => {
             " (this machine uses cgroups v1 and v2 together, which crun does not support: boot it with only one of them, \
-             or use runc with `worker start --runtime`)"
+             or use runc: uninstall crun, or name runc with `worker start --runtime`)"
         }
         false => "",
     }

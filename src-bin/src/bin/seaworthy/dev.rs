@@ -249,7 +249,7 @@ async fn check_free(env: &Env, address: &str, options: &Dev) -> Result<(), Error
         Err(error) => Err(Error::local(
             error.to_string(),
             format!(
-                "is another `seaworthy dev` running? Choose other ports, such as --port-base {}",
+                "is another `seaworthy dev`, an etcd or a Kafka running? Choose other ports, such as --port-base {}",
                 options.port_base.wrapping_add(10_000).clamp(10_000, 60_000)
             ),
         )),
