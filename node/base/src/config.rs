@@ -264,6 +264,9 @@ pub struct Limits {
     pub txn_ops_max: usize,
     /// Maximum number of open client connections.
     pub connections_max: usize,
+    /// Memory for the requests, answers and watches of all clients, bytes. Zero: a quarter of what
+    /// the process may use.
+    pub memory_bytes: usize,
     /// Clients that take longer than this to send a request's head, or to receive a response, are
     /// disconnected, milliseconds.
     pub slow_client_ms: u64,
@@ -281,6 +284,16 @@ pub struct Limits {
     pub requests_shed_percent: u32,
 }
 
+impl Limits {
+    /// `memory_bytes`, or `default` if it is not set.
+    pub fn memory_bytes_or(&self, default: usize) -> usize {
+        match self.memory_bytes {
+            0 => default,
+            bytes => bytes,
+        }
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Limits {
@@ -290,6 +303,7 @@ impl Default for Limits {
             range_max: 1_000,
             txn_ops_max: 128,
             connections_max: 4_096,
+            memory_bytes: 0,
             slow_client_ms: 10_000,
             requests_max: 0,
             requests_per_s: 0,

@@ -22,6 +22,25 @@ pub fn deserialize<'de, T, D: Deserializer<'de>>(from: D, parse: Parse<T>) -> Re
     from.deserialize_newtype_struct(tolerant::IS_TOLERANT_NAME, AskTolerance(parse))
 }
 
+/// Memory that a value of a list or an object takes when it is decoded, besides its text, bytes.
+pub const ITEM_BYTES: usize = 128;
+
+/// The number of lists, objects and their values in a JSON text, about. Each takes far more memory
+/// than its text.
+pub fn count_items(text: &[u8]) -> usize {
+    let (mut items, mut is_text, mut is_escaped) = (0, false, false);
+    for byte in text {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => is_text = !is_text,
+            b'{' | b'[' | b',' if !is_text => items += 1,
+            _ => {}
+        }
+    }
+    items
+}
+
 /// The message of `error` without line and column, for a text that nobody has seen.
 pub fn without_position(error: &serde_json::Error) -> String {
     let message = error.to_string();

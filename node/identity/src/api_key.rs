@@ -255,6 +255,12 @@ pub fn id_of(text: &str) -> Option<&str> {
     is_whole.then_some(id)
 }
 
+/// The name of the account of the key `id` in all protocols ([`rt::budget`]). Admin keys have no
+/// id, and share one account.
+pub fn owner(id: Option<&str>) -> String {
+    id.map_or_else(|| "the admin key".to_owned(), |id| format!("API key {id}"))
+}
+
 fn new_secret(
     id: &str,
     salt: &str,

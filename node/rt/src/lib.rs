@@ -9,9 +9,10 @@
 //! Reading order: [`clock`], [`net`], [`io_thread`], [`rng`], [`journal`], [`tasks`], [`process`],
 //! [`processes`], [`images`], [`objects`], [`recent_log`]; then [`real`], and `real_processes` with
 //! the other `real_` modules. [`connection`] and `http` are for HTTP/1.1 over [`net`], [`backoff`]
-//! for all reconnects, [`pool`] for limits that callers without credentials must not use up.
+//! for all reconnects. What callers may use of a node: [`serve`], [`budget`] and [`pool`].
 
 pub mod backoff;
+pub mod budget;
 pub mod clock;
 pub mod connection;
 pub mod http;
@@ -32,6 +33,7 @@ mod real_processes;
 mod real_watchdog;
 pub mod recent_log;
 pub mod rng;
+pub mod serve;
 pub mod tasks;
 pub mod timeout_stream;
 

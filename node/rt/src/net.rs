@@ -4,18 +4,14 @@
 //! may read or write less than requested. Callers need a timeout around every wait.
 
 use crate::Clock;
+use crate::serve::ACCEPT_PAUSE;
 use std::future::Future;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-/// Pause after a failed accept, because the cause (no free file descriptors) does not disappear
-/// immediately.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A boxed future, as the traits of this interface return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -51,8 +47,8 @@ pub trait Listener: Send {
     fn local_address(&self) -> String;
 }
 
-/// A listener with a limit for open connections. Above it, clients wait in the queue of the
-/// operating system.
+/// A listener of a service, whose callers are never known. Above its limit for open connections,
+/// they wait in the queue of the operating system. The ports of a node use [`crate::serve`].
 pub struct LimitedListener {
     listener: Box<dyn Listener>,
     places: Arc<Semaphore>,

@@ -1,7 +1,7 @@
 //! A limit at which the oldest holders are evicted.
 //!
-//! It is for what a good client holds only briefly: a call or a connection without a key, an answer
-//! that waits. If the newest were refused instead, one slow client could lock out all others.
+//! It is for what a good client holds only briefly, such as a call without a key. If the newest
+//! were refused instead, one slow client could lock out all others.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -46,11 +46,6 @@ impl Pool {
         holders.by_age.insert(id, (size, evicted.clone()));
         let pool = self.clone();
         Share { pool, id }
-    }
-
-    /// False if there is no holder.
-    pub fn evict_oldest(&self) -> bool {
-        self.lock().evict_oldest()
     }
 
     fn lock(&self) -> MutexGuard<'_, Holders> {

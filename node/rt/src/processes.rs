@@ -77,6 +77,9 @@ pub struct Command {
     pub cleanup: Vec<String>,
     /// Limits for the process and all its children.
     pub limits: Limits,
+    /// Where the end of a process with a marker is recorded, if it may outlive this program. See
+    /// [`ExitInfo::from_record`].
+    pub exit_file: Option<PathBuf>,
 }
 
 /// When a process is killed automatically, without a signal from the worker.
@@ -124,6 +127,25 @@ pub struct ExitInfo {
     /// Whether all its descendants have certainly ended. Otherwise, processes with its marker may
     /// be left.
     pub all_ended: bool,
+}
+
+impl ExitInfo {
+    /// The text of an exit file for the process with this marker.
+    pub(crate) fn to_record(self, mark: &str) -> String {
+        let number = |number: Option<i32>| number.map_or("-".to_owned(), |one| one.to_string());
+        format!("{} {} {mark}\n", number(self.code), number(self.signal))
+    }
+
+    /// Reads an exit file. None if it is incomplete, or about a process with another marker.
+    pub fn from_record(text: &str, mark: &str) -> Option<ExitInfo> {
+        let (code, rest) = text.strip_suffix('\n')?.split_once(' ')?;
+        let (signal, recorded) = rest.split_once(' ')?;
+        (recorded == mark).then(|| ExitInfo {
+            code: code.parse().ok(),
+            signal: signal.parse().ok(),
+            ..ExitInfo::default()
+        })
+    }
 }
 
 /// A process with a marker.

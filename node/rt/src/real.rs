@@ -19,17 +19,19 @@ use super::real_dial::{Resolver, connect_any};
 pub use super::real_keeper::{KEEP, keep};
 use super::real_processes::OsProcesses;
 use super::real_watchdog::boot_time;
+use super::tasks::Executor;
 use super::{Clock, Env, IoThreads, Journal, Net, RecentLog, Rngs, Spawner};
 use base::types::NodeId;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
 /// I/O threads for background work. On a busy machine they yield the CPU to threads that serve
 /// clients.
@@ -63,7 +65,7 @@ fn env_of(name: &str, has_keeper: bool) -> io::Result<Env> {
         recent_log: RecentLog::default(),
         process: ResourceUsage::new(usage).with_threads(threads),
         processes: Processes::new(OsProcesses::new(origin, has_keeper)),
-        spawner: Spawner::default(),
+        spawner: Spawner::with_consensus(ConsensusThread::default()),
     })
 }
 
@@ -81,6 +83,35 @@ pub fn host() -> HostInfo {
         memory_bytes: labelled(&memory, "MemTotal:").map_or(0, |kib| kib * 1024),
         platform: format!("{}/{processor}", std::env::consts::OS),
     }
+}
+
+/// The memory that this process may use, bytes: the least of the machine, its cgroups and
+/// `RLIMIT_DATA`. None if none of them is known.
+pub fn memory_limit() -> Option<u64> {
+    let machine = Some(host().memory_bytes).filter(|bytes| *bytes > 0);
+    let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let of_cgroups = cgroup_memory_limit(&cgroups, Path::new("/sys/fs/cgroup"));
+    let limits = [machine, of_cgroups, getrlimit(Resource::Data).current];
+    limits.into_iter().flatten().min()
+}
+
+/// The lowest limit of the cgroups in `own`, the text of `/proc/self/cgroup`, and of their parents.
+fn cgroup_memory_limit(own: &str, root: &Path) -> Option<u64> {
+    let of_line = |line: &str| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        let (root, file) = match controllers {
+            "" => (root.to_owned(), "memory.max"),
+            "memory" => (root.join("memory"), "memory.limit_in_bytes"),
+            _ => return None,
+        };
+        let limit = |group: &Path| {
+            let text = std::fs::read_to_string(root.join(group).join(file)).ok()?;
+            text.trim().parse::<u64>().ok()
+        };
+        let groups = Path::new(path.trim_start_matches('/')).ancestors();
+        groups.filter_map(limit).min()
+    };
+    own.lines().filter_map(of_line).min()
 }
 
 /// Finds the container runtime: the program `explicit`, or else the first of `crun` and `runc` in
@@ -261,6 +292,26 @@ impl Listener for TcpServer {
 
     fn local_address(&self) -> String {
         self.local.clone()
+    }
+}
+
+/// An async runtime on a thread of its own. It starts with its first task, and ends when this is
+/// dropped.
+#[derive(Default)]
+struct ConsensusThread(OnceLock<(Handle, oneshot::Sender<()>)>);
+
+impl Executor for ConsensusThread {
+    fn spawn(&self, work: BoxFuture<'static, ()>) -> JoinHandle<()> {
+        let (runtime, _) = self.0.get_or_init(|| {
+            let runtime = Builder::new_current_thread().enable_all().build();
+            let runtime = runtime.expect("cannot create a runtime: raise the limit of open files");
+            let (handle, (alive, dropped)) = (runtime.handle().clone(), oneshot::channel());
+            let thread = std::thread::Builder::new().name("consensus".to_owned());
+            let thread = thread.spawn(move || runtime.block_on(dropped));
+            thread.expect("cannot create a thread: raise the process limit (ulimit -u)");
+            (handle, alive)
+        });
+        runtime.spawn(work)
     }
 }
 
@@ -469,6 +520,29 @@ mod tests {
         }
         resume.send(()).unwrap();
         assert_eq!(ended.recv(), Ok(Ok(())));
+    }
+
+    #[tokio::test]
+    async fn consensus_runs_while_the_other_executor_is_blocked() {
+        let env = env("test").unwrap();
+        let (clock, (done, ended)) = (env.clock.clone(), mpsc::channel());
+        let tasks = env.tasks();
+        tasks.on_consensus().spawn(async move {
+            clock.sleep(Duration::from_millis(1)).await;
+            done.send(()).unwrap();
+        });
+        assert_eq!(ended.recv_timeout(Duration::from_secs(60)), Ok(()));
+    }
+
+    #[test]
+    fn the_memory_limit_of_a_parent_cgroup_counts() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(root.path().join("a/b")).unwrap();
+        std::fs::write(root.path().join("a/b/memory.max"), "max\n").unwrap();
+        let limit = || cgroup_memory_limit("1:cpu:/x\n0::/a/b\n", root.path());
+        assert_eq!(limit(), None);
+        std::fs::write(root.path().join("a/memory.max"), "4096\n").unwrap();
+        assert_eq!(limit(), Some(4096));
     }
 
     #[test]

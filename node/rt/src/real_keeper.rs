@@ -1,4 +1,6 @@
-//! Keepers: parent processes that no descendant can leave, for hosts without usable cgroups.
+//! Keepers: parent processes that no descendant can leave, and that record how their task ends.
+//! Hosts without usable cgroups need them for every task. All hosts need them for tasks that
+//! outlive their worker, because only a parent learns an exit code.
 //!
 //! A keeper is this program itself, started with [`KEEP`] in front of a task's command. It adopts
 //! all descendants of the task whose parents have ended (`PR_SET_CHILD_SUBREAPER`), even if they
@@ -16,11 +18,12 @@
     reason = "a part of the production implementation, which uses the operating system directly"
 )]
 
+use super::processes::ExitInfo;
 use super::real_proc::{self, Stat};
 use super::real_processes::with_odd_variables;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, wait};
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::Arc;
@@ -33,17 +36,25 @@ pub const KEEP: &str = "keep-task";
 const NOT_STARTED: u8 = 126;
 /// Exit code for a signal: this plus its number, as in shells.
 const SIGNALLED: i32 = 128;
-/// Tells a keeper that its task gets a stop signal. Keepers of earlier versions ignore it.
+/// Tells a keeper that its task gets a stop signal.
 const STOP_NOTICE: Signal = Signal::WINCH;
 /// Interval of the checks of a watchdog. It must be well below the margin of a lease.
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The command line of a keeper for the command `argv`. The task joins the process group `group`,
-/// or gets a new one if that is zero. The last `own` words are the task's program and arguments.
-pub(super) fn keeper_command(group: i32, own: usize, argv: Vec<String>) -> Vec<String> {
-    let (group, own) = (group.to_string(), own.to_string());
-    let keeper = ["/proc/self/exe", KEEP, &group, &own].map(str::to_owned);
-    keeper.into_iter().chain(argv).collect()
+/// or gets a new one if that is zero. The last words of `argv` are those of `command`. The keeper
+/// enters `cgroups`, so that a service manager does not end it with the worker.
+pub(super) fn keeper_command(
+    command: &super::processes::Command,
+    (group, cgroups): (i32, Vec<String>),
+    argv: Vec<String>,
+) -> Vec<String> {
+    let (group, own) = (group.to_string(), command.argv.len().to_string());
+    let exit_file = command.exit_file.as_deref().map(std::path::absolute);
+    let exit_file = exit_file.and_then(Result::ok).unwrap_or_default();
+    let (exit_file, cgroups) = (exit_file.to_string_lossy(), cgroups.join("\n"));
+    let keeper = ["/proc/self/exe", KEEP, &group, &own, &exit_file, &cgroups];
+    keeper.map(str::to_owned).into_iter().chain(argv).collect()
 }
 
 /// Runs a task as its keeper until it ends. `arguments` are those after [`KEEP`]. Returns the exit
@@ -57,9 +68,12 @@ pub fn keep(arguments: &[String]) -> u8 {
 }
 
 fn try_keep(arguments: &[String]) -> io::Result<WaitStatus> {
-    let [group, own, argv @ ..] = arguments else {
+    let [group, own, exit_file, cgroups, argv @ ..] = arguments else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
+    for dir in cgroups.lines() {
+        fs::write(format!("{dir}/cgroup.procs"), "0")?;
+    }
     let group: i32 = group.parse().map_err(io::Error::other)?;
     let own: usize = own.parse().map_err(io::Error::other)?;
     let (before, own) = argv.split_at(argv.len().saturating_sub(own));
@@ -96,6 +110,10 @@ fn try_keep(arguments: &[String]) -> io::Result<WaitStatus> {
         match wait(WaitOptions::empty()) {
             Ok(Some((pid, status))) if pid.as_raw_pid().cast_unsigned() == task => {
                 ended = Some(status);
+                if !exit_file.is_empty() {
+                    // Without the file, only the worker that has started the task learns the code.
+                    record(exit_file, status).ok();
+                }
             }
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             // No children are left.
@@ -112,6 +130,19 @@ fn try_keep(arguments: &[String]) -> io::Result<WaitStatus> {
             left.iter().for_each(|(pid, _)| send(*pid, Signal::KILL));
         }
     }
+}
+
+#[expect(clippy::disallowed_types, reason = "a keeper has no I/O thread")]
+fn record(path: &str, status: WaitStatus) -> io::Result<()> {
+    let exit = ExitInfo {
+        code: status.exit_status(),
+        signal: status.terminating_signal(),
+        ..ExitInfo::default()
+    };
+    let mark = std::env::var(real_proc::MARK).unwrap_or_default();
+    let mut file = fs::File::create(path)?;
+    file.write_all(exit.to_record(&mark).as_bytes())?;
+    file.sync_all()
 }
 
 /// Waits for the end of `watchdog`, and then kills all children until this program exits. A
@@ -154,8 +185,14 @@ fn ends_like(status: WaitStatus) -> u8 {
 
 /// Processes with this parent.
 fn children(parent: u32) -> io::Result<Vec<(u32, Stat)>> {
+    // The first thread has all children. Some kernels do not list them.
+    let listed = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"));
+    let candidates = match listed {
+        Ok(pids) => pids.split(' ').filter_map(|pid| pid.parse().ok()).collect(),
+        Err(_) => real_proc::all()?,
+    };
     let mut found = Vec::new();
-    for pid in real_proc::all()? {
+    for pid in candidates {
         let stat = match Stat::of(pid) {
             // With `hidepid=1`, processes of other users are listed, but unreadable.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => continue,

@@ -1,8 +1,8 @@
 //! The production implementation of [`super::processes`]: Linux processes.
 //!
 //! All processes are awaited through a pidfd, whether this program or an earlier run started them.
-//! Only the parent learns the exit code; for other processes it stays unknown. The processes of a
-//! task are identified by, in order of preference:
+//! Only the parent learns the exit code, so a keeper records it for a process that may outlive this
+//! program. The processes of a task are identified by, in order of preference:
 //!
 //! 1. a cgroup for each process with a marker (`real_cgroup`): complete, whatever the
 //!    processes do;
@@ -278,7 +278,9 @@ impl Inner {
         cgroup: Option<&Cgroup>,
     ) -> io::Result<ProcessId> {
         let mut argv = command.argv.clone();
-        let has_keeper = self.has_keeper && cgroup.is_none() && !command.mark.is_empty();
+        let outlives = command.exit_file.is_some() && command.kill_with == KillWith::None;
+        let needs_keeper = !command.mark.is_empty() && (cgroup.is_none() || outlives);
+        let has_keeper = self.has_keeper && needs_keeper;
         if !has_keeper && (!command.mark.is_empty() || page.is_some()) {
             argv = with_odd_variables(&command.env, argv);
         }
@@ -286,10 +288,11 @@ impl Inner {
             argv = real_watchdog::with_gate(&argv);
         }
         if !command.mark.is_empty() {
-            argv = self.entered(cgroup, argv);
+            argv = self.entered(cgroup.filter(|_| !has_keeper), argv);
         }
         if has_keeper {
-            argv = real_keeper::keeper_command(group, command.argv.len(), argv);
+            let cgroups = cgroup.map(Cgroup::dirs).unwrap_or_default();
+            argv = real_keeper::keeper_command(command, (group, cgroups), argv);
         }
         let mut child = std::process::Command::new(&argv[0]);
         child

@@ -18,14 +18,34 @@ pub trait SpawnerDriver: Send + Sync {
     ) -> BoxFuture<'static, ()>;
 }
 
-/// Starts async tasks. By default they run unchanged.
+/// An async runtime besides the current one.
+pub(crate) trait Executor: Send + Sync {
+    fn spawn(&self, work: BoxFuture<'static, ()>) -> JoinHandle<()>;
+}
+
+/// Starts async tasks. By default they run unchanged, on the current runtime.
 #[derive(Clone, Default)]
-pub struct Spawner(Option<Arc<dyn SpawnerDriver>>);
+pub struct Spawner {
+    driver: Option<Arc<dyn SpawnerDriver>>,
+    /// Where consensus runs; none if it has no executor of its own.
+    consensus: Option<Arc<dyn Executor>>,
+    is_for_consensus: bool,
+}
 
 impl Spawner {
     /// A spawner that wraps each task with `driver`.
     pub fn new(driver: impl SpawnerDriver + 'static) -> Self {
-        Spawner(Some(Arc::new(driver)))
+        Spawner {
+            driver: Some(Arc::new(driver)),
+            ..Spawner::default()
+        }
+    }
+
+    pub(crate) fn with_consensus(executor: impl Executor + 'static) -> Self {
+        Spawner {
+            consensus: Some(Arc::new(executor)),
+            ..Spawner::default()
+        }
     }
 
     /// Spawns `work` on the current async runtime. It is boxed, so that the runtime's code for a
@@ -36,10 +56,14 @@ impl Spawner {
     )]
     #[track_caller]
     fn start(&self, work: BoxFuture<'static, ()>) -> JoinHandle<()> {
-        tokio::spawn(match &self.0 {
+        let work = match &self.driver {
             None => work,
             Some(driver) => driver.wrap(work, Location::caller()),
-        })
+        };
+        match &self.consensus {
+            Some(executor) if self.is_for_consensus => executor.spawn(work),
+            _ => tokio::spawn(work),
+        }
     }
 }
 
@@ -79,8 +103,8 @@ pub struct TaskGroup {
     spawner: Spawner,
 }
 
-/// Counts a task while it exists.
-struct Unfinished(Arc<watch::Sender<usize>>);
+/// Work that [`TaskGroup::finish`] waits for, until this is dropped.
+pub struct Unfinished(Arc<watch::Sender<usize>>);
 
 impl Unfinished {
     fn new(count: &Arc<watch::Sender<usize>>) -> Self {
@@ -102,6 +126,15 @@ impl TaskGroup {
             spawner,
             ..TaskGroup::default()
         }
+    }
+
+    /// The same group, but its new tasks run on the executor of consensus. In production that is a
+    /// thread of its own, so that no client can delay a heartbeat. Sockets and timers belong to the
+    /// executor on which they were created.
+    pub fn on_consensus(&self) -> TaskGroup {
+        let mut group = self.clone();
+        group.spawner.is_for_consensus = true;
+        group
     }
 
     /// Starts `work`. It is dropped at its next await when the group stops.
@@ -130,12 +163,16 @@ impl TaskGroup {
     /// Like [`TaskGroup::spawn`], for work that [`TaskGroup::finish`] waits for.
     #[track_caller]
     pub fn spawn_unfinished(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let unfinished = Unfinished::new(&self.unfinished);
+        let unfinished = self.unfinished();
         let work: BoxFuture<'static, ()> = Box::pin(work);
         self.spawn(async move {
             work.await;
             drop(unfinished);
         });
+    }
+
+    pub fn unfinished(&self) -> Unfinished {
+        Unfinished::new(&self.unfinished)
     }
 
     /// Waits until all work of [`TaskGroup::spawn_unfinished`] has ended.

@@ -18,6 +18,7 @@ use handle::{Condition, Consistency, Handle, Status};
 use kafka::server::{Context, Limits};
 pub use replica::Ended;
 use replica::{Groups, Prepared, Setup};
+use rt::budget::Budget;
 use rt::net::Listener;
 use rt::objects::Objects;
 use rt::{Env, TaskGroup};
@@ -108,7 +109,15 @@ pub async fn start_with_remote(
             .await
             .map_err(|source| StartError::Listen { what, source })
     };
-    let peer_listener = listen("peer listener (listen.peer)", &config.listen.peer).await?;
+    let (tasks, metrics) = (env.tasks(), Metrics::new());
+    let consensus = tasks.on_consensus();
+    let peer_listener = listen_on(&consensus, &env, &config.listen.peer).await;
+    let peer_listener = peer_listener.map_err(|source| StartError::Listen {
+        what: "peer listener (listen.peer)",
+        source,
+    })?;
+    let memory_bytes = config.limits.memory_bytes_or(rt::budget::DEFAULT_BYTES);
+    let budget = Budget::new(&env.clock, memory_bytes);
     let http_listener = listen("HTTP listener (listen.http)", &config.listen.http).await?;
     let kafka_listener = match &config.listen.kafka {
         Some(address) => Some(listen("Kafka listener (listen.kafka)", address).await?),
@@ -132,6 +141,8 @@ pub async fn start_with_remote(
             advertised.or(etcd_address.clone()).unwrap_or_default()
         },
         limits: config.limits.clone(),
+        budget: budget.clone(),
+        metrics: metrics.clone(),
         guard: config.guard(),
         watch_progress: knobs.watch_progress,
     };
@@ -153,12 +164,11 @@ pub async fn start_with_remote(
         name: config.name.clone(),
         addresses_that_need_auth: config.addresses_that_need_auth(),
         limits: config.limits.clone(),
+        budget: budget.clone(),
         guard: config.guard(),
         watch_progress: knobs.watch_progress,
     };
 
-    let tasks = env.tasks();
-    let metrics = Metrics::new();
     let snapshots = SnapshotReader::new(&env, &tasks, &config.data_dir);
     let Prepared {
         replica,
@@ -171,7 +181,7 @@ pub async fn start_with_remote(
         env: env.clone(),
         config,
         knobs: knobs.clone(),
-        tasks: tasks.clone(),
+        tasks: consensus.clone(),
         metrics: metrics.clone(),
         peer_listener,
     });
@@ -192,15 +202,17 @@ pub async fn start_with_remote(
             metrics.clone(),
             &knobs,
         ));
-        serve_kafka(
-            &env,
-            &tasks,
-            listener,
-            named_listeners,
-            Arc::clone(&broker),
-            handle.clone(),
+        let accounts = Arc::new(kafka_accounts::ClusterAccounts(handle.clone()));
+        let limits = Limits {
             connections_max,
-        );
+            ..Limits::default()
+        };
+        let observer = metrics.clone();
+        let observe = move |name, code, took| observer.observe_kafka(name, code, took);
+        let context = Context::new(Arc::clone(&broker), accounts, &env, limits);
+        let context = context.with_observer(Box::new(observe));
+        let server = kafka::Server::new(context, &budget, tasks.clone());
+        serve_kafka(&tasks, server, listener, named_listeners, handle.clone());
         broker
     });
     if broker.is_none() {
@@ -244,7 +256,7 @@ pub async fn start_with_remote(
     ));
     tasks.spawn(handle::certificates::run(handle.clone(), vault, tls));
     let (exit_sender, ended) = oneshot::channel();
-    tasks.detach(async move {
+    consensus.detach(async move {
         // Maybe nobody waits for the end.
         drop(exit_sender.send(replica.run().await));
     });
@@ -260,23 +272,28 @@ pub async fn start_with_remote(
     })
 }
 
+/// Opens a listener on the executor of `tasks`, which then gets the events of its sockets.
+async fn listen_on(
+    tasks: &TaskGroup,
+    env: &Env,
+    address: &str,
+) -> std::io::Result<Box<dyn Listener>> {
+    let (net, address, (opened, listener)) =
+        (env.net.clone(), address.to_owned(), oneshot::channel());
+    // If nobody waits any more, the listener is closed again.
+    tasks.spawn(async move { drop(opened.send(net.listen(&address).await)) });
+    listener.await.map_err(std::io::Error::other)?
+}
+
 /// Answers Kafka clients.
 fn serve_kafka(
-    env: &Env,
     tasks: &TaskGroup,
+    server: kafka::Server,
     listener: Box<dyn Listener>,
     named_listeners: Vec<(String, Box<dyn Listener>)>,
-    broker: Arc<ClusterBroker>,
     handle: Handle,
-    connections_max: usize,
 ) {
-    let accounts = Arc::new(kafka_accounts::ClusterAccounts(handle.clone()));
-    let mut limits = Limits::default();
-    limits.connections_max = limits.connections_max.min(connections_max);
-    let context = Context::new(broker, accounts, env, limits);
-    let (mut status, reader, clock) =
-        (handle.subscribe_status(), handle.clone(), env.clock.clone());
-    let (server, group) = (kafka::Server::new(context, tasks.clone()), tasks.clone());
+    let (mut status, group) = (handle.subscribe_status(), tasks.clone());
     tasks.spawn(async move {
         // Before the node runs, it knows neither the topics nor the auth mode. It may have missed
         // a change of the mode while it was down. Clients wait.
@@ -284,9 +301,9 @@ fn serve_kafka(
         if status.wait_for(is_running).await.is_err() {
             return;
         }
-        let read = || reader.read_fleet(Consistency::Linearizable, None);
+        let read = || handle.read_fleet(Consistency::Linearizable, None);
         while read().await.is_err() {
-            clock.sleep(RETRY_PAUSE).await;
+            handle.clock().sleep(RETRY_PAUSE).await;
         }
         for (name, listener) in named_listeners {
             group.spawn(server.clone().run(Some(name), listener));

@@ -13,12 +13,12 @@ use crate::wire::{Hello, Invalid, Probe, Purpose, RaftMessage, Reason, Reject, W
 use base::feature_level::Release;
 use base::types::{GroupId, NodeId};
 use raft::eraftpb::Message;
+use rt::budget::Budget;
 use rt::clock::Deadline;
 use rt::net::{Listener, Stream};
-use rt::pool::{Pool, Share};
+use rt::serve::{Connection as Counted, Port};
 use std::io;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 /// The reason why an incoming connection ended, unless it was closed normally.
@@ -53,47 +53,13 @@ impl Error {
     }
 }
 
-pub(super) async fn run(shared: Arc<Shared>, mut listener: Box<dyn Listener>) {
-    let permits = Arc::new(Semaphore::new(shared.knobs.peer_connections_max));
-    let anonymous = Pool::new(usize::MAX);
-    loop {
-        match listener.accept().await {
-            Ok((stream, address)) => start(&shared, &permits, &anonymous, stream, address).await,
-            Err(error) => {
-                // Most likely there are no free file descriptors. The pause lets connections end
-                // before the next accept.
-                shared.log_refusal("cannot accept a peer connection", &error.to_string());
-                shared.env.clock.sleep(shared.knobs.reconnect_max).await;
-            }
-        }
-    }
-}
-
-async fn start(
-    shared: &Arc<Shared>,
-    permits: &Arc<Semaphore>,
-    anonymous: &Pool,
-    stream: Stream,
-    address: String,
-) {
-    if permits.available_permits() == 0 {
-        let max = shared.knobs.peer_connections_max;
-        let reason = format!("connection limit of {max} reached");
-        if !anonymous.evict_oldest() {
-            return shared.log_refusal(&describe_caller(&address), &reason);
-        }
-        shared.log_refusal("the oldest peer connection of an unknown caller", &reason);
-    }
-    // An evicted connection ends without waiting for anything.
-    let permit = Arc::clone(permits).acquire_owned().await;
-    let permit = permit.expect("the semaphore is never closed");
-    let evicted = CancellationToken::new();
-    let (world, share) = (Arc::clone(shared), anonymous.take(1, &evicted));
-    shared.tasks.spawn(async move {
-        let serving = connection(world, stream, address, share);
-        evicted.run_until_cancelled(serving).await;
-        drop(permit);
-    });
+pub(super) async fn run(shared: Arc<Shared>, listener: Box<dyn Listener>) {
+    // Peers reserve no memory: their frames and queues have limits.
+    let budget = Budget::new(&shared.env.clock, 0);
+    let port = Port::new("peer", shared.knobs.peer_connections_max, &budget);
+    let tasks = shared.tasks.clone();
+    let serve = move |stream, accepted| connection(Arc::clone(&shared), stream, accepted);
+    port.serve(tasks, listener, serve).await;
 }
 
 /// Describes an incoming connection for the log.
@@ -101,8 +67,9 @@ fn describe_caller(address: &str) -> String {
     format!("peer connection from {address}")
 }
 
-/// Runs one connection. It can be evicted until `anonymous` is dropped.
-async fn connection(shared: Arc<Shared>, stream: Stream, address: String, anonymous: Share) {
+/// Runs one connection.
+async fn connection(shared: Arc<Shared>, stream: Stream, counted: Counted) {
+    let address = counted.address().to_owned();
     let clock = &shared.env.clock;
     let limit = shared.knobs.connect_timeout;
     let accepting = shared.security.accept(stream);
@@ -125,7 +92,7 @@ async fn connection(shared: Arc<Shared>, stream: Stream, address: String, anonym
     let first = clock.timeout(limit, connection.reader.next()).await;
     let ended = match first {
         Ok(Ok(Some(frame))) => {
-            handle_first_frame(&shared, &mut connection, &caller, frame, anonymous).await
+            handle_first_frame(&shared, &mut connection, &caller, frame, &counted).await
         }
         Ok(Err(error @ (frame::Error::Io(_) | frame::Error::Truncated { .. }))) => {
             Err(error.into())
@@ -150,12 +117,12 @@ async fn handle_first_frame(
     link: &mut Connection,
     caller: &Caller,
     frame: Frame,
-    anonymous: Share,
+    counted: &Counted,
 ) -> Result<(), Error> {
     match frame.kind {
         Kind::Hello => {
             let hello: Hello = frame.open(Kind::Hello, "a hello")?;
-            serve_member(shared, link, caller, hello, anonymous).await
+            serve_member(shared, link, caller, hello, counted).await
         }
         Kind::Probe => {
             let probe: Probe = frame.open(Kind::Probe, "a probe")?;
@@ -195,7 +162,7 @@ async fn serve_member(
     connection: &mut Connection,
     caller: &Caller,
     hello: Hello,
-    anonymous: Share,
+    counted: &Counted,
 ) -> Result<(), Error> {
     let purpose = match check(shared, caller, &hello) {
         Ok(purpose) => purpose,
@@ -205,7 +172,10 @@ async fn serve_member(
         let text = "this node is still starting";
         return send_reject(shared, connection, Reject::new(Reason::NotReady, text)).await;
     };
-    drop(anonymous);
+    if let Err(error) = counted.identify(&format!("node {}", hello.sender())) {
+        let reject = Reject::new(Reason::NotReady, error.to_string());
+        return send_reject(shared, connection, reject).await;
+    }
     super::learn_peer(shared, &hello);
     let end = replace_connection(shared, hello.sender(), purpose);
     let release = Release::own(shared.knobs.feature_level_max);

@@ -375,6 +375,13 @@ impl Config {
                 "store large objects elsewhere and store their address here",
             ));
         }
+        if (1..32 << 20).contains(&limits.memory_bytes) {
+            found.push(Finding::warning(
+                "limits.memory_bytes",
+                format!("{} bytes serve few clients at a time", limits.memory_bytes),
+                "use 32 MiB or more, or remove it to use a quarter of the memory",
+            ));
+        }
         if limits.slow_client_ms < 100 {
             found.push(Finding::warning(
                 "limits.slow_client_ms",

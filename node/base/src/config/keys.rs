@@ -82,6 +82,7 @@ keys! {
     "limits.range_max" Kind::Number, false, "most records in one range response";
     "limits.txn_ops_max" Kind::Number, false, "most operations in one transaction";
     "limits.connections_max" Kind::Number, false, "maximum number of client connections on each port";
+    "limits.memory_bytes" Kind::Number, false, "memory for the requests, answers and watches of clients, bytes; 0 for a quarter of the memory";
     "limits.slow_client_ms" Kind::Number, false, "timeout for slow clients, milliseconds";
     "limits.requests_max" Kind::Number, false, "requests to the HTTP API at the same time; 0 for no limit";
     "limits.requests_per_s" Kind::Number, false, "requests to the HTTP API per second; 0 for no limit";

@@ -5,8 +5,9 @@ use super::metrics::{self, Metrics, count};
 use super::register::{Register, Request};
 use super::wire::{Connection, Nonce, Reply};
 use rand_core::RngCore;
-use rt::net::{LimitedListener, Listener};
-use rt::pool::Pool;
+use rt::budget::Budget;
+use rt::net::Listener;
+use rt::serve::Port;
 use rt::{Clock, Env, Stream, TaskGroup};
 use std::convert::Infallible;
 use std::io;
@@ -14,11 +15,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::{mpsc, oneshot};
 
-/// The next connection closes the oldest, so that silent callers cannot keep managers out. Both
-/// listeners together stay below the usual limit of 1,024 open files.
+/// Both listeners together stay below the usual limit of 1,024 open files.
 const CONNECTIONS_MAX: usize = 480;
 /// Time limit for a request and its answer.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(3);
@@ -117,27 +116,18 @@ async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
     mut serve: impl FnMut(Stream) -> F,
     failed: impl Fn() + Clone + Send + 'static,
 ) {
-    // One more, for the connection that evicts another.
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX + 1));
-    let mut listener = LimitedListener::new(listener, places, clock.clone());
-    let open = Pool::new(CONNECTIONS_MAX);
-    loop {
-        let Ok(accepted) = listener.accept().await else {
-            continue;
-        };
-        let evicted = CancellationToken::new();
-        let share = open.take(1, &evicted);
-        let (served, clock, failed) = (serve(accepted.stream), clock.clone(), failed.clone());
-        tasks.spawn(async move {
-            let served = clock.timeout(time_max, served);
-            let ended = evicted.run_until_cancelled(served).await;
-            if !matches!(ended, Some(Ok(Ok(())))) {
-                tracing::debug!(?ended, peer = accepted.peer, "a connection failed");
+    let port = Port::new("witness", CONNECTIONS_MAX, &Budget::new(&clock, 0));
+    let serve = move |stream, connection: rt::serve::Connection| {
+        let (served, clock, failed) = (serve(stream), clock.clone(), failed.clone());
+        async move {
+            let ended = clock.timeout(time_max, served).await;
+            if !matches!(ended, Ok(Ok(()))) {
+                tracing::debug!(?ended, peer = connection.address(), "a connection failed");
                 failed();
             }
-            drop((share, accepted.place));
-        });
-    }
+        }
+    };
+    port.serve(tasks, listener, serve).await;
 }
 
 async fn serve(

@@ -220,12 +220,12 @@ async fn open_as_two(net: &TestNet) -> rt::Stream {
 async fn strangers_are_evicted_at_the_limit_and_members_are_not() {
     let net = TestNet::default();
     let few = Knobs {
-        peer_connections_max: 2,
+        peer_connections_max: 4,
         ..knobs()
     };
     let one = start(&net, 1, few, 64).await;
     let open = async || Net::new(net.clone()).connect(&address(1)).await.unwrap();
-    let (_oldest, _newer) = (open().await, open().await);
+    let (oldest, _newer) = (open().await, open().await);
     let mut members = Vec::new();
     for purpose in [Purpose::Raft, Purpose::Rpc] {
         let (read, write) = tokio::io::split(open().await);
@@ -238,12 +238,11 @@ async fn strangers_are_evicted_at_the_limit_and_members_are_not() {
         assert_eq!(reader.next().await.unwrap().unwrap().kind, Kind::Welcome);
         members.push((reader, writer));
     }
-    one.refusal("connection limit of 2 reached").await;
-    let mut third = FrameReader::new(open().await, 1 << 20);
+    let mut oldest = FrameReader::new(oldest, 1 << 20);
     let closed = one
         .env
         .clock
-        .timeout(knobs().connect_timeout / 2, third.next());
+        .timeout(knobs().connect_timeout / 2, oldest.next());
     assert!(closed.await.unwrap().unwrap().is_none());
 }
 

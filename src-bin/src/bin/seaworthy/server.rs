@@ -7,10 +7,11 @@
 
 use crate::start::{Ended, start};
 use crate::{logs, restart};
-use base::config::Config;
+use base::config::{Config, Limits};
 use base::knobs::Knobs;
 use cli::{Error, Exit};
 use handle::Handle;
+use rt::budget::DEFAULT_BYTES;
 use rt::{Env, RecentLog, TaskGroup, real};
 use std::io;
 use std::time::Duration;
@@ -22,6 +23,11 @@ const STOP_GRACE: Duration = Duration::from_secs(2);
 /// File descriptors that clients cannot use: for log, store, snapshots, other nodes (at most 256
 /// connections), and clients that are being refused.
 const RESERVED_FILES: u64 = 512;
+
+/// Each port has at most one connection for so many bytes of `limits.memory_bytes`: the buffers of
+/// a connection are outside that budget.
+const CONNECTION_BYTES: usize = 256 << 10;
+const CONNECTIONS_MIN: usize = 256;
 
 /// Runs a node until it ends.
 pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
@@ -46,6 +52,7 @@ pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
         );
         config.limits.connections_max = most;
     }
+    share_memory(&mut config.limits, real::memory_limit());
     let mut signals = Signals::new()
         .map_err(|error| Error::local(format!("cannot listen for signals: {error}"), ""))?;
     let knobs = Knobs::default();
@@ -91,6 +98,17 @@ pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
         reason = signals.stop() => Err(forced_stop(&format!("second {reason}"))),
         () = clock.sleep(stop_bound) => Err(forced_stop(&format!("not stopped within {stop_bound:?}"))),
     }
+}
+
+/// Gives clients a quarter of the `memory` of this process, unless the setting says otherwise. The
+/// rest is for the state, its caches and snapshots, and the buffers of connections.
+fn share_memory(limits: &mut Limits, memory: Option<u64>) {
+    let quarter = memory.and_then(|bytes| usize::try_from(bytes / 4).ok());
+    limits.memory_bytes = limits.memory_bytes_or(quarter.unwrap_or(DEFAULT_BYTES));
+    let most = (limits.memory_bytes / CONNECTION_BYTES).max(CONNECTIONS_MIN);
+    limits.connections_max = limits.connections_max.min(most);
+    let (memory_bytes, connections_max) = (limits.memory_bytes, limits.connections_max);
+    tracing::info!(memory_bytes, connections_max, "limits for clients");
 }
 
 /// The number of client connections for each of the `listeners` of a process with `open_files`
