@@ -17,6 +17,7 @@ mod register;
 mod repair;
 mod rotation;
 mod secrets;
+mod service_size;
 mod services;
 mod site;
 mod site_topics;
@@ -279,15 +280,27 @@ impl Fleet {
         }
     }
 
-    /// Drops the specifications of `service` that neither the service nor any of its tasks needs.
+    /// The versions of a service whose specifications are kept, oldest first.
+    pub fn versions(&self, service: ServiceId) -> impl DoubleEndedIterator<Item = u64> + use<> {
+        let kept = self.specs.range((service, 0)..=(service, u64::MAX));
+        kept.map(|(key, _)| key.1).collect::<Vec<_>>().into_iter()
+    }
+
+    /// Drops the specifications of `service` that neither the service nor any of its tasks needs,
+    /// except for the newest ones.
     fn gc_specs(&mut self, service: ServiceId) {
         let entry = self.view.services.get(&service);
         let named = entry.into_iter().flat_map(|service| {
             let both = std::iter::once(&service.current).chain(&service.previous);
             both.map(|version| version.template_version)
         });
+        let newest = self.versions(service).rev();
+        let newest = newest.take(entry.map_or(0, |_| crate::VERSIONS_KEPT));
         let tasks = self.view.tasks.of_service(service);
-        let needed: BTreeSet<u64> = named.chain(tasks.map(|task| task.version)).collect();
+        let needed: BTreeSet<u64> = named
+            .chain(tasks.map(|task| task.version))
+            .chain(newest)
+            .collect();
         let kept = self.specs.range((service, 0)..=(service, u64::MAX));
         let kept = kept.map(|(key, _)| *key);
         let gone: Vec<_> = kept

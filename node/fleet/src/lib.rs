@@ -84,7 +84,7 @@ pub struct Fleet {
     /// More about each worker than the scheduler needs.
     pub worker_details: PersistentMap<WorkerId, WorkerDetails>,
     /// More about each service than the scheduler needs.
-    pub service_times: PersistentMap<ServiceId, ServiceTimes>,
+    pub service_details: PersistentMap<ServiceId, ServiceDetails>,
     /// The specification of each version that a task or a service still needs, by service and
     /// version.
     pub specs: PersistentMap<(ServiceId, u64), Arc<Spec>>,
@@ -163,12 +163,25 @@ pub struct WorkerDetails {
     pub changed_ms: u64,
 }
 
-/// Times of a service that the scheduler does not need.
+/// Specifications of each service that are kept for rollbacks.
+const VERSIONS_KEPT: usize = 5;
+
+/// What the scheduler does not need of a service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServiceTimes {
+pub struct ServiceDetails {
     pub created_ms: u64,
     /// When its specification last changed, milliseconds since the Unix epoch.
     pub updated_ms: u64,
+    pub size: ServiceSize,
+}
+
+/// The memory that a service takes on a manager, about.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceSize {
+    /// All its specifications that are kept.
+    pub specs_bytes: u64,
+    /// Each of its tasks.
+    pub task_bytes: u64,
 }
 
 /// Which nodes a token lets join.

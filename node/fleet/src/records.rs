@@ -13,7 +13,7 @@ use super::recent::RecentChanges;
 use super::secret::{Keyring, Secret};
 use super::site::Site;
 use super::streams::{Broker, Partition, Topic};
-use super::{Event, Fleet, ServiceTimes, TaskDetails, Token, WorkerDetails};
+use super::{Event, Fleet, ServiceDetails, TaskDetails, Token, WorkerDetails};
 use base::types::{GroupId, NodeId, ServiceId, TaskId, WorkerId};
 use base::view::{Error, View};
 use bytes::Bytes;
@@ -31,7 +31,7 @@ const JSON_LEN_USUAL: usize = 1 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
     Meta,
-    /// A service with its `ServiceTimes`.
+    /// A service with its `ServiceDetails`.
     Service(ServiceId),
     Spec(ServiceId, u64),
     /// A task with its `TaskDetails`.
@@ -148,9 +148,9 @@ impl Fleet {
                 self.view.next_task = meta.next_task;
             }
             Key::Service(id) => {
-                let stored: WithDetails<Service, ServiceTimes> = read(&key, value)?;
+                let stored: WithDetails<Service, ServiceDetails> = read(&key, value)?;
                 self.view.services.insert(*id, stored.object);
-                self.service_times.insert(*id, stored.details);
+                self.service_details.insert(*id, stored.details);
             }
             Key::Spec(id, version) => {
                 let spec: Spec = read(&key, value)?;
@@ -245,7 +245,7 @@ impl Fleet {
                 is_sole_site: self.is_sole_site,
             })),
             Key::Service(id) => {
-                with_details(self.view.services.get(id)?, self.service_times.get(id)?)
+                with_details(self.view.services.get(id)?, self.service_details.get(id)?)
             }
             Key::Spec(id, version) => {
                 let spec = self.specs.get(&(*id, *version))?;

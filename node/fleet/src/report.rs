@@ -128,3 +128,14 @@ pub struct Observation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<ContainerAddress>,
 }
+
+impl Observation {
+    /// Most ports of a task, and most that its image exposes besides.
+    pub const PORTS_MAX: usize = 512;
+
+    /// Whether it is within the limits. No worker of this program exceeds them.
+    pub fn is_within_limits(&self) -> bool {
+        let exposed = self.container.as_ref().map_or(0, |one| one.exposed.len());
+        self.ports.len().max(exposed) <= Self::PORTS_MAX
+    }
+}

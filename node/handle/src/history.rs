@@ -3,6 +3,7 @@
 
 use crate::{Handle, Request, overloaded};
 use base::error::Error;
+use rt::budget::Reservation;
 use state::{HistoryQuery, WatchBatch};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
@@ -15,6 +16,14 @@ impl Handle {
     /// History of a key range, as far as this node has applied it. [`Handle::subscribe_status`]
     /// shows when there is more.
     pub async fn history(&self, query: HistoryQuery) -> Result<WatchBatch, Error> {
+        self.read_history(query, None).await
+    }
+
+    pub(crate) async fn read_history(
+        &self,
+        query: HistoryQuery,
+        memory: Option<Reservation>,
+    ) -> Result<WatchBatch, Error> {
         let waiting = self
             .clock
             .timeout(self.timeout, self.history_places.acquire());
@@ -24,7 +33,11 @@ impl Handle {
         };
         self.check_site_watch()?;
         let deadline = self.deadline(None);
-        self.send_request(deadline, false, |reply| Request::History { query, reply })
-            .await
+        self.send_request(deadline, false, |reply| Request::History {
+            query,
+            memory,
+            reply,
+        })
+        .await
     }
 }

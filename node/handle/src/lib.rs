@@ -9,7 +9,7 @@
 //! value; [`key_distribution`], distribution of the data key to all managers; [`certificates`], the
 //! certificate authority and this manager's certificates. [`backup`]: what a backup needs.
 //! [`site`]: writes and reads of keys, which depend on the role of the site. `history`: reads for
-//! watches. `members`: membership changes.
+//! watches. [`memory`]: the same for clients. `members`: membership changes.
 
 pub mod backup;
 pub mod certificates;
@@ -18,6 +18,7 @@ pub mod key_distribution;
 mod keys;
 pub mod last_seen;
 mod members;
+pub mod memory;
 pub mod metrics;
 mod put_secret;
 pub mod repair;
@@ -44,6 +45,7 @@ use fleet::access::AuthMode;
 use fleet::publisher::Subscriber;
 use fleet::{Fleet, worker_protocol};
 use identity::{Peer, Subject, Tls, TrustBundle};
+use rt::budget::Reservation;
 use rt::{Clock, Instant};
 use serde::Serialize;
 use state::command::{Command, Done, FleetCommand, Get, GetDone, Member, Op, Outcome, Refused};
@@ -161,6 +163,10 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// True while writes are refused because the disk is nearly full.
     pub read_only: bool,
+    /// True while a write to a log, or to the store, has not ended for some seconds.
+    pub is_disk_stalled: bool,
+    /// True while this node has heard a leader for some seconds without a connection to it.
+    pub cannot_call_leader: bool,
     /// Why the last snapshot could not be written or fetched from the leader; none if all is well.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_snapshot: Option<String>,
@@ -240,11 +246,14 @@ pub enum Request {
         query: Get,
         consistency: Consistency,
         deadline: Instant,
+        /// See [`memory::cover`].
+        memory: Option<Reservation>,
         reply: Reply<(GetDone, ReadFreshness)>,
     },
     /// Reads the history from a revision on, from this node's own store.
     History {
         query: HistoryQuery,
+        memory: Option<Reservation>,
         /// Sent immediately, with an empty batch, if nothing is newer.
         reply: Reply<WatchBatch>,
     },
@@ -528,7 +537,7 @@ impl Handle {
             count_only: true,
             ..Get::default()
         };
-        let (_, stamp) = self.read_state(query, consistency, timeout).await?;
+        let (_, stamp) = self.read_state(query, consistency, timeout, None).await?;
         Ok((self.fleet(), stamp))
     }
 
@@ -601,12 +610,14 @@ impl Handle {
         query: Get,
         consistency: Consistency,
         timeout: Option<Duration>,
+        memory: Option<Reservation>,
     ) -> Result<(GetDone, ReadFreshness), Error> {
         let deadline = self.deadline(timeout);
         self.send_request(deadline, false, |reply| Request::Read {
             query,
             consistency,
             deadline,
+            memory,
             reply,
         })
         .await

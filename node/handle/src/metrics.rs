@@ -11,10 +11,12 @@
 //! `quanta::Instant::now()` once before its first run. Seven gauges have documented names that end
 //! in `_total`, like those of counters: docs/decisions/gauges-named-total.md.
 
+mod clients;
 mod fleet;
 mod streams;
 mod table;
 
+pub use clients::{Outcomes, RequestKind};
 pub use fleet::TaskCounts;
 pub use streams::{CopyLag, LedPartition, StreamReport};
 pub use table::Values;
@@ -53,6 +55,7 @@ struct Inner {
     /// outdated value stays.
     reported_peers: Mutex<BTreeSet<String>>,
     streams: streams::StreamSeries,
+    requests: clients::RequestSeries,
     /// Free space and size of the disk, bytes. A gauge cannot be read back.
     disk: [AtomicU64; 2],
 }
@@ -99,6 +102,7 @@ impl Metrics {
             http: Mutex::default(),
             reported_peers: Mutex::default(),
             streams: streams::StreamSeries::default(),
+            requests: clients::RequestSeries::default(),
             disk: Default::default(),
         }));
         metrics.reset_fleet();
@@ -243,12 +247,9 @@ impl Metrics {
         )
     }
 
-    pub fn set_connections(&self, open: usize) {
-        self.connections.set(open as f64);
-    }
-
-    pub fn count_refused_connection(&self) {
-        self.connections_refused.increment(1);
+    pub fn observe_connections(&self, port: &rt::serve::Port) {
+        self.connections.set(port.open() as f64);
+        self.connections_refused.absolute(port.refused());
     }
 
     pub fn count_shed_request(&self, class: &'static str) {
@@ -409,6 +410,11 @@ mod tests {
         metrics.observe_http("PUT", "/v1/kv/{key}", 200, Duration::from_millis(1));
         metrics.observe_storage("put", "success", Duration::from_micros(20));
         metrics.count_shed_request("low");
+        metrics.set_conditions("no_leader", true, 0);
+        metrics.observe_kafka("Produce", 0, Duration::from_millis(1));
+        metrics.observe_etcd("KV/Put", 14, Some(Duration::from_millis(1)));
+        let clock = rt::real::env("test").unwrap().clock;
+        metrics.observe_budget(&rt::budget::Budget::new(&clock, 1 << 20));
         metrics.set_replication_lag("2", 4);
         metrics.set_nodes("manager", "active", 3);
         metrics.count_records_in("orders", 1, 80);

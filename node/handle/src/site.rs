@@ -8,6 +8,7 @@ use fleet::Fleet;
 use fleet::secret::Version;
 use fleet::site::{Site, SiteRole};
 use rt::Instant;
+use rt::budget::Reservation;
 use secrets::Plaintext;
 use state::command::{Command, Done, Get, GetDone, Op, Outcome};
 use state::site::{Feed, FeedQuery, NO_LEASE, SiteCommand};
@@ -57,11 +58,21 @@ impl Handle {
         consistency: Consistency,
         timeout: Option<Duration>,
     ) -> Result<(GetDone, ReadFreshness), Error> {
+        self.read_keys(query, consistency, timeout, None).await
+    }
+
+    pub(crate) async fn read_keys(
+        &self,
+        query: Get,
+        consistency: Consistency,
+        timeout: Option<Duration>,
+        memory: Option<Reservation>,
+    ) -> Result<(GetDone, ReadFreshness), Error> {
         // Before the read, so that the keys are at least this new.
         let (synced_ms, refusal) = self
             .site()
             .map_or((None, None), |site| (site.synced_ms, site.refusal()));
-        let (done, mut fresh) = self.read_state(query, consistency, timeout).await?;
+        let (done, mut fresh) = self.read_state(query, consistency, timeout, memory).await?;
         let Some(reason) = refusal.or_else(|| self.not_primary()) else {
             return Ok((done, fresh));
         };

@@ -58,6 +58,8 @@ pub fn status() -> Status {
         store_bytes: 0,
         members: vec![member(1, Role::Leader), member(2, Role::Learner)],
         read_only: false,
+        is_disk_stalled: false,
+        cannot_call_leader: false,
         no_snapshot: None,
         older_cluster: None,
         elections: 1,

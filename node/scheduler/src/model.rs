@@ -199,6 +199,9 @@ pub struct ServiceVersion {
     /// Whether all tasks had this template at some time. True for the first version.
     #[serde(default)]
     pub rolled_out: bool,
+    /// Whether its limits for calls were changed after its template was introduced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_later_limits: bool,
     /// Shared, because the whole fleet is copied with each entry that changes it.
     #[serde(with = "service::serde_arc")]
     pub spec: Arc<Spec>,
@@ -416,6 +419,7 @@ impl Service {
                 version: 1,
                 template_version: 1,
                 rolled_out: true,
+                has_later_limits: false,
                 spec: Arc::new(spec),
             },
             previous: None,
@@ -460,6 +464,8 @@ impl Service {
     pub fn set_spec(&mut self, spec: Spec, now_ms: u64) {
         let version = self.current.version + 1;
         if !self.current.spec.needs_rollout(&spec) {
+            let before = self.current.spec.traffic;
+            self.current.has_later_limits |= before.with_limits_of(&spec.traffic) != before;
             self.current.version = version;
             self.current.spec = Arc::new(spec);
             return;
@@ -471,6 +477,7 @@ impl Service {
             version,
             template_version,
             rolled_out: back.is_some_and(|previous| previous.rolled_out),
+            has_later_limits: false,
             spec: Arc::new(spec),
         };
         let before = std::mem::replace(&mut self.current, revision);
@@ -481,25 +488,37 @@ impl Service {
         self.rollout = Rollout::started(Phase::Running, now_ms);
     }
 
-    /// Returns to the template of the rollback target, with the current number of copies, class,
-    /// feature and objective: an incident may depend on them. Does nothing without a target.
+    /// The specification with which this service returns to `earlier`. It keeps the number of
+    /// copies, class, feature and objective, and limits for calls that were set after the last
+    /// rollout began: an incident may depend on them.
+    pub fn restored(&self, earlier: &Spec) -> Spec {
+        let (current, has_port) = (&self.current.spec, earlier.is_reachable());
+        let keeps_limits = self.current.has_later_limits && has_port;
+        Spec {
+            mode: current.mode,
+            replicas: current.replicas,
+            class: current.class,
+            feature: current.feature.clone().filter(|_| has_port),
+            slo: current.slo.filter(|_| has_port),
+            traffic: match keeps_limits {
+                true => earlier.traffic.with_limits_of(&current.traffic),
+                false => earlier.traffic,
+            },
+            ..earlier.clone()
+        }
+    }
+
+    /// Returns to the rollback target. Does nothing without one.
     pub fn roll_back(&mut self, now_ms: u64) {
         let Some(previous) = self.rollback_target() else {
             return;
         };
-        let (current, has_port) = (&self.current.spec, previous.spec.is_reachable());
         let revision = ServiceVersion {
             version: self.current.version + 1,
             template_version: previous.template_version,
             rolled_out: true,
-            spec: Arc::new(Spec {
-                mode: current.mode,
-                replicas: current.replicas,
-                class: current.class,
-                feature: current.feature.clone().filter(|_| has_port),
-                slo: current.slo.filter(|_| has_port),
-                ..Spec::clone(&previous.spec)
-            }),
+            has_later_limits: self.current.has_later_limits,
+            spec: Arc::new(self.restored(&previous.spec)),
         };
         let is_aborted = self.ramp().is_some();
         self.previous = Some(std::mem::replace(&mut self.current, revision));

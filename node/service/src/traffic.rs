@@ -81,6 +81,18 @@ fn is_zero(number: &u32) -> bool {
 }
 
 impl Traffic {
+    /// These settings, but with the limits for connections of `other`.
+    pub fn with_limits_of(self, other: &Traffic) -> Traffic {
+        Traffic {
+            connections_max: other.connections_max,
+            waiting_max: other.waiting_max,
+            rate_max: other.rate_max,
+            burst_max: other.burst_max,
+            shed: other.shed,
+            ..self
+        }
+    }
+
     /// Adds the errors of the tables in [`crate::resilience`].
     pub(crate) fn check_tables(&self, routes: &[Route], faults: &mut Vec<String>) {
         self.timeouts.check(faults);

@@ -56,7 +56,7 @@ pub use conf::{ConfEntry, Genesis, MemberChange, genesis, member, members};
 pub use fleet_commands::is_readable;
 pub use lease::{lease, lease_keys, leases};
 pub use memory::Memory;
-pub use read::{HistoryQuery, ReadError, WatchBatch, history, read};
+pub use read::{HistoryQuery, PREVIOUS_BYTES_MAX, ReadError, WatchBatch, history, read};
 pub use record::{Applied, FORMAT, Lease, Meta, applied, meta};
 pub use restart::{Gaps, Restart, Restarted, first_member_after, restart};
 pub use txn::{Access, TXN_DEPTH_MAX};

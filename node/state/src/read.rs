@@ -22,10 +22,31 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct WatchBatch {
     /// Events, oldest first; empty if none match.
     pub events: Vec<KeyEvent>,
-    /// For each event, the record before it; empty if not requested.
+    /// For each event, the record before it; empty if not requested. Shorter than `events` if the
+    /// last revision has replaced more than [`PREVIOUS_BYTES_MAX`].
     pub previous: Vec<Option<KeyValue>>,
     /// The watch has covered everything up to and including this revision.
     pub through: Revision,
+}
+
+impl WatchBatch {
+    /// Its size in memory, about.
+    pub fn bytes(&self) -> usize {
+        let records = self.events.iter().map(|event| &event.kv);
+        bytes_of(records.chain(self.previous.iter().flatten()))
+    }
+}
+
+impl GetDone {
+    /// Its size in memory, about.
+    pub fn bytes(&self) -> usize {
+        bytes_of(self.kvs.iter())
+    }
+}
+
+fn bytes_of<'r>(records: impl Iterator<Item = &'r KeyValue>) -> usize {
+    let bytes = records.map(|kv| size_of::<KeyEvent>() + kv.key.len() + kv.value.len());
+    bytes.sum()
 }
 
 /// Read budget. All reads that share a budget use it up together.
@@ -86,6 +107,9 @@ const SELECTED_BYTES_MAX: usize = 64 << 20;
 const UNDONE_BYTES_MAX: usize = 64 << 20;
 /// A history page ends after the revision that makes it exceed this size, bytes.
 const HISTORY_BYTES_MAX: usize = 4 << 20;
+/// A history page has no further old records when it has this size, bytes. One small command can
+/// replace gigabytes.
+pub const PREVIOUS_BYTES_MAX: usize = 32 << 20;
 /// Maximum number of events that one history page reads, whether they match or not.
 const HISTORY_SCAN_MAX: usize = 10_000;
 /// As [`HISTORY_SCAN_MAX`], in bytes.
@@ -661,7 +685,7 @@ pub fn history(
         let past: StoredEvent = decode("event", raw)?;
         if span.contains(&past.event.kv.key) {
             bytes += past.event.encoded_len();
-            if query.with_previous {
+            if query.with_previous && bytes < PREVIOUS_BYTES_MAX {
                 let before = match past.event.prev_revision {
                     0 => None,
                     prev => Some(self::event(view, prev, past.prev_sub)?.event.kv),

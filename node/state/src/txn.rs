@@ -6,8 +6,8 @@
 
 use super::apply::{Abort, Batch, CommandContext, refuse};
 use super::command::{
-    Compare, Done, Get, GetDone, KeyValue, Relation, Step, StepDone, Target, Txn, TxnDone, TxnOp,
-    TxnStep,
+    Command, Compare, Done, Get, GetDone, KeyValue, Op, Relation, Step, StepDone, Target, Txn,
+    TxnDone, TxnOp, TxnStep,
 };
 use super::kv::{check_delete, check_put, check_span, invalid};
 use super::read::{self, KeyRange, ReadError, TXN_READ_BUDGET};
@@ -30,7 +30,44 @@ pub enum Access {
     Write,
 }
 
+impl Command {
+    /// The most bytes of records in its outcome, if no value is longer than `value_bytes_max`.
+    pub fn result_bytes_max(&self, value_bytes_max: usize) -> usize {
+        let records = match &self.op {
+            Some(Op::Put(put)) => put.prev.into(),
+            Some(Op::Delete(delete)) => records_of(delete.prev, &delete.range_end, delete.limit),
+            Some(Op::Txn(txn)) => txn.records_max(),
+            _ => 0,
+        };
+        let most = crate::RESULT_BYTES_MAX.max(value_bytes_max);
+        records.saturating_mul(value_bytes_max).min(most)
+    }
+}
+
+/// The most records that a step returns.
+fn records_of(returns_records: bool, range_end: &[u8], limit: u64) -> usize {
+    match (range_end, limit) {
+        _ if !returns_records => 0,
+        ([], _) => 1,
+        (_, 0) => usize::MAX,
+        (_, limit) => usize::try_from(limit).unwrap_or(usize::MAX),
+    }
+}
+
 impl Txn {
+    /// The most records that either branch returns.
+    fn records_max(&self) -> usize {
+        let of_step = |op: &TxnOp| match &op.step {
+            Some(TxnStep::Put(put)) => put.prev.into(),
+            Some(TxnStep::Delete(one)) => records_of(one.prev, &one.range_end, one.limit),
+            Some(TxnStep::Get(get)) => records_of(!get.count_only, &get.range_end, get.limit),
+            Some(TxnStep::Txn(txn)) => txn.records_max(),
+            None => 0,
+        };
+        let of_branch = |ops: &[TxnOp]| ops.iter().map(of_step).fold(0, usize::saturating_add);
+        of_branch(&self.success).max(of_branch(&self.failure))
+    }
+
     /// The key ranges that the transaction may access, each as key and end as in [`Get`].
     pub fn ranges(&self) -> Box<dyn Iterator<Item = (Access, &Bytes, &[u8])> + '_> {
         let compares = self.compare.iter();

@@ -11,6 +11,9 @@ use std::borrow::Cow;
 /// Longest records of a compressed batch that are opened, bytes.
 pub const OPENED_BYTES_MAX: usize = 16 << 20;
 
+/// Most headers of a record that is decoded. Each takes far more memory than bytes in the batch.
+pub const HEADERS_MAX: i64 = 10_000;
+
 /// Why the records of a batch cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordsError {
@@ -18,6 +21,8 @@ pub enum RecordsError {
     TooLong,
     #[error("they cannot be decompressed: {0}")]
     Compression(String),
+    #[error("one has more than {HEADERS_MAX} headers")]
+    TooManyHeaders,
     #[error("they are invalid")]
     Invalid,
 }
@@ -116,43 +121,104 @@ pub fn is_commit_marker(batch: &Bytes) -> Option<bool> {
     Some(*record.key?.get(3)? == 1)
 }
 
-/// The records of a batch with their offsets. Compressed ones are opened.
+/// The records of a batch with their offsets. Compressed ones are opened. Together they can take
+/// twenty times their bytes: [`Records`] decodes one at a time.
 pub fn decode(batch: &Bytes) -> Result<Vec<(i64, Record)>, RecordsError> {
-    let header = Header::parse(batch).map_err(|_| RecordsError::Invalid)?;
-    let body = batch.get(HEADER_BYTES..header.bytes);
-    let body = batch.slice_ref(body.ok_or(RecordsError::Invalid)?);
-    let body = match header.codec() {
-        0 => body,
-        codec => compression::open(codec, &body, OPENED_BYTES_MAX)?.into(),
-    };
-    decode_body(&header, &body).ok_or(RecordsError::Invalid)
+    Records::open(batch)?.collect()
 }
 
-fn decode_body(header: &Header, body: &Bytes) -> Option<Vec<(i64, Record)>> {
-    let mut rest = &body[..];
-    let mut records = Vec::new();
-    for _ in 0..header.record_count {
-        let (offset, timestamp, mut record) = next_record(header, &mut rest)?;
-        let key = take_bytes(&mut record)?.map(|key| body.slice_ref(key));
-        let value = take_bytes(&mut record)?.map(|value| body.slice_ref(value));
-        let mut headers = Vec::new();
-        for _ in 0..take_number(&mut record)? {
-            let name = String::from_utf8(take_bytes(&mut record)??.to_vec()).ok()?;
-            let value = take_bytes(&mut record)?.map(|value| body.slice_ref(value));
-            headers.push((name, value));
+/// The records of a batch that were not read yet, with their offsets. Ends after an error.
+pub struct Records {
+    header: Header,
+    body: Bytes,
+    /// Position of the next record in `body`.
+    at: usize,
+    left: i32,
+}
+
+impl Records {
+    /// Decompresses the batch if necessary.
+    pub fn open(batch: &Bytes) -> Result<Self, RecordsError> {
+        let header = Header::parse(batch).map_err(|_| RecordsError::Invalid)?;
+        let body = batch.get(HEADER_BYTES..header.bytes);
+        let body = batch.slice_ref(body.ok_or(RecordsError::Invalid)?);
+        let body = match header.codec() {
+            0 => body,
+            codec => compression::open(codec, &body, OPENED_BYTES_MAX)?.into(),
+        };
+        let left = header.record_count;
+        Ok(Records {
+            header,
+            body,
+            at: 0,
+            left,
+        })
+    }
+
+    /// Length of all records without compression.
+    pub fn opened_bytes(&self) -> usize {
+        self.body.len()
+    }
+
+    /// Skips the next records without decoding them, as long as `is_skipped` holds for their offset
+    /// and timestamp. Returns the offset of the record after them, if it is valid.
+    pub fn skip_records(&mut self, is_skipped: impl Fn(i64, i64) -> bool) -> Option<i64> {
+        while self.left > 0 {
+            let mut rest = &self.body[self.at..];
+            let (offset, timestamp, _) = next_record(&self.header, &mut rest)?;
+            if !is_skipped(offset, self.timestamp(timestamp)) {
+                return Some(offset);
+            }
+            (self.at, self.left) = (self.body.len() - rest.len(), self.left - 1);
         }
+        None
+    }
+
+    fn timestamp(&self, own: i64) -> i64 {
+        match self.header.has_append_time() {
+            true => self.header.max_timestamp,
+            false => own,
+        }
+    }
+
+    fn decode_next(&mut self) -> Result<(i64, Record), RecordsError> {
+        use RecordsError::Invalid;
+        let (body, mut rest) = (&self.body, &self.body[self.at..]);
+        let (offset, timestamp, mut record) =
+            next_record(&self.header, &mut rest).ok_or(Invalid)?;
+        let part = |record: &mut &[u8]| {
+            let part = take_bytes(record).ok_or(Invalid)?;
+            Ok(part.map(|part| body.slice_ref(part)))
+        };
+        let (key, value) = (part(&mut record)?, part(&mut record)?);
+        let count = take_number(&mut record).ok_or(Invalid)?;
+        if count > HEADERS_MAX {
+            return Err(RecordsError::TooManyHeaders);
+        }
+        let mut headers = Vec::new();
+        for _ in 0..count {
+            let name = String::from_utf8(part(&mut record)?.ok_or(Invalid)?.into());
+            headers.push((name.map_err(|_| Invalid)?, part(&mut record)?));
+        }
+        self.at = body.len() - rest.len();
         let record = Record {
-            timestamp: match header.has_append_time() {
-                true => header.max_timestamp,
-                false => timestamp,
-            },
+            timestamp: self.timestamp(timestamp),
             key,
             value,
             headers,
         };
-        records.push((offset, record));
+        Ok((offset, record))
     }
-    Some(records)
+}
+
+impl Iterator for Records {
+    type Item = Result<(i64, Record), RecordsError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let next = (self.left > 0).then(|| self.decode_next())?;
+        self.left = if next.is_ok() { self.left - 1 } else { 0 };
+        Some(next)
+    }
 }
 
 /// Whether each record of a checked batch has a key, as compacted topics require; and the length of

@@ -420,7 +420,7 @@ impl Fleet {
         // Emitted before the deletion, while the service still has a name.
         self.emit("service.deleted", id, message, at);
         self.view.apply(change, at.time_ms);
-        self.service_times.remove(&id);
+        self.service_details.remove(&id);
         self.recent.service_deleted(id, name);
         self.mark_dirty(Key::Service(id));
     }

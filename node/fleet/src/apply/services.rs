@@ -3,7 +3,7 @@
 use super::{EntryContext, Refused, refuse};
 use crate::command::{CommandResult, PutCondition};
 use crate::records::Key;
-use crate::{Fleet, NAMES_MAX, SPEC_BYTES_MAX, ServiceTimes};
+use crate::{Fleet, NAMES_MAX, SPEC_BYTES_MAX, ServiceDetails};
 use base::error::Refusal;
 use base::types::{ServiceId, TaskId};
 use scheduler::model::{Phase, Rollout, Service};
@@ -36,19 +36,22 @@ impl Fleet {
                 format!("the cluster has {NAMES_MAX} services, the maximum: remove some first");
             return refuse(Refusal::Conflict, message);
         }
+        self.check_service_size(spec)?;
         let id = ServiceId(at.index);
         let mut service = Service::new(id, spec.clone());
         service.reset_schedule(at.time_ms);
         self.view.services.insert(id, service);
-        let times = ServiceTimes {
+        let details = ServiceDetails {
             created_ms: at.time_ms,
             updated_ms: at.time_ms,
+            ..ServiceDetails::default()
         };
-        self.service_times.insert(id, times);
+        self.service_details.insert(id, details);
         // Task ids start at 1.
         self.view.next_task = self.view.next_task.max(TaskId(1));
         self.mark_dirty(Key::Service(id));
         self.retain_spec(id);
+        self.measure_service(id);
         let message = format!("service {} created", spec.name);
         self.emit("service.created", id, message, at);
         self.service_done(id)
@@ -87,6 +90,7 @@ impl Fleet {
             if spec.update.ramp.is_some() && !self.view.is_suspended {
                 check_ramp(service, &spec)?;
             }
+            self.check_service_size(&spec)?;
             self.set_spec(id, spec, "service.updated", at);
         }
         self.service_done(id)
@@ -167,6 +171,7 @@ impl Fleet {
         let id = service.id;
         if spec.replicas != replicas {
             spec.replicas = replicas;
+            self.check_service_size(&spec)?;
             self.set_spec(id, spec, "service.scaled", at);
         }
         self.service_done(id)
@@ -191,7 +196,6 @@ impl Fleet {
         }
         let id = service.id;
         self.roll_back(id, "requested by an operator", at);
-        self.gc_specs(id);
         self.service_done(id)
     }
 
@@ -305,7 +309,6 @@ impl Fleet {
         let before = before.map(|service| service.current.template_version);
         self.with_service(id, |service| service.set_spec(spec, at.time_ms));
         self.specification_changed(id, at);
-        self.gc_specs(id);
         let Some(service) = self.view.services.get(&id) else {
             return;
         };
@@ -332,10 +335,12 @@ impl Fleet {
 
     fn specification_changed(&mut self, id: ServiceId, at: EntryContext) {
         self.with_service(id, |service| service.reset_schedule(at.time_ms));
-        if let Some(times) = self.service_times.get_mut(&id) {
-            times.updated_ms = at.time_ms;
+        if let Some(details) = self.service_details.get_mut(&id) {
+            details.updated_ms = at.time_ms;
         }
         self.retain_spec(id);
+        self.gc_specs(id);
+        self.measure_service(id);
     }
 
     /// The service, unless it is being removed.

@@ -106,7 +106,7 @@ impl Fleet {
         let (id, spec) = (service.id, &service.current.spec);
         if spec.update.on_failure == OnFailure::Rollback && service.rollback_target().is_some() {
             self.roll_back(id, "its ramp was aborted", at);
-            return self.gc_specs(id);
+            return;
         }
         self.with_service(id, |service| service.rollout.phase = Phase::Paused);
         let message = format!(

@@ -126,6 +126,8 @@ unlabelled! {
     connections: Gauge "seaworthy_http_connections";
     /// Client connections refused because too many were open.
     connections_refused: Counter "seaworthy_http_connections_refused_total";
+    /// Resident memory of the process: the state, its caches, and what clients hold.
+    resident_bytes: Gauge "seaworthy_memory_resident_bytes";
     /// Keys in the store.
     keys: Gauge "seaworthy_storage_keys_total";
     /// Size of the store on disk.
@@ -134,7 +136,7 @@ unlabelled! {
     wal_bytes: Gauge "seaworthy_wal_size_bytes";
     /// Number of segment files of the write-ahead log.
     wal_segments: Gauge "seaworthy_wal_segments_total";
-    /// Time until an append to the write-ahead log is durable.
+    /// Time until an append to a write-ahead log is durable, of keys or of partitions.
     sync_seconds: Histogram(&SLOW_SECONDS) "seaworthy_wal_sync_duration_seconds";
     /// Snapshots taken or installed since this node started.
     snapshots: Counter "seaworthy_snapshots_total";
@@ -225,6 +227,46 @@ const LABELLED: &[Family] = &[
         "seaworthy_http_request_duration_seconds",
         Kind::Histogram(&SLOW_SECONDS),
         "Time from receiving a request's headers to sending the response headers, by route.",
+    ),
+    family(
+        "seaworthy_kafka_requests_total",
+        Kind::Counter,
+        "Answered Kafka requests, by request and by the first error code of the answer; 0 for none.",
+    ),
+    family(
+        "seaworthy_kafka_request_duration_seconds",
+        Kind::Histogram(&SLOW_SECONDS),
+        "Time from receiving a Kafka request to its answer. Fetch, JoinGroup and SyncGroup wait on purpose.",
+    ),
+    family(
+        "seaworthy_etcd_requests_total",
+        Kind::Counter,
+        "Ended calls of etcd's protocol, by request and gRPC status code.",
+    ),
+    family(
+        "seaworthy_etcd_request_duration_seconds",
+        Kind::Histogram(&SLOW_SECONDS),
+        "Duration of calls of etcd's protocol, by request, except for streams, locks and campaigns.",
+    ),
+    family(
+        "seaworthy_health_conditions",
+        Kind::Gauge,
+        "Objects with each condition of `/health`, as far as this manager knows, by kind and severity.",
+    ),
+    family(
+        "seaworthy_memory_budget_bytes",
+        Kind::Gauge,
+        "The part of `limits.memory_bytes` for each purpose: calls and watches, requests, answers.",
+    ),
+    family(
+        "seaworthy_memory_used_bytes",
+        Kind::Gauge,
+        "Memory that clients hold, by purpose.",
+    ),
+    family(
+        "seaworthy_memory_shortages_total",
+        Kind::Counter,
+        "How often a client had to wait for memory or was refused, by purpose.",
     ),
     family(
         "seaworthy_storage_operations_total",

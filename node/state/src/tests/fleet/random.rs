@@ -402,7 +402,7 @@ impl Pair {
         let snapshot = &fleet.view;
         assert!(snapshot.tasks.keys().eq(fleet.task_details.keys()));
         assert!(snapshot.workers.keys().eq(fleet.worker_details.keys()));
-        assert!(snapshot.services.keys().eq(fleet.service_times.keys()));
+        assert!(snapshot.services.keys().eq(fleet.service_details.keys()));
         for task in snapshot.tasks.values() {
             let spec = fleet.specs.contains_key(&(task.service, task.version));
             assert!(spec, "the specification of {task:?} is kept");

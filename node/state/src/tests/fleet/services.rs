@@ -53,7 +53,7 @@ fn service_name_is_unique() {
     let id = test.create(spec("web", 2));
     assert_eq!(id, ServiceId(test.index));
     assert_eq!(test.event_kinds(), ["service.created"]);
-    assert_eq!(test.fleet.service_times[&id].created_ms, test.now_ms);
+    assert_eq!(test.fleet.service_details[&id].created_ms, test.now_ms);
     let again = Command::ServiceCreate {
         spec: spec("web", 2),
     };
@@ -338,9 +338,14 @@ fn specification_is_kept_while_a_task_uses_it() {
     let mut third = second("web");
     third.command.push("3".to_owned());
     test.apply_ok(update(third));
-    // The second version was never fully rolled out, and no task has it.
+    for number in 4..=8 {
+        let mut next = second("web");
+        next.command.push(number.to_string());
+        test.apply_ok(update(next));
+    }
+    // The newest five, and the first one, which a task has.
     let versions = |test: &TestFleet| test.fleet.specs.keys().map(|key| key.1).collect::<Vec<_>>();
-    assert_eq!(versions(&test), [1, 3]);
+    assert_eq!(versions(&test), [1, 4, 5, 6, 7, 8]);
     assert_eq!(*test.fleet.specs[&(id, 1)], spec("web", 2));
 }
 
@@ -654,4 +659,20 @@ fn number_of_services_and_volumes_is_limited() {
     assert!(refused(Command::ServiceCreate { spec }).contains("10000 services"));
     let (name, worker) = ("more".to_owned(), None);
     assert!(refused(Command::VolumeCreate { name, worker }).contains("10000 volumes"));
+}
+
+#[test]
+fn all_services_together_have_a_limit() {
+    let mut test = TestFleet::new();
+    for number in 0..10 {
+        test.create(spec(&format!("s{number}"), 10_000));
+    }
+    test.create(spec("last", 1));
+    let spec = spec("more", 10_000);
+    for command in [scale("last", 10_000), Command::ServiceCreate { spec }] {
+        let refusal = test.refused(command, "about 100,000 tasks");
+        assert_eq!(refusal, Refusal::Conflict);
+    }
+    test.apply_ok(scale("s0", 1));
+    test.apply_ok(scale("last", 10_000));
 }

@@ -1,0 +1,82 @@
+//! Reads and writes for a client: their results count in its share of the memory.
+//!
+//! The size of a read's result is known only after the read. So the I/O thread reads first, and
+//! drops a result for which the client has no room. The client then waits for that much memory,
+//! and reads again. Each thread has only one result that no reservation covers.
+
+use crate::{Consistency, Handle, ReadFreshness};
+use base::error::{Code, Error};
+use rt::Instant;
+use rt::budget::{Exhausted, Reservation};
+use state::command::{Command, Get, GetDone, Outcome};
+use state::{HistoryQuery, WatchBatch};
+use std::time::Duration;
+
+/// Keeps the result of a read if `memory` has room for it and for its encoded form. `bytes` is its
+/// size.
+pub fn cover<T>(memory: Option<&Reservation>, result: T, bytes: usize) -> Result<T, Exhausted> {
+    memory.map_or(Ok(()), |memory| memory.try_resize(2 * bytes))?;
+    Ok(result)
+}
+
+impl Handle {
+    /// As [`Handle::read`]. `memory` covers the result.
+    pub async fn read_within(
+        &self,
+        memory: &Reservation,
+        query: Get,
+        consistency: Consistency,
+        timeout: Option<Duration>,
+    ) -> Result<(GetDone, ReadFreshness), Error> {
+        let deadline = self.deadline(timeout);
+        let mut timeout = timeout;
+        let read = || {
+            let reading = self.read_keys(query.clone(), consistency, timeout, Some(memory.clone()));
+            timeout = Some(deadline.since(self.clock.now()));
+            reading
+        };
+        repeat_with_room(memory, deadline, read).await
+    }
+
+    /// As [`Handle::history`]. `memory` covers the result.
+    pub async fn history_within(
+        &self,
+        memory: &Reservation,
+        query: HistoryQuery,
+    ) -> Result<WatchBatch, Error> {
+        let read = || self.read_history(query.clone(), Some(memory.clone()));
+        repeat_with_room(memory, self.deadline(None), read).await
+    }
+
+    /// As [`Handle::propose`]. A write cannot be repeated, so `memory` first grows to the largest
+    /// result. No value is longer than `value_bytes_max`.
+    pub async fn propose_within(
+        &self,
+        memory: &Reservation,
+        command: Command,
+        value_bytes_max: usize,
+        timeout: Option<Duration>,
+    ) -> Result<Outcome, Error> {
+        let bytes = command.result_bytes_max(value_bytes_max);
+        memory.resize(bytes, self.deadline(timeout)).await?;
+        self.propose(command, timeout).await
+    }
+}
+
+async fn repeat_with_room<T, F: Future<Output = Result<T, Error>>>(
+    memory: &Reservation,
+    deadline: Instant,
+    mut read: impl FnMut() -> F,
+) -> Result<T, Error> {
+    loop {
+        if let Some(bytes) = memory.refused() {
+            // It holds nothing while it waits.
+            memory.force(0);
+            memory.resize(bytes, deadline).await?;
+        }
+        match read().await {
+            Err(error) if error.code == Code::Overloaded && memory.refused().is_some() => {}
+            done => return done,
+        }
+    }
+}
