@@ -422,6 +422,8 @@ fn initial_status(config: &Config) -> Status {
         store_bytes: 0,
         members: Vec::new(),
         read_only: false,
+        is_disk_stalled: false,
+        cannot_call_leader: false,
         no_snapshot: None,
         older_cluster: None,
         elections: 0,

@@ -8,11 +8,15 @@
 //! not used.
 
 use super::control_state::LeaseChange;
+use base::error::{Code, Error};
 use base::types::LeaseId;
 use rt::Instant;
-use state::command::ExpiredLease;
+use state::command::{Command, ExpiredLease, Op};
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// A leader with this many leases proposes no further grant. Each has a timer in memory.
+const LEASES_MAX: usize = 200_000;
 
 /// Timer of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +40,15 @@ pub(super) struct Leases {
 }
 
 impl Leases {
+    /// Refuses the grant of a lease at the limit.
+    pub(super) fn check_room(&self, command: &Command) -> Result<(), Error> {
+        if self.timers.len() < LEASES_MAX || !matches!(command.op, Some(Op::LeaseGrant(_))) {
+            return Ok(());
+        }
+        let message = format!("the cluster has {LEASES_MAX} leases, the maximum");
+        Err(Error::new(Code::Overloaded, message).hint("revoke leases, or wait until some expire"))
+    }
+
     /// Removes all timers. They are loaded again if `must_load`.
     pub(super) fn reset(&mut self, must_load: bool) {
         self.timers.clear();

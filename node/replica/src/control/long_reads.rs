@@ -63,6 +63,8 @@ impl DamageReporter {
 pub(super) struct ReadThreads {
     /// For current values of single keys.
     pub(super) keys: IoThread,
+    /// For the newest events.
+    pub(super) history: IoThread,
     /// For all other reads.
     ranges: IoThread,
     /// Limits the number of waiting long reads.
@@ -73,6 +75,7 @@ impl ReadThreads {
     pub(super) fn open(io_threads: &IoThreads) -> Self {
         ReadThreads {
             keys: io_threads.open("read"),
+            history: io_threads.open("history"),
             ranges: io_threads.open("ranges"),
             permits: Arc::new(Semaphore::new(WAITING_MAX)),
         }
@@ -116,22 +119,26 @@ impl Control {
         });
     }
 
-    /// Starts the long ones of `reads` and `queries`, and returns the others.
-    pub(super) fn start_long(
+    /// Starts the long ones of `reads`, and returns the others.
+    pub(super) fn start_long(&mut self, host: &Host, reads: Vec<Read>) -> Vec<Read> {
+        let (long, short): (Vec<Read>, _) = reads.into_iter().partition(Read::is_long);
+        long.into_iter()
+            .for_each(|read| self.start_range(host, read));
+        short
+    }
+
+    /// Starts those of `queries` that begin far back, and returns the others.
+    pub(super) fn start_far_history(
         &mut self,
         host: &Host,
-        reads: Vec<Read>,
         queries: Vec<HistoryRead>,
-    ) -> (Vec<Read>, Vec<HistoryRead>) {
-        let (long, short): (Vec<Read>, _) = reads.into_iter().partition(Read::is_long);
+    ) -> Vec<HistoryRead> {
         let behind =
             |query: &HistoryRead| self.revision.0.saturating_sub(query.query.from.0) > LAG_MAX;
         let (far, near): (Vec<HistoryRead>, _) = queries.into_iter().partition(behind);
-        long.into_iter()
-            .for_each(|read| self.start_range(host, read));
         far.into_iter()
             .for_each(|query| self.start_history_query(host, query));
-        (short, near)
+        near
     }
 
     /// Queues a long read.
@@ -363,7 +370,7 @@ mod tests {
     #[tokio::test]
     async fn abandoned_reads_of_keys_do_not_queue_behind_a_blocked_one() {
         let (home, mut env) = (tempfile::tempdir().unwrap(), real::env("n1").unwrap());
-        env.io_threads = stuck(env.io_threads.clone(), "read");
+        env.io_threads = stuck(stuck(env.io_threads.clone(), "read"), "history");
         let (clock, config) = (env.clock.clone(), Config::single_node(home.path()));
         let node = crate::testing::start(env, config, Knobs::default());
         let node = node.await.unwrap();

@@ -503,6 +503,10 @@ impl Control {
                 .hint("two nodes are configured with the same name"));
         }
         let token = if named().any(|one| one.peer == join.peer) {
+            if host.shared.fleet.fleet().access.mode != AuthMode::Off {
+                // A name and an address are no secrets, and a member can create any key.
+                check_token(host, join)?;
+            }
             // A node that lost its disk before it became a voter still becomes one.
             let earlier = named().map(|one| one.token).find(|token| *token != 0);
             if needs_admission && self.admission(host, join)?.is_none() {

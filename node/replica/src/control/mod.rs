@@ -178,6 +178,8 @@ impl Control {
             self.is_loading = false;
             host.shared.fleet.set_loaded();
             if self.stopping.is_none() {
+                // Other threads read the rest of the status as soon as they see the condition.
+                self.publish_status(host);
                 host.shared.set_condition(Condition::Running);
                 self.check_membership(host, host.now());
             }

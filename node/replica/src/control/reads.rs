@@ -9,7 +9,9 @@ use crate::host::stall::Pace;
 use crate::replica::{Input, RequestId};
 use base::error::{Code, Error, Leader};
 use base::types::Role;
+use handle::memory::cover;
 use handle::{Consistency, ReadFreshness, Reply};
+use rt::budget::Reservation;
 use rt::net::BoxFuture;
 use rt::{Instant, IoThreads};
 use state::command::{Get, GetDone};
@@ -29,12 +31,14 @@ pub(super) struct Read {
     /// Limit of a bounded read that does not ask the leader. One that does is linearizable, however
     /// long that takes.
     pub(super) max_age: Option<Duration>,
+    pub(super) memory: Option<Reservation>,
     pub(super) reply: Reply<(GetDone, ReadFreshness)>,
 }
 
 /// A history request.
 pub(super) struct HistoryRead {
     pub(super) query: HistoryQuery,
+    pub(super) memory: Option<Reservation>,
     pub(super) reply: Reply<WatchBatch>,
 }
 
@@ -45,6 +49,7 @@ type ReadResult = Result<(GetDone, ReadFreshness), Error>;
 pub(super) type ReadResponse = (Reply<(GetDone, ReadFreshness)>, ReadResult);
 
 /// Results of a batch of reads.
+#[derive(Default)]
 pub(crate) struct ReadsDone {
     /// Number of reads.
     count: usize,
@@ -62,8 +67,10 @@ pub(crate) struct Reads {
     /// History requests that wait for an I/O thread.
     history: Vec<HistoryRead>,
     pub(super) threads: ReadThreads,
-    /// The batch that is running.
+    /// The batch of reads that is running.
     running: Option<BoxFuture<'static, ReadsDone>>,
+    /// The same for history requests. Their results can be large, and must not delay reads.
+    running_history: Option<BoxFuture<'static, ReadsDone>>,
 }
 
 impl Reads {
@@ -75,6 +82,7 @@ impl Reads {
             history: Vec::new(),
             threads: ReadThreads::open(io_threads),
             running: None,
+            running_history: None,
         }
     }
 
@@ -109,15 +117,23 @@ impl Reads {
         self.history.retain(|query| !query.reply.is_closed());
     }
 
-    /// Waits for the running batch; never returns if there is none.
+    /// Waits for a running batch; never returns if there is none.
     pub(crate) async fn ended(&mut self) -> ReadsDone {
-        let Some(running) = &mut self.running else {
-            return std::future::pending().await;
-        };
-        let done = running.await;
-        self.running = None;
-        done
+        tokio::select! {
+            biased; // Requesters of reads still wait for their responses.
+            done = batch_ended(&mut self.running) => done,
+            done = batch_ended(&mut self.running_history) => done,
+        }
     }
+}
+
+async fn batch_ended(batch: &mut Option<BoxFuture<'static, ReadsDone>>) -> ReadsDone {
+    let Some(running) = batch else {
+        return std::future::pending().await;
+    };
+    let done = running.await;
+    *batch = None;
+    done
 }
 
 impl Control {
@@ -126,6 +142,7 @@ impl Control {
         &mut self,
         host: &mut Host,
         (query, consistency, reply): (Get, Consistency, Reply<(GetDone, ReadFreshness)>),
+        memory: Option<Reservation>,
         deadline: Instant,
     ) {
         if let Some(error) = host.removed_error() {
@@ -142,6 +159,7 @@ impl Control {
                 }
                 Consistency::Linearizable | Consistency::Local => None,
             },
+            memory,
             reply,
         };
         self.reads.waiting.insert(request, read);
@@ -158,6 +176,7 @@ impl Control {
         &mut self,
         host: &Host,
         query: HistoryQuery,
+        memory: Option<Reservation>,
         reply: Reply<WatchBatch>,
     ) {
         if let Some(error) = self.stale_history_error(host) {
@@ -170,7 +189,11 @@ impl Control {
             };
             drop(reply.send(Ok(nothing)));
         } else {
-            self.reads.history.push(HistoryRead { query, reply });
+            self.reads.history.push(HistoryRead {
+                query,
+                memory,
+                reply,
+            });
         }
     }
 
@@ -200,15 +223,39 @@ impl Control {
         Some(error.hint("watch another node, starting after the last `id`"))
     }
 
-    /// Serves the reads that are ready, as one batch on their I/O thread.
+    /// Serves the reads and the history requests that are ready, each as one batch on their I/O
+    /// thread.
     pub(crate) fn serve_reads(&mut self, host: &Host) {
-        if self.reads.running.is_some() {
+        if self.reads.running.is_none() {
+            self.serve_keys(host);
+        }
+        if self.reads.running_history.is_none() {
+            self.serve_history(host);
+        }
+    }
+
+    fn serve_history(&mut self, host: &Host) {
+        let queries = std::mem::take(&mut self.reads.history);
+        let queries = self.start_far_history(host, queries);
+        if queries.is_empty() {
             return;
         }
+        let (machine, alarm) = (self.group.applier.machine(), self.damage_reporter(host));
+        let job = self.reads.threads.history.run(move || {
+            let view = current_view(&machine);
+            let queries = queries.into_iter().filter(|query| !query.reply.is_closed());
+            queries.for_each(|query| execute_history_query(&view, query, &alarm));
+        });
+        self.reads.running_history = Some(Box::pin(async move {
+            job.await.ok(); // A closed I/O thread means that the node is stopping.
+            ReadsDone::default()
+        }));
+    }
+
+    fn serve_keys(&mut self, host: &Host) {
         let reads = std::mem::take(&mut self.reads.ready);
-        let queries = std::mem::take(&mut self.reads.history);
-        let (reads, queries) = self.start_long(host, reads, queries);
-        if reads.is_empty() && queries.is_empty() {
+        let reads = self.start_long(host, reads);
+        if reads.is_empty() {
             return;
         }
         let now = host.now();
@@ -227,12 +274,7 @@ impl Control {
             let answer = |read| execute_read(&view, read, range_max, age_ms, &alarm);
             // Requesters may have given up while this job waited for the view or the disk.
             let reads = reads.into_iter().filter(|read| !read.reply.is_closed());
-            let answers = reads.map(answer).collect();
-            queries
-                .into_iter()
-                .filter(|query| !query.reply.is_closed())
-                .for_each(|query| execute_history_query(&view, query, &alarm));
-            answers
+            reads.map(answer).collect()
         });
         self.reads.running = Some(Box::pin(async move {
             // A closed I/O thread returns no results: the node is stopping.
@@ -262,7 +304,11 @@ impl Control {
 /// Reads history and sends the response.
 pub(super) fn execute_history_query(
     view: &Result<StoreView, Error>,
-    HistoryRead { query, reply }: HistoryRead,
+    HistoryRead {
+        query,
+        memory,
+        reply,
+    }: HistoryRead,
     alarm: &DamageReporter,
 ) {
     let view = match view {
@@ -271,7 +317,11 @@ pub(super) fn execute_history_query(
     };
     let batch = state::history(view, &query, HISTORY_EVENTS_MAX);
     alarm.check(&batch);
-    drop(reply.send(batch.map_err(Error::from)));
+    let covered = batch.map_err(Error::from).and_then(|batch| {
+        let bytes = batch.bytes();
+        Ok(cover(memory.as_ref(), batch, bytes)?)
+    });
+    drop(reply.send(covered));
 }
 
 /// A view of the current state. There is none while an installed snapshot waits for disk space.
@@ -297,16 +347,14 @@ pub(super) fn execute_read(
     alarm.check(&answer);
     let answer = answer
         .map_err(Error::from)
-        .map(|(done, revision, applied_index)| {
-            let age_ms = age_ms.filter(|_| !linearizable);
-            (
-                done,
-                ReadFreshness {
-                    revision,
-                    applied_index,
-                    age_ms,
-                },
-            )
+        .and_then(|(done, revision, applied_index)| {
+            let (age_ms, bytes) = (age_ms.filter(|_| !linearizable), done.bytes());
+            let freshness = ReadFreshness {
+                revision,
+                applied_index,
+                age_ms,
+            };
+            Ok((cover(read.memory.as_ref(), done, bytes)?, freshness))
         });
     (read.reply, answer)
 }

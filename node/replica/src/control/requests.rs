@@ -141,10 +141,15 @@ impl Control {
                 query,
                 consistency,
                 deadline,
+                memory,
                 reply,
-            } => self.read(host, (query, consistency, reply), deadline),
+            } => self.read(host, (query, consistency, reply), memory, deadline),
             Request::Repair(request) => self.on_repair_request(host, request),
-            Request::History { query, reply } => self.read_history(host, query, reply),
+            Request::History {
+                query,
+                memory,
+                reply,
+            } => self.read_history(host, query, memory, reply),
             Request::SiteFeed { query, reply } => self.read_site_feed(host, query, reply),
             Request::Leases { id, reply } => self.read_leases(host, id, reply),
             Request::Dispatch {
@@ -427,7 +432,8 @@ impl Control {
             .hint("the command was not executed; upgrade all members first");
             return respond_with_error(responder, error);
         }
-        let checked = self.level.check(&command);
+        let checked = self.leases.check_room(&command);
+        let checked = checked.and_then(|()| self.level.check(&command));
         if let Err(error) = checked.and_then(|()| self.check_raise(host, &mut command)) {
             return respond_with_error(responder, error);
         }

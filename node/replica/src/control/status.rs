@@ -3,6 +3,7 @@
 
 use super::Control;
 use crate::host::Host;
+use crate::host::stall::SLOW;
 use base::types::{Index, NodeId, Revision, Role, Term};
 use handle::MemberStatus;
 use rt::Instant;
@@ -29,6 +30,8 @@ pub(super) struct StatusPublisher {
     role: Option<(Role, Term, NodeId)>,
     /// Time when they were last published.
     published_at: Instant,
+    /// Since when this node has had a leader, but no connection to it.
+    unconnected_since: Option<Instant>,
 }
 
 impl StatusPublisher {
@@ -39,6 +42,13 @@ impl StatusPublisher {
 }
 
 impl Control {
+    /// Whether this node has heard a leader for some time, and cannot call it. It gets no entries
+    /// then, because the leader does not get its responses.
+    pub(crate) fn cannot_call_leader(&self, now: Instant) -> bool {
+        let since = self.status.unconnected_since;
+        since.is_some_and(|since| now.since(since) >= SLOW)
+    }
+
     /// Publishes the status if it has changed. Subscribers are only woken if it has.
     pub(crate) fn publish_status(&mut self, host: &Host) {
         let (role, term, leader) = (self.raft().role(), self.raft().term(), self.raft().leader());
@@ -57,6 +67,16 @@ impl Control {
             self.member_statuses(host)
         });
         let detailed = members.is_some();
+        if let Some(members) = &members {
+            let of_leader = members.iter().find(|one| one.role == Role::Leader);
+            let is_unconnected = of_leader.is_some_and(|one| one.release.is_none());
+            let since = self.status.unconnected_since.unwrap_or(now);
+            self.status.unconnected_since = is_unconnected.then_some(since);
+        }
+        let (cannot_call_leader, is_disk_stalled) = (
+            self.cannot_call_leader(now),
+            host.is_log_stalled(now) || self.group.applier.stalled_since(now).is_some(),
+        );
         let no_snapshot = self.group.files.recent_error(now);
         let no_snapshot = no_snapshot.or_else(|| host.copy_problem(now));
         host.shared.status.send_if_modified(|status| {
@@ -72,6 +92,8 @@ impl Control {
                     != (commit, last, first)
                 || status.revision != self.revision
                 || status.read_only != host.disk.read_only
+                || (status.cannot_call_leader, status.is_disk_stalled)
+                    != (cannot_call_leader, is_disk_stalled)
                 || status.no_snapshot.as_deref() != no_snapshot
                 || status.id != host.identity.id
                 || members
@@ -90,6 +112,8 @@ impl Control {
             status.store_bytes = self.status.store_bytes;
             status.feature_level = self.level.current;
             status.read_only = host.disk.read_only;
+            (status.cannot_call_leader, status.is_disk_stalled) =
+                (cannot_call_leader, is_disk_stalled);
             status.no_snapshot = no_snapshot.map(str::to_owned);
             status.elections = self.status.elections;
             status.applied_index = applied;

@@ -164,7 +164,7 @@ impl<M: StateMachine> Applier<M> {
         self.stall.pace(now)
     }
 
-    pub(super) fn stalled_since(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn stalled_since(&self, now: Instant) -> Option<Instant> {
         self.stall.stalled_since(now)
     }
 

@@ -429,6 +429,16 @@ impl Host {
         self.unhealthy_reason(now).or_else(own)
     }
 
+    /// Whether a write to one of the logs takes far too long.
+    pub(crate) fn is_log_stalled(&self, now: Instant) -> bool {
+        let logs = [Some(&self.writer), self.groups_log.writer()];
+        let mut running = logs
+            .into_iter()
+            .flatten()
+            .filter_map(|log| log.running_for(now));
+        running.any(|time| time >= crate::host::stall::SLOW)
+    }
+
     /// Logs a warning if the disk is too slow for the profile.
     pub(super) fn warn_if_slow(&mut self, took: Duration) {
         let (now, profile) = (self.now(), self.shared.config.profile);

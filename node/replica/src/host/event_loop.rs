@@ -20,6 +20,7 @@ use crate::startup::StartupState;
 use crate::{Ended, Shared};
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, GroupId};
+use fleet::access::AuthMode;
 use handle::Request;
 use rand_core::RngCore;
 use rt::clock::{Deadline, Sleep};
@@ -244,6 +245,9 @@ impl EventLoop {
             LoopInput::Written(WriteResult::DiskFull) => host.on_log_disk_full(),
             LoopInput::Written(WriteResult::Failed(reason)) => host.fail(&format!("log: {reason}")),
             LoopInput::GroupsWritten(WriteResult::Done(persisted)) => {
+                if !persisted.took.is_zero() {
+                    host.shared.metrics.observe_sync(persisted.took);
+                }
                 self.groups.on_persisted(host, &persisted);
             }
             // The writer tries again. Nobody else has to wait for that.
@@ -340,9 +344,14 @@ impl EventLoop {
                 false => host.groups_unhealthy_reason(now),
             };
             self.groups.check(host, yield_reason);
-            if let Some(since) = control.group.applier.stalled_since(now) {
+            let leaderless = control.group.replica.leaderless_since(SLOW, now);
+            // Without a leader, this node cannot confirm the keys of producers.
+            let needs_leader = || host.shared.fleet.fleet().access.mode == AuthMode::Required;
+            if control.cannot_call_leader(now) || leaderless.is_some() && needs_leader() {
+                self.groups.on_control_stalled(host, Instant::default());
+            } else if let Some(since) = control.group.applier.stalled_since(now) {
                 self.groups.on_control_stalled(host, since);
-            } else if let Some(since) = control.group.replica.leaderless_since(SLOW, now) {
+            } else if let Some(since) = leaderless {
                 // Only partitions that were won after the last contact: if the control group has no
                 // leader at all, attempts to transfer the others would only stop their writes.
                 let since = since.plus(ANNOUNCEMENT);

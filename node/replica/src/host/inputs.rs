@@ -141,9 +141,10 @@ impl EventLoop {
             } if group != CONTROL_GROUP => {
                 let received = (messages, read_only);
                 let (control, now) = (&self.control.group, host.now());
-                let pace = match control.replica.leaderless_since(SLOW, now) {
-                    Some(_) => Pace::Slow,
-                    None => control.applier.pace(now),
+                let is_leaderless = control.replica.leaderless_since(SLOW, now).is_some();
+                let pace = match is_leaderless || self.control.cannot_call_leader(now) {
+                    true => Pace::Slow,
+                    false => control.applier.pace(now),
                 };
                 return self.groups.on_messages(host, group, from, received, pace);
             }

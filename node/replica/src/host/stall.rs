@@ -7,7 +7,8 @@
 //!
 //! A broker serves a partition only after its node has applied the new leadership in the control
 //! group. So the pace of that applier also counts for taking over a partition. A node that has no
-//! contact with the leader of the control group applies nothing either, and counts as slow.
+//! contact with the leader of the control group, or cannot call it, applies nothing either, and
+//! counts as slow.
 
 use raft::eraftpb::{Message, MessageType};
 use rt::Instant;
@@ -22,7 +23,7 @@ const STALL_MIN: Duration = Duration::from_secs(5);
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// Time without progress after which an applier is slow. Less than [`STALL_MIN`], because followers
 /// start a batch later than their leader.
-pub(super) const SLOW: Duration = Duration::from_millis(2_500);
+pub(crate) const SLOW: Duration = Duration::from_millis(2_500);
 /// Time for which a slow batch extends the limit of the following ones.
 const SLOW_MEMORY: Duration = Duration::from_secs(60);
 /// Time within which the control group usually applies the new leadership of a partition.

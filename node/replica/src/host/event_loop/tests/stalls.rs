@@ -193,7 +193,14 @@ async fn a_follower_whose_store_hangs_ends_its_watches() {
         let query = state::HistoryQuery::new(base::types::Revision(u64::MAX), "", "");
         let (reply, mut answer) = oneshot::channel();
         let (control, host) = node.parts();
-        control.on_request(host, Request::History { query, reply });
+        control.on_request(
+            host,
+            Request::History {
+                query,
+                memory: None,
+                reply,
+            },
+        );
         let error = answer.try_recv().unwrap().err();
         assert_eq!(error.map(|error| error.code), code);
     }
