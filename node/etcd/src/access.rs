@@ -12,6 +12,8 @@ use handle::{Checked, Consistency};
 use http::HeaderMap;
 use identity::rights::{Kind, Object, Right, Role, prefix_of_keys};
 use identity::{Grants, Needed, admin_key, api_key};
+use rt::budget::Account;
+use rt::serve::Connection;
 use state::Access;
 
 impl Node {
@@ -25,6 +27,20 @@ impl Node {
             // etcd's text for a call without a user.
             None => Err(USER_EMPTY),
         }
+    }
+
+    /// Counts a connection for the holder of this valid key, and returns the account.
+    pub(crate) fn identify(
+        &self,
+        client: &Connection,
+        key: Option<&str>,
+    ) -> Result<Account, Status> {
+        let owner = match key.filter(|_| self.handle.auth_mode() == AuthMode::Required) {
+            Some(key) => api_key::owner(api_key::id_of(key)),
+            None => client.address_as_owner(),
+        };
+        let refused = |why| Status::new(Code::ResourceExhausted, format!("etcdserver: {why}"));
+        client.identify(&owner).map_err(refused)
     }
 
     /// A key that this node does not accept may be new. Waits for the newest state before it is

@@ -1,7 +1,6 @@
 //! A batch of history that the watches of a stream share.
 
 use base::types::Revision;
-use prost::Message;
 use state::WatchBatch;
 use state::command::{KeyEvent, KeyValue};
 
@@ -23,10 +22,9 @@ impl Batch {
         self.read.through
     }
 
-    pub(crate) fn bytes(&self) -> usize {
-        let records = self.read.events.iter().map(|event| &event.kv);
-        let records = records.chain(self.read.previous.iter().flatten());
-        records.map(Message::encoded_len).sum()
+    /// The number of events whose old records were read, if they were requested.
+    pub(crate) fn previous_len(&self) -> usize {
+        self.read.previous.len()
     }
 
     /// The positions of the events of a key range, oldest first.

@@ -192,7 +192,12 @@ pub(crate) async fn hash_kv(call: &Call, request: HashKvRequest) -> Result<HashR
     let (mut hash, mut header_revision) = (0, 0);
     loop {
         let (done, fresh) = handle
-            .read(query.clone(), Consistency::Local, call.timeout)
+            .read_within(
+                &call.memory,
+                query.clone(),
+                Consistency::Local,
+                call.timeout,
+            )
             .await?;
         if query.revision == 0 {
             query.revision = fresh.revision.0;

@@ -204,6 +204,7 @@ async fn read(call: &mut Call, query: RangeRequest) -> Result<RangeResponse, Sta
 async fn next_change(call: &Call, key: Bytes, range_end: Bytes, after: i64) -> Result<i64, Status> {
     let mut status = call.node.handle.subscribe_status();
     let mut seen = Revision(after.unsigned_abs());
+    call.memory.force(0); // It may wait for long.
     loop {
         let newer = async {
             status
@@ -218,11 +219,12 @@ async fn next_change(call: &Call, key: Bytes, range_end: Bytes, after: i64) -> R
         }
         call.node.handle.check_site_watch()?;
         let query = HistoryQuery::new(Revision(seen.0 + 1), key.clone(), range_end.clone());
-        let reading = || call.node.handle.history(query.clone());
+        let reading = || call.node.handle.history_within(&call.memory, query.clone());
         let batch = match call.retry_overloaded(reading).await {
             Err(error) if error.code == Code::Compacted => return Ok(0),
             batch => batch?,
         };
+        call.memory.force(0);
         match batch.events.first() {
             Some(event) => return Ok(kv::signed(event.kv.mod_revision)),
             None => seen = seen.max(batch.through),

@@ -1,42 +1,72 @@
 //! The requests and answers of a call, as gRPC or as JSON. Handlers do not know which.
 
 use crate::json::Json;
-use crate::status::{ANSWER_EVICTED, CANCELLED, Code, REQUEST_TOO_LARGE, Status};
+use crate::status::{CANCELLED, Code, REQUEST_TOO_LARGE, Status};
 use crate::{gateway, grpc};
+use base::json_text::count_items;
 use bytes::Bytes;
 use prost::Message;
-use rt::pool::{Pool, Share};
-use tokio::sync::OwnedSemaphorePermit;
-use tokio_util::sync::CancellationToken;
+use rt::Clock;
+use rt::budget::{Account, Purpose, Reservation, SMALL_BYTES};
 
-/// Maximum number of objects, lists and fields in a JSON message. Each takes far more memory than
-/// its text.
-const JSON_ITEMS_MAX: usize = 20_000;
-/// Answers up to this length do not count in the common limit, bytes.
-const SHORT_ANSWER_BYTES: usize = 4 << 10;
+/// Maximum number of objects, lists and fields in a message. Each takes far more memory than its
+/// bytes.
+pub(crate) const ITEMS_MAX: usize = 20_000;
+/// A message is in memory as it has arrived, decoded, and as a command.
+const MESSAGE_COPIES: usize = 3;
+
+/// The limits for the messages of a call.
+pub(crate) struct Room {
+    /// Longest message, bytes.
+    pub(crate) bytes_max: usize,
+    /// None until the caller is known.
+    account: Option<Account>,
+    /// Covers the message that is being received, if that is not small.
+    pub(crate) memory: Option<Reservation>,
+}
+
+impl Room {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Room {
+            bytes_max,
+            account: None,
+            memory: None,
+        }
+    }
+
+    /// Waits until there is memory for a whole message of `bytes`, so that half-received messages
+    /// never wait for each other.
+    pub(crate) async fn reserve(&mut self, bytes: usize, clock: &Clock) -> Result<(), Status> {
+        let account = self.account.as_ref().filter(|_| self.memory.is_none());
+        if let Some(account) = account.filter(|_| bytes > SMALL_BYTES) {
+            let deadline = clock.now().plus(grpc::TRANSFER_MAX);
+            let memory = account.reservation(Purpose::Requests);
+            memory.resize(bytes * MESSAGE_COPIES, deadline).await?;
+            self.memory = Some(memory);
+        }
+        Ok(())
+    }
+}
 
 /// A message of a client, with the memory that it uses.
 pub(crate) struct Received {
     pub(crate) bytes: Bytes,
     pub(crate) is_json: bool,
-    pub(crate) memory: Option<OwnedSemaphorePermit>,
+    pub(crate) memory: Option<Reservation>,
 }
 
 impl Received {
-    pub(crate) fn decode<M: Message + Json>(self) -> Result<M, Status> {
+    /// Keep `self` as long as the message, so that its memory stays counted.
+    pub(crate) fn decode<M: Message + Json>(&self) -> Result<M, Status> {
         if self.is_json {
-            let items = self
-                .bytes
-                .iter()
-                .filter(|byte| matches!(byte, b'{' | b'[' | b','));
-            if items.count() > JSON_ITEMS_MAX {
+            if count_items(&self.bytes) > ITEMS_MAX {
                 return Err(REQUEST_TOO_LARGE);
             }
             let value = serde_json::from_slice(&self.bytes).map_err(|error| error.to_string());
             let message = value.and_then(M::from_json);
             return message.map_err(|why| Status::new(Code::InvalidArgument, why));
         }
-        M::decode(self.bytes).map_err(|error| {
+        M::decode(self.bytes.clone()).map_err(|error| {
             let message = format!("grpc: error unmarshalling request: {error}");
             Status::new(Code::Internal, message)
         })
@@ -49,12 +79,13 @@ pub(crate) enum Requests {
 }
 
 impl Requests {
-    /// Refuses messages that are longer than this.
-    pub(crate) fn limit(&mut self, bytes: usize) {
-        match self {
-            Requests::Grpc(requests) => requests.message_max = bytes,
-            Requests::Json(requests) => requests.bytes_max = bytes,
-        }
+    /// Refuses messages that are longer than `bytes`, and takes their memory from `account`.
+    pub(crate) fn limit(&mut self, bytes: usize, account: &Account) {
+        let room = match self {
+            Requests::Grpc(requests) => &mut requests.room,
+            Requests::Json(requests) => &mut requests.room,
+        };
+        (room.bytes_max, room.account) = (room.bytes_max.min(bytes), Some(account.clone()));
     }
 
     /// The only message of a call.
@@ -74,32 +105,22 @@ impl Requests {
     }
 }
 
-/// A message for a client. It counts in the memory for answers until it is dropped.
-pub(crate) struct Encoded {
-    bytes: Vec<u8>,
-    _share: Option<Share>,
-}
-
-impl AsRef<[u8]> for Encoded {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
 pub(crate) enum Transport {
     Grpc(grpc::Answer),
     Json(gateway::Answer),
 }
 
 pub(crate) struct Answer {
-    pub(crate) transport: Transport,
-    /// The memory for the answers of all calls.
-    pub(crate) memory: Pool,
-    /// Cancelled when newer answers need the memory of this one.
-    pub(crate) evicted: CancellationToken,
+    transport: Transport,
+    /// Whose memory its messages use.
+    pub(crate) account: Account,
 }
 
 impl Answer {
+    pub(crate) fn new(transport: Transport, account: Account) -> Self {
+        Answer { transport, account }
+    }
+
     pub(crate) fn is_json(&self) -> bool {
         matches!(self.transport, Transport::Json(_))
     }
@@ -112,38 +133,39 @@ impl Answer {
         }
     }
 
-    pub(crate) fn encode(&self, message: &(impl Message + Json)) -> Encoded {
-        let bytes = match &self.transport {
-            Transport::Grpc(_) => message.encode_to_vec(),
+    pub(crate) fn encode(&self, message: &(impl Message + Json)) -> Vec<u8> {
+        match &self.transport {
+            Transport::Grpc(_) => grpc::frame(message),
             Transport::Json(answer) => answer.encode(&message.to_json()),
-        };
-        Encoded {
-            _share: self.reserve(bytes.len()),
-            bytes,
         }
-    }
-
-    /// Counts memory that is held until the client has read a part of the answer.
-    pub(crate) fn reserve(&self, bytes: usize) -> Option<Share> {
-        (bytes > SHORT_ANSWER_BYTES).then(|| self.memory.take(bytes, &self.evicted))
     }
 
     /// Sends a message, as fast as the client reads.
     pub(crate) async fn send(&mut self, message: &(impl Message + Json)) -> Result<(), Status> {
-        self.send_encoded(self.encode(message)).await
+        let memory = self.account.reservation(Purpose::Answers);
+        self.send_encoded(self.encode(message), memory).await
     }
 
-    /// As [`Answer::send`], for the result of [`Answer::encode`].
-    pub(crate) async fn send_encoded(&mut self, message: Encoded) -> Result<(), Status> {
+    /// As [`Answer::send`], for the result of [`Answer::encode`]. `memory` covers it until the
+    /// connection has sent its last byte.
+    pub(crate) async fn send_encoded(
+        &mut self,
+        message: Vec<u8>,
+        memory: Reservation,
+    ) -> Result<(), Status> {
+        memory.force(message.capacity());
+        let message = memory.attach(message);
         match &mut self.transport {
-            Transport::Grpc(answer) => {
-                let sending = self
-                    .evicted
-                    .run_until_cancelled(answer.send(&message.bytes));
-                sending.await.unwrap_or(Err(ANSWER_EVICTED))
-            }
-            // The connection holds the message, and ends if it is evicted.
-            Transport::Json(answer) => answer.send(Bytes::from_owner(message)).await,
+            Transport::Grpc(answer) => answer.send(message).await,
+            Transport::Json(answer) => answer.send(message).await,
+        }
+    }
+
+    /// Ends a call that has not begun.
+    pub(crate) fn refuse(self, status: Status) {
+        match self.transport {
+            Transport::Grpc(answer) => answer.finish(Err(status)),
+            Transport::Json(answer) => answer.refuse(&status),
         }
     }
 

@@ -4,9 +4,8 @@
 //! first answer. A stream of answers has one line, and one chunk, for each message.
 
 use crate::cluster::{CLUSTER_VERSION, VERSION};
-use crate::encoding::{self, Received, Transport};
-use crate::grpc::{Memory, SMALL_BYTES, TRANSFER_MAX, late};
-use crate::server::Client;
+use crate::encoding::{self, Received, Room, Transport};
+use crate::grpc::{TRANSFER_MAX, late};
 use crate::services::Metadata;
 use crate::status::{CANCELLED, Code, REQUEST_TOO_LARGE, STOPPED, Status};
 use crate::{Node, services};
@@ -20,10 +19,12 @@ use hyper::body::{Body, Frame, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use rt::budget::SMALL_BYTES;
 use rt::clock::{Deadline, Sleep};
 use rt::http::Timer;
+use rt::serve::Connection;
 use rt::timeout_stream::TimeoutStream;
-use rt::{Stream, TaskGroup};
+use rt::{Clock, Stream, TaskGroup};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use std::convert::Infallible;
@@ -31,7 +32,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
 /// A connection without a request is closed after this time. It is longer than the intervals at
 /// which clients renew leases: they do not repeat a `POST` that meets a closing connection.
@@ -47,69 +48,72 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Response = http::Response<Either<Full<Bytes>, Lines>>;
 
+/// All methods of gRPC, each with its path in this gateway.
+pub const METHODS: &[(&str, &str)] = &[
+    ("kv/range", "KV/Range"),
+    ("kv/put", "KV/Put"),
+    ("kv/deleterange", "KV/DeleteRange"),
+    ("kv/txn", "KV/Txn"),
+    ("kv/compaction", "KV/Compact"),
+    ("watch", "Watch/Watch"),
+    ("lease/grant", "Lease/LeaseGrant"),
+    ("lease/keepalive", "Lease/LeaseKeepAlive"),
+    ("lease/revoke", "Lease/LeaseRevoke"),
+    ("kv/lease/revoke", "Lease/LeaseRevoke"),
+    ("lease/timetolive", "Lease/LeaseTimeToLive"),
+    ("kv/lease/timetolive", "Lease/LeaseTimeToLive"),
+    ("lease/leases", "Lease/LeaseLeases"),
+    ("kv/lease/leases", "Lease/LeaseLeases"),
+    ("cluster/member/list", "Cluster/MemberList"),
+    ("cluster/member/add", "Cluster/MemberAdd"),
+    ("cluster/member/remove", "Cluster/MemberRemove"),
+    ("cluster/member/update", "Cluster/MemberUpdate"),
+    ("cluster/member/promote", "Cluster/MemberPromote"),
+    ("maintenance/status", "Maintenance/Status"),
+    ("maintenance/alarm", "Maintenance/Alarm"),
+    ("maintenance/snapshot", "Maintenance/Snapshot"),
+    ("maintenance/hash", "Maintenance/Hash"),
+    ("maintenance/hashkv", "Maintenance/HashKV"),
+    ("maintenance/defragment", "Maintenance/Defragment"),
+    ("maintenance/transfer-leadership", "Maintenance/MoveLeader"),
+    ("maintenance/downgrade", "Maintenance/Downgrade"),
+    ("lock/lock", "Lock/Lock"),
+    ("lock/unlock", "Lock/Unlock"),
+    ("election/campaign", "Election/Campaign"),
+    ("election/proclaim", "Election/Proclaim"),
+    ("election/leader", "Election/Leader"),
+    ("election/observe", "Election/Observe"),
+    ("election/resign", "Election/Resign"),
+    ("auth/authenticate", "Auth/Authenticate"),
+    ("auth/status", "Auth/AuthStatus"),
+    ("auth/enable", "Auth/AuthEnable"),
+    ("auth/disable", "Auth/AuthDisable"),
+];
+
 /// The gRPC method of a path.
 fn method_of(path: &str) -> Option<&'static str> {
     let versions = ["/v3/", "/v3beta/", "/v3alpha/"];
-    Some(
-        match versions.iter().find_map(|one| path.strip_prefix(one))? {
-            "kv/range" => "KV/Range",
-            "kv/put" => "KV/Put",
-            "kv/deleterange" => "KV/DeleteRange",
-            "kv/txn" => "KV/Txn",
-            "kv/compaction" => "KV/Compact",
-            "watch" => "Watch/Watch",
-            "lease/grant" => "Lease/LeaseGrant",
-            "lease/keepalive" => "Lease/LeaseKeepAlive",
-            "lease/revoke" | "kv/lease/revoke" => "Lease/LeaseRevoke",
-            "lease/timetolive" | "kv/lease/timetolive" => "Lease/LeaseTimeToLive",
-            "lease/leases" | "kv/lease/leases" => "Lease/LeaseLeases",
-            "cluster/member/list" => "Cluster/MemberList",
-            "cluster/member/add" => "Cluster/MemberAdd",
-            "cluster/member/remove" => "Cluster/MemberRemove",
-            "cluster/member/update" => "Cluster/MemberUpdate",
-            "cluster/member/promote" => "Cluster/MemberPromote",
-            "maintenance/status" => "Maintenance/Status",
-            "maintenance/alarm" => "Maintenance/Alarm",
-            "maintenance/snapshot" => "Maintenance/Snapshot",
-            "maintenance/hash" => "Maintenance/Hash",
-            "maintenance/hashkv" => "Maintenance/HashKV",
-            "maintenance/defragment" => "Maintenance/Defragment",
-            "maintenance/transfer-leadership" => "Maintenance/MoveLeader",
-            "maintenance/downgrade" => "Maintenance/Downgrade",
-            "lock/lock" => "Lock/Lock",
-            "lock/unlock" => "Lock/Unlock",
-            "election/campaign" => "Election/Campaign",
-            "election/proclaim" => "Election/Proclaim",
-            "election/leader" => "Election/Leader",
-            "election/observe" => "Election/Observe",
-            "election/resign" => "Election/Resign",
-            "auth/authenticate" => "Auth/Authenticate",
-            "auth/status" => "Auth/AuthStatus",
-            "auth/enable" => "Auth/AuthEnable",
-            "auth/disable" => "Auth/AuthDisable",
-            other if other.starts_with("auth/user/") => "Auth/User",
-            other if other.starts_with("auth/role/") => "Auth/Role",
-            _ => return None,
-        },
-    )
+    match versions.iter().find_map(|one| path.strip_prefix(one))? {
+        path if path.starts_with("auth/user/") => Some("Auth/User"),
+        path if path.starts_with("auth/role/") => Some("Auth/Role"),
+        path => METHODS
+            .iter()
+            .find(|(own, _)| *own == path)
+            .map(|(_, method)| *method),
+    }
 }
 
 /// Answers the requests of a connection until it ends.
 pub(crate) async fn connection(
     node: Arc<Node>,
-    client: Arc<Client>,
+    client: Connection,
     tasks: TaskGroup,
     stream: Stream,
 ) -> Result<(), String> {
     let (clock, closing) = (node.clock.clone(), node.closing.clone());
     let stream = TokioIo::new(TimeoutStream::new(stream, clock.clone(), TRANSFER_MAX));
     let service = service_fn(move |request| {
-        let responding = respond(
-            Arc::clone(&node),
-            Arc::clone(&client),
-            tasks.clone(),
-            request,
-        );
+        let responding = respond(Arc::clone(&node), client.clone(), tasks.clone(), request);
         async { Ok::<_, Infallible>(responding.await.unwrap_or_else(|status| error(&status))) }
     });
     let mut server = http1::Builder::new();
@@ -133,7 +137,7 @@ pub(crate) async fn connection(
 
 async fn respond(
     node: Arc<Node>,
-    client: Arc<Client>,
+    client: Connection,
     tasks: TaskGroup,
     request: Request<Incoming>,
 ) -> Result<Response, Status> {
@@ -159,13 +163,8 @@ async fn respond(
         lines: None,
         silence: Deadline::new(&node.clock),
     });
-    let answer = encoding::Answer {
-        transport,
-        memory: node.answers.clone(),
-        evicted: client.evicted.clone(),
-    };
     let metadata = Metadata::new(method, &head.headers);
-    tasks.spawn(services::serve(node, client, metadata, requests, answer));
+    services::start(&node, &client, &tasks, metadata, (requests, transport));
     response.await.map_err(|_| STOPPED)
 }
 
@@ -201,9 +200,8 @@ pub(crate) struct Requests {
     /// None after its end.
     body: Option<Incoming>,
     received: BytesMut,
-    pub(crate) bytes_max: usize,
-    memory: Option<OwnedSemaphorePermit>,
-    all_memory: Memory,
+    pub(crate) room: Room,
+    clock: Clock,
     deadline: Sleep,
 }
 
@@ -213,9 +211,8 @@ impl Requests {
             body: Some(body),
             received: BytesMut::new(),
             // Keys and values are in base64.
-            bytes_max: node.message_bytes_max.div_ceil(3) * 4,
-            memory: None,
-            all_memory: node.memory.clone(),
+            room: Room::new(node.message_bytes_max.div_ceil(3) * 4),
+            clock: node.clock.clone(),
             deadline: node.clock.sleep(TRANSFER_MAX),
         }
     }
@@ -225,7 +222,7 @@ impl Requests {
         let message = self.next().await?;
         self.received = BytesMut::new();
         Ok(Received {
-            memory: self.memory.take(),
+            memory: self.room.memory.take(),
             ..message.unwrap_or(received(Bytes::from_static(b"{}")))
         })
     }
@@ -243,7 +240,7 @@ impl Requests {
                 format!("invalid JSON: {why}"),
             )),
             None => {
-                (self.received, self.memory) = (BytesMut::new(), None);
+                (self.received, self.room.memory) = (BytesMut::new(), None);
                 Ok(None)
             }
         }
@@ -251,6 +248,15 @@ impl Requests {
 
     async fn read_body(&mut self) -> Result<(), Status> {
         while let Some(body) = &mut self.body {
+            let rest = body.size_hint().upper();
+            let rest = rest.and_then(|rest| usize::try_from(rest).ok());
+            let whole = match rest {
+                Some(rest) => self.received.len().saturating_add(rest),
+                None if self.received.len() > SMALL_BYTES => usize::MAX,
+                None => 0,
+            };
+            let whole = whole.min(self.room.bytes_max);
+            self.room.reserve(whole, &self.clock).await?;
             let frame = tokio::select! {
                 biased; // A client that never pauses is limited by the size.
                 frame = body.frame() => frame,
@@ -265,16 +271,8 @@ impl Requests {
                 .into_data()
                 .unwrap_or_default();
             let length = self.received.len() + data.len();
-            if length > self.bytes_max {
+            if length > self.room.bytes_max {
                 return Err(REQUEST_TOO_LARGE);
-            }
-            if length > SMALL_BYTES && self.memory.is_none() {
-                let rest = body
-                    .size_hint()
-                    .upper()
-                    .and_then(|rest| usize::try_from(rest).ok());
-                let whole = length.saturating_add(rest.unwrap_or(usize::MAX));
-                self.memory = Some(self.all_memory.reserve(whole.min(self.bytes_max))?);
             }
             self.received.extend_from_slice(&data);
         }
@@ -307,10 +305,11 @@ impl Answer {
 
     /// The body, or a line of the stream.
     pub(crate) fn encode(&self, message: &Value) -> Vec<u8> {
-        let text = match self.lines {
+        let mut text = match self.lines {
             Some(_) => format!("{{\"result\":{message}}}\n"),
             None => message.to_string(),
         };
+        text.shrink_to_fit();
         text.into_bytes()
     }
 
@@ -350,6 +349,10 @@ impl Answer {
             ),
             None => drop(self.respond(error(&status))),
         }
+    }
+
+    pub(crate) fn refuse(mut self, status: &Status) {
+        drop(self.respond(error(status))); // The client may have gone.
     }
 
     fn respond(&mut self, response: Response) -> Result<(), Status> {

@@ -1,24 +1,19 @@
 //! gRPC over one HTTP/2 stream: messages with their length in front, and the status at the end.
 
-use crate::encoding::Received;
-use crate::status::{CANCELLED, Code, REQUEST_TOO_LARGE, Status, TOO_MANY_REQUESTS};
+use crate::encoding::{Received, Room};
+use crate::status::{CANCELLED, Code, REQUEST_TOO_LARGE, Status};
 use bytes::{Buf, Bytes, BytesMut};
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use prost::Message;
 use rt::Clock;
+use rt::budget::SMALL_BYTES;
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Bytes before each message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
-/// Messages up to this length need no memory from the common limit, bytes. A client sends less than
-/// a window before the server has read it.
-pub(crate) const SMALL_BYTES: usize = 64 << 10;
-/// Unit of the memory limit, bytes: a semaphore counts up to 2^32.
-const UNIT_BYTES: usize = 1 << 10;
 /// A call ends if the rest of a message takes longer to arrive, or if the client reads nothing of
 /// an answer for this long.
 pub(crate) const TRANSFER_MAX: Duration = Duration::from_secs(60);
@@ -27,48 +22,21 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// Longest text of a status, bytes. It is in a header, which clients limit.
 const STATUS_BYTES_MAX: usize = 4 << 10;
 
-/// Memory for the long requests of all connections.
-#[derive(Clone)]
-pub(crate) struct Memory(Arc<Semaphore>);
-
-impl Memory {
-    pub(crate) fn new(bytes: usize) -> Self {
-        Memory(Arc::new(Semaphore::new(bytes / UNIT_BYTES)))
-    }
-
-    pub(crate) fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Status> {
-        let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX);
-        let memory = Arc::clone(&self.0).try_acquire_many_owned(units);
-        memory.map_err(|_| TOO_MANY_REQUESTS)
-    }
-}
-
 /// The messages of a client.
 pub(crate) struct Requests {
     stream: RecvStream,
     /// Received bytes that are not a whole message yet.
     received: BytesMut,
-    /// Longest message, bytes.
-    pub(crate) message_max: usize,
-    /// Memory for the message that is being received.
-    memory: Option<OwnedSemaphorePermit>,
-    all_memory: Memory,
+    pub(crate) room: Room,
     clock: Clock,
 }
 
 impl Requests {
-    pub(crate) fn new(
-        stream: RecvStream,
-        message_max: usize,
-        all_memory: Memory,
-        clock: Clock,
-    ) -> Self {
+    pub(crate) fn new(stream: RecvStream, message_max: usize, clock: Clock) -> Self {
         Requests {
             stream,
             received: BytesMut::new(),
-            message_max,
-            memory: None,
-            all_memory,
+            room: Room::new(message_max),
             clock,
         }
     }
@@ -84,7 +52,7 @@ impl Requests {
     /// The next message; `None` after the last one. Loses nothing if it is cancelled.
     pub(crate) async fn next(&mut self) -> Result<Option<Received>, Status> {
         loop {
-            if let Some(message) = self.take()? {
+            if let Some(message) = self.take().await? {
                 return Ok(Some(message));
             }
             let data = match self.received.is_empty() {
@@ -113,7 +81,7 @@ impl Requests {
 
     /// The next message, if all of it is here. Refuses a message that is too long before it
     /// arrives.
-    fn take(&mut self) -> Result<Option<Received>, Status> {
+    async fn take(&mut self) -> Result<Option<Received>, Status> {
         let Some(&[is_compressed, a, b, c, d]) = self.received.first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
         };
@@ -123,12 +91,10 @@ impl Requests {
         }
         let length = u32::from_be_bytes([a, b, c, d]);
         let length = usize::try_from(length).unwrap_or(usize::MAX);
-        if length > self.message_max {
+        if length > self.room.bytes_max {
             return Err(REQUEST_TOO_LARGE);
         }
-        if length > SMALL_BYTES && self.memory.is_none() {
-            self.memory = Some(self.all_memory.reserve(length)?);
-        }
+        self.room.reserve(length, &self.clock).await?;
         if self.received.len() < PREFIX_BYTES + length {
             return Ok(None);
         }
@@ -136,7 +102,7 @@ impl Requests {
         Ok(Some(Received {
             bytes: split_message(&mut self.received, length),
             is_json: false,
-            memory: self.memory.take(),
+            memory: self.room.memory.take(),
         }))
     }
 }
@@ -193,20 +159,17 @@ impl Answer {
         reset.await.ok();
     }
 
-    /// Sends a message, as fast as the client reads.
-    pub(crate) async fn send(&mut self, message: &[u8]) -> Result<(), Status> {
-        let length = u32::try_from(message.len()).map_err(|_| REQUEST_TOO_LARGE)?;
-        let [a, b, c, d] = length.to_be_bytes();
-        let prefix: [u8; PREFIX_BYTES] = [0, a, b, c, d];
-        let (mut bytes, clock) = (Buf::chain(&prefix[..], message), self.clock.clone());
+    /// Sends the result of [`frame`], as fast as the client reads. The connection keeps `bytes`
+    /// until it has written them.
+    pub(crate) async fn send(&mut self, mut bytes: Bytes) -> Result<(), Status> {
+        let clock = self.clock.clone();
         let stream = self.open()?;
         while bytes.has_remaining() {
             stream.reserve_capacity(bytes.remaining());
             let ready = poll_fn(|context| stream.poll_capacity(context));
             let ready = clock.timeout(TRANSFER_MAX, ready).await;
             let ready = ready.map_err(|_| CANCELLED)?.and_then(Result::ok);
-            // A copy: a slice that waits in the connection would keep the whole message.
-            let piece = bytes.copy_to_bytes(ready.ok_or(CANCELLED)?.min(bytes.remaining()));
+            let piece = bytes.split_to(ready.ok_or(CANCELLED)?.min(bytes.len()));
             stream.send_data(piece, false).map_err(|_| CANCELLED)?;
         }
         Ok(())
@@ -224,6 +187,18 @@ impl Answer {
             }
         }
     }
+}
+
+/// A message with its length in front.
+pub(crate) fn frame(message: &impl Message) -> Vec<u8> {
+    let length = message.encoded_len();
+    let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
+    let length = u32::try_from(length).expect("the results of reads have limits");
+    framed.push(0);
+    framed.extend(length.to_be_bytes());
+    let encoded = message.encode(&mut framed);
+    encoded.expect("a vector grows");
+    framed
 }
 
 fn head() -> Response<()> {

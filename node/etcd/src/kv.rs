@@ -64,7 +64,7 @@ async fn read(
     let reading = || {
         call.node
             .handle
-            .read(query.clone(), consistency, call.timeout)
+            .read_within(&call.memory, query.clone(), consistency, call.timeout)
     };
     call.retry_overloaded(reading).await.map_err(|error| {
         // After this error, clients begin again at the latest revision. They know no other one for

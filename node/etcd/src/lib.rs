@@ -43,22 +43,23 @@ mod tests;
 mod txn;
 mod watch;
 
+pub use gateway::METHODS;
 pub use server::{Options, serve};
 
-use crate::grpc::Memory;
 use crate::messages::ResponseHeader;
 use crate::status::{Code, Status};
 use base::browsers::CrossSiteGuard;
 use base::config::Limits;
 use base::error::{self, Error};
+use handle::metrics::Metrics;
 use handle::{Checked, Handle};
 use identity::Grants;
 use rt::Clock;
+use rt::budget::{Account, Reservation};
 use rt::pool::Pool;
 use state::command::{Command, Done, Op};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 /// Pause before a read is repeated for which the replica had no room.
@@ -75,14 +76,9 @@ struct Node {
     client_url: String,
     /// Time without events after which a watch reports its progress, if the client wants that.
     watch_progress: Duration,
-    /// For long requests.
-    memory: Memory,
-    /// Bytes of long answers that clients have not read yet.
-    answers: Pool,
+    metrics: Metrics,
     /// Calls that have shown no valid key yet.
     anonymous_calls: Pool,
-    /// A permit for each watch.
-    watches: Arc<Semaphore>,
     /// Cancelled when the node is stopping. If each connection watched the status itself, each
     /// commit would wake all of them.
     closing: CancellationToken,
@@ -101,6 +97,10 @@ struct Call {
     checked: Checked,
     /// The client wants an error if there is no leader.
     requires_leader: bool,
+    /// Whose memory it uses.
+    account: Account,
+    /// Covers the result of its last read or write.
+    memory: Reservation,
 }
 
 impl Call {
@@ -126,7 +126,9 @@ impl Call {
             op: Some(op),
             ..Command::default()
         };
-        let outcome = self.node.handle.propose(command, self.timeout).await?;
+        let (handle, longest) = (&self.node.handle, self.node.limits.value_bytes_max);
+        let proposing = handle.propose_within(&self.memory, command, longest, self.timeout);
+        let outcome = proposing.await?;
         match outcome.done {
             Some(Done::Refused(refused)) => Err(refused.into()),
             Some(done) => Ok((outcome.revision, done)),

@@ -1,15 +1,17 @@
 //! The way of a call to its handler.
 
 use crate::access::token;
-use crate::encoding::{Answer, Encoded, Received, Requests};
+use crate::encoding::{Answer, Received, Requests, Transport};
 use crate::grpc::{late, timeout};
 use crate::messages::{AnyRequest, AuthenticateRequest};
-use crate::server::Client;
 use crate::status::{CALL_EVICTED, Code, STOPPED, Status};
-use crate::{Call, Node, auth, cluster, election, kv, lease, snapshot, watch};
+use crate::{Call, Node, auth, cluster, election, kv, lease, snapshot, txn, watch};
 use handle::Checked;
 use http::HeaderMap;
 use identity::Grants;
+use rt::TaskGroup;
+use rt::budget::{Account, Purpose, Reservation, SMALL_BYTES};
+use rt::serve::Connection;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -19,6 +21,19 @@ const DOWNGRADE: &str = "etcdserver: use `seaworthy cluster upgrade`";
 
 /// Longest request of a caller that has shown no key yet, bytes.
 const LOGIN_BYTES_MAX: usize = 16 << 10;
+
+/// The memory of a call, with a small request and a small answer, bytes.
+const CALL_BYTES: usize = SMALL_BYTES;
+
+/// The calls whose duration says nothing about the cluster.
+const WAITING: [&str; 6] = [
+    "Watch/Watch",
+    "Lease/LeaseKeepAlive",
+    "Maintenance/Snapshot",
+    "Election/Observe",
+    "Election/Campaign",
+    "Lock/Lock",
+];
 
 /// The calls that change nothing. They work without a leader if they are not linearizable.
 const READS: [&str; 11] = [
@@ -57,48 +72,108 @@ impl Metadata {
     }
 }
 
-/// Answers one call. The error becomes its status.
-pub(crate) async fn serve(
-    node: Arc<Node>,
-    client: Arc<Client>,
+/// Starts a call in a task of its own, if its owner has the memory for that.
+pub(crate) fn start(
+    node: &Arc<Node>,
+    client: &Connection,
+    tasks: &TaskGroup,
     metadata: Metadata,
-    mut requests: Requests,
-    mut answer: Answer,
+    (mut requests, transport): (Requests, Transport),
 ) {
-    let result = match node.closing.is_cancelled() {
-        true => Err(STOPPED),
-        false => dispatch(node, &client, metadata, &mut requests, &mut answer).await,
+    let (name, began) = (method_name(&metadata.method), node.clock.now());
+    let token = metadata.token.as_deref();
+    let grants = node.grants(token).ok().filter(|_| node.handle.is_loaded());
+    let account = match grants {
+        Some(_) => node.identify(client, token),
+        None => Ok(client.account()),
     };
-    answer.finish(result).await;
+    let answer = Answer::new(transport, client.account());
+    let place = match account.and_then(CallMemory::new) {
+        Ok(place) => place,
+        Err(status) => {
+            node.metrics.observe_etcd(name, status.code as i16, None);
+            return answer.refuse(status);
+        }
+    };
+    let (node, client) = (Arc::clone(node), client.clone());
+    tasks.spawn(async move {
+        let mut answer = answer;
+        let streams = (&mut requests, &mut answer);
+        let result = match node.closing.is_cancelled() {
+            true => Err(STOPPED),
+            false => {
+                let serving = dispatch(
+                    Arc::clone(&node),
+                    &client,
+                    metadata,
+                    (grants, place),
+                    streams,
+                );
+                client.in_turns(serving).await
+            }
+        };
+        let code = result.as_ref().err().map_or(0, |status| status.code as i16);
+        let took = (!WAITING.contains(&name)).then(|| node.clock.now().since(began));
+        node.metrics.observe_etcd(name, code, took);
+        answer.finish(result).await;
+    });
 }
 
+/// The name of a method in metrics. Clients can send any.
+fn method_name(method: &str) -> &'static str {
+    let mut names = crate::METHODS.iter().map(|(_, name)| *name);
+    names.find(|name| *name == method).unwrap_or("other")
+}
+
+/// Counts a call in the memory of its owner.
+struct CallMemory {
+    account: Account,
+    _memory: Reservation,
+}
+
+impl CallMemory {
+    fn new(account: Account) -> Result<CallMemory, Status> {
+        let _memory = account.try_reserve(Purpose::Calls, CALL_BYTES)?;
+        Ok(CallMemory { account, _memory })
+    }
+}
+
+/// Answers one call. Without `grants`, its caller is not known yet. The error becomes its status.
 async fn dispatch(
     node: Arc<Node>,
-    client: &Client,
+    client: &Connection,
     metadata: Metadata,
-    requests: &mut Requests,
-    answer: &mut Answer,
+    (grants, mut place): (Option<Grants>, CallMemory),
+    (requests, answer): (&mut Requests, &mut Answer),
 ) -> Result<(), Status> {
     let method = metadata.method.as_str();
     if method == "Auth/Authenticate" {
+        requests.limit(LOGIN_BYTES_MAX, &place.account);
         let request = anonymous(&node, receive_login(&node, metadata.timeout, requests)).await?;
         let request: AuthenticateRequest = request.decode()?;
         anonymous(&node, node.catch_up_for(&request.password)).await?;
         let response = auth::authenticate(&node, request)?;
-        client.leave_anonymous();
+        node.identify(client, Some(&response.token))?;
         return answer.send(&response).await;
     }
-    let grants = match node.grants(metadata.token.as_deref()) {
-        Ok(grants) if node.handle.is_loaded() => grants,
-        _ => anonymous(&node, current_grants(&node, &metadata)).await?,
+    let grants = match grants {
+        Some(grants) => grants,
+        None => {
+            let grants = anonymous(&node, current_grants(&node, &metadata)).await?;
+            place = CallMemory::new(node.identify(client, metadata.token.as_deref())?)?;
+            grants
+        }
     };
-    client.leave_anonymous();
+    requests.limit(usize::MAX, &place.account);
+    answer.account = place.account.clone();
     let mut call = Call {
         checked: Checked::now(&node.handle),
         grants,
         token: metadata.token,
         requires_leader: metadata.requires_leader,
         timeout: metadata.timeout,
+        account: place.account.clone(),
+        memory: place.account.reservation(Purpose::Answers),
         node,
     };
     match method {
@@ -113,7 +188,8 @@ async fn dispatch(
             snapshot::snapshot(&mut call, answer).await
         }
         "Election/Observe" => {
-            let request = receive(&mut call, method, requests).await?.decode()?;
+            let received = receive(&mut call, method, requests).await?;
+            let request = received.decode()?;
             election::observe(&mut call, request, answer).await
         }
         _ => {
@@ -124,8 +200,9 @@ async fn dispatch(
             drop(memory);
             if READS.contains(&method) {
                 call.confirm_read()?;
+                call.memory.settle(response.len())?;
             }
-            answer.send_encoded(response).await
+            answer.send_encoded(response, call.memory.take()).await
         }
     }
 }
@@ -147,7 +224,6 @@ async fn receive_login(
     requests: &mut Requests,
 ) -> Result<Received, Status> {
     node.handle.wait_until_loaded(timeout).await?;
-    requests.limit(LOGIN_BYTES_MAX);
     let wait_timeout = Duration::from_millis(node.limits.slow_client_ms);
     let received = node.clock.timeout(wait_timeout, requests.single()).await;
     received.map_err(|_| late())?
@@ -185,7 +261,7 @@ async fn unary(
     method: &str,
     request: Received,
     answer: &mut Answer,
-) -> Result<Encoded, Status> {
+) -> Result<Vec<u8>, Status> {
     macro_rules! encode {
         ($result:expr) => {
             $result.map(|message| answer.encode(&message))
@@ -195,7 +271,7 @@ async fn unary(
         "KV/Range" => encode!(kv::range(call, request.decode()?).await),
         "KV/Put" => encode!(kv::put(call, request.decode()?).await),
         "KV/DeleteRange" => encode!(kv::delete_range(call, request.decode()?).await),
-        "KV/Txn" => encode!(kv::txn(call, request.decode()?).await),
+        "KV/Txn" => encode!(kv::txn(call, txn::decode(&request)?).await),
         "KV/Compact" => encode!(kv::compact(call, request.decode()?).await),
         "Lease/LeaseGrant" => encode!(lease::grant(call, request.decode()?).await),
         "Lease/LeaseRevoke" => encode!(lease::revoke(call, request.decode()?).await),

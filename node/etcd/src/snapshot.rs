@@ -6,15 +6,21 @@ use crate::messages::SnapshotResponse;
 use crate::status::{Code, Status};
 use backup::Manifest;
 use handle::Consistency;
+use rt::budget::Purpose;
 
 /// etcd's files are whole sectors and a checksum. Its clients refuse every other length.
 const SECTOR_BYTES: u64 = 512;
 const CHECKSUM_BYTES: u64 = 32;
+/// A part of the file, as it was read and as a message, while it waits for the client.
+const PART_MEMORY_BYTES: usize = 2 << 20;
 
 const NO_RECOVERY_KEY: &str = "etcdserver: the snapshot would not contain the values of secrets: create a recovery key with `seaworthy backup key`";
 
 pub(crate) async fn snapshot(call: &mut Call, answer: &mut Answer) -> Result<(), Status> {
     call.check_admin()?;
+    let _memory = answer
+        .account
+        .try_reserve(Purpose::Requests, PART_MEMORY_BYTES)?;
     let manifest = take(call).await?;
     let length = manifest.snapshot_bytes + manifest.encode().len() as u64;
     let padding = (SECTOR_BYTES + CHECKSUM_BYTES - length % SECTOR_BYTES) % SECTOR_BYTES;

@@ -63,7 +63,6 @@ statuses! {
     NO_LEADER = Unavailable "etcdserver: no leader";
     STOPPED = Unavailable "etcdserver: server stopped";
     TIMEOUT = Unavailable "etcdserver: request timed out";
-    ANSWER_EVICTED = Unavailable "etcdserver: too many answers wait for their clients";
     CALL_EVICTED = Unavailable "etcdserver: too many calls wait for authentication";
     CANCELLED = Cancelled "context canceled";
     SESSION_EXPIRED = Unknown "mutex: session is expired";
@@ -136,5 +135,11 @@ impl From<Refused> for Status {
             }
             _ => handle::refusal(refused).into(),
         }
+    }
+}
+
+impl From<rt::budget::Exhausted> for Status {
+    fn from(_: rt::budget::Exhausted) -> Self {
+        TOO_MANY_REQUESTS
     }
 }

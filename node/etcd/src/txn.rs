@@ -1,6 +1,7 @@
 //! Transactions: from etcd's messages to a command, and back.
 
 use crate::Call;
+use crate::encoding::{ITEMS_MAX, Received};
 use crate::kv::{
     check_span, delete_command, delete_response, get, put_command, put_response, range_response,
     signed,
@@ -17,6 +18,47 @@ use state::command::{self, Relation, Step, StepDone, Target, Txn, TxnOp, TxnStep
 
 /// A transaction with all those inside it has at most this many times `txn_ops_max` items.
 const ITEMS_FACTOR: usize = 8;
+
+/// Decodes a transaction, unless it has too many parts for that: each takes two bytes in the
+/// message, and a hundred times as much in memory.
+pub(crate) fn decode(request: &Received) -> Result<TxnRequest, Status> {
+    let is_long = request.bytes.len() > 2 * ITEMS_MAX;
+    if is_long && !request.is_json && count_parts(&request.bytes, 2 * TXN_DEPTH_MAX) > ITEMS_MAX {
+        return Err(TOO_MANY_OPS);
+    }
+    request.decode()
+}
+
+/// The number of fields in the protobuf of a transaction, with those of its steps and inner
+/// transactions, down to `depth`. Anything that it cannot count is too much.
+fn count_parts(mut bytes: &[u8], depth: usize) -> usize {
+    // A transaction has its steps in fields 2 and 3, and a step its transaction in field 4.
+    let nested: &[usize] = if depth.is_multiple_of(2) {
+        &[2, 3]
+    } else {
+        &[4]
+    };
+    let mut count = 0_usize;
+    while !bytes.is_empty() && count <= ITEMS_MAX {
+        let mut number = || prost::decode_length_delimiter(&mut bytes).ok();
+        let part = match number().map(|tag| (tag >> 3, tag & 7, number())) {
+            Some((_, 0, Some(_))) => Some(0),
+            Some((field, 2, Some(length))) => {
+                bytes
+                    .split_off(..length)
+                    .and_then(|inner| match nested.contains(&field) {
+                        true => Some(count_parts(inner, depth.checked_sub(1)?)),
+                        false => Some(0),
+                    })
+            }
+            _ => None,
+        };
+        count = count
+            .saturating_add(part.unwrap_or(usize::MAX))
+            .saturating_add(1);
+    }
+    count
+}
 
 pub(crate) fn txn_command(request: &TxnRequest, limits: &Limits) -> Result<Txn, Status> {
     // etcd's limit is for each list, so nested lists multiply it. Every replica applies the whole

@@ -23,15 +23,17 @@ use base::types::Revision;
 use bytes::Bytes;
 use handle::Condition;
 use prost::Message;
+use rt::budget::{Purpose, Reservation};
 use rt::clock::Deadline;
-use state::{Access, HistoryQuery};
+use state::{Access, HistoryQuery, PREVIOUS_BYTES_MAX};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 
 /// Maximum number of watches of one stream.
 const WATCHES_MAX: usize = 10_000;
+/// The memory of a watch besides its keys, bytes.
+const WATCH_BYTES: usize = 512;
 /// Other tasks run after so many events were selected for the watches of a stream.
 const YIELD_EVENTS: usize = 10_000;
 /// An answer ends after the event that makes it exceed this size, bytes. Several client libraries
@@ -63,8 +65,7 @@ struct Watch {
     is_silent: bool,
     /// The client accepts answers with a part of a revision's events.
     accepts_fragments: bool,
-    /// Counts in the limit of the node.
-    _place: OwnedSemaphorePermit,
+    _memory: Reservation,
 }
 
 impl Watch {
@@ -235,8 +236,9 @@ impl Watches {
         if self.all.len() >= WATCHES_MAX {
             return Err(TOO_MANY_REQUESTS.message);
         }
-        let place = Arc::clone(&self.call.node.watches).try_acquire_owned();
-        let place = place.map_err(|_| TOO_MANY_REQUESTS.message)?;
+        let bytes = WATCH_BYTES + key.len() + range_end.len();
+        let memory = self.call.account.try_reserve(Purpose::Calls, bytes);
+        let memory = memory.map_err(|_| TOO_MANY_REQUESTS.message)?;
         if request.watch_id != 0 && self.all.contains_key(&request.watch_id) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".into());
         }
@@ -260,7 +262,7 @@ impl Watches {
             reports_progress: request.progress_notify,
             is_silent: false,
             accepts_fragments: request.fragment,
-            _place: place,
+            _memory: memory,
         };
         Ok((id, watch))
     }
@@ -305,49 +307,88 @@ impl Watches {
         };
         let mut behind: VecDeque<_> = watches.map(|(id, watch)| (watch.next, *id)).collect();
         behind.make_contiguous().sort_unstable();
+        // Watches for which the shared read lacked old records. Their own may be small.
+        let mut alone = Vec::new();
         while let Some(&(from, _)) = behind.front() {
             let query = HistoryQuery {
                 from,
                 ..covering.clone()
             };
-            let read = self.call.node.handle.history(query).await;
-            // After the read: rights may have ended since the last event, and the state that was
-            // read includes that.
-            self.call.check_again()?;
-            let batch = match read {
-                Ok(batch) => Some(Batch::new(batch)),
-                Err(error) if error.code == Code::Compacted => None,
-                Err(error) => return self.wait_after(error).await,
+            let Some(batch) = self.read(query).await? else {
+                return Ok(());
             };
             let through = batch
                 .as_ref()
                 .map_or(from, |batch| batch.through().max(from));
             let served = behind.partition_point(|(next, _)| *next <= through);
             let ids = behind.drain(..served).map(|(_, id)| id).collect();
-            self.deliver_batch(ids, batch.as_ref(), answer).await?;
+            alone.extend(self.deliver_batch(ids, batch, answer).await?);
+        }
+        for id in alone {
+            let own = self::covering(self.all.get(&id).into_iter());
+            let Some(batch) = self.read(own.expect("it was not cancelled")).await? else {
+                return Ok(());
+            };
+            if !self
+                .deliver_batch(vec![id], batch, answer)
+                .await?
+                .is_empty()
+            {
+                let reason = format!(
+                    "etcdserver: one revision has replaced more than {} MiB of this watch's keys: watch without prev_kv",
+                    PREVIOUS_BYTES_MAX >> 20
+                );
+                self.cancel(id, 0, &reason, answer).await?;
+            }
         }
         Ok(())
     }
 
-    /// Without a batch, the history that these watches need is compacted.
+    /// Reads history. None if that must be tried again; no batch if the history is compacted.
+    async fn read(&mut self, query: HistoryQuery) -> Result<Option<Option<Batch>>, Status> {
+        let Call { node, memory, .. } = &self.call;
+        let read = node.handle.history_within(memory, query).await;
+        // After the read: rights may have ended since the last event, and the state that was read
+        // includes that.
+        self.call.check_again()?;
+        match read {
+            Ok(batch) => Ok(Some(Some(Batch::new(batch)))),
+            Err(error) if error.code == Code::Compacted => Ok(Some(None)),
+            Err(error) => self.wait_after(error).await.map(|()| None),
+        }
+    }
+
+    /// Without a batch, the history that these watches need is compacted. Returns the watches that
+    /// have not got all their events, because the batch lacks old records.
     async fn deliver_batch(
         &mut self,
         ids: Vec<i64>,
-        batch: Option<&Batch>,
+        batch: Option<Batch>,
         answer: &mut Answer,
-    ) -> Result<(), Status> {
-        // The batch waits for the client, too.
-        let _share = batch.and_then(|batch| answer.reserve(batch.bytes()));
-        let mut selected = 0;
+    ) -> Result<Vec<i64>, Status> {
+        // The batch waits for the client, too. Its answers have their own memory.
+        let memory = self.call.memory.take();
+        memory.force(memory.bytes() / 2);
+        let (mut selected, mut incomplete) = (0, Vec::new());
         for id in ids {
-            let Watch { key, range_end, .. } = &self.all[&id];
+            let watch = &self.all[&id];
+            let Watch { key, range_end, .. } = watch;
             if self.call.check_keys(Access::Read, key, range_end).is_err() {
                 let reason = PERMISSION_DENIED.message;
                 self.cancel(id, 0, &reason, answer).await?;
-            } else if let Some(batch) = batch {
-                let positions = batch.positions(key, range_end);
+            } else if let Some(batch) = &batch {
+                let (mut positions, mut through) =
+                    (batch.positions(key, range_end), batch.through());
+                let lacks = |last: &usize| watch.with_previous && *last >= batch.previous_len();
+                if positions.last().is_some_and(lacks) {
+                    // Only the last revision can be that large.
+                    positions.retain(|at| batch.event(*at).0.kv.mod_revision < through.0);
+                    through = Revision(through.0 - 1);
+                    incomplete.push(id);
+                }
                 selected += positions.len();
-                self.send_events(id, batch, positions, answer).await?;
+                self.send_events(id, (batch, through), positions, answer)
+                    .await?;
             } else {
                 // The first revision that can still be watched.
                 let compacted = self.status.borrow().compacted_revision;
@@ -359,7 +400,7 @@ impl Watches {
                 tokio::task::yield_now().await;
             }
         }
-        Ok(())
+        Ok(incomplete)
     }
 
     /// Waits before a retry, unless the client wants to know that there is no leader.
@@ -394,14 +435,13 @@ impl Watches {
     async fn send_events(
         &mut self,
         id: i64,
-        batch: &Batch,
+        (batch, through): (&Batch, Revision),
         positions: Vec<usize>,
         answer: &mut Answer,
     ) -> Result<(), Status> {
         let Some(watch) = self.all.get_mut(&id) else {
             return Ok(());
         };
-        let through = batch.through();
         let events = events(watch, batch, positions);
         watch.next = watch.next.max(Revision(through.0.saturating_add(1)));
         if events.is_empty() {
@@ -410,17 +450,13 @@ impl Watches {
         watch.is_silent = false;
         let last = events.last().and_then(|event| event.kv.as_ref());
         watch.known = last.map_or(through, |kv| Revision(kv.mod_revision.unsigned_abs()));
-        let parts = answers(events, watch.accepts_fragments).into_iter();
-        let parts = parts.map(|(events, fragment)| {
-            answer.encode(&WatchResponse {
+        for (events, fragment) in answers(events, watch.accepts_fragments) {
+            let response = WatchResponse {
                 events,
                 fragment,
                 ..self.response(id, through)
-            })
-        });
-        // All are encoded first, so that all count in the memory for answers.
-        for part in parts.collect::<Vec<_>>() {
-            answer.send_encoded(part).await?;
+            };
+            answer.send(&response).await?;
         }
         Ok(())
     }

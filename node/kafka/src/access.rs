@@ -55,6 +55,11 @@ pub(crate) struct Principal {
 }
 
 impl Credential {
+    /// The name of its account ([`rt::budget`]).
+    pub(crate) fn owner(&self) -> String {
+        identity::api_key::owner(Some(&*self.name).filter(|name| *name != ADMIN))
+    }
+
     pub(crate) fn check(&self, accounts: &dyn Accounts) -> Result<Principal, ApiKeyRefused> {
         if let Proof::Password(text) = &self.proof
             && self.name == ADMIN

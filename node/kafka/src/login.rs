@@ -15,11 +15,10 @@ use identity::api_key::ApiKeyRefused;
 use identity::{AcceptPolicy, Callers, tls};
 use rand_core::RngCore;
 use rt::Stream;
-use std::collections::{BTreeMap, VecDeque};
+use rt::serve::Connection;
 use std::io;
 use stream::ErrorCode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::oneshot;
 
 /// Longest request before a login, bytes.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
@@ -28,30 +27,6 @@ const VERSIONS_MAX: usize = 4;
 
 const MALFORMED: &str = "the SASL message is malformed";
 const HINT: &str = "the user name is the id of an API key, the password its text";
-
-/// The connections that have not logged in yet, by host, oldest first.
-#[derive(Default)]
-pub(crate) struct Logins(BTreeMap<String, VecDeque<oneshot::Sender<()>>>);
-
-impl Logins {
-    /// Counts a connection until the result is dropped. The result completes if the connection must
-    /// make room: there are more than `most`, and it is the oldest one of the host with the most.
-    pub(crate) fn add(&mut self, peer: &str, most: usize) -> oneshot::Receiver<()> {
-        self.0.retain(|_, logins| {
-            logins.retain(|login| !login.is_closed());
-            !logins.is_empty()
-        });
-        let count: usize = self.0.values().map(VecDeque::len).sum();
-        for _ in most..=count {
-            let busiest = self.0.values_mut().max_by_key(|logins| logins.len());
-            busiest.and_then(VecDeque::pop_front);
-        }
-        let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
-        let (login, replaced) = oneshot::channel();
-        self.0.entry(host.to_owned()).or_default().push_back(login);
-        replaced
-    }
-}
 
 /// A connection that may send all requests.
 pub(crate) struct Opened {
@@ -76,8 +51,13 @@ impl<E: std::error::Error> From<E> for Failure {
     }
 }
 
-pub(crate) async fn open(context: &Context, stream: Stream, peer: &str) -> Result<Opened, Failure> {
-    let mut session = ConnectionState::new(context, peer);
+pub(crate) async fn open(
+    context: &Context,
+    stream: Stream,
+    connection: &Connection,
+) -> Result<Opened, Failure> {
+    let peer = connection.address();
+    let mut session = ConnectionState::new(context, peer, connection.account());
     let (stream, is_encrypted) = open_tls(context, stream).await?;
     let mut login = Login {
         context,
@@ -93,6 +73,9 @@ pub(crate) async fn open(context: &Context, stream: Stream, peer: &str) -> Resul
     } else if context.accounts.mode() == AuthMode::Required {
         return Err(Failure::Closed(NO_LOGIN.to_owned()));
     }
+    let owner = session.credential.as_ref().map(Credential::owner);
+    session.account =
+        connection.identify(&owner.unwrap_or_else(|| connection.address_as_owner()))?;
     Ok(Opened {
         stream: login.stream,
         received: login.received,

@@ -5,18 +5,45 @@ use crate::apis::{self, Api};
 use crate::handlers::{admin, cluster, groups, produce, read, transactions};
 use crate::messages::cluster::ApiVersionsResponse;
 use crate::server::Context;
-use crate::wire::{ANSWER_BYTES_MAX, Malformed, Reader, Wire, Writer};
+use crate::wire::{ANSWER_BYTES_MAX, Malformed, Reader, TOO_MANY_ITEMS, Wire, Writer};
 use bytes::{Buf, Bytes};
+use rt::Instant;
+use rt::budget::{Account, Purpose, Reservation};
 use rt::net::BoxFuture;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use stream::ErrorCode;
 use stream::isolation::Serial;
 use stream::transactions::ProducerEpoch;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// Longest throttle time in an answer. A client that comes back notices a raised quota.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
+
+/// The memory of a value of an array in a request, with its part of the answer, bytes.
+const ITEM_BYTES: usize = 256;
+/// Most values of arrays in a request. One may name every group.
+const ITEMS_MAX: usize = 100_000;
+/// The same for `Produce`: more than all topics and partitions of a cluster.
+const PRODUCE_ITEMS_MAX: usize = 10_000;
+
+fn items_max(key: i16) -> usize {
+    match key {
+        apis::PRODUCE => PRODUCE_ITEMS_MAX,
+        // So it is small, and never waits.
+        apis::HEARTBEAT => 0,
+        _ => ITEMS_MAX,
+    }
+}
+
+/// The most memory that a request with this key and length needs until it is answered.
+pub(crate) fn memory_max(key: i16, length: usize) -> usize {
+    memory_of(length, items_max(key).min(length))
+}
+
+/// Its bytes are copied once: into texts, or into an entry of the log.
+fn memory_of(length: usize, items: usize) -> usize {
+    2 * length + items * ITEM_BYTES
+}
 
 /// What happens after a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,18 +56,6 @@ pub enum Reply {
     Close(String),
 }
 
-/// An answer that counts as memory in use until it is sent.
-struct Counted {
-    bytes: Bytes,
-    _memory: Option<OwnedSemaphorePermit>,
-}
-
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
 /// What the requests of a connection share.
 pub(crate) struct ConnectionState {
     /// Address of the client.
@@ -50,6 +65,8 @@ pub(crate) struct ConnectionState {
     pub(crate) credential: Option<Credential>,
     /// Empty without a login.
     pub(crate) user: String,
+    /// Whose memory its requests use.
+    pub(crate) account: Account,
     /// The newest transaction that an `EndTxn` on this connection can mean: it began before the
     /// connection did, or before the connection last added to one. The request itself names no
     /// transaction, so one that was delayed could otherwise end the producer's next one.
@@ -59,12 +76,13 @@ pub(crate) struct ConnectionState {
 }
 
 impl ConnectionState {
-    pub(crate) fn new(context: &Context, peer: &str) -> ConnectionState {
+    pub(crate) fn new(context: &Context, peer: &str, account: Account) -> ConnectionState {
         ConnectionState {
             peer: peer.to_owned(),
             listener: None,
             credential: None,
             user: String::new(),
+            account,
             newest: Mutex::new(context.transactions.newest()),
             refused: Mutex::default(),
         }
@@ -78,14 +96,51 @@ pub(crate) struct Header {
     pub(crate) caller: Caller,
     /// How long the client should send nothing, because it exceeds a quota.
     throttle: Duration,
+    context: Arc<Context>,
+    began: Instant,
+    length: usize,
+    /// Covers the request.
+    request_memory: Reservation,
+    /// Covers what is read for the answer, and then the answer.
+    pub(crate) memory: Reservation,
 }
 
 impl Header {
-    /// Encodes the answer to this request, with the throttle time.
+    /// Decodes the message of this request, and frees the memory of the items that it has not.
+    pub(crate) fn read<T: Wire>(&self, body: &mut Reader) -> Result<T, Malformed> {
+        let most = items_max(self.envelope.api.key);
+        body.items_left = most;
+        let message = T::read(body)?;
+        let needed = memory_of(self.length, most - body.items_left);
+        self.request_memory.force(needed);
+        Ok(message)
+    }
+
+    /// Encodes the answer to this request, with the throttle time. If the client has left too many
+    /// others unread, its connection is closed: clients then ask again.
     pub(crate) fn answer(&self, mut message: impl Wire) -> Reply {
         message.set_throttle_time(self.throttle.min(THROTTLE_MAX).as_millis() as i32);
-        self.envelope.answer(&message)
+        self.observe(message.error_code());
+        match self.envelope.answer(&message) {
+            Reply::Answer(bytes) => match self.memory.settle(bytes.len()) {
+                Ok(()) => Reply::Answer(self.memory.take().attach(bytes)),
+                Err(exhausted) => Reply::Close(exhausted.to_string()),
+            },
+            other => other,
+        }
     }
+
+    /// Records the end of this request in the metrics.
+    pub(crate) fn observe(&self, error_code: i16) {
+        let took = self.context.clock.now().since(self.began);
+        (self.context.observe)(self.envelope.api.name, error_code, took);
+    }
+}
+
+/// The answer to a request that cannot be read, if it gets one.
+pub(crate) fn refusal<T: Wire>(error: Malformed) -> Result<T, Malformed> {
+    let refusal = T::refusal(ErrorCode::InvalidRequest.number(), &error.to_string());
+    refusal.filter(|_| error == TOO_MANY_ITEMS).ok_or(error)
 }
 
 /// The fields in front of a request's message.
@@ -119,7 +174,9 @@ impl Envelope {
         }
         let length = i32::try_from(out.bytes.len() - 4).expect("the length was checked");
         out.bytes[..4].copy_from_slice(&length.to_be_bytes());
-        Reply::Answer(out.bytes.freeze())
+        let mut bytes = Vec::from(out.bytes);
+        bytes.shrink_to_fit();
+        Reply::Answer(bytes.into())
     }
 }
 
@@ -130,8 +187,9 @@ pub(crate) fn handle(
     session: &Arc<ConnectionState>,
     caller: Caller,
     throttle: Duration,
-    request: Bytes,
+    (request, request_memory): (Bytes, Reservation),
 ) -> BoxFuture<'static, Reply> {
+    let length = request.len();
     let (envelope, body) = match read_envelope(request) {
         Ok(read) => read,
         Err(reply) => return Box::pin(std::future::ready(reply)),
@@ -141,6 +199,11 @@ pub(crate) fn handle(
         session: Arc::clone(session),
         caller,
         throttle,
+        context: Arc::clone(context),
+        began: context.clock.now(),
+        length,
+        request_memory,
+        memory: session.account.reservation(Purpose::Answers),
     };
     let context = Arc::clone(context);
     if header.envelope.api.key == apis::PRODUCE {
@@ -227,24 +290,23 @@ async fn dispatch(
 ) -> Result<Reply, Malformed> {
     macro_rules! answer {
         ($handler:path) => {{
-            let request = Wire::read(&mut body)?;
-            header.answer($handler(context, header, request).await)
+            let response = match header.read(&mut body) {
+                Ok(request) => $handler(context, header, request).await,
+                Err(error) => refusal(error)?,
+            };
+            header.answer(response)
         }};
     }
     Ok(match header.envelope.api.key {
         apis::FETCH => {
-            let request = Wire::read(&mut body)?;
-            let (response, memory) = read::fetch(context, header, request).await;
+            let response = match header.read(&mut body) {
+                Ok(request) => read::fetch(context, header, request).await,
+                Err(error) => refusal(error)?,
+            };
             header.throttle = header
                 .throttle
                 .max(read::charge(context, header, &response));
-            match header.answer(response) {
-                Reply::Answer(bytes) => Reply::Answer(Bytes::from_owner(Counted {
-                    bytes,
-                    _memory: memory,
-                })),
-                other => other,
-            }
+            header.answer(response)
         }
         apis::LIST_OFFSETS => answer!(read::list_offsets),
         apis::OFFSET_FOR_LEADER_EPOCH => answer!(read::ends_of_epochs),
@@ -258,7 +320,7 @@ async fn dispatch(
         apis::ADD_PARTITIONS_TO_TXN => answer!(transactions::add_partitions),
         apis::ADD_OFFSETS_TO_TXN => answer!(transactions::add_offsets),
         apis::TXN_OFFSET_COMMIT => answer!(transactions::commit_offsets),
-        apis::END_TXN => transactions::end(context, header, Wire::read(&mut body)?).await,
+        apis::END_TXN => transactions::end(context, header, header.read(&mut body)?).await,
         apis::JOIN_GROUP => answer!(groups::join),
         apis::SYNC_GROUP => answer!(groups::sync),
         apis::HEARTBEAT => answer!(groups::heartbeat),

@@ -1,17 +1,19 @@
-//! Connections: they are accepted, their requests are read and answered in order, and their memory
-//! is limited.
+//! Connections: their requests are read and answered in order, within their owner's share of the
+//! memory.
 
 use crate::access::{Accounts, Caller, RefusalLog};
 use crate::apis::{FETCH, HEARTBEAT, PRODUCE, READS};
 use crate::broker::TransactionCoordinator;
-use crate::login::{self, Failure, Logins, Opened};
+use crate::login::{self, Failure, Opened};
 use crate::quotas::{Buckets, Client, Resource};
-use crate::request::{ConnectionState, Reply, handle, peek};
+use crate::request::{ConnectionState, Reply, handle, memory_max, peek};
 use crate::{Broker, lock};
 use bytes::{Buf, Bytes, BytesMut};
 use fleet::access::AuthMode;
 use rand_core::RngCore;
-use rt::net::{Accepted, BoxFuture, LimitedListener, Listener, Stream};
+use rt::budget::{Budget, Purpose, Reservation};
+use rt::net::{BoxFuture, Listener, Stream};
+use rt::serve::Port;
 use rt::{Clock, Env, Instant, TaskGroup};
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -20,7 +22,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Requests of one connection that wait for their answers. Idempotent producers send up to five.
 const PENDING_LEN_MAX: usize = 8;
@@ -29,18 +31,13 @@ const PENDING_LEN_MAX: usize = 8;
 const PIPELINED_LEN_MAX: usize = 1_024;
 /// Longest such request, and the bytes of them and of their answers in one read or write.
 const PIPELINED_BYTES_MAX: usize = 64 << 10;
-/// Unit of the memory limits, bytes: a semaphore counts up to 2^32.
+/// Unit of [`Limits::pipelined_bytes_max`], bytes.
 const UNIT_BYTES: usize = 1 << 10;
 /// Bytes that a client must read within [`Limits::transfer_max`].
 const PIECE_BYTES: usize = 256 << 10;
 /// Longest request besides `Produce`, bytes. Each of its values takes more memory than in the
 /// request.
 const OTHER_REQUEST_BYTES_MAX: usize = 2 << 20;
-/// Memory for the beginning of a request, bytes.
-const FIRST_BYTES: usize = 64 << 10;
-/// Then memory is reserved for so many times the bytes that have arrived. So a client cannot take
-/// all memory by announcing long requests.
-const ADVANCE: usize = 16;
 /// First allocation for the requests of a connection, bytes.
 const BUFFER_BYTES: usize = 4 << 10;
 /// A request that waits for its quota looks again after this time: the quota may have changed.
@@ -49,22 +46,15 @@ const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub connections_max: usize,
-    /// Connections that must still log in. A further one replaces an older one.
-    pub logins_max: usize,
     /// Time for a login that is required.
     pub login_max: Duration,
     /// Longest request, bytes.
     pub request_bytes_max: usize,
     /// Longest answer to `Fetch`, bytes, if more than one batch is returned.
     pub fetch_bytes_max: usize,
-    /// Memory for the requests of all connections, bytes.
-    pub requests_bytes_max: usize,
-    /// Memory for the `Produce` requests of all connections beyond the first eight of each, bytes.
-    /// Each counts as at least 1 KiB, so this also limits their share of the queue of the broker.
+    /// Bytes of the `Produce` requests of all connections beyond the first eight of each. Each
+    /// counts as at least 1 KiB, so this limits their share of the queue of the broker.
     pub pipelined_bytes_max: usize,
-    /// Memory for the records in answers to all connections until they are sent, bytes. Above it,
-    /// an answer has one batch.
-    pub answers_bytes_max: usize,
     /// A connection without requests is closed after this time.
     pub idle_max: Duration,
     /// A connection is closed if a request takes longer to arrive, or if the client reads nothing
@@ -75,19 +65,19 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Limits {
-            connections_max: 2_000,
-            logins_max: 500,
+            connections_max: 4_096,
             login_max: Duration::from_secs(10),
             request_bytes_max: 16 << 20,
             fetch_bytes_max: 8 << 20,
-            requests_bytes_max: 256 << 20,
             pipelined_bytes_max: 2 << 20,
-            answers_bytes_max: 256 << 20,
             idle_max: Duration::from_secs(600),
             transfer_max: Duration::from_secs(60),
         }
     }
 }
+
+/// Learns the name of each answered request, its first error code or 0, and its duration.
+pub type Observer = Box<dyn Fn(&'static str, i16, Duration) + Send + Sync>;
 
 /// What requests are answered with.
 pub struct Context {
@@ -102,9 +92,8 @@ pub struct Context {
     refusals: Arc<RefusalLog>,
     failed_logins: RefusalLog,
     /// In units of [`UNIT_BYTES`].
-    requests_memory: Arc<Semaphore>,
-    pipelined_memory: Arc<Semaphore>,
-    answers_memory: Arc<Semaphore>,
+    pipelined: Arc<Semaphore>,
+    pub(crate) observe: Observer,
 }
 
 impl Context {
@@ -114,7 +103,6 @@ impl Context {
         env: &Env,
         limits: Limits,
     ) -> Context {
-        let memory = |bytes: usize| Arc::new(Semaphore::new(bytes / UNIT_BYTES));
         Context {
             transactions: Arc::clone(&broker) as _,
             broker,
@@ -125,10 +113,13 @@ impl Context {
             nonces: Mutex::new(Box::new(env.rngs.stream("kafka nonces"))),
             refusals: Arc::new(RefusalLog::new(&env.clock)),
             failed_logins: RefusalLog::new(&env.clock),
-            requests_memory: memory(limits.requests_bytes_max),
-            pipelined_memory: memory(limits.pipelined_bytes_max),
-            answers_memory: memory(limits.answers_bytes_max),
+            pipelined: Arc::new(Semaphore::new(limits.pipelined_bytes_max / UNIT_BYTES)),
+            observe: Box::new(|_, _, _| {}),
         }
+    }
+
+    pub fn with_observer(self, observe: Observer) -> Context {
+        Context { observe, ..self }
     }
 
     /// The rights of a connection now. An error says why it must be closed.
@@ -146,17 +137,6 @@ impl Context {
         }
         self.caller(session)
     }
-
-    /// Memory for an answer with `bytes` of records, or `None` if there is too little.
-    pub(crate) fn answer_memory(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        let memory = Arc::clone(&self.answers_memory);
-        memory.try_acquire_many_owned(units(bytes)).ok()
-    }
-}
-
-/// Units of memory for a number of bytes.
-pub(crate) fn units(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX)
 }
 
 /// Serves the connections of one or more listeners. Clones share all limits and quotas.
@@ -164,15 +144,13 @@ pub(crate) fn units(bytes: usize) -> u32 {
 pub struct Server {
     context: Arc<Context>,
     tasks: TaskGroup,
-    places: Arc<Semaphore>,
-    logins: Arc<Mutex<Logins>>,
+    port: Port,
 }
 
 impl Server {
-    pub fn new(context: Context, tasks: TaskGroup) -> Server {
+    pub fn new(context: Context, budget: &Budget, tasks: TaskGroup) -> Server {
         Server {
-            places: Arc::new(Semaphore::new(context.limits.connections_max)),
-            logins: Arc::default(),
+            port: Port::new("kafka", context.limits.connections_max, budget),
             context: Arc::new(context),
             tasks,
         }
@@ -180,56 +158,32 @@ impl Server {
 
     /// Accepts connections until the task group stops. The main listener has no `name`.
     pub async fn run(self, name: Option<String>, listener: Box<dyn Listener>) {
-        let mut listener = LimitedListener::new(listener, self.places, self.context.clock.clone());
-        loop {
-            let accepted = match listener.accept().await {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    tracing::warn!("accepting a Kafka client: {error}");
-                    continue;
-                }
-            };
-            let Accepted {
-                stream,
-                peer,
-                place,
-            } = accepted;
-            let context = Arc::clone(&self.context);
-            let limits = &context.limits;
-            let (timeout, most) = match context.accounts.mode() {
-                AuthMode::Required => (limits.login_max, limits.logins_max),
-                AuthMode::Off | AuthMode::Warn => (limits.idle_max, limits.connections_max),
-            };
-            let replaced = lock(&self.logins).add(&peer, most);
-            let name = name.clone();
-            self.tasks.spawn(async move {
-                let ended = serve(context, stream, &peer, name, timeout, replaced).await;
-                if let Err(reason) = ended {
+        let serve = move |stream, counted: rt::serve::Connection| {
+            let (context, name) = (Arc::clone(&self.context), name.clone());
+            async move {
+                if let Err(reason) = serve(context, stream, &counted, name).await {
+                    let peer = counted.address();
                     tracing::info!("closed the connection of the Kafka client {peer}: {reason}");
                 }
-                drop(place);
-            });
-        }
+            }
+        };
+        self.port.serve(self.tasks, listener, serve).await;
     }
 }
 
-/// Serves a connection. Its login ends after `timeout`, or when the sender of `replaced` is
-/// dropped.
 async fn serve(
     context: Arc<Context>,
     stream: Stream,
-    peer: &str,
+    counted: &rt::serve::Connection,
     listener: Option<String>,
-    timeout: Duration,
-    replaced: oneshot::Receiver<()>,
 ) -> Result<(), String> {
-    let opening = Box::pin(login::open(&context, stream, peer));
-    let opened = tokio::select! {
-        biased; // A login that has just succeeded counts.
-        opened = opening => opened,
-        _ = replaced => Err(Failure::Closed("too many clients have not logged in yet".to_owned())),
-        () = context.clock.sleep(timeout) => Err(Failure::Closed("no login in time".to_owned())),
+    let timeout = match context.accounts.mode() {
+        AuthMode::Required => context.limits.login_max,
+        AuthMode::Off | AuthMode::Warn => context.limits.idle_max,
     };
+    let opening = Box::pin(login::open(&context, stream, counted));
+    let opened = context.clock.timeout(timeout, opening).await;
+    let opened = opened.unwrap_or_else(|_| Err(Failure::Closed("no login in time".to_owned())));
     match opened {
         Ok(mut opened) => {
             opened.session.listener = listener;
@@ -256,13 +210,12 @@ enum Admission {
     },
 }
 
-/// A request in progress, with the memory that it uses.
+/// A request in progress.
 struct Pending {
     reply: BoxFuture<'static, Reply>,
     /// The request arrived while authentication was optional, so its rights were not checked.
     is_unchecked: bool,
     is_produce: bool,
-    _memory: Option<OwnedSemaphorePermit>,
     _place: Option<OwnedSemaphorePermit>,
 }
 
@@ -274,7 +227,7 @@ struct Connection {
     /// Received bytes that are not a whole request yet.
     received: BytesMut,
     /// Memory for the request that is being received.
-    memory: Option<OwnedSemaphorePermit>,
+    memory: Reservation,
     /// Its place beyond [`PENDING_LEN_MAX`].
     place: Option<OwnedSemaphorePermit>,
     /// When the rest of that request must be here. None while nothing of it is, or while the server
@@ -288,11 +241,11 @@ impl Connection {
     fn new(opened: Opened, context: Arc<Context>) -> Connection {
         Connection {
             stream: opened.stream,
+            memory: opened.session.account.reservation(Purpose::Requests),
             session: Arc::new(opened.session),
             admission: Admission::Unknown,
             context,
             received: opened.received,
-            memory: None,
             place: None,
             until: None,
             pending: VecDeque::new(),
@@ -314,6 +267,10 @@ impl Connection {
             if self.pending.is_empty() {
                 if let Some(until) = held {
                     self.context.clock.sleep_until(until).await;
+                    continue;
+                }
+                if !self.has_memory() {
+                    self.wait_for_memory().await?;
                     continue;
                 }
                 match self.receive().await? {
@@ -362,8 +319,11 @@ impl Connection {
             return Ok(true);
         };
         if key == PRODUCE.to_be_bytes() && length <= PIPELINED_BYTES_MAX {
-            let memory = Arc::clone(&self.context.pipelined_memory);
-            self.place = memory.try_acquire_many_owned(units(length)).ok();
+            let (places, units) = (
+                Arc::clone(&self.context.pipelined),
+                length.div_ceil(UNIT_BYTES),
+            );
+            self.place = places.try_acquire_many_owned(units as u32).ok();
         }
         Ok(self.place.is_some())
     }
@@ -410,6 +370,9 @@ impl Connection {
         let Admission::Admitted { key, throttle } = self.admission else {
             return Ok(false);
         };
+        if !self.has_memory() {
+            return Ok(false);
+        }
         let Some(request) = self.take_request(length)? else {
             return Ok(false);
         };
@@ -420,9 +383,14 @@ impl Connection {
         };
         self.pending.push_back(Pending {
             is_unchecked: !caller.is_checked() && key != PRODUCE,
-            reply: handle(context, session, caller, throttle, request),
+            reply: handle(
+                context,
+                session,
+                caller,
+                throttle,
+                (request, self.memory.take()),
+            ),
             is_produce: key == PRODUCE,
-            _memory: self.memory.take(),
             _place: self.place.take(),
         });
         (self.until, self.admission) = (None, Admission::Unknown);
@@ -509,6 +477,10 @@ impl Connection {
         }
         self.received.advance(4);
         let request = self.received.split_to(length).freeze();
+        if length > PIPELINED_BYTES_MAX {
+            // The connection must not keep the buffer of a long request.
+            self.received = BytesMut::from(&self.received[..]);
+        }
         Ok(Some(request))
     }
 
@@ -532,11 +504,6 @@ impl Connection {
             return received.unwrap_or(Ok(0)).map_err(|error| error.to_string());
         };
         self.until = Some(until);
-        let memory = Arc::clone(&self.context.requests_memory);
-        let waiting = memory.acquire_many_owned(self.units_missing());
-        let permit = clock.timeout(until.since(clock.now()), waiting).await;
-        let permit = permit.map_err(|_| "there is no memory for a request")?;
-        self.add_memory(permit.expect("the semaphore is never closed"));
         let receiving = receive(&mut self.stream, &mut self.received);
         let received = clock.timeout(until.since(clock.now()), receiving).await;
         received
@@ -544,36 +511,27 @@ impl Connection {
             .map_err(|error| error.to_string())
     }
 
-    /// Memory that must be reserved before more of a request is received, in units.
-    fn units_missing(&self) -> u32 {
-        let held = self
-            .memory
-            .as_ref()
-            .map_or(0, OwnedSemaphorePermit::num_permits);
-        let length = self.received.first_chunk::<4>();
-        let length = length.and_then(|length| usize::try_from(i32::from_be_bytes(*length)).ok());
-        let arrived = self.received.len();
-        match length {
-            Some(length) if arrived >= held * UNIT_BYTES => {
-                let wanted = length.min((arrived * ADVANCE).max(FIRST_BYTES));
-                units(wanted).saturating_sub(u32::try_from(held).unwrap_or(u32::MAX))
-            }
+    /// The memory for the whole request that is being received, once its quotas have admitted it.
+    /// So half-received requests never wait for each other.
+    fn memory_needed(&self) -> usize {
+        match (self.admission, self.next_length()) {
+            (Admission::Admitted { key, .. }, Ok(Some(length))) => memory_max(key, length),
             _ => 0,
         }
     }
 
-    fn add_memory(&mut self, permit: OwnedSemaphorePermit) {
-        match &mut self.memory {
-            Some(memory) => memory.merge(permit),
-            None => self.memory = Some(permit),
-        }
+    fn has_memory(&self) -> bool {
+        self.memory.try_resize(self.memory_needed()).is_ok()
     }
 
-    /// Whether there is memory to receive more while requests are in progress.
-    fn has_memory(&mut self) -> bool {
-        let memory = Arc::clone(&self.context.requests_memory);
-        let permit = memory.try_acquire_many_owned(self.units_missing());
-        permit.map(|permit| self.add_memory(permit)).is_ok()
+    async fn wait_for_memory(&mut self) -> Result<(), String> {
+        let (clock, limit) = (&self.context.clock, self.context.limits.transfer_max);
+        let waiting = self
+            .memory
+            .resize(self.memory_needed(), clock.now().plus(limit));
+        waiting.await.map_err(|exhausted| exhausted.to_string())?;
+        self.until = None;
+        Ok(())
     }
 
     async fn send(&mut self, bytes: &[u8]) -> Result<(), String> {

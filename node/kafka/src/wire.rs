@@ -4,7 +4,7 @@
 //! with tagged fields. Unknown tagged fields are skipped; Seaworthy writes none.
 //!
 //! Reading is bounded: memory is allocated only for bytes that have arrived, whatever length a
-//! request claims.
+//! request claims, and only for a limited number of items.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -15,12 +15,15 @@ pub struct Malformed(pub &'static str);
 
 const ENDS: Malformed = Malformed("it ends too early");
 
+/// A request with more items than its reader allows. It gets a [`Wire::refusal`].
+pub const TOO_MANY_ITEMS: Malformed = Malformed("it has too many items: send fewer at a time");
+
 /// Longest text in a request, bytes. Texts come back in answers, some with an addition, and old
 /// versions can write only 32,767 bytes.
 const TEXT_BYTES_MAX: usize = 16 << 10;
 
 /// Longest answer, bytes. No request that makes sense has a longer one.
-pub const ANSWER_BYTES_MAX: usize = 64 << 20;
+pub const ANSWER_BYTES_MAX: usize = 32 << 20;
 
 /// Reads the values of one message.
 #[derive(Debug)]
@@ -28,6 +31,8 @@ pub struct Reader {
     bytes: Bytes,
     pub version: i16,
     pub is_flexible: bool,
+    /// Values of arrays that may still be read.
+    pub items_left: usize,
 }
 
 impl Reader {
@@ -36,6 +41,7 @@ impl Reader {
             bytes,
             version,
             is_flexible,
+            items_left: usize::MAX,
         }
     }
 
@@ -148,6 +154,17 @@ pub trait Wire: Sized {
     /// Sets the field `throttle_time_ms`, if there is one.
     fn set_throttle_time(&mut self, _ms: i32) {}
 
+    /// The first error code in it; 0 if there is none.
+    fn error_code(&self) -> i16 {
+        0
+    }
+
+    /// An answer that refuses its whole request: it has the error wherever one fits, and one value
+    /// in each array. None for a value that has no errors.
+    fn refusal(_code: i16, _why: &str) -> Option<Self> {
+        None
+    }
+
     /// Writes the value as one of an array, unless the message is too long already. Nobody gets
     /// such a message.
     fn write_element(&self, to: &mut Writer) {
@@ -252,6 +269,7 @@ impl<T: Wire> Wire for Option<Vec<T>> {
         if length > from.remaining() {
             return Err(ENDS);
         }
+        from.items_left = from.items_left.checked_sub(length).ok_or(TOO_MANY_ITEMS)?;
         let mut values = Vec::new();
         for _ in 0..length {
             values.push(T::read(from)?);
@@ -277,6 +295,15 @@ impl<T: Wire> Wire for Vec<T> {
         for value in self {
             value.write_element(to);
         }
+    }
+
+    fn error_code(&self) -> i16 {
+        let mut codes = self.iter().map(T::error_code);
+        codes.find(|code| *code != 0).unwrap_or(0)
+    }
+
+    fn refusal(code: i16, why: &str) -> Option<Self> {
+        T::refusal(code, why).map(|one| vec![one])
     }
 }
 
@@ -326,6 +353,22 @@ macro_rules! messages {
             fn set_throttle_time(&mut self, _ms: i32) {
                 $($crate::wire::messages!(@throttle $field, self.$field, _ms);)*
             }
+
+            fn error_code(&self) -> i16 {
+                $(if let code @ (..=-1 | 1..) = $crate::wire::messages!(@code $field, self.$field) {
+                    return code;
+                })*
+                0
+            }
+
+            #[allow(clippy::unnecessary_literal_unwrap, reason = "it depends on the field")]
+            fn refusal(_code: i16, _why: &str) -> Option<Self> {
+                let refusal = $name {
+                    $($field: $crate::wire::messages!(@refusal $field, _code, _why)
+                        .unwrap_or_else(|| $crate::wire::messages!(@default $($default)?)),)*
+                };
+                (refusal.error_code() != 0).then_some(refusal)
+            }
         }
 
         #[cfg(test)]
@@ -339,6 +382,13 @@ macro_rules! messages {
     )*};
     (@throttle throttle_time_ms, $place:expr, $ms:expr) => { $place = $ms };
     (@throttle $other:ident, $place:expr, $ms:expr) => {};
+    (@code error_code, $value:expr) => { $value };
+    (@code partition_error_code, $value:expr) => { $value };
+    (@code $other:ident, $value:expr) => { $crate::wire::Wire::error_code(&$value) };
+    (@refusal error_code, $code:expr, $why:expr) => { Some($code) };
+    (@refusal partition_error_code, $code:expr, $why:expr) => { Some($code) };
+    (@refusal error_message, $code:expr, $why:expr) => { Some(Some($why.to_owned())) };
+    (@refusal $other:ident, $code:expr, $why:expr) => { $crate::wire::Wire::refusal($code, $why) };
     (@default $default:expr) => { $default };
     (@default) => { Default::default() };
     (@exists $version:expr, $versions:expr) => { ($versions).contains(&$version) };

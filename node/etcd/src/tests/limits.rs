@@ -3,17 +3,17 @@
 use super::server::{Stream, TestServer};
 use super::{gateway, op, put, range};
 use crate::messages::*;
-use crate::server::{CAPACITY, Capacity};
 use base::config::Limits;
 use base::error::{Code, Error};
 use base::types::Revision;
 use fleet::access::AuthMode;
 use identity::{ApiKey, Grants};
+use rt::budget::Purpose;
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 
 /// Requires authentication. Returns the text of the only key, which has this right.
 fn require_key(server: &TestServer, right: &str) -> Option<String> {
@@ -115,19 +115,19 @@ async fn other_calls_are_answered_between_the_requests_of_a_watch() {
 
 #[tokio::test]
 async fn a_login_that_does_not_arrive_is_evicted_or_times_out() {
-    let capacity = Capacity {
-        anonymous_calls: 1,
-        ..CAPACITY
-    };
     let limits = Limits {
         slow_client_ms: 2_000,
         ..Limits::default()
     };
-    let server = TestServer::within(capacity, limits).await;
+    let server = TestServer::within(limits).await;
     let mut client = server.client().await;
     client.token = require_key(&server, "operate");
     let mut first = client.open("etcdserverpb.Auth/Authenticate").await;
-    let mut second = client.open("etcdserverpb.Auth/Authenticate").await;
+    let mut others = Vec::new();
+    for _ in 0..512 {
+        others.push(client.open("etcdserverpb.Auth/Authenticate").await);
+    }
+    let mut second = others.pop().unwrap();
     assert_eq!(in_time(&server, first.head()).await.unwrap_err().0, 14);
     // A call with a key does not count.
     let _: PutResponse = client.call("KV/Put", &put("a", "")).await.unwrap();
@@ -141,7 +141,7 @@ async fn connections_without_a_key_do_not_close_the_port() {
         connections_max: 4,
         ..Limits::default()
     };
-    let server = TestServer::within(CAPACITY, limits).await;
+    let server = TestServer::within(limits).await;
     let mut old = server.client().await;
     old.token = require_key(&server, "operate");
     let _: PutResponse = old.call("KV/Put", &put("a", "")).await.unwrap();
@@ -161,13 +161,13 @@ async fn connections_without_a_key_do_not_close_the_port() {
     server.stop().await;
 }
 
-/// A server whose memory for answers holds one range of `a` to `z`, of this many MiB.
+/// A server with `mib` values of one MiB. One client has memory for one range of them.
 async fn with_long_range(mib: u8) -> TestServer {
-    let capacity = Capacity {
-        answers_bytes: (usize::from(mib) << 20) * 3 / 2,
-        ..CAPACITY
-    };
-    let server = TestServer::within(capacity, Limits::default()).await;
+    let server = TestServer::within(Limits {
+        memory_bytes: (usize::from(mib) << 20) * 9,
+        ..Limits::default()
+    })
+    .await;
     let mut client = server.client().await;
     for number in 0..mib {
         let long = PutRequest {
@@ -181,32 +181,66 @@ async fn with_long_range(mib: u8) -> TestServer {
 }
 
 #[tokio::test]
-async fn a_new_answer_evicts_one_that_its_client_does_not_read() {
+async fn a_long_answer_waits_until_the_one_before_it_is_read_and_a_short_one_does_not() {
     let server = with_long_range(1).await;
-    let (mut slow, mut fast) = (server.client().await, server.client().await);
-    let mut waiting = slow.open("etcdserverpb.KV/Range").await;
-    waiting.send(&range("a", "z"));
-    waiting.head().await.unwrap();
-    for _ in 0..2 {
-        let _: RangeResponse = fast.call("KV/Range", &range("a", "z")).await.unwrap();
+    let (mut slow, mut other) = (server.client().await, server.client().await);
+    let mut first = slow.open("etcdserverpb.KV/Range").await;
+    first.send(&range("a", "z"));
+    first.head().await.unwrap();
+    let mut second = other.open("etcdserverpb.KV/Range").await;
+    second.send(&range("a", "z"));
+    let _: RangeResponse = other.call("KV/Range", &range("b", "")).await.unwrap();
+    let usage = server.budget.usage(Purpose::Answers);
+    assert!(
+        usage.shortages > 0 && usage.used_bytes < 2 << 20,
+        "{usage:?}"
+    );
+    for mut call in [first, second] {
+        let answer: RangeResponse = in_time(&server, call.next()).await.unwrap();
+        assert_eq!(answer.kvs.len(), 1);
     }
-    let ended = waiting.next::<RangeResponse>().await;
-    assert_eq!(ended.err().map(|failure| failure.0), Some(14));
+    let counted = "seaworthy_etcd_requests_total{request=\"KV/Put\",code=\"0\"} 1\n";
+    assert!(server.metrics.render().contains(counted));
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_new_answer_closes_a_json_connection_that_does_not_read() {
+async fn a_json_answer_counts_while_its_client_does_not_read() {
     // More than the buffers of the operating system hold.
     let server = with_long_range(12).await;
     let all = json!({ "key": "YQ==", "range_end": "eg==" });
     let mut slow = gateway::open(&server, "kv/range", all).await.0;
     slow.fill_buf().await.unwrap();
-    let mut fast = server.client().await;
-    let _: RangeResponse = fast.call("KV/Range", &range("a", "z")).await.unwrap();
-    let mut received = Vec::new();
-    slow.read_to_end(&mut received).await.ok();
-    assert!(received.len() < 16 << 20, "the whole answer has arrived");
+    assert!(server.budget.usage(Purpose::Answers).used_bytes >= 16 << 20);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn only_the_watch_whose_own_old_values_are_too_large_is_cancelled() {
+    let server = with_long_range(34).await;
+    let mut client = server.client().await;
+    let mut stream = client.open("etcdserverpb.Watch/Watch").await;
+    for (key, range_end) in [("a", "b"), ("a!", "")] {
+        let request = Some(WatchAction::Create(WatchCreateRequest {
+            key: key.into(),
+            range_end: range_end.into(),
+            prev_kv: true,
+            ..WatchCreateRequest::default()
+        }));
+        stream.send(&WatchRequest { request });
+        assert!(stream.next::<WatchResponse>().await.unwrap().created);
+    }
+    let all = DeleteRangeRequest {
+        key: "a".into(),
+        range_end: "b".into(),
+        ..DeleteRangeRequest::default()
+    };
+    let _: DeleteRangeResponse = client.call("KV/DeleteRange", &all).await.unwrap();
+    let cancelled: WatchResponse = in_time(&server, stream.next()).await.unwrap();
+    assert!(cancelled.canceled && cancelled.cancel_reason.ends_with("without prev_kv"));
+    let served: WatchResponse = in_time(&server, stream.next()).await.unwrap();
+    let old = served.events[0].prev_kv.as_ref().unwrap();
+    assert_eq!((served.watch_id, old.value.len()), (1, 1 << 20));
     server.stop().await;
 }
 
@@ -278,14 +312,16 @@ async fn a_transaction_without_keys_needs_the_role_operate() {
 
 #[tokio::test]
 async fn the_watches_of_all_streams_share_a_limit() {
-    let capacity = Capacity {
-        watches: 1,
-        ..CAPACITY
-    };
-    let server = TestServer::within(capacity, Limits::default()).await;
+    // The two calls, and one watch.
+    let server = TestServer::within(Limits {
+        memory_bytes: 8 * ((32 << 10) + 600),
+        ..Limits::default()
+    })
+    .await;
     let mut client = server.client().await;
     let mut first = client.open("etcdserverpb.Watch/Watch").await;
     let mut second = client.open("etcdserverpb.Watch/Watch").await;
+    second.head().await.unwrap();
     assert!(!create_watch(&mut first, "a", "").await.canceled);
     let refused = create_watch(&mut second, "a", "").await;
     assert_eq!(refused.cancel_reason, "etcdserver: too many requests");

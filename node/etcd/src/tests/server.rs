@@ -1,7 +1,6 @@
 //! A server over the real state machine in memory, without consensus, and a client for it.
 
-use crate::Options;
-use crate::server::{CAPACITY, Capacity, serve_within};
+use crate::server::{Options, serve};
 use base::config::Limits;
 use base::types::{ClusterId, Index, Revision, Term};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -9,9 +8,12 @@ use fleet::Fleet;
 use fleet::publisher::Publisher;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
+use handle::memory::cover;
+use handle::metrics::Metrics;
 use handle::testing::status;
 use handle::{Handle, LeaseStatus, ReadFreshness, Request, Status};
 use prost::Message;
+use rt::budget::Budget;
 use rt::{Env, TaskGroup};
 use state::command::{Limits as StateLimits, Outcome};
 use state::{Batch, Entry, Genesis, Memory, genesis};
@@ -23,6 +25,8 @@ use tokio::sync::{mpsc, watch};
 pub(super) struct TestServer {
     pub(super) env: Env,
     pub(super) address: String,
+    pub(super) budget: Budget,
+    pub(super) metrics: Metrics,
     tasks: TaskGroup,
     publisher: Arc<Publisher>,
     pub(super) status: watch::Sender<Status>,
@@ -43,10 +47,10 @@ pub(super) struct Reads {
 
 impl TestServer {
     pub(super) async fn new() -> TestServer {
-        TestServer::within(CAPACITY, Limits::default()).await
+        TestServer::within(Limits::default()).await
     }
 
-    pub(super) async fn within(capacity: Capacity, limits: Limits) -> TestServer {
+    pub(super) async fn within(limits: Limits) -> TestServer {
         let env = handle::testing::env();
         let tasks = TaskGroup::default();
         let (requests, queue) = mpsc::channel(64);
@@ -60,15 +64,21 @@ impl TestServer {
         tasks.spawn(replica(queue, status_sender.clone(), Arc::clone(&reads)));
         let listener = env.net.listen("127.0.0.1:0").await.unwrap();
         let address = listener.local_address();
+        let budget = Budget::new(&env.clock, limits.memory_bytes_or(1 << 30));
+        let metrics = Metrics::new();
         let options = Options {
             address: address.clone(),
+            budget: budget.clone(),
+            metrics: metrics.clone(),
             limits,
             guard: base::browsers::CrossSiteGuard::default(),
             watch_progress: Duration::from_millis(100),
         };
-        serve_within(capacity, &env, &tasks, listener, handle, options);
+        serve(&env, &tasks, listener, handle, options);
         TestServer {
             env,
+            budget,
+            metrics,
             address,
             tasks,
             status: status_sender,
@@ -136,7 +146,12 @@ async fn replica(
                 });
                 reply.send(Ok(outcome)).ok();
             }
-            Request::Read { query, reply, .. } => {
+            Request::Read {
+                query,
+                reply,
+                memory: room,
+                ..
+            } => {
                 if let Some(error) = reads.errors.lock().unwrap().pop() {
                     reply.send(Err(error)).ok();
                     continue;
@@ -150,9 +165,17 @@ async fn replica(
                     };
                     (done, fresh)
                 });
-                reply.send(answer.map_err(Into::into)).ok();
+                let answer = answer
+                    .map_err(base::error::Error::from)
+                    .and_then(|(done, fresh)| {
+                        let bytes = done.bytes();
+                        Ok((cover(room.as_ref(), done, bytes)?, fresh))
+                    });
+                reply.send(answer).ok();
             }
-            Request::History { mut query, reply } => {
+            Request::History {
+                mut query, reply, ..
+            } => {
                 if let Some(error) = reads.history_error.lock().unwrap().take() {
                     reply.send(Err(error)).ok();
                     continue;

@@ -3,7 +3,7 @@
 use super::place;
 use crate::broker::Produced;
 use crate::messages::records::*;
-use crate::request::{Header, Reply, closed};
+use crate::request::{Header, Reply, closed, refusal};
 use crate::server::Context;
 use crate::wire::{Reader, Wire};
 use bytes::Bytes;
@@ -28,9 +28,15 @@ pub(crate) fn begin(
     header: Header,
     mut body: Reader,
 ) -> BoxFuture<'static, Reply> {
-    let request = match ProduceRequest::read(&mut body) {
+    let request: ProduceRequest = match header.read(&mut body) {
         Ok(request) => request,
-        Err(error) => return Box::pin(std::future::ready(closed(&header.envelope, &error))),
+        Err(error) => {
+            let reply = match refusal::<ProduceResponse>(error) {
+                Ok(refusal) => header.answer(refusal),
+                Err(error) => closed(&header.envelope, &error),
+            };
+            return Box::pin(std::future::ready(reply));
+        }
     };
     let refusal = match (request.acks, &request.transactional_id) {
         (-1..=1, None) => None,
@@ -77,14 +83,11 @@ pub(crate) fn begin(
         if request.acks != 0 {
             return header.answer(response);
         }
-        let mut answers = response
-            .responses
-            .iter()
-            .flat_map(|one| &one.partition_responses);
-        match answers.find(|answer| answer.error_code != 0) {
+        header.observe(response.error_code());
+        match response.error_code() {
+            0 => Reply::None,
             // A producer without answers notices only this.
-            Some(failed) => Reply::Close(format!("error {} with acks=0", failed.error_code)),
-            None => Reply::None,
+            code => Reply::Close(format!("error {code} with acks=0")),
         }
     })
 }

@@ -5,7 +5,7 @@ use crate::broker::{At, Fetched, Found, Position};
 use crate::messages::records::*;
 use crate::quotas::{Client, Resource::FetchedBytes};
 use crate::request::Header;
-use crate::server::{Context, units};
+use crate::server::Context;
 use bytes::Bytes;
 use fleet::quota::Quota;
 use identity::rights::Kind::Topic;
@@ -14,27 +14,27 @@ use std::time::Duration;
 use stream::ErrorCode;
 use stream::isolation::Isolation;
 use stream::offsets::TopicPartition;
-use tokio::sync::OwnedSemaphorePermit;
+use stream::topics::BATCH_BYTES_MAX;
 
 /// A client that asks to wait longer gets an answer after this time.
 const WAIT_MAX: Duration = Duration::from_secs(300);
+/// A fetch waits this long for memory, and then returns nothing.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
 /// After this time, the remaining partitions of a fetch do not wait for remote storage.
 const REMOTE_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// Answers when there are `min_bytes` of records, or after the client's time limit. The answer
-/// comes with the memory that it uses.
+/// Answers when there are `min_bytes` of records, or after the client's time limit.
 pub(crate) async fn fetch(
     context: &Context,
     header: &Header,
     mut request: FetchRequest,
-) -> (FetchResponse, Option<OwnedSemaphorePermit>) {
+) -> FetchResponse {
     if request.session_id != 0 {
         // Every answer has session 0, so no client should have another one.
-        let response = FetchResponse {
+        return FetchResponse {
             error_code: ErrorCode::FetchSessionIdNotFound.number(),
             ..FetchResponse::default()
         };
-        return (response, None);
     }
     distinct_partitions(
         &mut request.topics,
@@ -54,25 +54,21 @@ pub(crate) async fn fetch(
     let until = context.clock.now().plus(wait);
     let mut is_last = wait.is_zero();
     loop {
-        // If memory is short, the answer has one batch.
-        let mut memory = context.answer_memory(wanted);
-        let (bytes_max, bytes_min) = match memory {
-            Some(_) => (wanted, positive(request.min_bytes)),
-            None => (1, 1),
-        };
-        let round = read_all(context, header, &request.topics, bytes_max, isolation).await;
-        if round.has_error || round.bytes >= bytes_min || is_last {
-            let response = FetchResponse {
+        // The first batch is returned however long it is.
+        let deadline = context.clock.now().plus(MEMORY_WAIT_MAX);
+        let reserving = header.memory.resize(wanted.max(BATCH_BYTES_MAX), deadline);
+        if reserving.await.is_err() {
+            return FetchResponse::default();
+        }
+        let round = read_all(context, header, &request.topics, wanted, isolation).await;
+        if round.has_error || round.bytes >= positive(request.min_bytes) || is_last {
+            return FetchResponse {
                 responses: round.topics,
                 ..FetchResponse::default()
             };
-            // The rest of the memory is free for others.
-            let used = memory
-                .as_mut()
-                .and_then(|memory| memory.split(units(round.bytes) as usize));
-            return (response, used);
         }
-        drop(memory);
+        drop(round.topics);
+        header.memory.force(0);
         let left = until.since(context.clock.now());
         let more = context.broker.wait_for_records(&round.ends, isolation);
         // Busy partitions end each wait at once, even if no time is left.

@@ -23,7 +23,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::oneshot::error::TryRecvError::Empty;
 
 struct Setup {
     env: Env,
@@ -54,7 +53,14 @@ impl Setup {
             &env,
             limits,
         );
-        tasks.spawn(Server::new(context, tasks.clone()).run(None, listener));
+        tasks.spawn(
+            Server::new(
+                context,
+                &rt::budget::Budget::new(&env.clock, 1 << 30),
+                tasks.clone(),
+            )
+            .run(None, listener),
+        );
         Setup {
             env,
             address,
@@ -276,7 +282,6 @@ async fn a_manager_that_is_cut_off_changes_nothing_and_calls_no_key_wrong() {
 async fn clients_without_a_login_get_little_memory_time_and_room() {
     let limits = Limits {
         connections_max: 5,
-        logins_max: 2,
         login_max: Duration::from_secs(600),
         ..Limits::default()
     };
@@ -333,15 +338,6 @@ async fn a_new_connection_does_not_escape_a_quota() {
     assert_eq!(second.await.unwrap().throttle_time_ms, 0);
 }
 
-#[test]
-fn one_host_cannot_keep_others_from_logging_in() {
-    let mut logins = crate::login::Logins::default();
-    let mut other = logins.add("10.0.0.1:1", 3);
-    let mut flood = Vec::from_iter((0..9).map(|port| logins.add(&format!("10.0.0.2:{port}"), 3)));
-    flood.retain_mut(|one| one.try_recv() == Err(Empty));
-    assert_eq!((other.try_recv(), flood.len()), (Err(Empty), 2));
-}
-
 #[tokio::test]
 async fn plain_is_not_offered_where_the_network_could_read_the_key() {
     let env = real::env("n1").unwrap();
@@ -352,11 +348,10 @@ async fn plain_is_not_offered_where_the_network_could_read_the_key() {
     let request = encode(SASL_HANDSHAKE, 1, &SaslHandshakeRequest { mechanism });
     send(&mut near, request.len(), &request).await;
     near.shutdown().await.unwrap();
-    assert!(
-        crate::login::open(&context, Box::new(far), "10.0.0.1:1")
-            .await
-            .is_err()
-    );
+    let port = rt::serve::Port::new("test", 2, &rt::budget::Budget::new(&env.clock, 0));
+    let (connection, _) = port.admit("10.0.0.1:1".to_owned());
+    let opened = crate::login::open(&context, Box::new(far), &connection).await;
+    assert!(opened.is_err());
     let mut bytes = Vec::new();
     near.read_to_end(&mut bytes).await.unwrap();
     let answer: SaslHandshakeResponse = decode(SASL_HANDSHAKE, 1, bytes.split_off(4).into());

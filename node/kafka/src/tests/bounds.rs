@@ -14,6 +14,7 @@ use crate::request::{ConnectionState, Reply, handle};
 use crate::server::{Context, Limits, Server};
 use crate::wire::{Reader, Wire, Writer};
 use bytes::Bytes;
+use rt::budget::{Budget, Purpose};
 use rt::net::Stream;
 use rt::{Env, TaskGroup, real};
 use std::sync::Arc;
@@ -43,10 +44,18 @@ fn context(broker: &Arc<OneTopic>, env: &Env, limits: Limits) -> Context {
 async fn ask<A: Wire>(broker: &Arc<OneTopic>, key: i16, version: i16, request: &impl Wire) -> A {
     let env = real::env("n1").unwrap();
     let context = Arc::new(context(broker, &env, Limits::default()));
-    let session = Arc::new(ConnectionState::new(&context, "127.0.0.1:1"));
+    let account = Budget::new(&env.clock, 1 << 30).account("test");
+    let session = Arc::new(ConnectionState::new(
+        &context,
+        "127.0.0.1:1",
+        account.clone(),
+    ));
     let (caller, request) = (
         context.caller(&session).unwrap(),
-        encode(key, version, request),
+        (
+            encode(key, version, request),
+            account.reservation(Purpose::Requests),
+        ),
     );
     let Reply::Answer(bytes) = handle(&context, &session, caller, Duration::ZERO, request).await
     else {
@@ -94,7 +103,7 @@ async fn repeated_names_are_answered_once() {
         topics: Some(vec![topic(1), topic(2), topic(1)]),
     };
     let request = OffsetFetchRequest {
-        groups: vec![group; 1_000],
+        groups: vec![group; 300],
         ..OffsetFetchRequest::default()
     };
     let answer: OffsetFetchResponse = ask(&broker, OFFSET_FETCH, 8, &request).await;
@@ -126,12 +135,21 @@ async fn offsets_of_unknown_partitions_are_refused_in_linear_time() {
     assert_eq!(broker.lookups.load(Ordering::Relaxed), 1);
 }
 
+const MEMORY_BYTES: usize = 160 << 20;
+
 /// Starts a server, and returns how to connect to it.
 async fn serve(broker: &Arc<OneTopic>, env: &Env, limits: Limits) -> (TaskGroup, String) {
     let listener = env.net.listen("127.0.0.1:0").await.unwrap();
     let (address, tasks) = (listener.local_address(), TaskGroup::default());
     let context = context(broker, env, limits);
-    tasks.spawn(Server::new(context, tasks.clone()).run(None, listener));
+    tasks.spawn(
+        Server::new(
+            context,
+            &Budget::new(&env.clock, MEMORY_BYTES),
+            tasks.clone(),
+        )
+        .run(None, listener),
+    );
     (tasks, address)
 }
 
@@ -142,10 +160,20 @@ pub(super) async fn send(stream: &mut Stream, announced: usize, bytes: &[u8]) {
 }
 
 #[tokio::test]
-async fn announced_requests_take_no_memory_and_end() {
+async fn a_request_with_too_many_items_gets_one_error() {
+    let request = DescribeGroupsRequest {
+        groups: vec![String::new(); 100_001],
+        ..DescribeGroupsRequest::default()
+    };
+    let answer: DescribeGroupsResponse = ask(&Arc::default(), DESCRIBE_GROUPS, 5, &request).await;
+    let codes: Vec<i16> = answer.groups.iter().map(|one| one.error_code).collect();
+    assert_eq!(codes, [stream::ErrorCode::InvalidRequest.number()]);
+}
+
+#[tokio::test]
+async fn announced_requests_delay_no_small_one_and_end() {
     let env = real::env("n1").unwrap();
     let limits = Limits {
-        requests_bytes_max: 4 << 20,
         transfer_max: Duration::from_secs(2),
         ..Limits::default()
     };
@@ -158,22 +186,9 @@ async fn announced_requests_take_no_memory_and_end() {
         slow.push(stream);
     }
     env.clock.sleep(Duration::from_millis(200)).await;
-    // A request that arrives in parts needs memory.
-    let request = MetadataRequest {
-        topics: Some(vec![
-            MetadataRequestTopic {
-                name: "x".repeat(200)
-            };
-            500
-        ]),
-        allow_auto_topic_creation: false,
-        ..MetadataRequest::default()
-    };
-    let request = encode(METADATA, 9, &request);
+    let request = encode(METADATA, 9, &MetadataRequest::default());
     let mut stream = env.net.connect(&address).await.unwrap();
-    send(&mut stream, request.len(), &request[..50_000]).await;
-    env.clock.sleep(Duration::from_millis(50)).await;
-    stream.write_all(&request[50_000..]).await.unwrap();
+    send(&mut stream, request.len(), &request).await;
     let answered = env.clock.timeout(Duration::from_secs(1), stream.read_i32());
     assert!(answered.await.expect("there is memory").unwrap() > 0);
     // A byte now and then does not keep a connection.
@@ -212,8 +227,7 @@ async fn consumers_that_do_not_read_share_the_memory_for_answers() {
     // An answer is longer than the buffers of a socket.
     let limits = Limits {
         fetch_bytes_max: 16 << 20,
-        answers_bytes_max: 32 << 20,
-        transfer_max: Duration::from_secs(5),
+        transfer_max: Duration::from_secs(2),
         ..Limits::default()
     };
     let (_tasks, address) = serve(&broker, &env, limits).await;
@@ -235,18 +249,13 @@ async fn consumers_that_do_not_read_share_the_memory_for_answers() {
         let length = stream.read_i32().await.unwrap() as usize;
         (stream, length)
     };
-    let mut stalled = Vec::new();
-    for _ in 0..10 {
-        stalled.push(fetch().await);
-    }
-    let read = broker.bytes_read.load(Ordering::Relaxed);
-    assert_eq!(read, limits.answers_bytes_max + 8 * BATCH_BYTES);
+    // Their owner gets a quarter of the budget.
+    let _stalled = [fetch().await, fetch().await];
+    let early = env.clock.timeout(Duration::from_millis(300), fetch()).await;
+    assert!(early.is_err(), "a third answer has got memory");
+    assert_eq!(broker.bytes_read.load(Ordering::Relaxed), 32 << 20);
     // The server closes the two connections that have the memory.
-    let freed = async {
-        while fetch().await.1 < limits.fetch_bytes_max {
-            env.clock.sleep(Duration::from_millis(100)).await;
-        }
-    };
+    let freed = async { while fetch().await.1 < limits.fetch_bytes_max {} };
     let freed = env.clock.timeout(Duration::from_secs(30), freed).await;
     freed.expect("answers are long again");
 }
