@@ -245,8 +245,9 @@ fn services_survive_killed_and_stopped_nodes() {
 
 /// The worker's process is killed. Its tasks continue, and nothing is restarted.
 fn restarted_worker_takes_over_its_tasks(fleet: &mut Fleet) {
+    let have_started = || fleet.processes().len() == COPIES;
+    fleet.within(SOON, "the processes have written their ids", have_started);
     let (before, tasks) = (fleet.processes(), fleet.tasks());
-    assert_eq!(before.len(), COPIES);
     fleet.workers[0].kill();
     thread::sleep(Duration::from_secs(2));
     assert_eq!(

@@ -35,6 +35,7 @@ use rt::clock::{Deadline, Sleep};
 use rt::net::BoxFuture;
 use rt::{Clock, Instant, TaskGroup};
 use secrets::KeyPair;
+use std::collections::BTreeMap;
 use std::collections::{BTreeSet, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
@@ -198,7 +199,12 @@ pub(super) async fn run(
     };
     // Read before any task starts: everything on disk now is from earlier runs.
     let kept = around.executor.tasks_with_data().await;
-    let (worker, effects) = Worker::resume(saved, found.clone(), timing);
+    let mut exits = BTreeMap::new();
+    for (task, attempt) in saved.live_attempts() {
+        let exit = around.executor.recorded_exit(task, attempt).await;
+        exits.extend(exit.map(|exit| (task, exit)));
+    }
+    let (worker, effects) = Worker::resume(saved, (found.clone(), exits), timing);
     around.ports.resume(&worker).await;
     let mut shell = Agent {
         time: WorkerTime::new(&around.clock, worker.time_ms()),

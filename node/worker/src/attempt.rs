@@ -295,15 +295,15 @@ impl Task {
     /// The worker has restarted. Requests from before the restart are never answered.
     pub(super) fn resumed(
         &mut self,
-        found: Option<ProcessHandle>,
+        found: Result<ProcessHandle, Exit>,
         now_ms: u64,
         timing: &Timing,
         effects: &mut Vec<Effect>,
     ) {
         match (&mut self.phase, found) {
             (Phase::Preparing, _) => self.phase = Phase::Unprepared { at_ms: now_ms },
-            (Phase::Launching, Some(handle)) => self.up(handle, now_ms),
-            (Phase::Running { probe, .. }, Some(_)) => *probe = Probe::new(now_ms),
+            (Phase::Launching, Ok(handle)) => self.up(handle, now_ms),
+            (Phase::Running { probe, .. }, Ok(_)) => *probe = Probe::new(now_ms),
             (
                 Phase::Stopping {
                     handle,
@@ -311,7 +311,7 @@ impl Task {
                     signal_at_ms,
                     ..
                 },
-                Some(found),
+                Ok(found),
             ) => {
                 *handle = Some(found);
                 *signal_at_ms = None;
@@ -320,8 +320,8 @@ impl Task {
                 self.signal(if killed { Signal::Kill } else { stop }, effects);
                 self.advance_stop(now_ms, timing, effects);
             }
-            (Phase::Launching | Phase::Running { .. } | Phase::Stopping { .. }, None) => {
-                self.exited(Exit::UNKNOWN, now_ms);
+            (Phase::Launching | Phase::Running { .. } | Phase::Stopping { .. }, Err(exit)) => {
+                self.exited(exit, now_ms);
             }
             (Phase::Unprepared { .. } | Phase::Waiting { .. } | Phase::Done, _) => {}
         }

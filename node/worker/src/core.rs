@@ -74,10 +74,11 @@ struct Shutdown {
 
 impl Worker {
     /// Creates a worker from the state on disk and the running processes. Processes of the newest
-    /// attempt of each task are adopted; all others are orphans and are killed.
+    /// attempt of each task are adopted; all others are orphans and are killed. `exits` has how the
+    /// newest attempts of the other tasks have ended, where that is known.
     pub fn resume(
         saved: PersistentState,
-        found: Vec<RunningAttempt>,
+        (found, exits): (Vec<RunningAttempt>, BTreeMap<TaskId, Exit>),
         timing: Timing,
     ) -> (Self, Vec<Effect>) {
         let mut worker = Worker {
@@ -118,7 +119,8 @@ impl Worker {
         let tasks = worker.saved.tasks.iter();
         let inputs: Vec<_> = tasks
             .map(|(id, task)| {
-                let found = taken.remove(id);
+                let exit = exits.get(id).copied().unwrap_or(Exit::UNKNOWN);
+                let found = taken.remove(id).ok_or(exit);
                 match task.is_waiting() {
                     true => (*id, task_types::Input::Tick),
                     false => (*id, task_types::Input::Resumed { found }),

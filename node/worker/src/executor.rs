@@ -85,6 +85,11 @@ pub trait Executor: Send + Sync {
     /// Waits until the process of an attempt has ended and no process that it started is left.
     fn wait(&self, task: TaskId, attempt: u32, handle: ProcessHandle) -> BoxFuture<'static, Exit>;
 
+    /// How an attempt has ended, if that was recorded. For one that has ended while no worker ran.
+    fn recorded_exit(&self, _task: TaskId, _attempt: u32) -> BoxFuture<'static, Option<Exit>> {
+        Box::pin(async { None })
+    }
+
     /// Signals the process of an attempt and its children. If it has ended, does nothing.
     fn signal(&self, handle: &ProcessHandle, signal: Signal);
 

@@ -28,9 +28,10 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use identity::Peer;
+use rt::budget::Budget;
 use rt::http::Timer;
-use rt::net::{LimitedListener, Listener};
-use rt::pool::{Pool, Share};
+use rt::net::Listener;
+use rt::serve::{Connection, Port};
 use rt::{Clock, Instant, Stream, TaskGroup};
 use serde_json::json;
 use service::State;
@@ -38,12 +39,10 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio_util::sync::CancellationToken;
 
 /// Maximum concurrent requests; more wait.
 const REQUESTS_MAX: usize = 64;
-/// Maximum connections whose request has not arrived, or waits. The next one closes the oldest, so
-/// that silent callers cannot keep managers out.
+/// Further connections, whose request has not arrived, or waits.
 const WAITING_MAX: usize = 192;
 /// Time limit for a request and its response.
 const REQUEST_MAX: Duration = Duration::from_secs(15);
@@ -79,39 +78,25 @@ pub(super) fn serve(
     listener: Box<dyn Listener>,
     server: Server,
 ) -> impl Future<Output = ()> + Send + use<> {
-    // One more, for the connection that evicts another.
-    let places = Arc::new(Semaphore::new(REQUESTS_MAX + WAITING_MAX + 1));
-    let turns = Arc::new(Semaphore::new(REQUESTS_MAX));
-    let waiting = Pool::new(WAITING_MAX);
-    let mut listener = LimitedListener::new(listener, places, server.clock.clone());
-    let tasks = tasks.clone();
-    let server = Arc::new(server);
-    async move {
-        loop {
-            match listener.accept().await {
-                Ok(accepted) => {
-                    let evicted = CancellationToken::new();
-                    let turn = Arc::new(Turn {
-                        turns: Arc::clone(&turns),
-                        held: Mutex::new((Some(waiting.take(1, &evicted)), None)),
-                    });
-                    let served = connection(Arc::clone(&server), accepted.stream, turn);
-                    tasks.spawn(async move {
-                        evicted.run_until_cancelled(served).await;
-                        drop(accepted.place);
-                    });
-                }
-                Err(error) => tracing::debug!(%error, "cannot accept a connection"),
-            }
-        }
-    }
+    let budget = Budget::new(&server.clock, 0);
+    let port = Port::new("worker", REQUESTS_MAX + WAITING_MAX, &budget);
+    let (server, turns) = (Arc::new(server), Arc::new(Semaphore::new(REQUESTS_MAX)));
+    port.serve(tasks.clone(), listener, move |stream, counted| {
+        let turn = Turn {
+            turns: Arc::clone(&turns),
+            counted,
+            held: Mutex::default(),
+        };
+        connection(Arc::clone(&server), stream, Arc::new(turn))
+    })
 }
 
 /// What a connection counts as.
 struct Turn {
     turns: Arc<Semaphore>,
-    /// First its share among the waiting connections, then its permit until the response is sent.
-    held: Mutex<(Option<Share>, Option<OwnedSemaphorePermit>)>,
+    counted: Connection,
+    /// Its permit, until the response is sent.
+    held: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl Turn {
@@ -119,7 +104,9 @@ impl Turn {
         let permit = Arc::clone(&self.turns).acquire_owned().await;
         let permit = permit.expect("the semaphore is never closed");
         let held = self.held.lock();
-        *held.expect("no code panics while it holds this lock") = (None, Some(permit));
+        *held.expect("no code panics while it holds this lock") = Some(permit);
+        // If that fails, the request is served all the same, but may be evicted.
+        self.counted.identify(&self.counted.address_as_owner()).ok();
     }
 }
 

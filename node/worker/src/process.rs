@@ -13,6 +13,8 @@
     reason = "task directories; runs on an I/O thread, and on a simulated disk in the simulator"
 )]
 
+mod exit;
+
 use super::exec::{Execs, Launch};
 use super::executor::{Executor, InputFuture};
 use super::logs::{self, LogPage, LogQuery};
@@ -276,6 +278,7 @@ impl ProcessExecutor {
             mark: self.mark(assignment.task, attempt),
             kill_with: self.kill_with(assignment),
             cleanup: Vec::new(),
+            exit_file: Some(self.exit_file(assignment.task)),
             limits: processes::Limits {
                 cpu_milli: spec.resources.limits.cpu_milli,
                 memory_bytes: spec.resources.limits.memory_bytes,
@@ -536,11 +539,15 @@ impl Executor for ProcessExecutor {
             }
             this.clear_secrets(task).await;
             this.networking.remove_command(task, attempt);
-            Exit {
-                code: ended.code,
-                signal: ended.signal,
-                oom: ended.oom,
-            }
+            this.exit(task, this.mark(task, attempt), ended).await
+        })
+    }
+
+    fn recorded_exit(&self, task: TaskId, attempt: u32) -> BoxFuture<'static, Option<Exit>> {
+        let this = self.clone();
+        Box::pin(async move {
+            let (mark, unknown) = (this.mark(task, attempt), processes::ExitInfo::default());
+            Some(this.exit(task, mark, unknown).await).filter(|exit| *exit != Exit::UNKNOWN)
         })
     }
 

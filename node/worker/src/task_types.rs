@@ -105,8 +105,8 @@ pub enum Input {
     },
     /// The worker has restarted.
     Resumed {
-        /// The process of the newest attempt, if it still runs.
-        found: Option<ProcessHandle>,
+        /// The process of the newest attempt, if it still runs; otherwise how it has ended.
+        found: Result<ProcessHandle, Exit>,
     },
 }
 

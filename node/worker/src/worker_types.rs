@@ -28,6 +28,12 @@ pub struct PersistentState {
 }
 
 impl PersistentState {
+    /// The newest attempt of each task that may have had a process.
+    pub(super) fn live_attempts(&self) -> Vec<(TaskId, u32)> {
+        let live = self.tasks.iter().filter(|(_, task)| !task.state.is_end());
+        live.map(|(id, task)| (*id, task.attempts)).collect()
+    }
+
     /// The state of a new worker on a disk with a new incarnation.
     pub fn empty(incarnation: Incarnation) -> Self {
         PersistentState {

@@ -574,10 +574,16 @@ impl Executor for ContainerExecutor {
                 }
             };
             this.clear(key).await;
-            Exit {
-                code: ended.code,
-                signal: ended.signal,
-                oom: ended.oom,
+            this.process.exit(task, this.mark(key), ended).await
+        })
+    }
+
+    fn recorded_exit(&self, task: TaskId, attempt: u32) -> BoxFuture<'static, Option<Exit>> {
+        let (this, mark) = (self.process.clone(), self.mark(Key { task, attempt }));
+        Box::pin(async move {
+            match this.exit(task, mark, ExitInfo::default()).await {
+                Exit::UNKNOWN => this.recorded_exit(task, attempt).await,
+                exit => Some(exit),
             }
         })
     }

@@ -44,6 +44,7 @@ impl ContainerExecutor {
             mark: self.mark(key),
             kill_with: self.process.kill_with(assignment),
             cleanup: self.runtime_command(&["kill", &id, "KILL"]),
+            exit_file: Some(self.process.exit_file(key.task)),
             limits: match self.runtime.is_root() {
                 true => processes::Limits::default(),
                 false => processes::Limits {

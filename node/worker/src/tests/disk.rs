@@ -19,8 +19,11 @@ use std::path::Path;
 
 /// A worker's state with all kinds of contents.
 fn full() -> PersistentState {
-    let (mut worker, _) =
-        Worker::resume(PersistentState::empty(Incarnation(7)), Vec::new(), timing());
+    let (mut worker, _) = Worker::resume(
+        PersistentState::empty(Incarnation(7)),
+        (Vec::new(), Default::default()),
+        timing(),
+    );
     worker.step(Input::Connected, 1);
     let (cluster, epoch) = (ClusterId(3), Epoch(1));
     worker.step(

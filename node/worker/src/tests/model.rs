@@ -91,7 +91,7 @@ impl Model {
     pub(super) fn new(manners: ModelConfig) -> Self {
         let saved = PersistentState::empty(Incarnation(7));
         let disk = disk::encode(&saved);
-        let (worker, effects) = Worker::resume(saved, Vec::new(), timing());
+        let (worker, effects) = Worker::resume(saved, (Vec::new(), Default::default()), timing());
         let mut world = Model {
             config: manners,
             worker,
@@ -463,7 +463,8 @@ impl Model {
                         attempt: *attempt,
                         handle: handle.clone(),
                     });
-            let (worker, effects) = Worker::resume(*saved, found.collect(), timing());
+            let (worker, effects) =
+                Worker::resume(*saved, (found.collect(), Default::default()), timing());
             self.coverage.found += self.processes.len() as u32;
             let asked: Vec<_> = self.pending.drain(..).collect();
             self.worker = worker;

@@ -41,7 +41,9 @@ fn task_input() -> impl Strategy<Value = task_types::Input> {
         }),
         6 => (attempt, 0_u32..20, any::<bool>())
             .prop_map(|(attempt, number, healthy)| task_types::Input::Checked { attempt, number, healthy }),
-        1 => proptest::option::of(handle).prop_map(|found| task_types::Input::Resumed { found }),
+        1 => proptest::option::of(handle).prop_map(|found| task_types::Input::Resumed {
+            found: found.ok_or(fleet::report::Exit::UNKNOWN),
+        }),
         1 => (0_u64..20_000).prop_map(|grace_max_ms| task_types::Input::Shutdown { grace_max_ms }),
     ]
 }
@@ -108,7 +110,7 @@ proptest! {
                 && *attempt == attempts && was_live && was_up.is_none() {
                 up_since = Some(now_ms);
             }
-            if let (task_types::Input::Resumed { found: Some(_) }, true, None) = (&input, was_live, was_up) {
+            if let (task_types::Input::Resumed { found: Ok(_) }, true, None) = (&input, was_live, was_up) {
                 up_since = Some(now_ms);
             }
             if let Some(place) = begins {
@@ -130,7 +132,8 @@ proptest! {
     fn a_worker_accepts_any_input(
         steps in proptest::collection::vec((0_u8..10, task_input(), 0_u64..4, any::<u16>()), 0..200),
     ) {
-        let (mut worker, _) = Worker::resume(PersistentState::empty(Incarnation(1)), Vec::new(), timing());
+        let saved = PersistentState::empty(Incarnation(1));
+        let (mut worker, _) = Worker::resume(saved, Default::default(), timing());
         for (what, input, small, number) in steps {
             let (task, attempt) = (TaskId(small), u32::from(number % 4));
             let input = match what {

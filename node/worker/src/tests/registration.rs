@@ -16,7 +16,11 @@ const INCARNATION: Incarnation = Incarnation(5);
 
 /// A registered worker with these tasks.
 fn worker(tasks: Vec<Assignment>) -> Worker {
-    let (mut worker, _) = Worker::resume(PersistentState::empty(INCARNATION), Vec::new(), timing());
+    let (mut worker, _) = Worker::resume(
+        PersistentState::empty(INCARNATION),
+        (Vec::new(), Default::default()),
+        timing(),
+    );
     meet(&mut worker, 1);
     worker.step(
         worker_types::Input::Assigned(Assignments {
@@ -167,13 +171,15 @@ fn a_restarted_worker_adopts_running_processes() {
         handle: ProcessHandle(handle.to_owned()),
     };
     let all = vec![found(1, "1.1"), found(2, "2.1")];
-    let (after, effects) = Worker::resume(before.saved().clone(), all, timing());
+    let (after, effects) =
+        Worker::resume(before.saved().clone(), (all, Default::default()), timing());
     assert_eq!(effects, [], "nothing to do");
     assert_eq!(after.saved(), before.saved());
     // Task 1 has another process with its marker, task 2 has none, and a process of an unknown task
     // runs.
     let odd = vec![found(1, "77"), found(3, "3.1")];
-    let (mut after, effects) = Worker::resume(before.saved().clone(), odd, timing());
+    let (mut after, effects) =
+        Worker::resume(before.saved().clone(), (odd, Default::default()), timing());
     for task in [1, 3] {
         let end = worker_types::Effect::EndOrphan {
             task: TaskId(task),
@@ -262,7 +268,7 @@ fn an_attempt_that_begins_with_the_worker_has_not_ended() {
     tell(&mut before, 1, Input::Exited { attempt: 1, exit });
     // Only what is on the disk: a clone would still be shutting down.
     let saved = serde_json::from_slice(&serde_json::to_vec(before.saved()).unwrap()).unwrap();
-    let (after, _) = Worker::resume(saved, Vec::new(), timing());
+    let (after, _) = Worker::resume(saved, (Vec::new(), Default::default()), timing());
     let task = after.task(TaskId(1)).unwrap();
     assert_eq!((task.attempts(), task.may_have_process()), (2, true));
 }
@@ -316,7 +322,11 @@ fn a_database_needs_no_lease_and_is_taken_over_after_a_restart() {
         attempt: 1,
         handle: ProcessHandle("1.1".to_owned()),
     }];
-    let (mut after, effects) = Worker::resume(before.saved().clone(), found, timing());
+    let (mut after, effects) = Worker::resume(
+        before.saved().clone(),
+        (found, Default::default()),
+        timing(),
+    );
     assert_eq!(effects, []);
     assert_eq!(after.step(worker_types::Input::Tick, 86_400_000), []);
     let seen = after.task(TaskId(1)).unwrap().observation();
@@ -328,7 +338,11 @@ fn a_restarted_worker_has_no_lease_and_its_leased_tasks_wait() {
     let mut before = worker(vec![assignment(1, writer("v"))]);
     grant(&mut before, 1, 1);
     start(&mut before, 1);
-    let (mut after, _) = Worker::resume(before.saved().clone(), Vec::new(), timing());
+    let (mut after, _) = Worker::resume(
+        before.saved().clone(),
+        (Vec::new(), Default::default()),
+        timing(),
+    );
     assert_eq!(after.lease_until_ms(), 0);
     after.step(worker_types::Input::Tick, 20_000);
     let seen = after.task(TaskId(1)).unwrap().observation();
@@ -343,7 +357,11 @@ fn a_restarted_worker_has_no_lease_and_its_leased_tasks_wait() {
         attempt: 1,
         handle: ProcessHandle("1.1".to_owned()),
     }];
-    let (_, effects) = Worker::resume(before.saved().clone(), found, timing());
+    let (_, effects) = Worker::resume(
+        before.saved().clone(),
+        (found, Default::default()),
+        timing(),
+    );
     let kills = effects.iter().filter(|effect| {
         matches!(
             effect,

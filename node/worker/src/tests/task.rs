@@ -413,7 +413,9 @@ fn a_leased_task_stops_gracefully_with_its_worker_and_restarts_with_it() {
     // The restarted worker reads it from the disk.
     let saved = serde_json::to_string(&task.task).unwrap();
     task.task = serde_json::from_str(&saved).unwrap();
-    task.step(Input::Resumed { found: None });
+    task.step(Input::Resumed {
+        found: Err(Exit::UNKNOWN),
+    });
     let effects = task.step(Input::Permit { until_ms: 200_000 });
     let starts = |effect: &Effect| matches!(effect, Effect::Start { attempt: 2, .. });
     assert!(effects.iter().any(starts), "{effects:?}");
