@@ -206,7 +206,7 @@ check(true, "drained and activated w1");
 process.kill(Number(victim), "SIGKILL");
 await go("");
 await headline(/^1 worker is down, \d services? (is|are) missing tasks$/);
-await see(/worker w4 is down since/);
+await see(/worker w4 is down, for/);
 await see("worker w4 marked down");
 await see("report → shop");
 await see("are missing: no response", { state: "hidden" });

@@ -1,5 +1,6 @@
 //! Members of the cluster, and the health of a node.
 
+use crate::conditions::HealthCondition;
 use base::feature_level::Release;
 use base::types::{ClusterId, ClusterOrigin, Incarnation, Index, NodeId, Revision, Role, Term};
 use schemars::JsonSchema;
@@ -155,7 +156,7 @@ pub struct Components {
 /// The health of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HealthAnswer {
-    /// The worst status of all components.
+    /// Degraded if one of the conditions is a failure; unhealthy if this node has failed.
     pub status: HealthStatus,
     /// Name of the node.
     pub node: String,
@@ -163,7 +164,11 @@ pub struct HealthAnswer {
     /// younger than expected has replaced one whose data was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created: Option<ClusterOrigin>,
+    /// The worst failure of each component of this node.
     pub components: Components,
+    /// What needs attention, the worst first: of this node, and of the cluster without names.
+    #[serde(default)]
+    pub conditions: Vec<HealthCondition>,
     /// Last entry that the node has applied.
     #[serde(default)]
     pub applied_index: Index,
@@ -207,9 +212,15 @@ pub struct SlowRequest {
     pub status: u16,
 }
 
-/// The health of all managers, as they report it to the responding one.
+/// The health of the cluster, as the responding manager sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ManagersHealthAnswer {
+    /// Degraded if one of the conditions is a failure.
+    pub status: HealthStatus,
+    /// One sentence about the worst conditions.
+    pub headline: String,
+    /// What needs attention, the worst first; at most 100 of each kind.
+    pub conditions: Vec<HealthCondition>,
     /// Sorted by id.
     pub managers: Vec<ManagerHealth>,
 }

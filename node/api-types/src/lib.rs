@@ -21,6 +21,7 @@ pub mod backup;
 pub mod brokers;
 pub mod call;
 pub mod cluster;
+pub mod conditions;
 pub mod diagnostics;
 pub mod etag;
 pub mod events;

@@ -181,9 +181,11 @@ operations! {
     /// Continues a paused rollout.
     ContinueService: POST "/v1/services/{name}/continue" -> Json<ServiceWritten>,
         Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
-    /// Rolls a service back to its previous specification.
+    /// Rolls a service back to its previous specification, or to an earlier one. It keeps its
+    /// replicas, and limits for calls that were set after the last rollout began.
     RollBackService: POST "/v1/services/{name}/rollback" -> Json<ServiceWritten>,
-        Write, Operate(Service) + PreviousSpec, [SERVICE, ETAG], [NotFound, Conflict];
+        Write, Operate(Service) + PreviousSpec, [SERVICE, TO_VERSION, ETAG],
+        [NotFound, Conflict, PreconditionFailed];
     /// Moves replicas one at a time, within the service's update limits, until they are spread
     /// evenly.
     RebalanceService: POST "/v1/services/{name}/rebalance" -> Json<ServiceWritten>,
@@ -441,7 +443,8 @@ operations! {
     /// Returns the leader and the members with their replication state.
     ShowCluster: GET "/v1/cluster" -> Json<ClusterAnswer>,
         Node, Read, [LINEARIZABLE], [NoLeader, NotLeader, Timeout];
-    /// Returns the health of all managers. This one asks the others, at most for two seconds.
+    /// Returns what needs attention in the cluster. This manager asks the others and the workers,
+    /// at most for three seconds.
     ShowManagersHealth: GET "/v1/cluster/health" -> Json<ManagersHealthAnswer>,
         Node, Read, [], [];
     /// Returns which managers and workers this manager reaches. Takes up to three seconds.

@@ -393,6 +393,8 @@ params! {
     /// Delete at most this many keys, starting with the first. The response has `more` if keys are
     /// left. Without a limit, a range of more than 10,000 keys is refused.
     DELETE_LIMIT: u64 = Query "limit";
+    /// One of the service's `versions`. By default, the previous one.
+    TO_VERSION: u64 = Query "to_version";
     /// Watch only this key.
     WATCHED_KEY: Bytes = Query "key";
     /// First revision to return; by default the next new one.

@@ -64,6 +64,9 @@ pub struct ServiceInfo {
     /// Version that a rollback would restore, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_version: Option<u64>,
+    /// The latest versions that have replaced the tasks, oldest first. A rollback can name them.
+    #[serde(default)]
+    pub versions: Vec<u64>,
     pub created_ms: u64,
     /// Time of the last change of the specification.
     pub updated_ms: u64,

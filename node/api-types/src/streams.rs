@@ -66,6 +66,9 @@ pub struct TopicInfo {
     pub under_replicated: u32,
     /// Partitions that cannot be used now, because they have no leader.
     pub without_leader: u32,
+    /// Partitions that accept no records, because disks or size quotas are full.
+    #[serde(default)]
+    pub full: u32,
 }
 
 /// Response with all topics.

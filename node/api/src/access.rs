@@ -26,8 +26,8 @@ use super::worker_access;
 use api_types::operation::ExtraRight;
 use api_types::operations::Id;
 use api_types::params::{
-    FORCE, GROUP, KEY, NAME_PREFIX, OF_SERVICE, Param, SECRET, SERVICE, TASK, TOPIC, VOLUME,
-    WATCHED_KEY,
+    FORCE, GROUP, KEY, NAME_PREFIX, OF_SERVICE, Param, SECRET, SERVICE, TASK, TO_VERSION, TOPIC,
+    VOLUME, WATCHED_KEY,
 };
 use api_types::streams::ResetRequest;
 use api_types::tokens::TokenRequest;
@@ -109,28 +109,35 @@ pub(super) fn check_again(call: &ApiRequest) -> Result<(), Error> {
 }
 
 /// Refuses a caller without a valid key before the body of the request is read. The other rights
-/// may depend on the body.
-pub(super) async fn check_caller(call: &ApiRequest) -> Result<(), Error> {
-    if call.route.role == Role::Worker {
-        return worker_access::check_caller(call);
+/// may depend on the body. Returns the owner of the request, for its share of connections and
+/// memory; none for a stranger.
+pub(super) async fn check_caller(call: &ApiRequest) -> Result<Option<String>, Error> {
+    let handle = &call.api.handle;
+    if call.route.role == Role::Anyone || call.route.id == Id::ShowCluster && !handle.is_loaded() {
+        return Ok(None);
     }
-    let mut fleet = call.api.handle.fleet();
-    let is_required = |fleet: &Fleet| fleet.access.mode == AuthMode::Required;
-    let Some(role) = role_of(call).filter(|_| is_required(&fleet)) else {
-        return Ok(());
+    handle.wait_until_loaded(call.timeout()).await?;
+    let Some(role) = role_of(call) else {
+        return worker_access::check_caller(call);
     };
-    if identify(&fleet, call).is_ok_and(|caller| caller.is_known()) {
-        return Ok(());
+    let by_address = || Some(call.connected.connection.address_as_owner());
+    let mut fleet = handle.fleet();
+    let is_required = |fleet: &Fleet| fleet.access.mode == AuthMode::Required;
+    if !is_required(&fleet) {
+        return Ok(by_address());
+    }
+    if let Some(owner) = identify(&fleet, call).ok().and_then(|one| one.owner()) {
+        return Ok(Some(owner));
     }
     fleet = caller::deciding_fleet(call).await?;
     if !is_required(&fleet) {
-        return Ok(());
+        return Ok(by_address());
     }
     let caller = identify(&fleet, call)?;
-    match caller.is_known() {
-        true => Ok(()),
-        false => caller.check(&Needed::Role(role, Object::Cluster)),
+    if !caller.is_known() {
+        caller.check(&Needed::Role(role, Object::Cluster))?;
     }
+    Ok(caller.owner())
 }
 
 /// The role that the operation needs; none for those without checks.
@@ -322,10 +329,11 @@ fn check_extra_right(fleet: &Fleet, call: &ApiRequest, caller: &Caller<'_>) -> R
         ExtraRight::Spec => check_new_spec(&call.json()?),
         ExtraRight::PreviousSpec => {
             let service = fleet.service(&call.required(&SERVICE));
-            match service.and_then(|service| service.rollback_target()) {
-                Some(target) => check_new_spec(&target.spec),
-                None => Ok(()),
-            }
+            let target = service.and_then(|service| match call.get(&TO_VERSION) {
+                Some(version) => fleet.specs.get(&(service.id, version)),
+                None => service.rollback_target().map(|target| &target.spec),
+            });
+            target.map_or(Ok(()), |spec| check_new_spec(spec))
         }
         ExtraRight::Exec => {
             let task = fleet.view.tasks.get(&call.required(&TASK));
@@ -441,6 +449,16 @@ impl Caller<'_> {
 
     fn is_known(&self) -> bool {
         !matches!(self.credential, Credential::None)
+    }
+
+    fn owner(&self) -> Option<String> {
+        match &self.credential {
+            Credential::None => None,
+            Credential::ApiKey(key) | Credential::Derived { key, .. } => {
+                Some(identity::api_key::owner(Some(&key.id)))
+            }
+            Credential::AdminKey(_) => Some(identity::api_key::owner(None)),
+        }
     }
 
     fn may_write_keys(&self) -> bool {

@@ -212,7 +212,7 @@ fn is_off(api: &Api) -> bool {
 }
 
 fn entry(call: &ApiRequest, kind: &str, text: &str) -> AuditEntry {
-    let (from, manager) = (&call.connected.address, &call.api.options.name);
+    let (from, manager) = (&call.connected.connection.address(), &call.api.options.name);
     AuditEntry {
         time_ms: call.api.clock.wall_ms(),
         kind: kind.to_owned(),

@@ -44,7 +44,7 @@ async fn clients_cannot_keep_workers_out() {
     }
     let served = held.iter().filter(|(_, part)| part == b"HTTP/1.1 200");
     assert_eq!(served.count(), 10, "clients get half of the connections");
-    let (status, error) = world.json("GET", "/health", "").await;
+    let (status, error) = world.json("GET", "/v1/kv/a", "").await;
     assert_eq!((status, &error["code"]), (429, &json!("overloaded")));
     let (path, body) = sample(Id::SendHeartbeat);
     let (status, answer) = world.json("POST", &path, &body).await;
@@ -89,12 +89,12 @@ async fn strangers_cannot_take_all_connections() {
 #[tokio::test]
 async fn large_bodies_wait_for_memory_and_small_ones_do_not() {
     let world = TestServer::with(Limits {
-        slow_client_ms: 3_000,
+        slow_client_ms: 1_500,
         ..Limits::default()
     })
     .await;
     let clock = &world.env.clock;
-    // All bodies together may use 256 MiB. These bodies never arrive whole.
+    // They want more than the share of their address, and never arrive whole.
     let mut held = Vec::new();
     for _ in 0..180 {
         let head = b"PUT /v1/kv/a HTTP/1.1\r\nhost: x\r\ncontent-length: 1572864\r\n\r\nabc";
@@ -175,10 +175,10 @@ async fn worker_with_4000_tasks_can_register() {
     assert!(body.len() > Limits::default().body_bytes_max);
     let (status, answer) = world.json("POST", &path, &body).await;
     assert_eq!(status, 200, "{answer}");
-    // Callers without a certificate have their own limit. This one lacks TLS, but is not too large.
+    // Callers without a certificate have a lower limit.
     set_up(&world, AuthMode::Required, &["read"]);
     let (status, answer) = world.json("POST", &path, &body).await;
-    assert_eq!(status, 403, "{answer}");
+    assert_eq!(status, 413, "{answer}");
     world.stop().await;
 }
 
@@ -255,38 +255,6 @@ async fn explanation_of_tasks_with_own_volumes_and_a_long_constraint_is_short() 
     assert_eq!(status, 200);
     assert!(text.len() < 400 << 10, "{} bytes", text.len());
     assert!(text.contains("aaa...") && text.contains("only the first 200 tasks"));
-    world.stop().await;
-}
-
-#[tokio::test]
-async fn a_service_with_too_many_copies_of_its_mounts_is_refused() {
-    let world = TestServer::new().await;
-    load_sample_fleet(&world).await;
-    let mut spec = Spec::new("web", &["a"]);
-    spec.volumes = vec![Mount {
-        volume: "data".to_owned(),
-        target: "/a".repeat(30_000),
-        ..Mount::default()
-    }];
-    spec.replicas = 400;
-    world.fleet(|fleet| {
-        let service = fleet.view.services.get_mut(&ServiceId(3)).unwrap();
-        service.current.spec = spec.clone().into();
-    });
-    spec.replicas = 401;
-    let (spec, scale) = (json!(spec).to_string(), "/v1/services/web/scale");
-    for (method, path, body) in [
-        ("POST", "/v1/services", &*spec),
-        ("PUT", "/v1/services/web", &spec),
-        ("POST", "/v1/plan", &spec),
-        ("POST", scale, r#"{"replicas":401}"#),
-    ] {
-        let (status, error) = world.json(method, path, body).await;
-        assert_eq!(status, 400, "{path}");
-        assert!(error.to_string().contains("at most 279"), "{error}");
-    }
-    let (status, _) = world.json("POST", scale, r#"{"replicas":399}"#).await;
-    assert_eq!(status, 200, "a service from before the limit can shrink");
     world.stop().await;
 }
 

@@ -86,10 +86,14 @@ impl CallMap {
     }
 }
 
+pub(super) fn has_errors(Tally { calls, bad }: Tally) -> bool {
+    u128::from(bad) * 100 > ERRORS_MAX_PERCENT * u128::from(calls)
+}
+
 /// A service without tasks fails also without recent calls, if it `is_needed` by another one.
 fn failure(fleet: &Fleet, service: &Service, recent: Tally, is_needed: bool) -> Option<Failure> {
     let Tally { calls, bad } = recent;
-    let has_errors = u128::from(bad) * 100 > ERRORS_MAX_PERCENT * u128::from(calls);
+    let has_errors = has_errors(recent);
     let mut tasks = fleet.view.tasks.of_service(service.id);
     let is_down = !tasks.any(|task| task.is_available());
     let mut reasons = Vec::new();

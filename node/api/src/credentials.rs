@@ -152,7 +152,7 @@ impl Terms {
         let (id, seconds) = (self.secret.key_id(), left_ms.div_ceil(1_000));
         let text = format!("{what} for API key {id}, valid for {seconds} s");
         // The audit log merges such entries, and refusals displace them.
-        tracing::info!(user = %self.user, from = call.connected.address, "issued a {text}");
+        tracing::info!(user = %self.user, from = call.connected.connection.address(), "issued a {text}");
         audit::record_access(call, kind, &text);
     }
 }

@@ -15,10 +15,34 @@ use scheduler::model::{Availability, ClusterView, Phase, Service, Status, Task, 
 use service::spec::{Amounts, Mode, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The numbers of a service's tasks.
+pub(super) struct TaskCounts {
+    pub(super) desired: u64,
+    pub(super) running: u64,
+    pub(super) completed: u64,
+}
+
+pub(super) fn count_tasks(fleet: &Fleet, service: &Service) -> TaskCounts {
+    let tasks: Vec<&Task> = fleet.view.tasks.of_service(service.id).collect();
+    let count = |holds: fn(&Task) -> bool| tasks.iter().filter(|task| holds(task)).count() as u64;
+    TaskCounts {
+        desired: match service.current.spec.schedule {
+            Some(_) => count(Task::is_live),
+            None => count_desired(&fleet.view, service),
+        },
+        running: count(Task::is_available),
+        // Sorting the tasks into their slots takes far longer than this.
+        completed: match count(|task| task.state.is_end()) {
+            0 => 0,
+            _ => count_done(service, &tasks) as u64,
+        },
+    }
+}
+
 /// A service and its status.
 pub(super) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
     let note = fleet
-        .service_times
+        .service_details
         .get(&service.id)
         .copied()
         .unwrap_or_default();
@@ -30,12 +54,12 @@ pub(super) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
     };
     let right = |task: &Task| task.version == current.template_version;
     let is_scheduled = current.spec.schedule.is_some();
-    let desired_tasks = match is_scheduled {
-        true => count(&Task::is_live),
-        false => count_desired(&fleet.view, service),
-    };
+    let TaskCounts {
+        desired: desired_tasks,
+        running,
+        completed,
+    } = count_tasks(fleet, service);
     let updated = count(&|task| task.is_available() && right(task));
-    let completed = u64::try_from(count_done(service, &tasks)).unwrap_or(u64::MAX);
     let unfinished = count(&|task| !task.state.is_end());
     let rollout = service.rollout;
     ServiceInfo {
@@ -45,7 +69,7 @@ pub(super) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
         template_version: current.template_version,
         mode: current.spec.mode,
         desired_tasks,
-        running_tasks: count(&Task::is_available),
+        running_tasks: running,
         updated_tasks: updated,
         completed_tasks: completed,
         tasks_by_state: by_state(&tasks),
@@ -65,6 +89,7 @@ pub(super) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
         },
         admitted: service.admitted,
         previous_version: service.rollback_target().map(|target| target.version),
+        versions: fleet.versions(service.id).collect(),
         created_ms: note.created_ms,
         updated_ms: note.updated_ms,
         spec: Spec::clone(&current.spec),

@@ -217,7 +217,9 @@ pub(super) fn sample_fleet() -> Fleet {
     });
     let web = scheduler::model::Service::new(ServiceId(3), spec.clone());
     fleet.view.services.insert(web.id, web);
-    fleet.service_times.insert(ServiceId(3), Default::default());
+    fleet
+        .service_details
+        .insert(ServiceId(3), Default::default());
     fleet.specs.insert((ServiceId(3), 1), spec.clone().into());
     for (id, state) in [(6, State::Failed), (7, State::Running)] {
         let task = Task {

@@ -149,7 +149,7 @@ impl Filter for ServiceFilter {
 /// Services whose information may differ: it also counts their tasks.
 fn changed_services(before: &Fleet, now: &Fleet) -> BTreeSet<ServiceId> {
     let services = before.view.services.differences(&now.view.services);
-    let times = before.service_times.differences(&now.service_times);
+    let times = before.service_details.differences(&now.service_details);
     let mut found: BTreeSet<ServiceId> = services.into_iter().chain(times).copied().collect();
     for id in before.view.tasks.differences(&now.view.tasks) {
         let task = now.view.tasks.get(id).or_else(|| before.view.tasks.get(id));

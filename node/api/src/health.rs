@@ -4,12 +4,14 @@
 //! is busy or poisoned.
 
 use super::Api;
+use super::conditions::{self, READY_LAG_MAX};
 use super::reply::{Reply, content_response, json_response, reply};
 use super::request::ApiRequest;
 use api_types::cluster::{
-    Component, Components, DiskSpace, HealthAnswer, HealthStatus, HttpStats, LiveAnswer,
-    ProcessStats, REMOVED, ReadyAnswer, StatsAnswer, StoreStats, WalStats,
+    Component, Components, HealthAnswer, HealthStatus, HttpStats, LiveAnswer, ProcessStats,
+    ReadyAnswer, StatsAnswer, StoreStats, WalStats,
 };
+use api_types::conditions::{HealthCondition, Severity, Subject, status_of};
 use axum::response::Response;
 use base::error::{Code, Error};
 use bytes::Bytes;
@@ -17,10 +19,6 @@ use handle::{Condition, Status};
 use http::StatusCode;
 use serde::Serialize;
 use serde_json::{Map, Value};
-use service::policy::DegradationLevel;
-
-/// Maximum number of committed but unapplied entries of a node that counts as ready.
-const READY_LAG_MAX: u64 = 1_000;
 
 /// 200 for a healthy or degraded node, 503 for an unhealthy one. The body has the
 /// reasons.
@@ -33,48 +31,14 @@ pub(super) async fn health(call: ApiRequest) -> Result<Response, Error> {
     json_response(status, &answer)
 }
 
-/// The health of this node, with its disk.
+/// The health of this node, with its disk, and what it has last seen of the cluster.
 pub(super) fn own_health(api: &Api) -> HealthAnswer {
-    let [free_bytes, size_bytes] = api.metrics.disk();
-    let forecast = api.disk_forecast.lock();
-    let forecast = forecast.expect("no code panics while it holds this lock");
-    let full_in = forecast.full_in(api.clock.now(), free_bytes);
-    let disk = DiskSpace {
-        free_bytes,
-        size_bytes,
-        full_in_s: full_in.map(|left| left.as_secs()),
-    };
-    let (status, fleet) = (api.handle.status(), api.handle.fleet());
-    let mut answer = check_health(&status);
-    answer.disk = (size_bytes > 0).then_some(disk);
-    let broker = fleet.streams.brokers.get(&status.id);
-    let problem = if fleet.access.is_read_only(api.handle.log_time_ms()) {
-        Some("read-only: an operator has set it; `seaworthy cluster read-only off` ends it")
-    } else if broker.is_some_and(|broker| broker.details.is_at_quota) {
-        Some(
-            "its partitions refuse records: they are near `storage.stream_bytes_max`; raise it, shorten the retention of topics, or remove some",
-        )
-    } else {
-        None
-    };
-    let storage = &mut answer.components.storage;
-    if let Some(message) = problem.filter(|_| storage.status == HealthStatus::Healthy) {
-        *storage = component(HealthStatus::Degraded, message);
-        answer.status = answer.status.max(HealthStatus::Degraded);
+    let mut found = conditions::of_manager(api);
+    found.extend(conditions::counted(api));
+    HealthAnswer {
+        disk: conditions::disk(api),
+        ..answer(&api.handle.status(), found)
     }
-    let level = fleet.switches.level;
-    if level != DegradationLevel::Normal && answer.components.api.status == HealthStatus::Healthy {
-        let message = format!(
-            "the degradation level is {level}: services of lower classes refuse calls; `seaworthy cluster degradation set normal` ends it"
-        );
-        answer.components.api = component(HealthStatus::Degraded, message);
-        answer.status = answer.status.max(HealthStatus::Degraded);
-    }
-    if let Some(message) = super::exposure::problem(api) {
-        answer.components.api = component(HealthStatus::Degraded, message);
-        answer.status = answer.status.max(HealthStatus::Degraded);
-    }
-    answer
 }
 
 /// Whether the node should receive traffic.
@@ -96,13 +60,13 @@ pub(super) async fn live(call: ApiRequest) -> Result<Reply<LiveAnswer>, Error> {
 }
 
 pub(super) async fn metrics(call: ApiRequest) -> Result<Response, Error> {
-    let page = Bytes::from(call.api.handle.metrics_text());
+    let page = Bytes::from(metrics_text(&call.api));
     let kind = "text/plain; version=0.0.4; charset=utf-8";
     Ok(content_response(StatusCode::OK, kind, page))
 }
 
 pub(super) async fn stats(call: ApiRequest) -> Result<Reply<StatsAnswer>, Error> {
-    let page = call.api.handle.metrics_text();
+    let page = metrics_text(&call.api);
     let uptime = call.api.clock.now().since(call.api.started_at);
     let process = call.api.process.get().map(|spent| ProcessStats {
         pid: spent.pid,
@@ -129,8 +93,27 @@ pub(super) async fn stats(call: ApiRequest) -> Result<Reply<StatsAnswer>, Error>
     })
 }
 
-pub(super) async fn openapi(_: ApiRequest) -> Result<Reply<Value>, Error> {
-    reply(super::openapi::document())
+/// Anybody may ask for the document, so it is built only once.
+pub(super) async fn openapi(call: ApiRequest) -> Result<Response, Error> {
+    let known = call.api.openapi.lock();
+    let mut known = known.expect("no code panics while it holds this lock");
+    let text = known.get_or_insert_with(|| super::openapi::document().to_string().into());
+    Ok(content_response(
+        StatusCode::OK,
+        "application/json",
+        text.clone(),
+    ))
+}
+
+/// The page of metrics, with those that are only read when somebody asks.
+fn metrics_text(api: &Api) -> String {
+    api.metrics.observe_connections(&api.port);
+    conditions::report(api);
+    api.metrics.observe_budget(&api.options.budget);
+    if let Some(bytes) = api.process.get().and_then(|usage| usage.rss_bytes) {
+        api.metrics.resident_bytes.set(bytes as f64);
+    }
+    api.handle.metrics_text()
 }
 
 /// The fields of a struct as JSON.
@@ -150,108 +133,38 @@ fn sample(page: &str, name: &str) -> u64 {
         .unwrap_or_default()
 }
 
-/// Health of each component, and of the node.
-pub(super) fn check_health(status: &Status) -> HealthAnswer {
-    let components = Components {
-        raft: raft(status),
-        storage: storage(status),
-        api: api(status),
+pub(super) fn answer(status: &Status, conditions: Vec<HealthCondition>) -> HealthAnswer {
+    let component = |subject: Subject, healthy: String| {
+        let mut own = conditions
+            .iter()
+            .filter(|one| one.kind.info().subject == subject);
+        let worst = own.find(|one| one.severity == Severity::Failure);
+        Component {
+            status: status_of(worst),
+            message: worst.map_or(healthy, |one| one.message.clone()),
+        }
     };
-    let parts = [&components.raft, &components.storage, &components.api];
-    let worst = parts.iter().map(|part| part.status).max();
+    let (role, term, leader) = (status.role, status.term, status.leader);
+    let (applied, commit) = (status.applied_index, status.commit_index);
+    let components = Components {
+        raft: component(
+            Subject::Raft,
+            format!("{role} in term {term}, leader {leader}"),
+        ),
+        storage: component(
+            Subject::Storage,
+            format!("applied index {applied} of {commit}"),
+        ),
+        api: component(Subject::Api, "serving requests".to_owned()),
+    };
     HealthAnswer {
-        status: worst.unwrap_or(HealthStatus::Healthy),
+        status: status_of(&conditions),
         node: status.name.clone(),
         created: status.created.clone(),
         components,
-        applied_index: status.applied_index,
+        conditions,
+        applied_index: applied,
         disk: None,
-    }
-}
-
-fn component(status: HealthStatus, message: impl Into<String>) -> Component {
-    Component {
-        status,
-        message: message.into(),
-    }
-}
-
-fn raft(status: &Status) -> Component {
-    match &status.condition {
-        Condition::Starting { waiting_for } => component(
-            HealthStatus::Degraded,
-            format!("starting: waiting for {waiting_for}"),
-        ),
-        Condition::Rejoining { reason } => component(
-            HealthStatus::Degraded,
-            format!("cannot vote until it has rejoined the cluster: {reason}"),
-        ),
-        Condition::Contested { reason } => {
-            component(HealthStatus::Unhealthy, format!("refuses writes: {reason}"))
-        }
-        Condition::Removed => component(HealthStatus::Unhealthy, REMOVED),
-        Condition::Poisoned { reason } => component(HealthStatus::Unhealthy, reason.clone()),
-        Condition::Stopping => component(HealthStatus::Unhealthy, "stopping"),
-        Condition::Running if status.leader.0 == 0 => {
-            let members = status.members.iter();
-            let refused = members.filter_map(|one| {
-                let reason = one.refusal.as_ref()?;
-                Some(format!("; no connection to {}: {reason}", one.member.name))
-            });
-            let refused: String = refused.collect();
-            component(
-                HealthStatus::Degraded,
-                format!("no leader: writes and linearizable reads are blocked{refused}"),
-            )
-        }
-        Condition::Running => match &status.older_cluster {
-            Some(warning) => component(HealthStatus::Degraded, warning.clone()),
-            None => component(
-                HealthStatus::Healthy,
-                format!(
-                    "{} in term {}, leader {}",
-                    status.role, status.term, status.leader
-                ),
-            ),
-        },
-    }
-}
-
-/// Checks whether the node accepts writes and the store is up to date with the log.
-fn storage(status: &Status) -> Component {
-    if let Condition::Poisoned { reason } = &status.condition {
-        return component(HealthStatus::Unhealthy, reason.clone());
-    }
-    if status.read_only {
-        return component(
-            HealthStatus::Degraded,
-            "the disk is nearly full: as a leader, this node refuses writes until space is freed",
-        );
-    }
-    if let Some(reason) = &status.no_snapshot {
-        return component(HealthStatus::Degraded, reason.clone());
-    }
-    let lag = apply_lag(status);
-    if lag > READY_LAG_MAX {
-        return component(
-            HealthStatus::Degraded,
-            format!("{lag} committed entries are not applied yet"),
-        );
-    }
-    component(
-        HealthStatus::Healthy,
-        format!(
-            "applied index {} of {}",
-            status.applied_index, status.commit_index
-        ),
-    )
-}
-
-/// The API is healthy unless the node is stopping: it is serving this request.
-fn api(status: &Status) -> Component {
-    match status.condition {
-        Condition::Stopping => component(HealthStatus::Unhealthy, "accepts no new connections"),
-        _ => component(HealthStatus::Healthy, "serving requests"),
     }
 }
 
@@ -272,11 +185,18 @@ pub(super) fn not_ready(status: &Status) -> Option<Error> {
         | Condition::Rejoining { .. }
         | Condition::Contested { .. }
         | Condition::Removed => {
-            return refuse(Code::TooStale, raft(status).message);
+            let first = conditions::of_status(status).into_iter().next();
+            return refuse(
+                Code::TooStale,
+                first.map(|one| one.message).unwrap_or_default(),
+            );
         }
     }
     if status.leader.0 == 0 {
         return refuse(Code::NoLeader, "no leader".to_owned());
+    }
+    if status.cannot_call_leader {
+        return refuse(Code::NoLeader, "it cannot call the leader".to_owned());
     }
     let lag = apply_lag(status);
     (lag > READY_LAG_MAX).then(|| {

@@ -156,12 +156,12 @@ async fn connections_over_the_limit_get_an_error() {
     let mut held = Vec::new();
     for _ in 0..2 {
         let mut stream = world.env.net.connect(&world.address).await.unwrap();
-        let head = b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n";
+        let head = b"GET /v1/cluster HTTP/1.1\r\nhost: x\r\n\r\n";
         stream.write_all(head).await.unwrap();
         assert!(stream.read(&mut [0; 16]).await.unwrap() > 0);
         held.push(stream);
     }
-    let (status, error) = world.json("GET", "/health", "").await;
+    let (status, error) = world.json("GET", "/v1/cluster", "").await;
     assert_eq!(
         (status, &error["code"]),
         (429, &serde_json::json!("overloaded"))
@@ -169,7 +169,7 @@ async fn connections_over_the_limit_get_an_error() {
     drop(held);
     let mut free = false;
     for _ in 0..50 {
-        free |= is_responsive(&world).await;
+        free |= world.request("GET", "/v1/cluster", b"").await.0 == 200;
         if free {
             break;
         }

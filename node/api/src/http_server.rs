@@ -1,44 +1,32 @@
-//! Accepts connections and enforces limits on their number and on slow clients.
+//! Serves connections, and closes those of slow clients.
 //!
 //! One task serves each connection. The connection ends when the client closes it, when the client
 //! sends a request head or reads a response too slowly, or when the node stops (after the current
-//! request). At a limit, the oldest connection that has shown no credentials is closed, so that
-//! strangers cannot keep workers and operators out.
+//! request). [`rt::serve`] limits their number.
 
 use super::Api;
-use super::routes::{HttpService, is_workers};
+use super::routes::HttpService;
 use super::worker_access::Connected;
-use base::error::{Code, Error};
 use handle::Condition;
 use hyper::server::conn::http1;
+use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use identity::{AcceptPolicy, Callers};
 use rt::http::Timer;
 use rt::net::Listener;
-use rt::pool::{Pool, Share};
+use rt::serve::Connection;
 use rt::timeout_stream::TimeoutStream;
-use rt::{Clock, Stream, TaskGroup};
-use std::io;
+use rt::{Stream, TaskGroup};
 use std::pin::pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio_util::sync::CancellationToken;
 
-/// Maximum number of connections over the limit that get an error response at one time. Others are
-/// closed without one.
-const REFUSALS_MAX: usize = 64;
-/// Time for a refused client to read the response.
-const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
-/// Pause after a failed accept. Such failures (no free file descriptors) do not pass immediately.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How often raw metric samples are aggregated.
 const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum bytes of a request head.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 /// Size of hyper's read and write buffers, bytes.
-const BUFFER_BYTES_MAX: usize = 128 << 10;
+const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// Aggregates raw metric samples, which would pile up while nobody scrapes them.
 pub(super) async fn upkeep_metrics(api: Arc<Api>) {
@@ -55,48 +43,19 @@ pub(super) async fn upkeep_metrics(api: Arc<Api>) {
 }
 
 /// Accepts connections until the node stops.
-pub(super) async fn accept(api: Arc<Api>, tasks: TaskGroup, mut listener: Box<dyn Listener>) {
-    let front = HttpService::new(&api);
-    let open = Counter::default();
-    let refusing = Counter::default();
-    let connections_max = api.options.limits.connections_max;
-    let anonymous = Pool::new(usize::MAX);
-    let clients = Clients {
-        open: Counter::default(),
-        open_max: connections_max - connections_max / 2,
-        anonymous: Pool::new(usize::MAX),
-    };
-    let mut stopping = pin!(stopping(Arc::clone(&api)));
-    loop {
-        let next = tokio::select! {
-            biased; // A stopping node accepts no connections.
-            () = &mut stopping => {
-                api.closing.cancel();
-                return;
-            }
-            next = listener.accept() => next,
-        };
-        let Ok((stream, address)) = next else {
-            api.clock.sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
-        if let Some(permit) = open.acquire_or_evict(connections_max, &anonymous) {
-            api.metrics.set_connections(open.count());
-            let evicted = CancellationToken::new();
-            let front = front.for_connection(ClientQuota::new(&clients, &anonymous, &evicted));
-            let serving = connection(Arc::clone(&api), front, (stream, address), permit, evicted);
-            tasks.spawn_unfinished(serving);
-        } else {
-            api.metrics.count_refused_connection();
-            if let Some(permit) = refusing.try_acquire(REFUSALS_MAX) {
-                tasks.spawn(reject_connection(
-                    api.clock.clone(),
-                    connections_max,
-                    stream,
-                    permit,
-                ));
-            }
+pub(super) async fn accept(api: Arc<Api>, tasks: TaskGroup, listener: Box<dyn Listener>) {
+    let front = Arc::new(HttpService::new(&api));
+    let serve = |stream, counted| {
+        let (api, front, unfinished) = (Arc::clone(&api), Arc::clone(&front), tasks.unfinished());
+        async move {
+            connection(&api, front, stream, counted).await;
+            drop(unfinished);
         }
+    };
+    tokio::select! {
+        biased; // A stopping node accepts no connections.
+        () = stopping(Arc::clone(&api)) => api.closing.cancel(),
+        () = api.port.clone().serve(tasks.clone(), listener, serve) => {}
     }
 }
 
@@ -110,40 +69,32 @@ async fn stopping(api: Arc<Api>) {
 
 /// Serves one connection. [`Api::closing`] signals that the node is stopping: if each connection
 /// watched the node's status itself, each commit would wake all of them.
-async fn connection(
-    api: Arc<Api>,
-    front: HttpService,
-    (stream, address): (Stream, String),
-    permit: Permit,
-    evicted: CancellationToken,
-) {
+async fn connection(api: &Api, front: Arc<HttpService>, stream: Stream, counted: Connection) {
     let timeout = Duration::from_millis(api.options.limits.slow_client_ms);
-    let serving = async {
-        let accepted = tokio::select! {
-            biased; // A stopping node starts no handshake.
-            () = api.closing.cancelled() => None,
-            accepted = accept_tls(&api, stream, timeout) => accepted,
-        };
-        if let Some((stream, connected)) = accepted {
-            let connected = Connected {
-                address,
-                ..connected
-            };
-            serve_stream(&api, front.for_caller(connected), stream, timeout).await;
-        }
+    let accepted = tokio::select! {
+        biased; // A stopping node starts no handshake.
+        () = api.closing.cancelled() => None,
+        accepted = accept_tls(api, stream, counted, timeout) => accepted,
     };
-    if evicted.run_until_cancelled(serving).await.is_none() {
-        api.metrics.count_refused_connection();
+    if let Some((stream, connected)) = accepted {
+        serve_stream(api, (front, Arc::new(connected)), stream, timeout).await;
     }
-    let open = permit.0.clone();
-    drop(permit);
-    api.metrics.set_connections(open.count());
 }
 
 /// Opens TLS if the client begins with it. Other connections are used as they are.
-async fn accept_tls(api: &Api, stream: Stream, timeout: Duration) -> Option<(Stream, Connected)> {
+async fn accept_tls(
+    api: &Api,
+    stream: Stream,
+    connection: Connection,
+    timeout: Duration,
+) -> Option<(Stream, Connected)> {
+    let plain = Connected {
+        connection,
+        encrypted: false,
+        peer: None,
+    };
     let Some(tls) = api.handle.tls() else {
-        return Some((stream, Connected::default()));
+        return Some((stream, plain));
     };
     let policy = AcceptPolicy {
         callers: Callers::Anyone,
@@ -154,7 +105,7 @@ async fn accept_tls(api: &Api, stream: Stream, timeout: Duration) -> Option<(Str
             let connected = Connected {
                 encrypted: accepted.encrypted,
                 peer: accepted.peer,
-                ..Connected::default()
+                ..plain
             };
             Some((accepted.stream, connected))
         }
@@ -167,7 +118,13 @@ async fn accept_tls(api: &Api, stream: Stream, timeout: Duration) -> Option<(Str
 }
 
 /// Serves the requests of a connection until it ends.
-async fn serve_stream(api: &Api, front: HttpService, stream: Stream, timeout: Duration) {
+async fn serve_stream(
+    api: &Api,
+    (front, connected): (Arc<HttpService>, Arc<Connected>),
+    stream: Stream,
+    timeout: Duration,
+) {
+    let front = service_fn(move |request| front.call(Arc::clone(&connected), request));
     let io = TokioIo::new(TimeoutStream::new(stream, api.clock.clone(), timeout));
     let mut server = http1::Builder::new();
     server
@@ -188,139 +145,5 @@ async fn serve_stream(api: &Api, front: HttpService, stream: Stream, timeout: Du
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "client connection failed");
-    }
-}
-
-/// Sends the error for too many connections, and gives the client a moment to read it.
-async fn reject_connection(
-    clock: Clock,
-    connections_max: usize,
-    mut stream: Stream,
-    permit: Permit,
-) {
-    let body = serde_json::to_string(&too_many_connections(connections_max))
-        .expect("an error is plain text and numbers");
-    let head =
-        "HTTP/1.1 429 Too Many Requests\r\ncontent-type: application/json\r\nconnection: close";
-    let answer = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-    let telling = async {
-        stream.write_all(answer.as_bytes()).await?;
-        stream.shutdown().await?;
-        // Closing with the request unread would reset the connection, and the client would lose the
-        // response.
-        let mut unread = [0; 1024];
-        while stream.read(&mut unread).await? > 0 {}
-        io::Result::Ok(())
-    };
-    // A client that has gone or is slow gets no further attention.
-    clock.timeout(REFUSAL_TIMEOUT, telling).await.ok();
-    drop(permit);
-}
-
-/// The connections that have requested a route that workers do not use.
-#[derive(Clone)]
-struct Clients {
-    open: Counter,
-    open_max: usize,
-    /// Those that have shown no credentials.
-    anonymous: Pool,
-}
-
-/// Tracks whether a connection belongs to a client or a worker, and whether it may be evicted.
-/// Clients get half of all connections, so that they cannot block workers: a worker that reaches no
-/// manager is marked down.
-pub(super) struct ClientQuota {
-    clients: Clients,
-    evicted: CancellationToken,
-    held: Mutex<Held>,
-}
-
-struct Held {
-    /// Set once the connection is one of a client.
-    permit: Option<Permit>,
-    /// Its shares in the pools of anonymous connections. Empty once it has shown credentials.
-    anonymous: Vec<Share>,
-}
-
-impl ClientQuota {
-    fn new(clients: &Clients, anonymous: &Pool, evicted: &CancellationToken) -> Arc<Self> {
-        Arc::new(ClientQuota {
-            clients: clients.clone(),
-            evicted: evicted.clone(),
-            held: Mutex::new(Held {
-                permit: None,
-                anonymous: vec![anonymous.take(1, evicted)],
-            }),
-        })
-    }
-
-    /// Refuses a request for `path` if it makes this connection one client connection too many.
-    pub(super) fn admit(&self, path: &str) -> Result<(), Error> {
-        let (mut held, clients) = (self.held(), &self.clients);
-        if is_workers(path) || held.permit.is_some() {
-            return Ok(());
-        }
-        let taken = (clients.open).acquire_or_evict(clients.open_max, &clients.anonymous);
-        held.permit = Some(taken.ok_or_else(|| too_many_connections(clients.open_max))?);
-        if !held.anonymous.is_empty() {
-            held.anonymous
-                .push(clients.anonymous.take(1, &self.evicted));
-        }
-        Ok(())
-    }
-
-    pub(super) fn is_anonymous(&self) -> bool {
-        !self.held().anonymous.is_empty()
-    }
-
-    /// The caller has shown credentials, or needs none. From now on it is not evicted.
-    pub(super) fn leave_anonymous(&self) {
-        self.held().anonymous.clear();
-    }
-
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn too_many_connections(connections_max: usize) -> Error {
-    Error::new(
-        Code::Overloaded,
-        format!("this node has reached its limit of {connections_max} connections"),
-    )
-    .hint("close idle connections, or use another node")
-}
-
-/// Counts open connections.
-#[derive(Clone, Default)]
-struct Counter(Arc<AtomicUsize>);
-
-/// One counted connection; dropping it frees the place.
-struct Permit(Counter);
-
-impl Counter {
-    /// Counts one more, unless `max` are counted already.
-    fn try_acquire(&self, max: usize) -> Option<Permit> {
-        (self.count() < max).then(|| self.acquire())
-    }
-
-    /// The same, but at the limit it takes the place of the oldest in `anonymous`, which ends soon.
-    fn acquire_or_evict(&self, max: usize, anonymous: &Pool) -> Option<Permit> {
-        (self.count() < max || anonymous.evict_oldest()).then(|| self.acquire())
-    }
-
-    fn acquire(&self) -> Permit {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        Permit(self.clone())
-    }
-
-    fn count(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::Relaxed);
     }
 }

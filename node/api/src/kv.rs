@@ -59,7 +59,7 @@ pub(super) async fn get(call: ApiRequest) -> Result<Response, Error> {
     let (done, stamp) = call
         .api
         .handle
-        .read(query, call.consistency()?, call.timeout())
+        .read_within(&call.memory, query, call.consistency()?, call.timeout())
         .await?;
     let fresh = read_header(stamp);
     match done.kvs.into_iter().next() {
@@ -160,7 +160,7 @@ pub(super) async fn range(call: ApiRequest) -> Result<Reply<RangeAnswer>, Error>
     let (done, stamp) = call
         .api
         .handle
-        .read(query, call.consistency()?, call.timeout())
+        .read_within(&call.memory, query, call.consistency()?, call.timeout())
         .await?;
     reply(RangeAnswer {
         found: range_result(&done, keys_only),
@@ -274,8 +274,9 @@ async fn propose(
         op: Some(op),
         ..Command::default()
     };
-    let outcome = call.api.handle.propose(command, call.timeout()).await?;
-    split_outcome(outcome)
+    let (handle, longest) = (&call.api.handle, call.api.options.limits.value_bytes_max);
+    let proposing = handle.propose_within(&call.memory, command, longest, call.timeout());
+    split_outcome(proposing.await?)
 }
 
 /// Log position and result of an outcome; a refusal is an error.

@@ -3,9 +3,9 @@
 //! Reading order: `routes`, the router; `request`, request parsing; `access` and `worker_access`,
 //! the permission check; `handlers`, the handler of each operation; `reply`, responses; `kv` with
 //! `txn`, `leases`, `watch`, `cluster` and `health`, the handlers; `http_server`, connections and
-//! their limits; `openapi`, the OpenAPI document; `web_page`, the files of the web page, and
-//! `managers`, which it needs; `exposure`, warnings about open listeners. The operations and their
-//! JSON types are in [`api_types`].
+//! their limits; `openapi`, the OpenAPI document; `web_page`, the files of the web page; `managers`
+//! and `conditions`, the health of the cluster; `exposure`, warnings about open listeners. The
+//! operations and their JSON types are in [`api_types`].
 //!
 //! Handlers of orchestration: `services`, `nodes`, `volumes`, `secrets`, `tokens`, `api_keys`,
 //! `events`, `explain`, `plan`, `logs`, with `lists`, pages and filters, and `fleet_watch`, watches
@@ -32,8 +32,8 @@
 //!   so `a/b` and `a%2Fb` are the same key. Query parameters are form-encoded (`+` is a space).
 //! - An unknown parameter or field is an error: a misspelt condition must not become an
 //!   unconditional write.
-//! - Slow clients use a bounded amount of memory: bodies have a size limit, a watch reads history
-//!   only when the client is ready, and a write that waits too long closes the connection.
+//! - Bodies and responses count in their caller's share of the memory (`memory`). A watch reads
+//!   history only when the client is ready, and a write that waits too long closes the connection.
 
 mod access;
 mod api_keys;
@@ -46,6 +46,7 @@ mod budgets;
 mod caller;
 mod cascade;
 mod cluster;
+mod conditions;
 mod credentials;
 mod diagnostics;
 mod disk_forecast;
@@ -66,6 +67,7 @@ mod leases;
 mod lists;
 mod logs;
 mod managers;
+mod memory;
 mod nodes;
 mod openapi;
 mod overload;
@@ -83,7 +85,6 @@ mod responses;
 mod routes;
 mod runbook_paths;
 mod secrets;
-mod service_size;
 mod services;
 mod site;
 mod site_feed;
@@ -143,7 +144,9 @@ use handle::metrics::Metrics;
 use http::HeaderValue;
 use manager::endpoints::Endpoints;
 use rand_chacha::ChaCha8Rng;
+use rt::budget::Budget;
 use rt::net::Listener;
+use rt::serve::Port;
 use rt::{Clock, Env, Instant, Net, ResourceUsage, TaskGroup};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -154,11 +157,6 @@ use tokio_util::sync::CancellationToken;
 const PLANS_MAX: usize = 1;
 /// Shortest time between two log lines about requests without the necessary rights.
 const UNAUTHORIZED_PAUSE: Duration = Duration::from_secs(1);
-/// Memory for all bodies that are being read or served, KiB, unless the longest one needs more.
-/// Small bodies do not count.
-const BODIES_KIB_MAX: usize = 256 << 10;
-/// Memory for the bodies of workers that have no certificate, KiB: two of the longest.
-const ANONYMOUS_KIB_MAX: usize = 32 << 10;
 
 /// Settings of the API server.
 #[derive(Clone, Debug)]
@@ -170,6 +168,8 @@ pub struct Options {
     /// Where this manager listens. It may advertise other ports.
     pub listen: Vec<String>,
     pub limits: Limits,
+    /// Shared with the other protocols of the manager.
+    pub budget: Budget,
     /// Refuses requests of web pages of other sites.
     pub guard: CrossSiteGuard,
     /// Time without events after which a watch sends a progress event
@@ -208,10 +208,10 @@ struct Api {
     dialer: Dialer,
     /// Permits for plans: each uses a processor for up to seconds.
     plan_permits: Semaphore,
-    /// Memory for bodies, KiB.
-    body_memory: Arc<Semaphore>,
-    /// The same for registrations of workers without a certificate: anybody can send these.
-    anonymous_memory: Arc<Semaphore>,
+    port: Port,
+    observed: Mutex<conditions::Observed>,
+    /// The OpenAPI document, once somebody has asked for it.
+    openapi: Mutex<Option<bytes::Bytes>>,
     /// Healthy tasks behind published ports, for the long polls of workers.
     endpoints: Mutex<Endpoints>,
 }
@@ -251,7 +251,7 @@ pub fn serve(
     let signature = HeaderValue::from_str(&options.name).ok();
     // The time is part of the name, so that a node restarted with the same seed draws other tokens.
     let rng = env.rngs.stream(&format!("tokens {}", env.clock.wall_ms()));
-    let bodies_kib = BODIES_KIB_MAX.max(options.limits.body_bytes_max.div_ceil(1 << 10));
+    let port = Port::new("http", options.limits.connections_max, &options.budget);
     let api = Arc::new(Api {
         handle,
         streams,
@@ -274,14 +274,16 @@ pub fn serve(
             tasks: tasks.clone(),
         },
         plan_permits: Semaphore::new(PLANS_MAX),
-        body_memory: Arc::new(Semaphore::new(bodies_kib)),
-        anonymous_memory: Arc::new(Semaphore::new(ANONYMOUS_KIB_MAX)),
+        port,
+        observed: Mutex::default(),
+        openapi: Mutex::default(),
         endpoints: Mutex::default(),
     });
     tasks.spawn(http_server::upkeep_metrics(Arc::clone(&api)));
     if !api.options.addresses_that_need_auth.is_empty() {
         tasks.spawn(exposure::log_problem(Arc::clone(&api)));
     }
+    tasks.spawn(conditions::observe(Arc::clone(&api)));
     tasks.spawn(audit::write_changes(Arc::clone(&api)));
     tasks.spawn(audit::write_access(Arc::clone(&api)));
     tasks.spawn(ramps::run(Arc::clone(&api)));

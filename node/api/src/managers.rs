@@ -1,13 +1,16 @@
-//! The health of all managers, for the web page: a browser may only talk to the manager that served
-//! the page.
+//! The health of the cluster: the conditions that this manager knows, those that the other managers
+//! report, and failing calls, which only the workers see.
 
 use super::Api;
 use super::health::own_health;
 use super::logs::exchange;
+use super::nodes::LastContacts;
 use super::reply::{Reply, reply};
 use super::request::ApiRequest;
+use super::{conditions, traffic};
 use api_types::Call;
-use api_types::cluster::{HealthAnswer, ManagerHealth, ManagersHealthAnswer};
+use api_types::cluster::{HealthAnswer, HealthStatus, ManagerHealth, ManagersHealthAnswer};
+use api_types::conditions::{headline, of_managers, status_of};
 use api_types::operations::ShowHealth;
 use base::error::Error;
 use base::types::NodeId;
@@ -17,6 +20,8 @@ use std::time::Duration;
 
 /// Timeout of a request to another manager.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// Most conditions of one kind in a response.
+const CONDITIONS_MAX: usize = 100;
 /// Longest accepted response, bytes.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
@@ -40,8 +45,33 @@ pub(super) async fn health(call: ApiRequest) -> Result<Reply<ManagersHealthAnswe
             unreachable,
         }
     });
-    let managers = futures::future::join_all(asked).await;
-    reply(ManagersHealthAnswer { managers })
+    let fleet = api.handle.fleet();
+    let (managers, contacts, failing) = futures::join!(
+        futures::future::join_all(asked),
+        LastContacts::ask(&call),
+        traffic::failing_services(api, &fleet),
+    );
+    let mut found = of_managers(&managers);
+    found.extend(conditions::of_cluster(
+        api,
+        &api.handle.fleet(),
+        &contacts.silent(),
+    ));
+    found.extend(failing);
+    found.sort_by_key(|one| one.kind);
+    let (headline, kinds) = (
+        headline(&found, status.leader.0 != 0),
+        found.chunk_by(|a, b| a.kind == b.kind),
+    );
+    reply(ManagersHealthAnswer {
+        status: status_of(&found).min(HealthStatus::Degraded),
+        headline,
+        conditions: kinds
+            .flat_map(|kind| kind.iter().take(CONDITIONS_MAX))
+            .cloned()
+            .collect(),
+        managers,
+    })
 }
 
 /// The health of another manager. Needs no right there, so no key is passed on.

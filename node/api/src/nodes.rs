@@ -90,7 +90,7 @@ pub(super) async fn read_with_last_contacts(
 
 impl LastContacts {
     /// Requests the current values from the leader.
-    async fn ask(call: &ApiRequest) -> Self {
+    pub(super) async fn ask(call: &ApiRequest) -> Self {
         let handle = &call.api.handle;
         if handle.status().leader_info().is_none() {
             return LastContacts::default();
@@ -106,6 +106,14 @@ impl LastContacts {
             }
             _ => LastContacts::default(),
         }
+    }
+
+    /// The workers that are suspected, each with the time since its last contact.
+    pub(super) fn silent(&self) -> BTreeMap<WorkerId, Duration> {
+        let silent = self.0.values().filter(|one| one.suspected);
+        silent
+            .map(|one| (one.worker, Duration::from_millis(one.ago_ms)))
+            .collect()
     }
 
     /// Adds the last contact to a worker.

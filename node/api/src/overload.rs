@@ -74,7 +74,7 @@ fn is_critical(route: &Route) -> bool {
 }
 
 /// Whether the operation reads much, or asks many nodes.
-fn is_low(route: &Route) -> bool {
+pub(super) fn is_low(route: &Route) -> bool {
     route.class == Kind::Stream
         || route.name.contains("List")
         || matches!(route.id, Id::PlanService | Id::ExplainService)

@@ -34,7 +34,6 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const HORIZON_MS: u64 = 7 * 24 * 3_600_000;
 
 pub(super) async fn plan(call: ApiRequest, spec: Spec) -> Result<Reply<PlanAnswer>, Error> {
-    super::service_size::check(&call.api.handle.fleet(), &spec, spec.replicas)?;
     let wait = call.timeout().unwrap_or(PERMIT_TIMEOUT).min(PERMIT_TIMEOUT);
     let place = call
         .api

@@ -2,7 +2,7 @@
 //! transactions.
 
 use super::reply::{Reply, reply};
-use super::request::{ApiRequest, invalid, reserve_body_memory};
+use super::request::{ApiRequest, invalid};
 use super::streams::{broker, find_topic, partition_error, place, within};
 use api_types::params::{
     AT_TIME, RECORD_OFFSET, RECORDS_LIMIT, RECORDS_WAIT_MS, RecordOffset, TOPIC,
@@ -13,6 +13,7 @@ use api_types::streams::{
 };
 use api_types::text::to_text;
 use base::error::{Code, Error};
+use base::json_text::ITEM_BYTES;
 use bytes::Bytes;
 use kafka::Broker;
 use kafka::broker::{At, Fetched, Position, TopicInfo};
@@ -21,13 +22,15 @@ use stream::ErrorCode;
 use stream::isolation::{Aborted, Isolation::ReadCommitted};
 use stream::offsets::TopicPartition;
 use stream_log::batch::Header;
-use stream_log::records::{OPENED_BYTES_MAX, ProducerStamp, Record, decode, encode};
+use stream_log::records::{ProducerStamp, Record, Records, encode};
 
 /// Maximum number of records in one response.
 const RECORDS_MAX: u64 = 1_000;
-/// Bytes of batches, and of opened records, after which a response ends. A single batch may be
+/// Bytes of batches, and of records in memory, after which a response ends. A single one may be
 /// longer.
 const READ_BYTES_MAX: usize = 1 << 20;
+/// Bytes of decompressed records after which no further batch is opened.
+const OPENED_BYTES_MAX: usize = 4 << 20;
 /// Longest time that a reader may wait for new records, milliseconds.
 const WAIT_MS_MAX: u64 = 60_000;
 
@@ -133,9 +136,7 @@ pub(super) async fn read(call: ApiRequest) -> Result<Reply<RecordsAnswer>, Error
     let failed = |code| partition_error(&call, &*broker, &place, code);
     let (offset, since_ms) = first_offset(&call, &*broker, &place).await?;
     wait(&call, &*broker, &place, offset).await?;
-    // Opened records need more memory than the bytes that were read.
-    let timeout = Duration::from_millis(call.api.options.limits.slow_client_ms);
-    let _memory = reserve_body_memory(&call.api, OPENED_BYTES_MAX, timeout).await?;
+    call.reserve(stream::topics::BATCH_BYTES_MAX).await?;
     let reading = broker.read(&place, offset, READ_BYTES_MAX, ReadCommitted);
     let Fetched {
         mut batches,
@@ -144,34 +145,42 @@ pub(super) async fn read(call: ApiRequest) -> Result<Reply<RecordsAnswer>, Error
     let limit = call.get(&RECORDS_LIMIT).map_or(RECORDS_MAX, |n| n.get());
     let limit = usize::try_from(limit.min(RECORDS_MAX)).unwrap_or(usize::MAX);
     let (mut records, mut next_offset) = (Vec::new(), offset);
-    let mut bytes = 0;
-    while records.len() < limit && bytes < READ_BYTES_MAX && !batches.is_empty() {
+    let (mut bytes, mut opened_bytes) = (0, 0);
+    let is_unwanted = |at, time_ms| at < offset || since_ms.is_some_and(|since| time_ms < since);
+    'batches: while opened_bytes < OPENED_BYTES_MAX && !batches.is_empty() {
         let header = Header::parse(&batches).map_err(|_| failed(ErrorCode::CorruptMessage))?;
         let batch = batches.split_to(header.bytes.min(batches.len()));
         if header.is_control() || is_aborted(&header, &aborted) {
             next_offset = header.next_offset();
             continue;
         }
-        let is_wanted = |(at, record): &(i64, Record)| {
-            *at >= offset && since_ms.is_none_or(|since_ms| record.timestamp >= since_ms)
-        };
-        let decoded = match decode(&batch) {
-            Ok(decoded) => decoded,
+        let mut opened = match Records::open(&batch) {
+            Ok(opened) => opened,
             // The next request reports the error.
             Err(_) if !records.is_empty() => break,
             Err(error) => return Err(unreadable(&place, &header, &error.to_string())),
         };
-        bytes += decoded
-            .iter()
-            .map(|(_, record)| size(record))
-            .sum::<usize>();
-        let left = limit - records.len();
-        let mut wanted = decoded.into_iter().filter(is_wanted);
-        records.extend(wanted.by_ref().take(left).map(|one| record_info(&one)));
-        next_offset = match wanted.next() {
-            Some((next, _)) => next,
-            None => header.next_offset(),
-        };
+        opened_bytes += opened.opened_bytes();
+        loop {
+            let next = opened.skip_records(is_unwanted);
+            if let Some(next) = next.filter(|_| records.len() >= limit || bytes >= READ_BYTES_MAX) {
+                next_offset = next;
+                break 'batches;
+            }
+            match opened.next() {
+                None => break,
+                Some(Ok(record)) => {
+                    (bytes, next_offset) = (bytes + size(&record.1), record.0.saturating_add(1));
+                    records.push(record_info(&record));
+                }
+                Some(Err(_)) if !records.is_empty() => break 'batches,
+                Some(Err(error)) => return Err(unreadable(&place, &header, &error.to_string())),
+            }
+        }
+        next_offset = header.next_offset();
+        if records.len() >= limit || bytes >= READ_BYTES_MAX {
+            break;
+        }
     }
     let Position { start, stable, .. } = broker.position(&place).map_err(failed)?;
     reply(RecordsAnswer {
@@ -191,10 +200,11 @@ fn is_aborted(batch: &Header, aborted: &[Aborted]) -> bool {
     own.any(|one| (one.first_offset..one.marker_offset).contains(&batch.base_offset))
 }
 
+/// The memory of a record, without what the number of records bounds.
 fn size(record: &Record) -> usize {
     let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
     let headers = record.headers.iter();
-    let headers = headers.map(|(name, value)| name.len() + length(value));
+    let headers = headers.map(|(name, value)| ITEM_BYTES + name.len() + length(value));
     length(&record.key) + length(&record.value) + headers.sum::<usize>()
 }
 

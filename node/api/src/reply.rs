@@ -12,6 +12,9 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, RETRY_AFTER};
 use http::{HeaderValue, StatusCode};
 use serde::Serialize;
 
+/// Longest message of an error, bytes.
+const MESSAGE_BYTES_MAX: usize = 8 << 10;
+
 /// What a handler of the operation `O` returns.
 pub(super) trait Answer<O: Operation> {
     fn into_response(self) -> Result<Response, Error>;
@@ -106,6 +109,11 @@ pub(super) fn content_response(status: StatusCode, kind: &'static str, body: Byt
 pub(super) fn error_response(api: &Api, mut error: Error) -> Response {
     if error.leader.is_none() && (error.retryable || error.outcome_unknown) {
         error.leader = api.handle.status().leader_info();
+    }
+    // It may quote a long part of the request.
+    if error.message.len() > MESSAGE_BYTES_MAX {
+        let end = error.message.floor_char_boundary(MESSAGE_BYTES_MAX);
+        error.message = format!("{} [...]", &error.message[..end]);
     }
     let status =
         StatusCode::from_u16(error.code.http_status()).expect("every code's status is a valid one");

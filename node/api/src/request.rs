@@ -6,7 +6,8 @@
 use super::Api;
 use super::access;
 use super::audit;
-use super::worker_access::{self, Connected};
+use super::memory;
+use super::worker_access::Connected;
 use api_types::Route;
 use api_types::header::ConsistencyName;
 use api_types::operation::{RequestKind, Role};
@@ -14,6 +15,7 @@ use api_types::params::{
     CONSISTENCY, MAX_AGE_MS, Param, ParamInfo, ParamLocation, ParamValue, SEQ, SESSION, TIMEOUT_MS,
 };
 use base::error::{Code, Error};
+use base::json_text::{ITEM_BYTES, count_items};
 use bytes::Bytes;
 use handle::Consistency;
 use http::header::{
@@ -22,25 +24,38 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, Method};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use rt::budget::{Account, Purpose, Reservation, SMALL_BYTES};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use zeroize::Zeroizing;
 
 /// Longest timeout that a request may set, milliseconds.
 const TIMEOUT_MS_MAX: u64 = 600_000;
 /// `max_age_ms` of `consistency=bounded` if the request sets none.
 const AGE_MS_DEFAULT: u64 = 1_000;
-/// Longest request body on worker routes, bytes, unless `limits.body_bytes_max` is higher and the
-/// caller is known: a registration lists all tasks of the worker, each with a message.
-const WORKER_BODY_BYTES_MAX: usize = 16 << 20;
-/// Bodies up to this length need no memory reservation, bytes.
-const SMALL_BODY_BYTES: usize = 16 << 10;
+/// Most items in the JSON of a client.
+const ITEMS_MAX: usize = 100_000;
+/// The limits for a worker, unless `limits.body_bytes_max` is higher: a registration lists all its
+/// tasks, each with a message.
+const WORKER_BODY: BodyLimits = BodyLimits {
+    bytes_max: 16 << 20,
+    items_max: 500_000,
+};
+/// The limits for a worker without a certificate. Anybody can send its registration.
+const STRANGER_BODY: BodyLimits = BodyLimits {
+    bytes_max: 256 << 10,
+    items_max: 10_000,
+};
 /// Maximum bytes of an oversized body that are read and discarded, so that the client can read the
 /// response.
 const DRAIN_BYTES_MAX: usize = 16 << 20;
+
+struct BodyLimits {
+    bytes_max: usize,
+    items_max: usize,
+}
 
 pub(super) struct ApiRequest {
     pub(super) api: Arc<Api>,
@@ -54,7 +69,9 @@ pub(super) struct ApiRequest {
     /// Empty when the route has no body.
     pub(super) body: Bytes,
     /// Memory reserved for the body until the request is answered.
-    _body_memory: Option<OwnedSemaphorePermit>,
+    _body_memory: Option<Reservation>,
+    /// Covers the result, and then the response.
+    pub(super) memory: Reservation,
 }
 
 impl ApiRequest {
@@ -67,30 +84,67 @@ impl ApiRequest {
     ) -> Result<ApiRequest, Error> {
         let (head, mut body) = request.into_parts();
         let (uri, headers) = (head.uri, head.headers);
-        let call = match ApiRequest::read_head(Arc::clone(&api), route, connected, &uri, headers) {
-            Ok(call) => call,
+        let mut call =
+            match ApiRequest::read_head(Arc::clone(&api), route, connected, &uri, headers) {
+                Ok(call) => call,
+                Err(error) => {
+                    drain_body(&api, &mut body).await;
+                    return Err(error);
+                }
+            };
+        let owner = access::check_caller(&call).await;
+        let owner = owner.inspect_err(|error| audit::record_refusal(&call, &uri, error));
+        let is_known = matches!(owner, Ok(Some(_)));
+        let account = match owner.and_then(|owner| call.account_of(owner)) {
+            Ok(account) => account,
             Err(error) => {
                 drain_body(&api, &mut body).await;
                 return Err(error);
             }
         };
-        if let Err(error) = access::check_caller(&call).await {
-            audit::record_refusal(&call, &uri, &error);
-            drain_body(&api, &mut body).await;
-            return Err(error);
-        }
+        call.memory = account.reservation(Purpose::Answers);
         if let RequestKind::Empty = route.request {
             return Ok(call);
         }
-        let (body, room) = read_body(&call, body).await?;
+        let bytes_max = api.options.limits.body_bytes_max;
+        let limits = match route.role {
+            _ if !is_known => STRANGER_BODY,
+            Role::Worker => BodyLimits {
+                bytes_max: bytes_max.max(WORKER_BODY.bytes_max),
+                ..WORKER_BODY
+            },
+            _ => BodyLimits {
+                bytes_max,
+                items_max: ITEMS_MAX,
+            },
+        };
+        let room = account.reservation(Purpose::Requests);
+        let body = read_body(&call, body, &limits, &room).await?;
         if route.request.is_json() && !body.is_empty() {
             check_json(&call.headers)?;
         }
         Ok(ApiRequest {
             body,
-            _body_memory: room,
+            _body_memory: Some(room),
             ..call
         })
+    }
+
+    /// Counts the connection for the owner of this request, if it has one.
+    fn account_of(&self, owner: Option<String>) -> Result<Account, Error> {
+        let connection = &self.connected.connection;
+        let account = owner.map_or(Ok(connection.account()), |one| connection.identify(&one));
+        account.map_err(|refused| {
+            let hint =
+                "close idle connections, use another node, or raise `limits.connections_max`";
+            Error::new(Code::Overloaded, refused.to_string()).hint(hint)
+        })
+    }
+
+    /// Waits until the response may take `bytes`.
+    pub(super) async fn reserve(&self, bytes: usize) -> Result<(), Error> {
+        let deadline = self.api.handle.deadline(self.timeout());
+        Ok(self.memory.resize(bytes, deadline).await?)
     }
 
     /// Whether the caller has sent a body, also if the route reads none.
@@ -116,6 +170,7 @@ impl ApiRequest {
             route,
             path,
             query,
+            memory: connected.connection.account().reservation(Purpose::Answers),
             connected,
             headers,
             body: Bytes::new(),
@@ -135,6 +190,7 @@ impl ApiRequest {
             query: self.query.clone(),
             headers: self.headers.clone(),
             connected: Arc::clone(&self.connected),
+            memory: self.memory.clone(),
             body: Bytes::new(),
             _body_memory: None,
         }
@@ -317,18 +373,14 @@ fn in_query(route: &'static Route) -> impl Iterator<Item = &'static ParamInfo> {
         .filter(|param| param.place == ParamLocation::Query)
 }
 
-/// Reads a body within the limits of size and time.
+/// Reads a body within the limits of size, items and time. `room` then covers it.
 async fn read_body(
     call: &ApiRequest,
     mut body: axum::body::Body,
-) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Error> {
-    let (api, headers) = (&*call.api, &call.headers);
-    let is_anonymous = worker_access::is_anonymous(call);
-    let most = match call.route.role {
-        Role::Worker if is_anonymous => WORKER_BODY_BYTES_MAX,
-        Role::Worker => api.options.limits.body_bytes_max.max(WORKER_BODY_BYTES_MAX),
-        _ => api.options.limits.body_bytes_max,
-    };
+    limits: &BodyLimits,
+    room: &Reservation,
+) -> Result<Bytes, Error> {
+    let (api, headers, most) = (&*call.api, &call.headers, limits.bytes_max);
     let timeout = Duration::from_millis(api.options.limits.slow_client_ms);
     let declared = headers
         .get(CONTENT_LENGTH)
@@ -340,57 +392,51 @@ async fn read_body(
         return Err(body_too_large(most));
     }
     let bytes = declared.and_then(|bytes| usize::try_from(bytes).ok());
-    let memory = match is_anonymous {
-        true => &api.anonymous_memory,
-        false => &api.body_memory,
+    let bytes = if call.has_body() {
+        bytes.unwrap_or(most)
+    } else {
+        0
     };
-    let room = reserve_memory(api, memory, bytes.unwrap_or(most), timeout).await?;
+    let (is_json, deadline) = (call.route.request.is_json(), api.clock.now().plus(timeout));
+    // All that it may need at once, so that half-read bodies never wait for each other.
+    if bytes > SMALL_BYTES {
+        let items = if is_json {
+            limits.items_max.min(bytes)
+        } else {
+            0
+        };
+        if let Err(exhausted) = room.resize(memory::of_body(bytes, items), deadline).await {
+            if !headers.contains_key(EXPECT) {
+                drain_body(api, &mut body).await;
+            }
+            return Err(exhausted.into());
+        }
+    }
     let reading = Limited::new(&mut body, most).collect();
-    match api.clock.timeout(timeout, reading).await {
-        Ok(Ok(whole)) => Ok((whole.to_bytes(), room)),
+    let whole = match api.clock.timeout(timeout, reading).await {
+        Ok(Ok(whole)) => whole.to_bytes(),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
             drain_body(api, &mut body).await;
-            Err(body_too_large(most))
+            return Err(body_too_large(most));
         }
-        Ok(Err(error)) => Err(invalid(format!("cannot read the request body: {error}"))),
-        Err(late) => Err(Error::new(
-            Code::Timeout,
-            format!("the request body did not arrive within {:?}", late.after),
-        )),
+        Ok(Err(error)) => return Err(invalid(format!("cannot read the request body: {error}"))),
+        Err(late) => {
+            let message = format!("the request body did not arrive within {:?}", late.after);
+            return Err(Error::new(Code::Timeout, message));
+        }
+    };
+    let items = if is_json { count_items(&whole) } else { 0 };
+    if items > limits.items_max {
+        let most = limits.items_max;
+        let message = format!("the request body has {items} values, more than {most}");
+        return Err(Error::new(Code::TooLarge, message).hint("split it into several requests"));
     }
-}
-
-/// Reserves memory for a whole body of `bytes` before reading it, so that half-read bodies never
-/// wait for each other. Small bodies need no reservation: the number of connections bounds their
-/// total, and heartbeats and small writes go on under any load.
-pub(super) async fn reserve_body_memory(
-    api: &Api,
-    bytes: usize,
-    timeout: Duration,
-) -> Result<Option<OwnedSemaphorePermit>, Error> {
-    reserve_memory(api, &api.body_memory, bytes, timeout).await
-}
-
-async fn reserve_memory(
-    api: &Api,
-    memory: &Arc<Semaphore>,
-    bytes: usize,
-    timeout: Duration,
-) -> Result<Option<OwnedSemaphorePermit>, Error> {
-    if bytes <= SMALL_BODY_BYTES {
-        return Ok(None);
+    // The copies of a small value count as little as its connection.
+    if whole.len() > SMALL_BYTES || items * ITEM_BYTES > SMALL_BYTES {
+        let needed = memory::of_body(whole.len(), items);
+        room.resize(needed, deadline).await?;
     }
-    let kib = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
-    let taking = Arc::clone(memory).acquire_many_owned(kib);
-    match api.clock.timeout(timeout, taking).await {
-        Ok(Ok(room)) => Ok(Some(room)),
-        // The semaphore is never closed, so this is a timeout.
-        _ => Err(Error::new(
-            Code::Overloaded,
-            "this node has no memory left for another large request body",
-        )
-        .hint("retry later, or use another node")),
-    }
+    Ok(whole)
 }
 
 /// Reads and discards the rest of a body, up to a limit. Closing a connection with unread bytes

@@ -4,7 +4,7 @@ use super::Api;
 use super::access::{self, Checked, Scope};
 use super::audit::{self, Attempt};
 use super::handlers;
-use super::http_server::ClientQuota;
+use super::memory;
 use super::overload;
 use super::reply::error_response;
 use super::request::{ApiRequest, discard_body};
@@ -20,23 +20,16 @@ use axum::body::Body;
 use axum::response::Response;
 use axum::routing::{MethodFilter, on};
 use base::error::{Code, Error};
-use fleet::access::AuthMode;
 use futures::StreamExt;
-use http::{HeaderValue, Uri};
+use handle::metrics::RequestKind;
+use http::{HeaderValue, StatusCode, Uri};
 use hyper::body::Incoming;
 use rt::net::BoxFuture;
 use std::convert::Infallible;
+use std::fmt::Display;
 use std::sync::Arc;
 use strsim::osa_distance;
 use tower::ServiceExt;
-
-/// Paths that start with this are for workers. They have connections reserved for them.
-const WORKERS_PREFIX: &str = "/v1/workers/";
-
-/// True if the path is one of workers.
-pub(super) fn is_workers(path: &str) -> bool {
-    path.starts_with(WORKERS_PREFIX)
-}
 
 fn router(api: &Arc<Api>) -> Router {
     let mut router = Router::new();
@@ -45,7 +38,8 @@ fn router(api: &Arc<Api>) -> Router {
             MethodFilter::try_from(route.method.clone()).expect("the list has common methods");
         let api = Arc::clone(api);
         let serve = move |mut request: axum::extract::Request| {
-            let connected = request.extensions_mut().remove().unwrap_or_default();
+            let connected = request.extensions_mut().remove();
+            let connected = connected.expect("`HttpService::call` has added it");
             handle_request(Arc::clone(&api), route, connected, request)
         };
         router = router.route(route.path, on(filter, serve));
@@ -60,16 +54,12 @@ fn router(api: &Arc<Api>) -> Router {
 /// The HTTP service that hyper calls for each request. Requests for a single key are most of the
 /// traffic of a busy node and skip the axum router, which would box them and add extensions that no
 /// handler uses.
-#[derive(Clone)]
 pub(super) struct HttpService {
     api: Arc<Api>,
     /// Handles all other requests.
     router: Router,
     /// The routes for a single key.
     key_routes: [&'static Route; 3],
-    /// The quota of the connection; `None` in the template for new connections.
-    quota: Option<Arc<ClientQuota>>,
-    connected: Arc<Connected>,
 }
 
 const KEY_PREFIX: &str = "/v1/kv/";
@@ -80,37 +70,17 @@ impl HttpService {
             api: Arc::clone(api),
             router: router(api),
             key_routes: [Id::GetKey, Id::PutKey, Id::DeleteKey].map(Id::route),
-            quota: None,
-            connected: Arc::default(),
         }
     }
 
-    /// A copy for one connection.
-    pub(super) fn for_connection(&self, quota: Arc<ClientQuota>) -> Self {
-        HttpService {
-            quota: Some(quota),
-            ..self.clone()
-        }
-    }
-
-    /// A copy for a caller about whom the connection has proven something.
-    pub(super) fn for_caller(self, connected: Connected) -> Self {
-        HttpService {
-            connected: Arc::new(connected),
-            ..self
-        }
-    }
-
-    /// Refuses requests of web pages, and clients over the connection limit.
+    /// Refuses requests of web pages.
     fn admit(&self, request: &http::Request<Incoming>) -> Result<(), Error> {
         let guard = &self.api.options.guard;
         match web_page::is_request_for_file(request) {
             // Pages of other sites may link to the web page. Its files are public.
             true => guard.check_host(request.uri(), request.headers()).map(drop),
             false => guard.check(request.uri(), request.headers()),
-        }?;
-        let quota = self.quota.as_ref();
-        quota.map_or(Ok(()), |quota| quota.admit(request.uri().path()))
+        }
     }
 
     /// The route of `request` if it is for a single key.
@@ -119,29 +89,18 @@ impl HttpService {
         let mut routes = self.key_routes.into_iter();
         routes.find(|route| !key.is_empty() && route.method == *request.method())
     }
-}
 
-impl hyper::service::Service<http::Request<Incoming>> for HttpService {
-    type Response = Response;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response, Infallible>>;
-
-    fn call(&self, request: http::Request<Incoming>) -> Self::Future {
+    pub(super) fn call(
+        &self,
+        connected: Arc<Connected>,
+        request: http::Request<Incoming>,
+    ) -> BoxFuture<'static, Result<Response, Infallible>> {
         let admitted = self.admit(&request);
         let mut request = request.map(axum::body::Body::new);
-        if let Some(quota) = self.quota.as_ref().filter(|quota| quota.is_anonymous()) {
-            let handle = &self.api.handle;
-            if handle.is_loaded() && handle.auth_mode() != AuthMode::Required {
-                quota.leave_anonymous();
-            } else {
-                request.extensions_mut().insert(Arc::clone(quota));
-            }
-        }
         if let Err(error) = admitted {
             let api = Arc::clone(&self.api);
             return Box::pin(async move { Ok(reject_request(&api, request, error).await) });
         }
-        let connected = Arc::clone(&self.connected);
         match self.key_route(&request) {
             Some(route) => {
                 let api = Arc::clone(&self.api);
@@ -164,12 +123,25 @@ async fn handle_request(
 ) -> Response {
     let began = api.clock.now();
     let uri = request.uri().clone();
-    let anonymous = request.extensions().get::<Arc<ClientQuota>>().cloned();
-    let served = match ApiRequest::read(Arc::clone(&api), route, connected, request).await {
-        Ok(call) => serve(call, &uri, anonymous).await,
+    let read = ApiRequest::read(Arc::clone(&api), route, Arc::clone(&connected), request);
+    let served = match read.await {
+        Ok(call) if route.role == Role::Anyone => {
+            let served = serve(call, &uri).await;
+            served.map(|response| memory::in_pieces(response, None))
+        }
+        Ok(call) => {
+            let (memory, is_final) = (call.memory.clone(), route.class.is_write());
+            let served = serve(call, &uri).await;
+            served.and_then(|response| memory::cover(response, memory, is_final))
+        }
         Err(error) => Err(error),
     };
+    count_outcome(&api, route, served.as_ref().err());
     let mut response = served.unwrap_or_else(|error| error_response(&api, error));
+    // Its owner may have too many connections.
+    if response.status() == StatusCode::TOO_MANY_REQUESTS && connected.connection.is_stranger() {
+        close_after(&mut response);
+    }
     add_node_header(&api, &mut response);
     let took = api.clock.now().since(began);
     let status = response.status().as_u16();
@@ -181,12 +153,23 @@ async fn handle_request(
     response
 }
 
-/// Checks and handles a request. `anonymous` is its connection, if that has shown no credentials.
-async fn serve(
-    call: ApiRequest,
-    uri: &Uri,
-    anonymous: Option<Arc<ClientQuota>>,
-) -> Result<Response, Error> {
+/// Counts a request for keys or records, and whether it has failed because of the cluster.
+fn count_outcome(api: &Api, route: &Route, error: Option<&Error>) {
+    let kind = match route.kind {
+        Some(identity::rights::Kind::Key) => RequestKind::Keys,
+        _ if route.id == Id::ProduceRecords => RequestKind::Records,
+        _ => return,
+    };
+    let is_failure =
+        |error: &&Error| matches!(error.code, Code::Timeout | Code::NoLeader | Code::Internal);
+    let failure = error
+        .filter(is_failure)
+        .map(|error| &error.message as &dyn Display);
+    api.metrics.count_outcome(kind, failure);
+}
+
+/// Checks and handles a request.
+async fn serve(call: ApiRequest, uri: &Uri) -> Result<Response, Error> {
     let route = call.route;
     if let Some(error) = removed_error(&call.api, route) {
         return Err(error);
@@ -196,18 +179,16 @@ async fn serve(
         _ => access::check(&call).await,
     };
     let scope = permitted.inspect_err(|error| audit::record_refusal(&call, uri, error))?;
-    // A starting node answers some requests without a check.
-    if let Some(quota) = anonymous
-        && route.role != Role::Anyone
-        && call.api.handle.is_loaded()
-    {
-        quota.leave_anonymous();
-    }
     let _admitted = overload::admit(&call).await?;
     if route.class == Class::Stream {
         let watcher = call.without_body();
         let response = handlers::handle(route.id, call).await?;
         return Ok(check_while_streaming(response, watcher));
+    }
+    if overload::is_low(route) {
+        call.reserve(memory::LONG_READ_BYTES).await?;
+        // The caller may have lost its rights while the request waited.
+        access::check_again(&call)?;
     }
     let api = Arc::clone(&call.api);
     let checked = Checked::now(&api.handle);
@@ -287,11 +268,15 @@ async fn not_found(api: Arc<Api>, request: axum::extract::Request) -> Response {
 async fn reject_request(api: &Api, request: axum::extract::Request, error: Error) -> Response {
     discard_body(api, request).await;
     let mut response = record_unmatched(api, error_response(api, error));
+    close_after(&mut response);
+    response
+}
+
+fn close_after(response: &mut Response) {
     let close = HeaderValue::from_static("close");
     response
         .headers_mut()
         .insert(http::header::CONNECTION, close);
-    response
 }
 
 /// Records the metrics of a request that reached no route.
@@ -381,14 +366,6 @@ mod tests {
             ("/metric", "GET /metrics"),
         ] {
             assert_eq!(nearest(path), route, "{path}");
-        }
-    }
-
-    #[test]
-    fn workers_have_their_own_paths() {
-        for route in ROUTES {
-            let for_workers = route.role == api_types::Role::Worker;
-            assert_eq!(is_workers(route.path), for_workers, "{}", route.name);
         }
     }
 }

@@ -8,11 +8,11 @@ use super::nodes::{LastContacts, read_with_last_contacts};
 use super::reply::{Reply, reply};
 use super::request::{ApiRequest, invalid};
 use super::responses::{read_header, write_header};
-use super::service_size;
 use api_types::etag::{ETag, IfMatch};
 use api_types::header::{ReadHeader, WriteHeader};
 use api_types::params::{
-    IF_MATCH, IF_NONE_MATCH, IN_STATE, NAME_PREFIX, OF_SERVICE, ON_NODE, SERVICE, TASK, WITH_LABEL,
+    IF_MATCH, IF_NONE_MATCH, IN_STATE, NAME_PREFIX, OF_SERVICE, ON_NODE, SERVICE, TASK, TO_VERSION,
+    WITH_LABEL,
 };
 use api_types::services::{
     ScaleRequest, ServiceAnswer, ServiceWritten, ServicesAnswer, TaskAnswer, TasksAnswer,
@@ -26,7 +26,6 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 pub(super) async fn create(call: ApiRequest, spec: Spec) -> Result<Reply<ServiceWritten>, Error> {
-    service_size::check(&call.api.handle.fleet(), &spec, spec.replicas)?;
     let name = spec.name.clone();
     write_service(&call, name, Command::ServiceCreate { spec }).await
 }
@@ -43,7 +42,6 @@ pub(super) async fn put(call: ApiRequest, spec: Spec) -> Result<Reply<ServiceWri
             invalid(message).hint("create a service with the new name, then remove this one")
         );
     }
-    service_size::check(&call.api.handle.fleet(), &spec, spec.replicas)?;
     let condition = put_condition(&call)?;
     let written = write_service(&call, name, Command::ServicePut { spec, condition }).await?;
     let created = written.body.is_new();
@@ -75,18 +73,37 @@ pub(super) async fn scale(
     body: ScaleRequest,
 ) -> Result<Reply<ServiceWritten>, Error> {
     let (name, replicas) = (call.required(&SERVICE), body.replicas);
-    let fleet = call.api.handle.fleet();
-    if let Some(service) = fleet.service(&name) {
-        service_size::check(&fleet, &service.current.spec, replicas)?;
-    }
     let scale = |name| Command::ServiceScale { name, replicas };
     write_service(&call, name.clone(), scale(name)).await
 }
 
 pub(super) async fn roll_back(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
     let name = call.required(&SERVICE);
-    let command = Command::ServiceRollBack { name: name.clone() };
-    write_service(&call, name, command).await
+    let Some(wanted) = call.get(&TO_VERSION) else {
+        let command = Command::ServiceRollBack { name: name.clone() };
+        return write_service(&call, name, command).await;
+    };
+    let handle = &call.api.handle;
+    let reading = handle.read_fleet(handle::Consistency::Linearizable, call.timeout());
+    let (fleet, _) = reading.await?;
+    // The rights were checked for the versions in an older state.
+    super::access::check_again(&call)?;
+    let service = find(&fleet, &name)?;
+    let Some(earlier) = fleet.specs.get(&(service.id, wanted)) else {
+        let kept: Vec<String> = fleet
+            .versions(service.id)
+            .map(|one| one.to_string())
+            .collect();
+        let message = format!("service {name} cannot return to version {wanted}");
+        let hint = format!("these versions are kept: {}", kept.join(", "));
+        return Err(Error::new(Code::Conflict, message).hint(hint));
+    };
+    let (id, version) = (service.id, service.current.version);
+    let (spec, condition) = (
+        service.restored(earlier),
+        PutCondition::Version { id, version },
+    );
+    write_service(&call, name, Command::ServicePut { spec, condition }).await
 }
 
 pub(super) async fn rebalance(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {

@@ -88,7 +88,7 @@ async fn topic_is_created_changed_and_deleted() {
     let topic = json!({"name": "orders", "partitions": 2, "settings": {"retention.ms": "5000"}});
     let created = ok(&world, "POST", "/v1/topics", topic.clone()).await;
     let expected = json!({"name": "orders", "partitions": 2, "replicas": 1, "under_replicated": 0,
-        "without_leader": 0});
+        "without_leader": 0, "full": 0});
     assert_eq!(created, expected);
     let (code, text) = error(&world, "POST", "/v1/topics", topic).await;
     assert!(

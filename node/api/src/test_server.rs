@@ -175,6 +175,7 @@ impl TestServer {
             name: "n1".to_owned(),
             addresses_that_need_auth: Vec::new(),
             listen: vec!["0.0.0.0:8001".to_owned()],
+            budget: rt::budget::Budget::new(&env.clock, limits.memory_bytes_or(1 << 30)),
             limits,
             guard: base::browsers::CrossSiteGuard::default(),
             watch_progress: Duration::from_millis(100),
@@ -373,7 +374,7 @@ async fn run(
                 };
                 reply.send(Ok((fake.get(&query), stamp))).ok();
             }
-            Request::History { query, reply } => {
+            Request::History { query, reply, .. } => {
                 let (key, end) = (&query.key, &query.range_end);
                 reply.send(fake.watch(query.from.0, key, end)).ok();
             }

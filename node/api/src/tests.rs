@@ -5,7 +5,7 @@
 )]
 
 use super::contract_tests::assert_matches_schema;
-use super::health::{check_health, not_ready};
+use super::health::not_ready;
 use super::test_server::TestServer;
 use api_types::cluster::HealthStatus;
 use base::error::Code;
@@ -382,6 +382,8 @@ async fn a_removed_manager_responds_only_to_requests_about_itself() {
 
 #[test]
 fn health_names_the_unhealthy_component() {
+    let check_health =
+        |status: &_| super::health::answer(status, super::conditions::of_status(status));
     let mut picture = status();
     assert!(not_ready(&picture).is_none());
     picture.older_cluster = Some("n2 calls".to_owned());

@@ -44,7 +44,7 @@ pub(super) async fn create(
     let user = caller::user(&call);
     let creating = broker.create_topic(&user, &body.name, shape, body.settings, false);
     let topic = within(&call, creating).await?.map_err(refused)?;
-    reply(topic_info(&topic))
+    reply(topic_info(&call.api.handle.fleet(), &topic))
 }
 
 pub(super) async fn list(call: ApiRequest) -> Result<Reply<TopicsAnswer>, Error> {
@@ -53,7 +53,8 @@ pub(super) async fn list(call: ApiRequest) -> Result<Reply<TopicsAnswer>, Error>
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
     let topics = broker.topics(None).into_iter();
     let topics = topics.filter(|one| one.name.starts_with(&prefix));
-    let topics = topics.map(|one| (one.name.clone(), topic_info(&one)));
+    let fleet = call.api.handle.fleet();
+    let topics = topics.map(|one| (one.name.clone(), topic_info(&fleet, &one)));
     let (topics, next_page) = page(&call, topics)?;
     reply(TopicsAnswer {
         topics,
@@ -81,7 +82,7 @@ pub(super) async fn show(call: ApiRequest) -> Result<Reply<TopicAnswer>, Error> 
     });
     reply(TopicAnswer {
         partitions: partitions.collect(),
-        replicas: topic_info(&topic).replicas,
+        replicas: topic_info(&call.api.handle.fleet(), &topic).replicas,
         settings: settings(&*broker, &topic.name)?,
         name: topic.name,
         fresh,
@@ -121,7 +122,7 @@ pub(super) async fn add_partitions(
     let growing = broker.grow_topic(&user, &name, body.partitions as usize, false);
     within(&call, growing).await?.map_err(refused)?;
     let topic = find_topic(&*broker, &name).map_err(Error::with_unknown_outcome)?;
-    reply(topic_info(&topic))
+    reply(topic_info(&call.api.handle.fleet(), &topic))
 }
 
 pub(super) async fn delete(call: ApiRequest) -> Result<Reply<RemovedAnswer>, Error> {
@@ -348,7 +349,7 @@ pub(super) async fn extents(
     found
 }
 
-fn topic_info(topic: &broker::TopicInfo) -> TopicInfo {
+pub(super) fn topic_info(fleet: &fleet::Fleet, topic: &broker::TopicInfo) -> TopicInfo {
     let partitions = &topic.partitions;
     let count = |is_so: fn(&broker::PartitionInfo) -> bool| {
         partitions.iter().filter(|one| is_so(one)).count() as u32
@@ -363,6 +364,7 @@ fn topic_info(topic: &broker::TopicInfo) -> TopicInfo {
         replicas: replicas.unwrap_or(0) as u32,
         under_replicated: count(broker::PartitionInfo::is_under_replicated),
         without_leader: count(|one| one.leader.is_none()),
+        full: fleet.streams.count_full(&topic.name),
     }
 }
 

@@ -3,11 +3,13 @@
 use super::access::caller_grants;
 use super::budgets::Budgets;
 use super::cascade::CallMap;
+use super::cascade::has_errors;
 use super::logs::read_json;
 use super::reply::{Reply, reply};
 use super::request::ApiRequest;
 use super::services::{find, read};
 use super::{Api, ramps};
+use api_types::conditions::{ConditionKind, HealthCondition};
 use api_types::params::SERVICE;
 use api_types::slo::{CascadeRoot, Percentiles};
 use api_types::traffic::{CallsAnswer, NodeTraffic, ServiceCalls, TrafficAnswer, WorkerTraffic};
@@ -18,6 +20,7 @@ use futures::{Stream, StreamExt, stream};
 use identity::rights::{Kind, Needed, Object, Role};
 use scheduler::model::{Service, Status, Worker};
 use service::latency::Histogram;
+use service::slo::Tally;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -25,6 +28,10 @@ use std::time::Duration;
 const ASKED_MAX: usize = 32;
 /// How long an explanation waits for workers: it is needed most when some of them are silent.
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a check of health waits for workers, and between its two looks.
+const HEALTH_STEP: Duration = Duration::from_secs(1);
+/// Fewer failed calls in a minute are no condition of health.
+const FAILED_CALLS_MIN: u64 = 3;
 /// Path of the worker's own API.
 const TARGET: &str = "/v1/traffic";
 
@@ -124,6 +131,56 @@ pub(super) async fn calls(call: ApiRequest) -> Result<Reply<CallsAnswer>, Error>
         budgets: services.filter_map(|one| budgets.of(one)).collect(),
         roots: map.roots(&fleet, None, |_| true),
     })
+}
+
+/// The services whose calls fail now. Workers count by the minute, so a second look tells whether
+/// the failures go on.
+pub(super) async fn failing_services(api: &Api, fleet: &Fleet) -> Vec<HealthCondition> {
+    let mut specs = fleet.view.services.values().map(|one| &one.current.spec);
+    if !specs.any(|spec| spec.is_reachable()) {
+        return Vec::new();
+    }
+    let first = count_calls(api, fleet).await;
+    if first.values().all(|(_, recent)| recent.bad == 0) {
+        return Vec::new();
+    }
+    api.clock.sleep(HEALTH_STEP).await;
+    let mut sums: BTreeMap<ServiceId, [Tally; 2]> = BTreeMap::new();
+    for (key, (all, recent)) in count_calls(api, fleet).await {
+        let (before, _) = first.get(&key).copied().unwrap_or((all, recent));
+        let [now, minute] = sums.entry(key.1).or_default();
+        *now += Tally {
+            calls: all.calls.saturating_sub(before.calls),
+            bad: all.bad.saturating_sub(before.bad),
+        };
+        *minute += recent;
+    }
+    let condition = |(id, [now, minute]): (ServiceId, [Tally; 2])| {
+        // Without new calls, a service that has only failed still does.
+        let goes_on = has_errors(now) || now.calls == 0 && minute.bad == minute.calls;
+        let fails = goes_on && minute.bad >= FAILED_CALLS_MIN;
+        let (name, Tally { calls, bad }) = (name_of(fleet, id).filter(|_| fails)?, minute);
+        let message = format!("calls to service {name} fail: {bad} of {calls} in the last minute");
+        Some(ConditionKind::CallsFail.of(name, message))
+    };
+    sums.into_iter().filter_map(condition).collect()
+}
+
+/// All calls and those of the last minute, by worker and service.
+async fn count_calls(api: &Api, fleet: &Fleet) -> BTreeMap<(String, ServiceId), (Tally, Tally)> {
+    let mut counts: BTreeMap<_, (Tally, Tally)> = BTreeMap::new();
+    let mut reports = unordered_reports(api, fleet).take_until(api.clock.sleep(HEALTH_STEP));
+    while let Some((worker, report)) = reports.next().await {
+        for called in report.unwrap_or_default().services {
+            let (all, recent) = counts.entry((worker.clone(), called.service)).or_default();
+            for one in &called.callers {
+                let (calls, bad) = (one.calls, one.errors);
+                *all += Tally { calls, bad };
+                *recent += one.recent;
+            }
+        }
+    }
+    counts
 }
 
 /// Asks each worker that is not down.

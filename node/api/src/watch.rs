@@ -34,6 +34,8 @@ use tokio::sync::watch;
 
 struct Watch {
     api: Arc<Api>,
+    /// Covers the last batch, until the connection has taken its events.
+    memory: rt::budget::Reservation,
     /// Start of the key range.
     key: Bytes,
     /// End of the key range; empty for one key.
@@ -61,6 +63,7 @@ pub(super) async fn watch(call: ApiRequest) -> Result<Response, Error> {
         status: call.api.handle.subscribe_status(),
         first: None,
         ended: false,
+        memory: call.memory,
         api: call.api,
     };
     // Read before the response head is sent, so that a compacted start revision is an ordinary
@@ -181,7 +184,7 @@ impl Watch {
     /// Reads the next batch of history and advances the watch.
     async fn history(&mut self) -> Result<WatchBatch, Error> {
         let query = HistoryQuery::new(self.next, self.key.clone(), self.range_end.clone());
-        let batch = self.api.handle.history(query).await?;
+        let batch = self.api.handle.history_within(&self.memory, query).await?;
         let after = Revision(batch.through.0.saturating_add(1));
         self.next = self.next.max(after);
         Ok(batch)

@@ -4,7 +4,6 @@
 
 use super::access::Scope;
 use super::request::ApiRequest;
-use api_types::Role;
 use api_types::operations::Id;
 use api_types::params::{INCARNATION, WORKER};
 use base::error::{Code, Error};
@@ -17,10 +16,8 @@ use scheduler::model::Worker;
 use serde::Deserialize;
 
 /// What a connection has proven about its caller.
-#[derive(Clone, Debug, Default)]
 pub(super) struct Connected {
-    /// Where the connection comes from, `host:port`.
-    pub(super) address: String,
+    pub(super) connection: rt::serve::Connection,
     pub(super) encrypted: bool,
     /// The holder of the caller's certificate.
     pub(super) peer: Option<Peer>,
@@ -45,21 +42,21 @@ pub(super) async fn check(call: &ApiRequest) -> Result<Scope, Error> {
 }
 
 /// Refuses a caller without a certificate before the body of the request is read, except for
-/// registrations.
-pub(super) fn check_caller(call: &ApiRequest) -> Result<(), Error> {
-    match is_anonymous(call) && call.route.id != Id::RegisterWorker {
-        true => Err(not_registered("the caller has no certificate of a worker")),
-        false => Ok(()),
-    }
-}
-
-/// Whether a request for workers comes from somebody without the certificate of a node, although
-/// auth is `required`.
-pub(super) fn is_anonymous(call: &ApiRequest) -> bool {
-    let is_required = || call.api.handle.fleet().access.mode == AuthMode::Required;
+/// registrations. Returns the owner of the request. Workers never share one with clients: a worker
+/// that reaches no manager is marked down.
+pub(super) fn check_caller(call: &ApiRequest) -> Result<Option<String>, Error> {
     let peer = call.connected.peer.as_ref();
-    let is_node = peer.is_some_and(|peer| peer.identity.subject.is_node());
-    call.route.role == Role::Worker && !is_node && is_required()
+    let node = peer.map(|peer| &peer.identity.subject);
+    let is_required = || call.api.handle.fleet().access.mode == AuthMode::Required;
+    match node.filter(|subject| subject.is_node()) {
+        Some(node) => Ok(Some(node.to_string())),
+        None if !is_required() => {
+            let host = call.connected.connection.host();
+            Ok(Some(format!("the workers at {host}")))
+        }
+        None if call.route.id == Id::RegisterWorker => Ok(None),
+        None => Err(not_registered("the caller has no certificate of a worker")),
+    }
 }
 
 /// Refuses the certificate of a disk that was replaced, if auth is `required`: the new disk has the

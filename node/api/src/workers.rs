@@ -10,6 +10,7 @@ use base::error::{Code, Error};
 use base::types::WorkerId;
 use fleet::Fleet;
 use fleet::command::WorkerReports;
+use fleet::report::Observation;
 use fleet::worker_protocol;
 use fleet::worker_protocol::{AssignmentsAnswer, EndpointsAnswer, HeartbeatCall, RegisterCall};
 use handle::certificates::Issuer;
@@ -32,10 +33,16 @@ pub(super) async fn register(
     call: ApiRequest,
     body: RegisterCall,
 ) -> Result<Reply<worker_protocol::Reply>, Error> {
+    check_limits(body.worker_state.tasks.values())?;
     let request = body.signing_request.clone();
     let handle = call.api.handle.clone();
     let managers = manager_addresses(&handle.status());
-    check_address(&body, &call.connected.address, &managers, &handle.fleet())?;
+    check_address(
+        &body,
+        call.connected.connection.address(),
+        &managers,
+        &handle.fleet(),
+    )?;
     let registration = worker_protocol::Call::Register(Box::new(body));
     let mut answer = handle.dispatch(None, registration, call.timeout()).await?;
     if let worker_protocol::Reply::Registered {
@@ -78,7 +85,17 @@ pub(super) async fn report(
     body: WorkerReports,
 ) -> Result<Reply<worker_protocol::Reply>, Error> {
     check_cluster(&call)?;
+    check_limits(body.reports.iter().map(|report| &report.observation))?;
     forward_to_leader(call, worker_protocol::Call::Report(body)).await
+}
+
+/// Refuses what would grow the replicated state without a bound.
+fn check_limits<'o>(mut tasks: impl Iterator<Item = &'o Observation>) -> Result<(), Error> {
+    if tasks.all(Observation::is_within_limits) {
+        return Ok(());
+    }
+    let message = format!("a task has more than {} ports", Observation::PORTS_MAX);
+    Err(Error::new(Code::InvalidArgument, message))
 }
 
 /// Refuses a worker whose session is with another cluster. A restored cluster knows the workers of

@@ -64,10 +64,16 @@ Examples:
 A list flag (-p, --route, --upstream, --volume, --secret, --constraint, --spread) replaces the whole
 list. The update fails if somebody else changes the service at the same time.")]
     Update(Box<Update>),
-    /// Roll back to the previous version
+    /// Roll back to the previous version, or to an earlier one
+    ///
+    /// The service keeps its replicas, and limits for calls that were set after the last rollout
+    /// began.
     Rollback {
         /// The service
         name: String,
+        /// One of the versions that `service inspect` lists
+        #[arg(long, value_name = "VERSION")]
+        to_version: Option<u64>,
         #[command(flatten)]
         wait: Wait,
     },

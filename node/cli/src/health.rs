@@ -12,26 +12,22 @@ use super::exit::{Error, Exit};
 use super::remote::Remote;
 use super::table;
 use api_types::Call;
-use api_types::cluster::REMOVED;
+use api_types::cluster::{DiskSpace, HealthAnswer, HealthStatus, ManagerHealth, REMOVED};
+use api_types::conditions::{self, ConditionKind, HealthCondition};
 use api_types::header::ConsistencyName;
 use api_types::nodes::NodeInfo;
 use api_types::operations::{
-    ListBrokers, ListNodes, ListServices, ListTopics, ShowBackupSettings, ShowHealth,
+    ListBrokers, ListNodes, ListServices, ListTopics, ShowHealth, ShowManagersHealth,
 };
 use api_types::params::CONSISTENCY;
 use api_types::services::ServiceInfo;
 use api_types::streams::TopicInfo;
 use base::error::Code;
+use base::types::NodeId;
 use futures::future::join_all;
 use scheduler::model::Availability;
 use serde_json::{Value, json};
-use std::time::Duration;
 
-/// A disk is a problem if less than this share of it is free, percent, and less than
-/// [`FREE_BYTES_MIN`].
-const FREE_PERCENT_MIN: u64 = 15;
-/// With so much free space, even a small share is enough, bytes.
-const FREE_BYTES_MIN: u64 = 16 << 30;
 /// Maximum number of problems of a kind that are listed.
 const PROBLEMS_MAX: usize = 10;
 
@@ -39,29 +35,28 @@ struct MemberHealth {
     http: String,
     /// The member as listed by the cluster; null if only the address is known.
     member: Value,
-    /// `healthy`, `degraded`, `unhealthy` or `unreachable`.
-    status: String,
-    /// The reason, if not healthy.
-    detail: String,
-    /// The member's own health response.
-    response: Value,
-    disk: Option<Disk>,
+    found: ManagerHealth,
 }
 
-/// The space on the disk of a manager, bytes.
-#[derive(Clone, Copy)]
-struct Disk {
-    free: u64,
-    size: u64,
-    /// When it will be full, if it fills.
-    full_in: Option<Duration>,
-}
+impl MemberHealth {
+    /// The conditions of this manager itself.
+    fn conditions(&self) -> impl Iterator<Item = &HealthCondition> {
+        let all = self.found.health.iter().flat_map(|one| &one.conditions);
+        all.filter(|one| one.kind.info().subject.is_own())
+    }
 
-/// Something that needs attention.
-struct Problem {
-    what: String,
-    /// The command that shows more.
-    next: String,
+    fn status(&self) -> &'static str {
+        match conditions::status_of(self.conditions()) {
+            _ if self.found.health.is_none() => "unreachable",
+            HealthStatus::Healthy => "healthy",
+            HealthStatus::Degraded => "degraded",
+            HealthStatus::Unhealthy => "unhealthy",
+        }
+    }
+
+    fn disk(&self) -> Option<DiskSpace> {
+        self.found.health.as_ref()?.disk
+    }
 }
 
 /// Workers, services and topics, as far as a manager knows.
@@ -72,12 +67,10 @@ struct Fleet {
     topics: Vec<TopicInfo>,
     /// How partitions are spread over the brokers; none without topics.
     balance: Option<String>,
-    /// Number of workers from before a restore that await adoption.
-    unadopted: usize,
 }
 
-/// Checks every member, or every endpoint if the members cannot be listed. The exit code is about
-/// managers only: services may miss tasks during every update.
+/// Checks every member, or every endpoint if the members cannot be listed. Warnings leave the
+/// exit code at 0: services miss tasks during every update.
 pub(super) async fn run(remote: &Remote, output: Output, context: &Context) -> Result<Exit, Error> {
     let mut found = check_all(remote).await;
     // It may have been removed after the members were listed.
@@ -119,50 +112,76 @@ async fn check_all(remote: &Remote) -> Findings {
     let checks = asked
         .into_iter()
         .map(|(http, member)| check_member(&patient, http, member));
-    let (checked, fleet) = futures::join!(join_all(checks), read_fleet(&patient, &cluster));
-    let leader = leader_of(&cluster, &members).map(|leader| table::field(&leader, "name"));
+    let leader = leader_of(&cluster, &members);
+    let (checked, fleet, of_cluster) = futures::join!(
+        join_all(checks),
+        read_fleet(&patient, &cluster),
+        read_conditions(&patient, &cluster, leader.as_ref()),
+    );
+    let found: Vec<ManagerHealth> = checked.iter().map(|one| one.found.clone()).collect();
+    let mut problems = conditions::of_managers(&found);
+    // Without the right to read names, the newest manager tells how many objects have problems.
+    let answers = found.iter().filter_map(|one| one.health.as_ref());
+    let newest = answers.max_by_key(|health| health.applied_index);
+    let of_cluster = of_cluster.or_else(|| Some(newest?.conditions.clone()));
+    let is_of_cluster = |one: &HealthCondition| {
+        let is_probed = matches!(
+            one.kind,
+            ConditionKind::ManagerUnreachable | ConditionKind::ManagerBehind
+        );
+        !is_probed && !one.kind.info().subject.is_own()
+    };
+    problems.extend(of_cluster.into_iter().flatten().filter(is_of_cluster));
+    problems.sort_by_key(|one| one.kind);
+    let leader = leader.map(|leader| table::field(&leader, "name"));
     let is_led = leader.is_some() || refusal.is_some();
-    let well = is_led && checked.iter().all(|one| one.status == "healthy");
-    let is_removed = |one: &MemberHealth| !one.member.is_null() && one.detail.contains(REMOVED);
+    let well = is_led && conditions::status_of(&problems) == HealthStatus::Healthy;
+    let is_removed = |one: &MemberHealth| {
+        !one.member.is_null() && one.conditions().any(|one| one.message == REMOVED)
+    };
     Findings {
-        page: report(&checked, &fleet, (leader, refusal), well),
+        page: report(&checked, &fleet, &problems, (leader, refusal), well),
         exit: if well { Exit::Ok } else { Exit::CheckFailed },
         has_removed_member: checked.iter().any(is_removed),
     }
 }
 
 async fn check_member(remote: &Remote, http: String, member: Value) -> MemberHealth {
-    let (status, detail, answer) = match remote.send_to(&http, Call::<ShowHealth>::new()).await {
-        Err(error) => ("unreachable".to_owned(), error.message, Value::Null),
-        Ok(reply) => {
-            let answer = reply.json().unwrap_or_default();
-            let status = match answer.get("status").and_then(Value::as_str) {
-                Some(status) => status.to_owned(),
-                None => "unhealthy".to_owned(),
-            };
-            (status, unhealthy_components(&answer), answer)
-        }
+    let asked = remote.send_to(&http, Call::<ShowHealth>::new()).await;
+    let answer = asked.map_err(|error| error.message).and_then(|reply| {
+        let answer = serde_json::from_value::<HealthAnswer>(reply.json().unwrap_or_default());
+        answer.map_err(|error| format!("the response is not that of a manager: {error}"))
+    });
+    let name = member.get("name").and_then(Value::as_str);
+    let found = ManagerHealth {
+        id: NodeId(member.get("id").and_then(Value::as_u64).unwrap_or(0)),
+        name: name.map_or_else(|| format!("at {http}"), str::to_owned),
+        unreachable: answer.as_ref().err().cloned().unwrap_or_default(),
+        health: answer.ok(),
     };
     MemberHealth {
-        disk: Disk::of(&answer),
         http,
         member,
-        status,
-        detail,
-        response: answer,
+        found,
     }
 }
 
-/// Messages of the unhealthy components in a health response.
-fn unhealthy_components(answer: &Value) -> String {
-    let parts = answer.get("components").and_then(Value::as_object);
-    let messages = parts.into_iter().flatten().filter_map(|(name, part)| {
-        let status = part.as_str().or_else(|| part.get("status")?.as_str())?;
-        let keys = ["message", "detail"].iter();
-        let message = keys.filter_map(|key| part.get(key)?.as_str()).next();
-        (status != "healthy").then(|| format!("{name}: {}", message.unwrap_or(status)))
-    });
-    messages.collect::<Vec<_>>().join("; ")
+/// The conditions that the leader knows, or without one, any manager. None if it does not tell.
+async fn read_conditions(
+    remote: &Remote,
+    cluster: &Value,
+    leader: Option<&Value>,
+) -> Option<Vec<HealthCondition>> {
+    let call = Call::<ShowManagersHealth>::new();
+    let mut answer = match leader {
+        _ if cluster.is_null() => return None,
+        Some(leader) => {
+            let reply = remote.send_to(&table::field(leader, "http"), call).await;
+            reply.ok()?.json()?
+        }
+        None => remote.send(call).await.ok()?,
+    };
+    serde_json::from_value(answer.get_mut("conditions")?.take()).ok()
 }
 
 /// An error has the reason why workers and services are not shown.
@@ -186,7 +205,6 @@ async fn read_fleet(remote: &Remote, cluster: &Value) -> Result<Fleet, String> {
     };
     let mut fleet = Fleet {
         balance: None,
-        unadopted: 0,
         nodes: nodes.map_err(text)?.0.nodes,
         services: services.map_err(text)?.0.services,
         topics: match topics {
@@ -202,77 +220,28 @@ async fn read_fleet(remote: &Remote, cluster: &Value) -> Result<Fleet, String> {
             Err(error) => format!("unknown: {error}"),
         });
     }
-    fleet.unadopted = count_unadopted(remote, &fleet.nodes).await;
     Ok(fleet)
 }
 
-/// Zero if the cluster does not tell, for example because the caller lacks the right.
-async fn count_unadopted(remote: &Remote, nodes: &[NodeInfo]) -> usize {
-    if nodes.iter().all(|node| node.worker.is_none()) {
-        return 0;
-    }
-    let call = Call::<ShowBackupSettings>::new().with(&CONSISTENCY, ConsistencyName::Local);
-    let settings = remote.call(call).await.ok();
-    let from = settings.and_then(|(settings, _)| settings.restored_from);
-    let Some(from) = from.filter(|from| !from.adopts_workers) else {
-        return 0;
+fn describe_disk(disk: DiskSpace) -> String {
+    let full = match disk.full_in_s.map(|left| left / 3_600) {
+        None => String::new(),
+        Some(0) => ", full within an hour".to_owned(),
+        Some(hours @ ..48) => format!(", full in about {hours} h"),
+        Some(hours) => format!(", full in about {} days", hours / 24),
     };
-    // Workers that have joined after the restore have higher ids.
-    let is_old = |node: &&NodeInfo| node.worker.is_some() && node.id <= from.index.0;
-    nodes.iter().filter(is_old).count()
-}
-
-impl Disk {
-    /// The disk in a health response. None if the manager does not know it yet.
-    fn of(answer: &Value) -> Option<Disk> {
-        let disk = answer.get("disk")?;
-        Some(Disk {
-            free: disk.get("free_bytes")?.as_u64()?,
-            size: disk.get("size_bytes")?.as_u64().filter(|size| *size > 0)?,
-            full_in: disk
-                .get("full_in_s")
-                .and_then(Value::as_u64)
-                .map(Duration::from_secs),
-        })
-    }
-
-    fn used_percent(self) -> u64 {
-        100 - self.free.min(self.size).saturating_mul(100) / self.size
-    }
-
-    fn is_nearly_full(self) -> bool {
-        self.used_percent() > 100 - FREE_PERCENT_MIN && self.free < FREE_BYTES_MIN
-    }
-
-    fn text(self) -> String {
-        let full = match self.full_in.map(|left| left.as_secs() / 3_600) {
-            None => String::new(),
-            Some(0) => ", full within an hour".to_owned(),
-            Some(hours @ ..48) => format!(", full in about {hours} h"),
-            Some(hours) => format!(", full in about {} days", hours / 24),
-        };
-        format!(
-            "{}% used, {} free{full}",
-            self.used_percent(),
-            table::size(self.free)
-        )
-    }
+    let (used, free) = (disk.used_percent(), table::size(disk.free_bytes));
+    format!("{used}% used, {free} free{full}")
 }
 
 fn report(
     checked: &[MemberHealth],
     fleet: &Result<Fleet, String>,
+    problems: &[HealthCondition],
     (leader, refusal): (Option<String>, Option<String>),
     well: bool,
 ) -> CommandOutput {
-    let mut problems = manager_problems(checked);
-    if let Ok(fleet) = fleet {
-        problems.extend(adoption_problem(fleet.unadopted));
-        problems.extend(worker_problems(&fleet.nodes));
-        problems.extend(service_problems(&fleet.services));
-        problems.extend(topic_problems(&fleet.topics));
-    }
-    let disks = checked.iter().filter_map(|one| Some((one, one.disk?)));
+    let disks = checked.iter().filter_map(|one| Some((one, one.disk()?)));
     let fullest = disks.max_by_key(|(_, disk)| disk.used_percent());
     let mut rows = match refusal {
         Some(_) => Vec::new(),
@@ -280,7 +249,7 @@ fn report(
     };
     if let Some((one, disk)) = fullest {
         let name = table::field(&one.member, "name");
-        rows.push(("disks", format!("{}, fullest: {name}", disk.text())));
+        rows.push(("disks", format!("{}, fullest: {name}", describe_disk(disk))));
     }
     match fleet {
         Ok(fleet) => {
@@ -297,27 +266,34 @@ fn report(
         vec![
             table::field(&one.member, "name"),
             table::field(&one.member, "role"),
-            one.status.clone(),
-            one.disk.map_or("-".to_owned(), Disk::text),
+            one.status().to_owned(),
+            one.disk().map_or("-".to_owned(), describe_disk),
             one.http.clone(),
         ]
     });
     let members = table::table(&["name", "role", "status", "disk", "http"], members);
     let mut text = format!("{}\n{members}\n", table::pairs(&rows));
-    for problem in &problems {
-        text += &format!("{}\n    {}\n", problem.what, problem.next);
+    for kind in problems.chunk_by(|one, other| one.kind == other.kind) {
+        let listed = &kind[..kind.len().min(PROBLEMS_MAX)];
+        for alike in listed.chunk_by(|one, other| one.next == other.next) {
+            text.extend(alike.iter().map(|one| format!("{}\n", one.message)));
+            text += &format!("    {}\n", alike[0].next);
+        }
+        if kind.len() > listed.len() {
+            text += "and more of this kind\n";
+        }
     }
     if let Some(refusal) = &refusal {
         text += &format!("{refusal}\n");
     }
-    text += match (&leader, well, problems.is_empty()) {
-        (None, true, _) => "the managers at these addresses are healthy\n",
-        (None, ..) if refusal.is_some() => "some managers are not healthy\n",
-        (None, ..) => "no leader: the cluster accepts no writes\n",
-        (_, true, true) => "everything is healthy\n",
-        (_, true, false) => "all managers are healthy\n",
-        (_, false, _) => "some managers are not healthy\n",
+    // A caller without a key is not told who leads. Managers that know no leader say so.
+    let headline = match conditions::headline(problems, leader.is_some() || refusal.is_some()) {
+        _ if refusal.is_some() && problems.is_empty() => {
+            "the managers at these addresses are healthy".to_owned()
+        }
+        headline => headline,
     };
+    text += &format!("{headline}\n");
     let members: Vec<Value> = checked
         .iter()
         .map(|one| {
@@ -326,22 +302,16 @@ fn report(
                 "id": one.member.get("id"),
                 "role": one.member.get("role"),
                 "http": one.http,
-                "status": one.status,
-                "detail": one.detail,
-                "health": one.response,
-                "disk_free_bytes": one.disk.map(|disk| disk.free),
-                "disk_size_bytes": one.disk.map(|disk| disk.size),
+                "status": one.status(),
+                "health": one.found.health,
             })
         })
         .collect();
     let status = if well { "healthy" } else { "unhealthy" };
-    let problems: Vec<Value> = problems
-        .iter()
-        .map(|one| json!({ "problem": one.what, "next": one.next }))
-        .collect();
     CommandOutput {
         json: json!({
-            "status": status, "leader": leader, "members": members, "problems": problems,
+            "status": status, "leader": leader, "members": members,
+            "headline": headline, "conditions": problems,
         }),
         text,
     }
@@ -351,52 +321,15 @@ fn report(
 fn quorum(checked: &[MemberHealth], leader: Option<&str>) -> String {
     let is_voter = |one: &&MemberHealth| table::field(&one.member, "role") != "learner";
     let voters: Vec<_> = checked.iter().filter(is_voter).collect();
-    let alive = voters.iter().filter(|one| one.status != "unreachable");
+    let alive = voters.iter().filter(|one| one.found.health.is_some());
     let (alive, all) = (alive.count(), voters.len());
-    let word = match alive * 2 > all {
-        true => "quorum OK",
-        false => "no quorum",
+    let word = match (alive * 2 > all, leader) {
+        (true, Some(_)) => "quorum OK",
+        (true, None) => "a majority responds",
+        (false, _) => "no quorum",
     };
     let leader = leader.map_or("no leader".to_owned(), |name| format!("leader {name}"));
     format!("{word} ({alive}/{all}), {leader}")
-}
-
-fn manager_problems(checked: &[MemberHealth]) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    let role = |one: &&MemberHealth| table::field(&one.member, "role");
-    let voters = checked
-        .iter()
-        .filter(|one| !one.member.is_null() && role(one) != "learner");
-    if voters.count() == 2 {
-        problems.push(Problem {
-            what: "the cluster has two voters: it accepts no writes if one of them fails"
-                .to_owned(),
-            next: "seaworthy cluster members add --help".to_owned(),
-        });
-    }
-    for one in checked {
-        let name = match one.member.get("name").and_then(Value::as_str) {
-            Some(name) => format!("manager {name}"),
-            None => format!("manager at {}", one.http),
-        };
-        if one.status != "healthy" {
-            let next = match one.status.as_str() {
-                "unreachable" => "on its machine: systemctl status seaworthy-manager",
-                _ => "seaworthy cluster diagnose DIR",
-            };
-            problems.push(Problem {
-                what: format!("{name} is {}: {}", one.status, one.detail),
-                next: next.to_owned(),
-            });
-        }
-        if let Some(disk) = one.disk.filter(|disk| disk.is_nearly_full()) {
-            problems.push(Problem {
-                what: format!("the disk of {name} is nearly full: {}", disk.text()),
-                next: "free space, or delete keys and run: seaworthy kv compact".to_owned(),
-            });
-        }
-    }
-    problems
 }
 
 fn is_down(node: &NodeInfo) -> bool {
@@ -408,79 +341,8 @@ fn is_drained(node: &NodeInfo) -> bool {
     worker.is_some_and(|worker| worker.availability == Availability::Drain)
 }
 
-fn adoption_problem(unadopted: usize) -> Option<Problem> {
-    let what = match unadopted {
-        0 => return None,
-        1 => "1 worker awaits adoption".to_owned(),
-        count => format!("{count} workers await adoption"),
-    };
-    let next = "seaworthy backup adopt".to_owned();
-    Some(Problem { what, next })
-}
-
-fn worker_problems(nodes: &[NodeInfo]) -> Vec<Problem> {
-    let down = nodes.iter().filter(|node| is_down(node));
-    let problem = |node: &NodeInfo| {
-        let changed_ms = node.worker.as_ref().map_or(0, |worker| worker.changed_ms);
-        Problem {
-            what: format!(
-                "worker {} is down since {}",
-                node.name,
-                table::time(changed_ms)
-            ),
-            next: format!("seaworthy node inspect {}", node.name),
-        }
-    };
-    limited(down.map(problem).collect(), "workers", "seaworthy node ls")
-}
-
 fn misses_tasks(service: &ServiceInfo) -> bool {
     !service.removing && service.running_tasks + service.completed_tasks < service.desired_tasks
-}
-
-fn service_problems(services: &[ServiceInfo]) -> Vec<Problem> {
-    let lacking = services.iter().filter(|service| misses_tasks(service));
-    let problem = |service: &ServiceInfo| Problem {
-        what: format!(
-            "service {} has {} of {} tasks",
-            service.name, service.running_tasks, service.desired_tasks
-        ),
-        next: format!("seaworthy service explain {}", service.name),
-    };
-    let problems = lacking.map(problem).collect();
-    limited(problems, "services", "seaworthy service ls")
-}
-
-fn topic_problems(topics: &[TopicInfo]) -> Vec<Problem> {
-    let is_ill = |topic: &&TopicInfo| topic.without_leader + topic.under_replicated > 0;
-    let problem = |topic: &TopicInfo| {
-        let (partitions, what) = match (topic.without_leader, topic.under_replicated) {
-            (0, behind) => (behind, "lack a replica"),
-            (lost, _) => (lost, "cannot be used: they have no leader"),
-        };
-        Problem {
-            what: format!(
-                "topic {}: {partitions} of {} partitions {what}",
-                topic.name, topic.partitions
-            ),
-            next: format!("seaworthy topic inspect {}", topic.name),
-        }
-    };
-    let problems = topics.iter().filter(is_ill).map(problem).collect();
-    limited(problems, "topics", "seaworthy topic ls")
-}
-
-/// The first problems; the last line names the command that lists all.
-fn limited(mut problems: Vec<Problem>, noun: &str, all: &str) -> Vec<Problem> {
-    let more = problems.len().saturating_sub(PROBLEMS_MAX);
-    if more > 0 {
-        problems.truncate(PROBLEMS_MAX);
-        problems.push(Problem {
-            what: format!("{more} more {noun} have such problems"),
-            next: all.to_owned(),
-        });
-    }
-    problems
 }
 
 fn count_workers(nodes: &[NodeInfo]) -> String {
@@ -496,7 +358,9 @@ fn count_workers(nodes: &[NodeInfo]) -> String {
 }
 
 fn count_topics(topics: &[TopicInfo]) -> String {
-    let lost = topics.iter().filter(|topic| topic.without_leader > 0);
+    let lost = topics
+        .iter()
+        .filter(|topic| topic.without_leader + topic.full > 0);
     match lost.count() {
         0 => topics.len().to_string(),
         lost => format!("{}, {lost} not completely available", topics.len()),

@@ -13,7 +13,7 @@ use api_types::operations::{
     PutService, RebalanceService, RemoveService, RestartService, RollBackService, ScaleService,
     ShowService,
 };
-use api_types::params::{IF_MATCH, SERVICE};
+use api_types::params::{IF_MATCH, SERVICE, TO_VERSION};
 use api_types::services::{ScaleRequest, ServiceInfo, TaskInfo};
 use api_types::{Call, Operation};
 use base::error;
@@ -45,8 +45,13 @@ pub async fn run(
         Service::Update(options) => return update(*options, remote, output, context).await,
         Service::Scale(options) => return scale(&options, remote, output, context).await,
         Service::Rm { names, wait } => return remove(&names, wait, remote, output, context).await,
-        Service::Rollback { name, wait } => {
-            let json = remote.send(of::<RollBackService>(&name)).await?;
+        Service::Rollback {
+            name,
+            to_version,
+            wait,
+        } => {
+            let call = of::<RollBackService>(&name).with_some(&TO_VERSION, to_version);
+            let json = remote.send(call).await?;
             let text = format!("{name} rolled back (version {})\n", field(&json, "version"));
             let written = vec![(name, json)];
             return print_and_wait(written, text, wait, remote, output, context).await;
@@ -639,6 +644,10 @@ async fn inspect(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {
     }
     if let Some(share) = one.admitted {
         rows.push(("calls let in", format!("{} %", share.percent)));
+    }
+    if one.versions.len() > 1 {
+        let versions: Vec<String> = one.versions.iter().map(u64::to_string).collect();
+        rows.push(("kept versions", versions.join(", ")));
     }
     if let Some(version) = one.previous_version {
         rows.push(("rollback to", format!("version {version}")));

@@ -203,3 +203,13 @@ impl Write for CapturedOutput {
         Ok(())
     }
 }
+
+/// The answer of a manager with these conditions to `/health`.
+pub(super) fn health(conditions: &[api_types::conditions::HealthCondition]) -> serde_json::Value {
+    let part = serde_json::json!({"status": "healthy", "message": ""});
+    serde_json::json!({
+        "status": api_types::conditions::status_of(conditions), "node": "n1",
+        "components": {"raft": part, "storage": part, "api": part}, "conditions": conditions,
+        "disk": {"free_bytes": 1_048_576, "size_bytes": 10_485_760},
+    })
+}

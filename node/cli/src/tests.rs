@@ -8,7 +8,8 @@
 )]
 
 use super::args::{Cli, duration};
-use super::test_terminal::{RecordedRequest, TestTerminal};
+use super::test_terminal::{RecordedRequest, TestTerminal, health};
+use api_types::conditions::ConditionKind as Kind;
 use base::error::{Code, Error, Leader};
 use base::types::NodeId;
 use clap::CommandFactory;
@@ -39,11 +40,8 @@ fn cluster(asked: &RecordedRequest, http: &str) -> (u16, String) {
             json!({"cluster_id": "ab", "id": 1, "name": "n1", "leader": 1, "term": 3, "commit_index": 7,
             "applied_index": 7, "revision": 5, "members": [member(1, "leader", http), member(2, "follower", http)]}),
         ),
-        "GET /health" => ok(
-            json!({"status": "degraded", "components": {"raft": {"status": "healthy", "message": "leader"},
-            "storage": {"status": "degraded", "message": "disk nearly full"}},
-            "disk": {"free_bytes": 1_048_576, "size_bytes": 10_485_760}}),
-        ),
+        "GET /health" => ok(health(&[Kind::DiskFull.of("n1", "disk nearly full")])),
+        "GET /v1/cluster/health" => ok(json!({"conditions": [Kind::TwoVoters.of("", "two")]})),
         "GET /v1/nodes?consistency=local"
         | "GET /v1/services?consistency=local"
         | "GET /v1/topics" => refused(Error::new(Code::Forbidden, "no")),
@@ -435,18 +433,12 @@ async fn health_lists_unhealthy_members_and_exits_7() {
     let fake = cluster_fake().await;
     let typed = fake.run("cluster health").await;
     assert_eq!(typed.code, 7);
-    assert!(
-        typed.out.contains("storage: disk nearly full"),
-        "{}",
-        typed.out
-    );
     for line in [
         "raft     quorum OK (2/2), leader n1\n",
         "disks    90% used, 1.0 MiB free, fullest: n2\n",
         "workers  unknown: your API key lacks the right `read`\n",
-        "the disk of manager n1 is nearly full",
-        "the cluster has two voters",
-        "\nsome managers are not healthy\n",
+        "manager n1: disk nearly full\nmanager n2: disk nearly full\n    free space",
+        "\n2 managers need attention, 1 cluster has only two voters\n",
     ] {
         assert!(typed.out.contains(line), "{line}: {}", typed.out);
     }
@@ -460,7 +452,7 @@ async fn health_lists_unhealthy_members_and_exits_7() {
 #[tokio::test]
 async fn health_needs_no_key_to_say_that_managers_are_healthy() {
     let fake = TestTerminal::new(|asked| match asked.line.as_str() {
-        "GET /health" => ok(json!({"status": "healthy", "components": {}})),
+        "GET /health" => ok(health(&[])),
         _ => refused(Error::new(Code::Forbidden, "no key")),
     })
     .await;

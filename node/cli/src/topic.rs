@@ -145,7 +145,10 @@ fn listing(topics: &[TopicInfo]) -> String {
             one.name.clone(),
             one.partitions.to_string(),
             one.replicas.to_string(),
-            health(one.partitions, one.under_replicated, one.without_leader),
+            match (one.without_leader, one.full) {
+                (0, full @ 1..) => format!("{full} of {} refuse records", one.partitions),
+                _ => health(one.partitions, one.under_replicated, one.without_leader),
+            },
         ]
     });
     table::table(&["name", "partitions", "replicas", "health"], rows)

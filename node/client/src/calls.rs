@@ -4,7 +4,8 @@
 use super::watch::Watch;
 use super::{Client, ClientRequest, ResponseOf};
 use api_types::cluster::{
-    ClusterAnswer, HealthAnswer, MemberRequest, SnapshotAnswer, StatsAnswer, TransferRequest,
+    ClusterAnswer, HealthAnswer, ManagersHealthAnswer, MemberRequest, SnapshotAnswer, StatsAnswer,
+    TransferRequest,
 };
 use api_types::header::{ConsistencyName, WriteHeader};
 use api_types::kv::{
@@ -14,7 +15,8 @@ use api_types::operation::Response as _;
 use api_types::operations::{
     AddMember, CloseSession, Compact, DeleteKey, DeleteRange, GetKey, GetRange, GrantLease,
     KeepLease, OpenSession, PromoteMember, PutKey, RemoveMember, RevokeLease, ShowCluster,
-    ShowHealth, ShowMetrics, ShowStats, TakeSnapshot, Transact, TransferLeadership, WatchKeys,
+    ShowHealth, ShowManagersHealth, ShowMetrics, ShowStats, TakeSnapshot, Transact,
+    TransferLeadership, WatchKeys,
 };
 use api_types::params::{
     AFTER_KEY, CONSISTENCY, COUNT_ONLY, DELETE_LIMIT, END, IF_ABSENT, IF_MOD_REVISION, IF_VERSION,
@@ -275,6 +277,12 @@ impl Client {
     /// Health of the node at `endpoint`. An unhealthy node is no error.
     pub async fn health(&self, endpoint: &str) -> Result<HealthAnswer, Error> {
         self.read_at(endpoint, Call::<ShowHealth>::new()).await
+    }
+
+    /// What needs attention in the cluster, as the node at `endpoint` sees it.
+    pub async fn cluster_health(&self, endpoint: &str) -> Result<ManagersHealthAnswer, Error> {
+        self.read_at(endpoint, Call::<ShowManagersHealth>::new())
+            .await
     }
 
     pub async fn stats(&self, endpoint: &str) -> Result<StatsAnswer, Error> {

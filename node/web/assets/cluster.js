@@ -24,6 +24,8 @@ export const state = {
   cluster: null,
   /** The health of each manager, from `/v1/cluster/health`. */
   managers: null,
+  /** The whole answer, with the conditions and the headline. */
+  health: null,
   auth: null,
   services: new Map(),
   tasks: new Map(),
@@ -187,7 +189,8 @@ async function askManagers() {
   if (isAsking) return;
   isAsking = true;
   try {
-    state.managers = (await get("/v1/cluster/health")).managers;
+    state.health = await get("/v1/cluster/health");
+    state.managers = state.health.managers;
     changed();
   } catch {
     // The poll talks to the same manager, and reports what is wrong.

@@ -80,17 +80,11 @@ const important = (services) =>
         ...services.filter((one) => one.converged),
       ].slice(0, SERVICES_MAX);
 
-/** The mark and the sentence for the whole cluster. It names the two worst kinds of problems. */
+/** The mark and the sentence for the whole cluster. */
 function headline(all) {
   if (isOutdated()) return ["wait", `No news since ${clockTime(state.currentMs)}`];
-  if (!state.cluster.leader) return ["bad", "No leader: the cluster accepts no writes"];
-  if (all.length === 0) return ["ok", "Everything is healthy"];
-  const kinds = [...new Set(all.map((one) => one.summary))];
-  const parts = kinds.slice(0, 2).map((summary) => {
-    const objects = new Set(all.filter((one) => one.summary === summary).map((one) => one.object));
-    return plural(objects.size, ...summary);
-  });
-  return ["bad", [...parts, ...(kinds.length > 2 ? ["and more"] : [])].join(", ")];
+  const text = state.health.headline;
+  return [all.length === 0 ? "ok" : "bad", text[0].toUpperCase() + text.slice(1)];
 }
 
 function Health({ workers, services }) {
@@ -122,7 +116,8 @@ function Managers() {
     <ul class="managers">
       ${managers.map(({ id, name, health }) => {
         const member = cluster.members.find((member) => member.id === id);
-        const isHealthy = health?.status === "healthy";
+        const parts = Object.values(health?.components ?? {}).map((part) => part.status);
+        const isHealthy = health && parts.every((part) => part === "healthy");
         const status = isHealthy
           ? { word: member?.role, kind: "ok" }
           : { word: health?.status ?? "unreachable", kind: "bad" };

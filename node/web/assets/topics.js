@@ -33,6 +33,7 @@ function readersOf(topic, groups = []) {
 
 function topicState(topic) {
   if (topic.without_leader) return { word: "unavailable", kind: "bad" };
+  if (topic.full) return { word: "refuses records", kind: "bad" };
   if (topic.under_replicated) return { word: "lacks replicas", kind: "wait" };
   return { word: "in sync", kind: "ok" };
 }

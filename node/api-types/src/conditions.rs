@@ -1,0 +1,317 @@
+//! What can be wrong with a cluster. This one list feeds `/health`, `cluster health`, the web page,
+//! and the metric `seaworthy_health_conditions` for alerts.
+
+use crate::cluster::{DiskSpace, HealthStatus, ManagerHealth};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// A manager that has applied this many entries less than another one is behind.
+const BEHIND_ENTRIES: u64 = 5_000;
+
+/// Something that needs attention.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct HealthCondition {
+    pub kind: ConditionKind,
+    pub severity: Severity,
+    /// The name of the manager, worker, service or topic. Empty if it is about several.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub object: String,
+    /// What is wrong, in one sentence.
+    pub message: String,
+    /// What to do first.
+    pub next: String,
+    /// The section of the handbook's page about alerts that has advice.
+    pub alert: String,
+}
+
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// Requests work. It can wait until the morning.
+    Warning,
+    /// Requests fail, or a manager does. The cluster is not healthy.
+    Failure,
+}
+
+/// What a condition is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subject {
+    /// A component of one manager, which knows of it itself.
+    Raft,
+    Storage,
+    Api,
+    /// The managers together.
+    Managers,
+    Topics,
+    Workers,
+    Services,
+}
+
+impl Subject {
+    /// Whether only the manager that has the condition reports it.
+    pub fn is_own(self) -> bool {
+        matches!(self, Subject::Raft | Subject::Storage | Subject::Api)
+    }
+}
+
+/// A row of the table of kinds.
+pub struct KindInfo {
+    /// As in JSON and in metrics.
+    pub name: &'static str,
+    pub severity: Severity,
+    pub subject: Subject,
+    alert: &'static str,
+    /// What a headline says after the number of objects, for one and for several.
+    words: [&'static str; 2],
+    /// `NAME` stands for the object.
+    next: &'static str,
+}
+
+macro_rules! kinds {
+    ($(
+        $(#[doc = $about:literal])+
+        $kind:ident $name:literal: $severity:ident $subject:ident $alert:literal,
+            $words:expr, $next:expr;
+    )*) => {
+        /// The kinds of conditions, the worst first.
+        #[derive(
+            Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+        )]
+        pub enum ConditionKind {
+            $($(#[doc = $about])+ #[serde(rename = $name)] $kind,)*
+        }
+
+        impl ConditionKind {
+            pub const ALL: &[ConditionKind] = &[$(ConditionKind::$kind,)*];
+
+            pub fn info(self) -> KindInfo {
+                match self {
+                    $(ConditionKind::$kind => KindInfo {
+                        name: $name,
+                        severity: Severity::$severity,
+                        subject: Subject::$subject,
+                        alert: $alert,
+                        words: $words,
+                        next: $next,
+                    },)*
+                }
+            }
+        }
+    };
+}
+
+const MANAGER: [&str; 2] = ["manager needs attention", "managers need attention"];
+const DIAGNOSE: &str = "seaworthy cluster diagnose DIR";
+const FREE_SPACE: &str = "free space, or delete keys and run: seaworthy kv compact";
+const INSPECT_TOPIC: &str = "seaworthy topic inspect NAME";
+const INSPECT_NODE: &str = "seaworthy node inspect NAME";
+const EXPLAIN: &str = "seaworthy service explain NAME";
+
+kinds! {
+    /// The manager knows no leader.
+    NoLeader "no_leader": Failure Raft "NoLeader", MANAGER,
+        "start managers until a majority runs, then: seaworthy cluster partitions";
+    /// The manager does not respond.
+    ManagerUnreachable "manager_unreachable": Failure Managers "ManagerDown", MANAGER,
+        "on its machine: systemctl status seaworthy-manager";
+    /// The manager has failed, was removed, or is stopping.
+    ManagerFailed "manager_failed": Failure Raft "ManagerDown", MANAGER,
+        "on its machine: journalctl -u seaworthy-manager";
+    /// The manager is starting or rejoining, or may belong to another cluster.
+    ManagerNotReady "manager_not_ready": Failure Raft "Degraded", MANAGER, DIAGNOSE;
+    /// The manager and the leader cannot call each other.
+    ManagerCutOff "manager_cut_off": Failure Raft "ManagerCutOff", MANAGER,
+        "seaworthy cluster partitions";
+    /// A write to the manager's disk does not end, or the manager cannot keep up with the log.
+    DiskStalled "disk_stalled": Failure Storage "SlowDisk", MANAGER,
+        "check its disk; if it leads: seaworthy cluster transfer";
+    /// The manager's disk is so full that it refuses writes.
+    DiskFull "disk_full": Failure Storage "ReadOnly", MANAGER, FREE_SPACE;
+    /// The manager refuses records, because of its disk or its size quota.
+    BrokerFull "broker_full": Failure Storage "RecordsRefused", MANAGER,
+        "free space, or keep less: seaworthy topic set TOPIC retention.ms=N";
+    /// An operator has made the cluster read-only.
+    ReadOnly "read_only": Failure Storage "Degraded", MANAGER, "seaworthy cluster read-only off";
+    /// This site is the primary, but has no lease; or it was fenced.
+    SiteNotWritable "site_not_writable": Failure Api "NoPrimarySite", MANAGER,
+        "seaworthy site status";
+    /// Many requests for keys or records have failed on this manager in the last seconds.
+    RequestsFail "requests_fail": Failure Api "Errors", MANAGER, DIAGNOSE;
+    /// An operator has set a degradation level.
+    Degradation "degradation": Failure Api "Degraded", MANAGER,
+        "seaworthy cluster degradation set normal";
+    /// Anybody who reaches the manager has all rights.
+    Exposed "exposed": Failure Api "Degraded", MANAGER, "seaworthy cluster auth --help";
+    /// Partitions of the topic have no leader.
+    TopicUnavailable "topic_unavailable": Failure Topics "TopicUnavailable",
+        ["topic is unavailable", "topics are unavailable"], INSPECT_TOPIC;
+    /// Partitions of the topic accept no records, because their managers are full.
+    RecordsRefused "records_refused": Failure Topics "RecordsRefused",
+        ["topic refuses records", "topics refuse records"],
+        "free space, or keep less: seaworthy topic set NAME retention.ms=N";
+    /// No task of the service runs on a worker that responds.
+    ServiceDown "service_down": Failure Services "ServiceDown",
+        ["service is down", "services are down"], EXPLAIN;
+    /// More than 5 % of the calls to the service fail.
+    CallsFail "calls_fail": Failure Services "ServiceFails",
+        ["service fails calls", "services fail calls"], EXPLAIN;
+    /// The worker was marked down.
+    WorkerDown "worker_down": Warning Workers "WorkerDown",
+        ["worker is down", "workers are down"], INSPECT_NODE;
+    /// The worker's heartbeats are late.
+    WorkerSilent "worker_silent": Warning Workers "HeartbeatsLate",
+        ["worker is not responding", "workers are not responding"], INSPECT_NODE;
+    /// Workers from before a restore may not register yet.
+    AwaitsAdoption "awaits_adoption": Warning Workers "WorkerDown",
+        ["worker awaits adoption", "workers await adoption"], "seaworthy backup adopt";
+    /// The service has fewer tasks than it asks for.
+    TasksMissing "tasks_missing": Warning Services "TaskWaits",
+        ["service is missing tasks", "services are missing tasks"], EXPLAIN;
+    /// Partitions of the topic lack a replica.
+    UnderReplicated "under_replicated": Warning Topics "TopicUnderReplicated",
+        ["topic lacks replicas", "topics lack replicas"], INSPECT_TOPIC;
+    /// The manager has applied far fewer entries than another one.
+    ManagerBehind "manager_behind": Warning Managers "ManagerBehind", MANAGER, DIAGNOSE;
+    /// Clients of the manager wait for memory again and again.
+    MemoryShort "memory_short": Warning Api "MemoryShort", MANAGER,
+        "find clients that do not read their answers, or raise `limits.memory_bytes`";
+    /// A snapshot could not be written or copied in the last half minute.
+    NoSnapshot "no_snapshot": Warning Storage "LogTooLong", MANAGER, FREE_SPACE;
+    /// The manager's disk is nearly full.
+    DiskLow "disk_low": Warning Storage "DiskSpaceLow", MANAGER, FREE_SPACE;
+    /// The manager's disk will be full within four days.
+    DiskFullSoon "disk_full_soon": Warning Storage "DiskFullSoon", MANAGER, FREE_SPACE;
+    /// The cluster has two voters.
+    TwoVoters "two_voters": Warning Managers "QuorumLost",
+        ["cluster has only two voters"; 2], "seaworthy cluster members add --help";
+}
+
+impl ConditionKind {
+    pub fn of(self, object: &str, message: impl Into<String>) -> HealthCondition {
+        let info = self.info();
+        let next = match object {
+            "" => info.next.to_owned(),
+            name => info.next.replace("NAME", name),
+        };
+        HealthCondition {
+            kind: self,
+            severity: info.severity,
+            object: object.to_owned(),
+            message: message.into(),
+            next,
+            alert: format!("Seaworthy{}", info.alert),
+        }
+    }
+
+    /// Says how many objects have this condition, without their names.
+    pub fn count(self, count: usize) -> String {
+        format!("{count} {}", self.info().words[usize::from(count != 1)])
+    }
+}
+
+/// Healthy, unless one of the conditions is a failure.
+pub fn status_of<'c>(conditions: impl IntoIterator<Item = &'c HealthCondition>) -> HealthStatus {
+    let status = |one: &HealthCondition| match (one.kind, one.severity) {
+        (ConditionKind::ManagerFailed, _) => HealthStatus::Unhealthy,
+        (_, Severity::Failure) => HealthStatus::Degraded,
+        (_, Severity::Warning) => HealthStatus::Healthy,
+    };
+    let statuses = conditions.into_iter().map(status);
+    statuses.max().unwrap_or(HealthStatus::Healthy)
+}
+
+/// The conditions of the managers themselves, from their answers.
+pub fn of_managers(managers: &[ManagerHealth]) -> Vec<HealthCondition> {
+    let answers = managers.iter().filter_map(|one| one.health.as_ref());
+    let newest = answers.map(|health| health.applied_index.0).max();
+    let mut found = Vec::new();
+    for manager in managers {
+        let name = &manager.name;
+        let Some(health) = &manager.health else {
+            let message = format!("manager {name} is unreachable: {}", manager.unreachable);
+            found.push(ConditionKind::ManagerUnreachable.of(name, message));
+            continue;
+        };
+        let own = health.conditions.iter();
+        for one in own.filter(|one| one.kind.info().subject.is_own()) {
+            found.push(
+                one.kind
+                    .of(name, format!("manager {name}: {}", one.message)),
+            );
+        }
+        let behind = newest.unwrap_or(0) - health.applied_index.0;
+        if behind > BEHIND_ENTRIES {
+            let message = format!("manager {name} is {behind} entries behind");
+            found.push(ConditionKind::ManagerBehind.of(name, message));
+        }
+    }
+    found
+}
+
+/// One sentence about conditions that are in the order of their kinds. It names the two worst.
+pub fn headline(conditions: &[HealthCondition], has_leader: bool) -> String {
+    if !has_leader {
+        return "no leader: the cluster accepts no writes".to_owned();
+    }
+    let mut groups: Vec<(ConditionKind, BTreeSet<&str>)> = Vec::new();
+    for one in conditions {
+        let words = one.kind.info().words;
+        match groups
+            .iter_mut()
+            .find(|(kind, _)| kind.info().words == words)
+        {
+            Some((_, objects)) => drop(objects.insert(&one.object)),
+            None => groups.push((one.kind, [&*one.object].into())),
+        }
+    }
+    let named = groups
+        .iter()
+        .take(2)
+        .map(|(kind, objects)| kind.count(objects.len()));
+    let named = named.collect::<Vec<_>>().join(", ");
+    match groups.len() {
+        0 => "everything is healthy".to_owned(),
+        1 | 2 => named,
+        _ => format!("{named}, and more"),
+    }
+}
+
+impl DiskSpace {
+    pub fn used_percent(self) -> u64 {
+        let free = self.free_bytes.min(self.size_bytes);
+        100 - free.saturating_mul(100) / self.size_bytes.max(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_headline_counts_each_object_once_and_names_the_two_worst_kinds() {
+        let all = [
+            ConditionKind::DiskFull.of("n1", ""),
+            ConditionKind::BrokerFull.of("n1", ""),
+            ConditionKind::RecordsRefused.of("a", ""),
+            ConditionKind::RecordsRefused.of("b", ""),
+            ConditionKind::WorkerDown.of("w1", ""),
+        ];
+        let expected = "1 manager needs attention, 2 topics refuse records, and more";
+        assert_eq!(headline(&all, true), expected);
+        assert_eq!(status_of(&all), HealthStatus::Degraded);
+        assert_eq!(status_of(&all[4..]), HealthStatus::Healthy);
+        assert_eq!(headline(&[], true), "everything is healthy");
+    }
+
+    #[test]
+    fn the_handbook_has_advice_for_every_kind() {
+        let page = include_str!("../../../docs/handbook/alerts.md");
+        for kind in ConditionKind::ALL {
+            let alert = kind.of("", "").alert;
+            assert!(page.contains(&format!("\n## {alert}\n")), "{alert}");
+        }
+    }
+}
