@@ -130,6 +130,8 @@ async fn records_outlive_their_local_copies_and_their_leader() {
     cluster.write_offsets(0..1).await;
     let is_so = async || (0..3).all(|at| cluster.has_first_segment(at));
     cluster.eventually("all have the segment", is_so).await;
+    let is_so = async || store.edit().objects.len() >= 3;
+    cluster.eventually("all have tried the store", is_so).await;
     let leader = cluster.metadata("a").await.partitions[0].leader_id;
     let behind = (cluster.with_id(leader).unwrap() + 1) % 3;
     cluster.stop(behind).await;
