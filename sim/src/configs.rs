@@ -41,7 +41,10 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
             }),
             ..ClusterConfig::default()
         },
-        limits: Limits::default(),
+        limits: Limits {
+            memory_bytes: plan.memory_bytes as usize,
+            ..Limits::default()
+        },
         storage: Storage {
             remote: plan.streams.then(|| "simulated".to_owned()),
             ..Storage::default()

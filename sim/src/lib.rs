@@ -13,12 +13,12 @@
 //! - `access`: runs with certificates and API keys.
 //! - `sites`: runs with two clusters. `procedure`: backups, restores, restarts and upgrades.
 //! - `monitoring`: reads the nodes' metrics, as Prometheus does.
-//! - `trace`, `situations`, `key_history`, `leader_watch`, `polls`, `oracle`, `checks`: recording
-//!   and checks.
+//! - `trace`, `situations`, `key_history`, `leader_watch`, `polls`, `oracle`, `checks`, `health`,
+//!   `majority`: recording and checks.
 //! - `run`: one run; `report`: its result; `seccomp`: keeps a run away from real files; `runner`:
 //!   many runs; `sweep`: which runs, and their summary.
 //! - `coverage`, `planted`, `mutants`: the strength of the simulator itself.
-//! - `timeline`, `handbook`: the generated operator's handbook. `replay_page`: one run as a page.
+//! - `timeline`, `symptom`, `handbook`: the operator's handbook. `replay_page`: one run as a page.
 //! - `cli`: the command line `storm`.
 //!
 //! Everything is `cfg(madsim)`: an ordinary build of the workspace compiles an empty crate. Nothing
@@ -41,11 +41,13 @@ mod etcd_clients;
 pub mod file;
 pub mod groups;
 pub mod handbook;
+mod health;
 pub mod io_thread;
 pub mod join;
 pub mod key_history;
 pub mod leader_watch;
 mod levels;
+mod majority;
 mod metrics_command;
 pub mod monitoring;
 pub mod mutants;
@@ -78,6 +80,7 @@ mod sites;
 pub mod situations;
 pub mod streams;
 pub mod sweep;
+pub mod symptom;
 #[path = "../../node/replica/src/text_map.rs"]
 #[allow(dead_code, reason = "the tests of the replica use all of it")]
 mod text_map;

@@ -9,6 +9,7 @@ use crate::join;
 use crate::oracle::durable_logs::newest_snapshot;
 use crate::plan::{PlannedStep, seconds};
 use crate::streams::StreamObserver;
+use crate::symptom::Symptoms;
 use crate::timeline::FaultKind;
 use crate::trace::Level;
 use crate::traffic;
@@ -53,6 +54,7 @@ pub struct Faults {
     /// When the fault phase began.
     start: Duration,
     commands: Arc<Mutex<Vec<CommandRun>>>,
+    pub symptoms: Symptoms,
     /// Random choices inside steps.
     rng: Arc<Mutex<ChaCha8Rng>>,
     /// None unless the managers serve Kafka clients.
@@ -120,7 +122,8 @@ impl Host for Faults {
             uncounted: Arc::new(AtomicBool::new(planned.step.action.is_fault())),
             ..self.clone()
         };
-        step.inject(planned).await;
+        let fault = step.inject(planned);
+        self.symptoms.during(&self.cluster, planned, fault).await;
         if matches!(
             planned.step.action,
             Action::Crash { .. } | Action::Wipe { .. }
@@ -131,12 +134,18 @@ impl Host for Faults {
 }
 
 impl Faults {
-    pub fn new(cluster: Cluster, start: Duration, streams: Option<StreamObserver>) -> Self {
+    pub fn new(
+        cluster: Cluster,
+        start: Duration,
+        streams: Option<StreamObserver>,
+        symptoms: Symptoms,
+    ) -> Self {
         let rng = cluster.world.rngs().stream("storm");
         Faults {
             cluster,
             start,
             commands: Arc::default(),
+            symptoms,
             rng: Arc::new(Mutex::new(rng)),
             streams,
             uncounted: Arc::default(),

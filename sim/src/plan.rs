@@ -33,6 +33,10 @@ const ETCD: f64 = 0.15;
 const TWO_VERSIONS: f64 = 0.25;
 /// Share of runs without streams, etcd and sites in which the cluster requires authentication.
 const AUTH: f64 = 0.18;
+/// Share of short runs in which a minority of the managers stays broken for a while.
+const MAJORITY: f64 = 0.03;
+/// Share of short runs in which clients have so little memory that they wait for it.
+const LITTLE_MEMORY: f64 = 0.1;
 /// Longer runs draw no features whose clients or threads would be busy all the time.
 const EXTRAS_DURATION_MAX: Duration = Duration::from_secs(3_600);
 /// Largest number of workers.
@@ -77,6 +81,12 @@ pub struct Plan {
     /// Whether the cluster is created with `auth = required`: all connections use TLS.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub auth: bool,
+    /// Whether the cluster must work with only a majority, before the final checks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub heals_majority: bool,
+    /// The setting `limits.memory_bytes` of the managers.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub memory_bytes: u32,
     /// Length of the fault phase.
     pub duration: Duration,
     /// Number of clients.
@@ -123,6 +133,7 @@ impl Plan {
             etcd: planted_bug.map_or(drawn.etcd, |planted| planted.bug.needs_etcd()),
             // Most bugs are proxies, which cannot read TLS.
             auth: planted_bug.map_or(drawn.auth, |_| scenario.requires_auth()),
+            heals_majority: drawn.heals_majority && planted_bug.is_none(),
             planted_bug,
             ..drawn
         }
@@ -255,6 +266,18 @@ impl Plan {
             streams,
             etcd,
             auth,
+            heals_majority: scenario.short && draw_apart("plan.majority", MAJORITY),
+            // Two fetches at a time, or one transaction that reads.
+            memory_bytes: match scenario.short && draw_apart("plan.memory", LITTLE_MEMORY) {
+                true => {
+                    if streams {
+                        64 << 20
+                    } else {
+                        4 << 20
+                    }
+                }
+                false => 0,
+            },
             two_versions: draw_apart("plan.versions", TWO_VERSIONS),
             duration: drawn.max(last + Duration::from_secs(1)),
             clients: whole_number(&scenario.workload.clients, rng),

@@ -3,6 +3,7 @@
 use crate::monitoring::Scrapes;
 use crate::nemesis::CommandRun;
 use crate::replay_page::Details;
+use crate::symptom::Symptom;
 use crate::timeline::Timeline;
 use scenarios::Expectation;
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,9 @@ pub struct Report {
     pub errors: BTreeMap<String, u64>,
     /// Commands of operators.
     pub commands: Vec<CommandRun>,
+    /// What an operator saw during a fault; none unless a page of the handbook can show the run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub symptom: Option<Symptom>,
     /// Labelled steps that happened: start and end, virtual microseconds since the start.
     pub labels: BTreeMap<String, (u64, u64)>,
     /// Data for the timeline; none unless lines are recorded.

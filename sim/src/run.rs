@@ -6,10 +6,12 @@ use crate::cluster::Cluster;
 use crate::configs::founding_id;
 use crate::editors;
 use crate::etcd_clients;
+use crate::health;
 use crate::join;
 use crate::key_history;
 use crate::leader_watch::{self, LeaderWatch};
 use crate::levels;
+use crate::majority;
 use crate::monitoring::Monitor;
 use crate::nemesis::Faults;
 use crate::operator::NoJournal;
@@ -292,7 +294,13 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         let raise = levels::raise_repeatedly(cluster.clone(), Arc::clone(&done));
         madsim::task::spawn(raise)
     });
-    let faults = Faults::new(cluster.clone(), start, observer.clone());
+    let clients_seen = health::Clients {
+        keys: history_recorder.clone(),
+        streams: streams.as_ref().map(|streams| streams.recorder.clone()),
+    };
+    let health_watch = madsim::task::spawn(health::watch(cluster.clone(), clients_seen));
+    let symptoms = crate::symptom::Symptoms::new(history_recorder.clone());
+    let faults = Faults::new(cluster.clone(), start, observer.clone(), symptoms);
     let nemesis = Nemesis::new(faults, plan.nodes);
     nemesis.run(&plan.steps, start, plan.duration).await;
     nemesis.host.heal();
@@ -318,6 +326,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         None => None,
     };
     supervisor.abort();
+    health_watch.abort();
     let converged = checks::converge(cluster).await;
     watch.abort();
     reader.abort();
@@ -342,6 +351,11 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     if let Some(observer) = &observer {
         observer.finish(calm).await;
     }
+    if plan.heals_majority && converged.is_some() {
+        majority::check(cluster, streams.as_mut()).await;
+        nemesis.host.heal();
+        checks::expect_convergence(cluster, "a time with only a majority").await;
+    }
     if let Some(streams) = streams.as_mut().filter(|_| converged.is_some()) {
         streams.check(report).await;
         checks::expect_convergence(cluster, "the checks of streams").await;
@@ -363,6 +377,9 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
             }
         }
         checks::expect_convergence(cluster, "the checks of services").await;
+    }
+    if converged.is_some() {
+        health::expect_healthy(cluster).await;
     }
     // Gives watchers time to receive the last events.
     madsim::time::sleep(Duration::from_millis(300)).await;
@@ -386,6 +403,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         observer.measure(&happened, (start, calm), report);
     }
     report.commands = nemesis.host.commands();
+    report.symptom = nemesis.host.symptoms.clearest();
     let workers = workers::evidence(cluster, (start, calm));
     if plan.workers > 0 {
         cluster.process_log.check_leases(None, recorder.now());

@@ -66,7 +66,7 @@ pub fn address(name: &str) -> String {
 
 /// The clients of a run.
 pub struct StreamClients {
-    recorder: StreamRecorder,
+    pub(crate) recorder: StreamRecorder,
     cluster: Cluster,
     /// Managers that clients know from the start.
     seeds: Vec<String>,
@@ -235,6 +235,37 @@ impl StreamClients {
         }
     }
 
+    /// Writes a record to each partition that has a majority on the managers `core`. The error is
+    /// one that has accepted none within `longest`.
+    pub async fn write_to_partitions_of(
+        &mut self,
+        core: &[String],
+        longest: Duration,
+    ) -> Result<(), TopicPartition> {
+        let handles = core.iter().filter_map(|name| self.cluster.handle(name));
+        let ids: Vec<NodeId> = handles.map(|handle| handle.status().id).collect();
+        let mut producer = self.producer("majority-producer", 8, 0);
+        for topic in self.recorder.topics() {
+            for partition in 0..topic.partitions {
+                let place = TopicPartition::new(&topic.name, partition);
+                let has_majority = self.group_of(&place).is_some_and(|(_, partition)| {
+                    let most = |nodes: &[NodeId]| {
+                        2 * nodes.iter().filter(|id| ids.contains(id)).count() > nodes.len()
+                    };
+                    most(&partition.voters) && most(&partition.replicas)
+                });
+                if has_majority
+                    && finish::write(&mut producer, &place, longest)
+                        .await
+                        .is_none()
+                {
+                    return Err(place);
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Checks all topics after the faults, when all members run.
     pub async fn check(&mut self, report: &mut Report) {
         let mut producer = self.producer("last-producer", 9, 0);
@@ -336,7 +367,7 @@ impl StreamClients {
                 "topic {}: {:?} to {:?}",
                 topic.name, topic.created, topic.removed
             );
-            recorder.log("streams", Level::Story, text);
+            recorder.log("streams", Level::Detail, text);
         }
         for probe in history.probes.keys() {
             recorder.sometimes(probe);

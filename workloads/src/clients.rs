@@ -188,6 +188,10 @@ impl HistoryRecorder {
             .clone()
     }
 
+    pub fn read<T>(&self, look: impl FnOnce(&ClientHistory) -> T) -> T {
+        self.write(|history| look(history))
+    }
+
     fn write<T>(&self, note: impl FnOnce(&mut ClientHistory) -> T) -> T {
         note(
             &mut self

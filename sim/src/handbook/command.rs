@@ -9,6 +9,7 @@ use super::{chart, live};
 use crate::cli::{parallel_runs, scenarios_named};
 use crate::report::Report;
 use crate::runner::{Job, run_all};
+use crate::symptom::SHOWN_SEED_MAX;
 use crate::trace::Level;
 use anyhow::{Result, bail, ensure};
 use clap::Args;
@@ -22,8 +23,6 @@ const SHORT_BATCH: u64 = 250;
 /// Runs of a script, unless they take longer than [`SCRIPT_MS`] of processor time.
 const SCRIPT_RUNS: u64 = 16;
 const SCRIPT_MS: u64 = 30_000;
-/// The page shows one of the runs up to this seed. Only these record their events.
-const SHOWN_SEED_MAX: u64 = 100;
 
 #[derive(Args)]
 pub struct HandbookArgs {
@@ -56,7 +55,9 @@ pub fn handbook(args: &HandbookArgs) -> Result<bool> {
     let (mut pages, mut charts, mut differences) = (Vec::new(), Files::new(), Vec::new());
     for scenario in scenarios::with_handbook_page() {
         let path = args.out.join(format!("{}.md", scenario.name));
-        let text = std::fs::read_to_string(&path).map_err(|error| error.to_string());
+        let evidence = args.out.join(files::evidence_of(&scenario));
+        let read = |path| std::fs::read_to_string(path).map_err(|error| error.to_string());
+        let text = read(&path).and_then(|page| Ok(page + &read(&evidence)?));
         let kept = text.and_then(|text| Figures::read(&text, &scenario));
         let is_chosen = chosen.iter().any(|other| other.name == scenario.name);
         let is_wanted = is_chosen && (args.measure || !args.scenarios.is_empty());

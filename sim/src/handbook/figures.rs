@@ -5,6 +5,8 @@
 use super::page::{self, escape_cell};
 use scenarios::{Expectation, Scenario};
 
+/// Begins the part of "What you see" that a run has recorded.
+pub(super) const RECORDED: &str = "Recorded ";
 pub(super) const TIMELINE: &str = "Timeline of one run";
 pub(super) const EVENTS: &str = "Events of the same run";
 pub(super) const MEASUREMENTS: &str = "Measurements";
@@ -16,6 +18,8 @@ pub(super) const EVIDENCE: &str = "Evidence";
 pub struct Figures {
     /// One for each expectation, in the order of the scenario file.
     pub(super) rows: Vec<Cells>,
+    /// Empty if no run has recorded one.
+    pub(super) symptom: String,
     pub(super) timeline: String,
     pub(super) events: String,
     pub(super) commands: String,
@@ -33,8 +37,8 @@ pub(super) struct Cells {
 }
 
 impl Figures {
-    /// The figures on a page that [`page::write`] wrote. The error names what the page lacks for
-    /// today's `scenario`; then it must be measured again.
+    /// The figures in `page`, which is what [`page::write`] and [`page::write_evidence`] wrote. The
+    /// error names what it lacks for today's `scenario`; then it must be measured again.
     pub fn read(page: &str, scenario: &Scenario) -> Result<Figures, String> {
         let required = |heading| section(page, heading).ok_or(format!("no section \"{heading}\""));
         let table = required(MEASUREMENTS)?;
@@ -42,7 +46,10 @@ impl Figures {
             Cells::read(&table, expectation)
                 .ok_or_else(|| format!("no figures for {} ({})", expectation.id, expectation.text))
         });
+        let seen = required(page::SYMPTOMS)?;
+        let symptom = seen.find(&format!("\n\n{RECORDED}"));
         Ok(Figures {
+            symptom: symptom.map_or("", |at| seen[at..].trim()).to_owned(),
             rows: rows.collect::<Result<_, _>>()?,
             timeline: required(TIMELINE)?,
             events: required(EVENTS)?,

@@ -5,8 +5,9 @@
     reason = "the handbook's files are on the real disk, outside of any run"
 )]
 
-use super::page::{self, MEASURED_AT, Page};
+use super::page::{self, EVIDENCE_LINK, Page};
 use anyhow::{Context, Result};
+use scenarios::Scenario;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
@@ -15,6 +16,9 @@ pub type Files = BTreeMap<String, String>;
 
 /// The page about alerts, which people write. The alert rules link to it.
 const ALERTS: &str = "alerts.md";
+
+/// The folder with the runs behind the pages.
+const EVIDENCE: &str = "evidence";
 
 const BOOK_TOML: &str = "# Written by `storm handbook`. Build: mdbook build docs/handbook\n\
 [book]\ntitle = \"Seaworthy handbook\"\nlanguage = \"en\"\nsrc = \".\"\n\n\
@@ -25,7 +29,7 @@ const ABOUT: &str = "\
 # About these pages
 
 Each page has two sources. The advice is written by people, in a scenario file (`scenarios/files/`).
-The numbers, the timeline, the events and the output of commands come from simulated runs of the
+The recorded symptom, the numbers, the timeline and the evidence come from simulated runs of the
 same scenario. `storm handbook` combines them. If a run fails, no page is written.
 
 The figures on a page are from the commit that it names. The **bounds** hold for every commit: CI
@@ -41,7 +45,7 @@ seed gives the same run, down to the last event.
 
 ## What a passing run means
 
-None of the checks listed on a page failed in any of the runs listed there. This does not mean that
+None of the checks in a page's evidence failed in any of the runs listed there. This does not mean that
 there are no bugs. Half of the runs use random sizes and limits instead of the defaults, so that rare
 situations occur often.
 
@@ -83,8 +87,15 @@ pub fn files(models: &[Page]) -> Files {
     files.insert("README.md".to_owned(), index(models));
     for model in models {
         files.insert(format!("{}.md", model.scenario.name), page::write(model));
+        files.insert(evidence_of(&model.scenario), page::write_evidence(model));
     }
+    files.insert(format!("{EVIDENCE}/README.md"), evidence_index(models));
     files
+}
+
+/// The path of the evidence for a page, within the handbook.
+pub(super) fn evidence_of(scenario: &Scenario) -> String {
+    format!("{EVIDENCE}/{}.md", scenario.name)
 }
 
 fn summary(models: &[Page]) -> String {
@@ -100,6 +111,10 @@ fn summary(models: &[Page]) -> String {
         )
         .ok();
     }
+    writeln!(out, "- [Evidence]({EVIDENCE}/README.md)").ok();
+    for one in models.iter().map(|model| &model.scenario) {
+        writeln!(out, "  - [{}]({})", one.title, evidence_of(one)).ok();
+    }
     out.push_str("\n[About these pages](about.md)\n");
     out
 }
@@ -107,9 +122,9 @@ fn summary(models: &[Page]) -> String {
 fn index(models: &[Page]) -> String {
     let mut out = format!(
         "# Seaworthy handbook\n\nWhat can go wrong in a cluster, what it looks like, and what to do. The times come from \
-         simulated runs, none of which failed: see [about these pages](about.md).\n\n\
-         ## Find your problem\n\n| Page | Summary |\n| --- | --- |\n\
-         | [An alert is raised]({ALERTS}) | What each alert means, and what to do first. |\n"
+         simulated runs, none of which failed: see [about these pages](about.md) and the [evidence]({EVIDENCE}/README.md).\n\n\
+         {}\n## All pages\n\n| Page | Summary |\n| --- | --- |\n",
+        include_str!("symptoms.txt")
     );
     for model in models {
         let one = &model.scenario;
@@ -121,15 +136,16 @@ fn index(models: &[Page]) -> String {
         )
         .ok();
     }
-    out.push_str(
-        "\n## In case of doubt\n\n1. Check first: `seaworthy cluster health` changes nothing.\n\
-         2. Restart one node at a time, and wait until the cluster is healthy again.\n\
-         3. Do not wipe, copy or restore a data directory while a majority of the managers still has its data.\n\
-         4. The error `outcome_unknown` means that the write may have happened. Read the key before you retry, or retry \
-         in the same session.\n\n## How long things take\n\n| Page | Measure | Median | Worst |\n| --- | --- | ---: | ---: |\n",
-    );
+    out
+}
+
+fn evidence_index(models: &[Page]) -> String {
+    let mut out = "# Evidence\n\n## How long things take\n\n\
+        | Page | Measure | Runs | Median | Worst |\n| --- | --- | ---: | ---: | ---: |\n"
+        .to_owned();
     for model in models {
-        for (expectation, cells) in model.rows().filter(|(it, _)| it.unit == "ms") {
+        for (expectation, cells) in model.rows().filter(|(it, cells)| page::is_time(it, cells)) {
+            let (name, runs) = (&model.scenario.name, &cells.runs);
             let (title, text) = (&model.scenario.title, &expectation.text);
             let (median, worst) = (&cells.median, &cells.worst);
             let limit = if expectation.is_minimum() {
@@ -137,10 +153,15 @@ fn index(models: &[Page]) -> String {
             } else {
                 ""
             };
-            writeln!(out, "| {title} | {text} | {median} | {limit}{worst} |").ok();
+            let link = format!("[{title}]({name}.md)");
+            writeln!(
+                out,
+                "| {link} | {text} | {runs} | {median} | {limit}{worst} |"
+            )
+            .ok();
         }
     }
-    out.push_str("\n## What is covered\n\nThe pages that cover each [requirement](../runbooks.md).\n\n| Id | Pages |\n| --- | --- |\n");
+    out.push_str("\n## What is covered\n\nThe pages that cover each [requirement](../../runbooks.md).\n\n| Id | Pages |\n| --- | --- |\n");
     for (id, pages) in pages_by_requirement(models) {
         writeln!(out, "| {id} | {} |", pages.join(", ")).ok();
     }
@@ -171,13 +192,15 @@ fn sort_key(id: &str) -> (String, u64) {
 /// Writes the files, and returns how many have changed. Pages of scenarios that no longer exist are
 /// removed.
 pub fn write(out: &Path, files: &Files) -> Result<usize> {
-    std::fs::create_dir_all(out).with_context(|| format!("creating {}", out.display()))?;
+    let evidence = out.join(EVIDENCE);
+    std::fs::create_dir_all(&evidence).with_context(|| format!("creating {}", out.display()))?;
     for entry in std::fs::read_dir(out).with_context(|| format!("reading {}", out.display()))? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name.ends_with(".md") && !files.contains_key(&*name) && is_page(&path) {
             std::fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
-            // Its picture, if it has one.
+            // Its evidence and its picture, if it has them.
+            std::fs::remove_file(evidence.join(&*name)).ok();
             std::fs::remove_file(path.with_extension("svg")).ok();
         }
     }
@@ -195,7 +218,7 @@ pub fn write(out: &Path, files: &Files) -> Result<usize> {
 /// Whether the file is a page that this program wrote.
 fn is_page(path: &Path) -> bool {
     std::fs::read_to_string(path)
-        .is_ok_and(|text| text.lines().any(|line| line.starts_with(MEASURED_AT)))
+        .is_ok_and(|text| text.lines().any(|line| line.starts_with(EVIDENCE_LINK)))
 }
 
 /// The differences between `out` and `files`: one paragraph per file.
@@ -213,11 +236,14 @@ pub fn compare(out: &Path, files: &Files) -> Result<Vec<String>> {
             Err(error) => differ.push(format!("{}: {error}", path.display())),
         }
     }
-    if out.is_dir() {
-        for entry in std::fs::read_dir(out).with_context(|| format!("reading {}", out.display()))? {
-            let name = entry?.file_name().to_string_lossy().into_owned();
+    for folder in [String::new(), format!("{EVIDENCE}/")] {
+        for entry in std::fs::read_dir(out.join(&folder)).into_iter().flatten() {
+            let name = format!("{folder}{}", entry?.file_name().to_string_lossy());
             let page = name.strip_suffix(".svg").map(|stem| format!("{stem}.md"));
-            if !files.contains_key(page.as_ref().unwrap_or(&name)) && name != ALERTS {
+            if !files.contains_key(page.as_ref().unwrap_or(&name))
+                && name != ALERTS
+                && name != EVIDENCE
+            {
                 differ.push(format!(
                     "{} is not part of the handbook",
                     out.join(name).display()

@@ -1,18 +1,28 @@
-//! One page of the handbook, as markdown: what to do comes before the explanation.
+//! One page of the handbook, as markdown: symptoms and advice, then times, then a picture. Events,
+//! checks and runs are on a second page. Nothing is printed that no run has measured.
 
 use super::events::select_events;
-use super::figures::{COMMANDS, Cells, EVENTS, EVIDENCE, Figures, MEASUREMENTS, TIMELINE};
+use super::figures::{
+    COMMANDS, Cells, EVENTS, EVIDENCE, Figures, MEASUREMENTS, RECORDED, TIMELINE,
+};
+use super::files::evidence_of;
 use super::live;
 use super::page_data::{PageData, Row};
 use crate::report::Report;
+use crate::symptom::Symptom;
 use scenarios::{Expectation, LiveRecord, Scenario};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// Begins the line with the heading of a section.
 pub(super) const HEADING: &str = "## ";
-/// Begins the line that names the commit of the figures.
-pub(super) const MEASURED_AT: &str = "- Measured at commit ";
+pub(super) const SYMPTOMS: &str = "What you see";
+/// Begins the last line of a page, which links to its evidence.
+pub(super) const EVIDENCE_LINK: &str = "[Measurements, events and checks]";
+/// Lines of `cluster health` that a page shows besides the headline.
+const PROBLEM_LINES_MAX: usize = 8;
+/// A time that did not pass.
+const NO_TIME: &str = "none";
 
 /// Checks of every run, whatever the scenario.
 const CHECKS: [&str; 10] = [
@@ -103,6 +113,7 @@ pub fn figures(data: &PageData, commit: &str) -> Figures {
     let trimmed = |text: String| text.trim().to_owned();
     Figures {
         rows: data.rows.iter().map(cells).collect(),
+        symptom: run.symptom.as_ref().map(symptom).unwrap_or_default(),
         timeline: trimmed(picture(data, run)),
         events: trimmed(story(run)),
         commands: trimmed(commands(run)),
@@ -114,14 +125,29 @@ pub fn write(model: &Page) -> String {
     let (scenario, figures) = (&model.scenario, &model.figures);
     let mut page = Markdown(String::new());
     page.line(&format!("# {}\n\n**{}**", scenario.title, scenario.summary));
-    page.section("What you see", &scenario.symptoms);
+    let seen = format!("{}\n\n{}", scenario.symptoms.trim(), figures.symptom);
+    page.section(SYMPTOMS, &seen);
     page.section("What to do", &scenario.what_to_do);
-    page.section("How long it takes", &durations(model));
-    page.section("What happens", &scenario.what_happens);
+    page.section("What was measured", &measures(model));
     page.section(TIMELINE, &figures.timeline);
-    page.section(EVENTS, &figures.events);
+    page.section("What happens", &scenario.what_happens);
+    page.section("Prevention", &scenario.prevention);
+    let link = format!("{EVIDENCE_LINK}({})", evidence_of(scenario));
+    page.section("More", &link);
+    page.0
+}
+
+/// The page that has the runs behind a page.
+pub fn write_evidence(model: &Page) -> String {
+    let (scenario, figures) = (&model.scenario, &model.figures);
+    let (title, name) = (&scenario.title, &scenario.name);
+    let mut page = Markdown(String::new());
+    page.line(&format!(
+        "# {title}: evidence\n\n[The advice](../{name}.md)"
+    ));
     page.section(MEASUREMENTS, &measured(model));
     page.section("Live runs", &live::section(model.live.as_ref()));
+    page.section(EVENTS, &figures.events);
     page.section(COMMANDS, &figures.commands);
     let of_streams = STREAM_CHECKS.iter().filter(|_| scenario.workload.streams);
     let checks = match (&scenario.sites, &scenario.procedure) {
@@ -138,7 +164,6 @@ pub fn write(model: &Page) -> String {
     let checks = checks.iter().chain(of_streams);
     let checks: Vec<String> = checks.map(|fact| format!("- {fact}")).collect();
     page.section("Checked in every run", &checks.join("\n"));
-    page.section("Prevention", &scenario.prevention);
     page.section(EVIDENCE, &figures.evidence);
     page.section("Requirements", &covers(&scenario.covers));
     page.0
@@ -161,12 +186,53 @@ impl Markdown {
     }
 }
 
-/// Durations that an operator may wait for, one per line.
-fn durations(page: &Page) -> String {
-    let times = page
-        .rows()
-        .filter(|(expectation, _)| expectation.unit == "ms");
-    let lines = times.map(|(expectation, cells)| {
+/// What health and the clients said during a fault.
+fn symptom(seen: &Symptom) -> String {
+    let after = format_amount(seen.after.as_secs_f64() * 1e3, "ms");
+    let mut out = match seen.fault.as_str() {
+        "" => format!("{RECORDED}{after} after the fault began"),
+        fault => format!(
+            "{RECORDED}{after} after \"{}\"",
+            fault.trim_end_matches('.')
+        ),
+    };
+    // Writing to a string cannot fail.
+    if seen.shows_a_problem() {
+        // The problems follow the tables.
+        let problems = seen.output.trim().rsplit("\n\n").next().unwrap_or_default();
+        let mut problems: Vec<&str> = problems.lines().collect();
+        if problems.len() > PROBLEM_LINES_MAX + 2 {
+            problems.splice(PROBLEM_LINES_MAX..problems.len() - 1, ["..."]);
+        }
+        let (command, problems) = ("$ seaworthy cluster health", problems.join("\n"));
+        write!(out, ":\n\n```console\n{command}\n...\n{problems}\n```\n\n").ok();
+        write!(out, "- Its exit code was {}.", seen.exit).ok();
+    } else {
+        out.push_str(":\n\n- `seaworthy cluster health` showed no problem.");
+    }
+    // Without its hint.
+    if let Some(error) = seen.error.as_ref().and_then(|it| it.split(" (").next()) {
+        write!(out, "\n- Clients of keys got errors such as `{error}`.").ok();
+    }
+    let link = |name: &String| format!("[{name}](alerts.md#{})", name.to_lowercase());
+    let alerts: Vec<String> = seen.alerts.iter().map(link).collect();
+    if !alerts.is_empty() {
+        write!(
+            out,
+            "\n- Alerts that watch for this: {}.",
+            alerts.join(", ")
+        )
+        .ok();
+    }
+    out
+}
+
+/// Times that an operator may wait for, and shares of calls that fail, one per line.
+fn measures(page: &Page) -> String {
+    let rows = page.rows().filter(|(expectation, cells)| {
+        is_time(expectation, cells) || expectation.unit == "percent"
+    });
+    let lines = rows.map(|(expectation, cells)| {
         let text = expectation.text.trim_end_matches('.');
         let (median, worst) = (&cells.median, &cells.worst);
         let limit = match expectation.is_minimum() {
@@ -175,14 +241,17 @@ fn durations(page: &Page) -> String {
         };
         match cells.runs.as_str() {
             "1" => format!("- {text}: **{worst}** in the only run that measured it."),
+            runs if median == worst => format!("- {text}: {limit} **{worst}** in {runs} runs."),
             runs => format!("- {text}: usually **{median}**, {limit} **{worst}** in {runs} runs."),
         }
     });
-    let lines: Vec<String> = lines.collect();
-    if lines.is_empty() {
-        return "Nothing to wait for: service is not interrupted.".to_owned();
-    }
-    lines.join("\n")
+    lines.collect::<Vec<String>>().join("\n")
+}
+
+/// Whether a row is a time that has passed in some run. A wait that was over before its measurement
+/// began says nothing about the outage.
+pub(super) fn is_time(expectation: &Expectation, cells: &Cells) -> bool {
+    expectation.unit == "ms" && cells.worst != NO_TIME
 }
 
 /// The timeline and its legend.
@@ -192,7 +261,7 @@ fn picture(model: &PageData, run: &Report) -> String {
         "![Timeline of seed {}: writes, roles and faults over time]({name}.svg)\n\n\
          The green bars count acknowledged writes per tenth of a second. The marks below them are operations that were refused, or \
          whose outcome remained unknown to the client. Each node has a lane, in which a higher bar means a higher role: the leader's \
-         is the highest. This is seed {}, the first one in which {}.",
+         is the highest. This is seed {}, in which {}.",
         run.seed,
         run.seed,
         if model.scenario.procedure.is_some() {
@@ -303,11 +372,11 @@ fn bound(one: &Expectation) -> String {
 
 /// A value with its unit: milliseconds as seconds from one second on, counts without decimals.
 pub fn format_amount(value: f64, unit: &str) -> String {
-    if unit != "ms" {
-        return format!("{value:.0}");
-    }
-    if value == 0.0 {
-        return "0 s".to_owned();
+    match unit {
+        "ms" if value == 0.0 => return NO_TIME.to_owned(),
+        "ms" => {}
+        "percent" => return format!("{value:.0} %"),
+        _ => return format!("{value:.0}"),
     }
     if value < 999.5 {
         return format!("{value:.0} ms");
@@ -367,9 +436,9 @@ fn evidence(model: &PageData, run: &Report, commit: &str) -> String {
         "- {seeds}. {topologies}.{set}\n\
          - Simulated time: {minutes:.1} minutes. Operations checked: {}; writes acknowledged: {}.\n\
          - Errors returned to clients: {}.\n\
-         {MEASURED_AT}`{commit}`. At other commits, the same seeds give other runs.\n\
+         - Measured at commit `{commit}`. At other commits, the same seeds give other runs.\n\
          - Replay the run above: `{replay}`\n\
-         - See it as a [page](../replay.md): `{replay} --html`\n\n\
+         - See it as a [page](../../replay.md): `{replay} --html`\n\n\
          Events in {}, with the number of runs in which each happened:\n\n| Runs | Event |\n| ---: | --- |\n",
         model.sum(|run| run.operations),
         model.sum(|run| run.acknowledged),

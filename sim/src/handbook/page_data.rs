@@ -40,7 +40,7 @@ pub fn summarise(scenario: &Scenario, mut runs: Vec<Report>) -> Result<PageData,
             Err(why) => wrong.push(format!("{}: {why}", scenario.name)),
         }
     }
-    let Some(shown) = most_eventful_seed(&runs) else {
+    let Some(shown) = most_eventful_seed(scenario, &runs) else {
         return Err(vec![format!("{}: no runs", scenario.name)]);
     };
     if !wrong.is_empty() {
@@ -156,8 +156,15 @@ pub fn percentile(values: &[f64], share: f64) -> f64 {
     values.get(rank.max(1) - 1).copied().unwrap_or_default()
 }
 
-/// The seed of the first run with a timeline in which the most labelled steps happened.
-fn most_eventful_seed(runs: &[Report]) -> Option<u64> {
-    let rank = |run: &&Report| (run.timeline.is_none(), std::cmp::Reverse(run.labels.len()));
+/// The seed of the first run with a timeline that shows a symptom of the earliest fault, and in
+/// which the most labelled steps happened.
+fn most_eventful_seed(scenario: &Scenario, runs: &[Report]) -> Option<u64> {
+    let rank = |run: &&Report| {
+        let symptom = run.symptom.as_ref().filter(|one| one.shows_a_problem());
+        let mut steps = scenario.step.iter();
+        let fault = symptom.and_then(|one| steps.position(|step| step.text == one.fault));
+        let labels = std::cmp::Reverse(run.labels.len());
+        (run.timeline.is_none(), fault.unwrap_or(usize::MAX), labels)
+    };
     runs.iter().min_by_key(rank).map(|run| run.seed)
 }

@@ -100,6 +100,8 @@ pub(super) struct Core {
     pub(super) conns: Conns,
     /// Hosts whose connection table is full.
     pub(super) full_tables: BTreeSet<HostId>,
+    /// Callers whose new connections to a host are dropped.
+    pub(super) dropped_calls: BTreeSet<(HostId, HostId)>,
     /// Listening sockets, by host and port.
     pub(super) listeners: BTreeMap<(HostId, u16), ListeningSocket>,
     /// Scheduled events, by time and then by number.
@@ -174,6 +176,7 @@ impl Core {
             links: BTreeMap::new(),
             conns: Conns::default(),
             full_tables: BTreeSet::new(),
+            dropped_calls: BTreeSet::new(),
             listeners: BTreeMap::new(),
             events: BinaryHeap::new(),
             next_event: 0,

@@ -153,7 +153,8 @@ impl Core {
                 .listeners
                 .get(&(to, port))
                 .is_some_and(|socket| socket.queue.len() >= self.config.backlog_len_max);
-        if full || !self.is_up(to) || self.blocked(from, to) {
+        let is_dropped = full || self.dropped_calls.contains(&(from, to));
+        if is_dropped || !self.is_up(to) || self.blocked(from, to) {
             return self.retransmit_syn(id);
         }
         let process = self.listeners.get(&(to, port)).map(|socket| socket.process);

@@ -59,6 +59,7 @@ impl Network {
     pub fn heal_all(&self) {
         self.shared.with(|core| {
             core.full_tables.clear();
+            core.dropped_calls.clear();
             core.each_pair(Core::heal);
         });
     }
@@ -94,6 +95,15 @@ impl Network {
                 let host = known(core, host);
                 core.swizzle_host(host, span);
             }
+        });
+    }
+
+    /// Drops the connections that `from` opens to `to`, as a firewall does, until all is healed.
+    /// Those that `to` opens still work. The open ones of both are reset.
+    pub fn drop_calls(&self, from: &str, to: &str) {
+        self.on_pair(from, to, |core, from, to| {
+            core.dropped_calls.insert((from, to));
+            core.reset_pair(from, to);
         });
     }
 

@@ -141,7 +141,7 @@ pub fn compare((name, one): (&str, &Fleet), (other_name, other): (&str, &Fleet))
         view,
         task_details,
         worker_details,
-        service_times,
+        service_details,
         specs,
         tokens,
         secrets,

@@ -247,6 +247,10 @@ impl Executor for FaultyExecutor {
         Box::pin(async move { checked.await || well })
     }
 
+    fn recorded_exit(&self, task: TaskId, attempt: u32) -> BoxFuture<'static, Option<Exit>> {
+        self.inner.recorded_exit(task, attempt)
+    }
+
     fn list_running(&self) -> BoxFuture<'static, Result<Vec<RunningAttempt>, String>> {
         let (found, bug) = (self.inner.list_running(), self.bug);
         Box::pin(async move {

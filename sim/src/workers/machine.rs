@@ -21,7 +21,8 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use rt::net::BoxFuture;
 use rt::{Clock, Instant};
-use std::collections::BTreeMap;
+use service::spec::RestartCondition;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -66,6 +67,10 @@ struct ProcessTable {
     processes: BTreeMap<u64, Process>,
     /// Exit statuses that the worker's current process has not collected yet.
     uncollected_exits: BTreeMap<u64, Exit>,
+    /// The attempt and the end of each task's newest process, as its keeper has recorded them.
+    recorded_exits: BTreeMap<TaskId, (u32, Exit)>,
+    /// Jobs whose process has succeeded by itself. They must not run again.
+    succeeded: BTreeSet<TaskId>,
     last_number: u64,
     /// Number of starts of the worker's process.
     worker_starts: u64,
@@ -88,6 +93,8 @@ struct Process {
     worker_start: u64,
     /// Whether it ends with the worker.
     is_tied: bool,
+    /// Whether only a failure can be a reason to start it again.
+    is_job: bool,
     /// Its index in the process log.
     log_index: usize,
     /// Its exit status, once it has exited.
@@ -106,6 +113,8 @@ impl Machine {
                 rng,
                 processes: BTreeMap::new(),
                 uncollected_exits: BTreeMap::new(),
+                recorded_exits: BTreeMap::new(),
+                succeeded: BTreeSet::new(),
                 last_number: 0,
                 worker_starts: 0,
                 fails_until: Duration::ZERO,
@@ -258,8 +267,16 @@ impl Machine {
         let Some(process) = table.processes.remove(&number) else {
             return;
         };
-        if process.worker_start == table.worker_starts {
+        if process.worker_start == table.worker_starts || !process.is_tied {
             table.uncollected_exits.insert(number, exit);
+        }
+        if !process.is_tied && exit != Exit::UNKNOWN {
+            table
+                .recorded_exits
+                .insert(process.task, (process.attempt, exit));
+            if why == DONE && process.is_job {
+                table.succeeded.insert(process.task);
+            }
         }
         drop(table);
         self.0.process_log.process_ended(process.log_index, why);
@@ -300,6 +317,12 @@ impl Machine {
             ended: None,
             reason: String::new(),
         });
+        if self.table().succeeded.contains(&assignment.task) {
+            self.0.process_log.fail(format!(
+                "job_runs_twice: task {} of {} has succeeded, and is started again",
+                assignment.task, spec.name
+            ));
+        }
         let end = behaviour.end;
         let process = Process {
             task: assignment.task,
@@ -308,6 +331,7 @@ impl Machine {
             started: from,
             worker_start: parent,
             is_tied: spec.lease,
+            is_job: spec.restart.condition != RestartCondition::Always && spec.health.is_none(),
             log_index: place,
             ended: watch::Sender::new(None),
         };
@@ -519,9 +543,14 @@ impl Executor for SimExecutor {
                     return exit;
                 }
                 let process = table.processes.get(&number);
-                process.map(|one| (one.worker_start == this.worker_start, one.ended.subscribe()))
+                process.map(|one| {
+                    (
+                        one.worker_start == this.worker_start || !one.is_tied,
+                        one.ended.subscribe(),
+                    )
+                })
             };
-            let Some((is_child, mut ended)) = found else {
+            let Some((is_known, mut ended)) = found else {
                 return Exit::UNKNOWN;
             };
             let exit = match ended.wait_for(Option::is_some).await {
@@ -529,8 +558,16 @@ impl Executor for SimExecutor {
                 Err(_) => Exit::UNKNOWN,
             };
             this.machine.table().uncollected_exits.remove(&number);
-            if is_child { exit } else { Exit::UNKNOWN }
+            if is_known { exit } else { Exit::UNKNOWN }
         })
+    }
+
+    fn recorded_exit(&self, task: TaskId, attempt: u32) -> BoxFuture<'static, Option<Exit>> {
+        let recorded = self.machine.table().recorded_exits.get(&task).copied();
+        let exit = recorded
+            .filter(|(of, _)| *of == attempt)
+            .map(|(_, exit)| exit);
+        Box::pin(async move { exit })
     }
 
     fn signal(&self, handle: &ProcessHandle, signal: Signal) {

@@ -207,6 +207,10 @@ impl ProcessLog {
         }
     }
 
+    pub fn fail(&self, why: String) {
+        self.recorder.fail(why);
+    }
+
     /// A process was told to stop.
     pub fn stop_requested(&self, place: usize) {
         let now = self.recorder.now();

@@ -46,6 +46,13 @@ impl CallLog {
             .clone()
     }
 
+    /// The latest calls, as far back as they all began after `from`.
+    pub(crate) fn since(&self, from: Duration) -> Vec<Call> {
+        let calls = lock(&self.0);
+        let newest = calls.iter().rev().take_while(|call| call.began >= from);
+        newest.cloned().collect()
+    }
+
     pub(crate) fn add(&self, call: Call) {
         let mut calls = self
             .0

@@ -95,6 +95,7 @@ impl Producer {
             return false;
         };
         let Some(producer) = self.producer_id(place).await else {
+            self.client.forget_leader(place);
             return false;
         };
         for _ in 0..batches {
