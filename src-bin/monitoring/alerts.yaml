@@ -96,16 +96,61 @@ groups:
           summary: "The log of manager {{ $labels.instance }} was damaged or missing when it started"
           description: "It has joined again by itself. Check its disk: this alert ends after a day."
           runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthydatalost
+  # These follow the conditions that `seaworthy cluster health` lists.
+  - name: seaworthy-health
+    rules:
+      - alert: SeaworthyRecordsRefused
+        expr: >-
+          max by (cluster) (seaworthy_health_conditions{kind="records_refused"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} topics refuse records, because their managers are full"
+          description: "Free space, or let the topics keep less. Producers continue by themselves."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyrecordsrefused
+      - alert: SeaworthyServiceDown
+        expr: >-
+          min by (cluster) (seaworthy_health_conditions{kind="service_down"}) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} services have no task that runs"
+          description: "`seaworthy cluster health` names them, `seaworthy service explain NAME` says why."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyservicedown
+      - alert: SeaworthyMemoryShort
+        expr: >-
+          max by (cluster, instance) (seaworthy_health_conditions{kind="memory_short"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Clients of {{ $labels.instance }} wait for its memory, or are refused"
+          description: "Find clients that do not read their answers, or raise `limits.memory_bytes`."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthymemoryshort
+      # Every failure that has no rule of its own.
+      - alert: SeaworthyDegraded
+        expr: >-
+          max by (cluster, kind) (seaworthy_health_conditions{severity="failure",
+          kind!~"no_leader|disk_full|site_not_writable|requests_fail|topic_unavailable|records_refused|service_down"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster is not healthy: {{ $labels.kind }}"
+          description: "`seaworthy cluster health` says what to do."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthydegraded
   - name: seaworthy-requests
     rules:
       - alert: SeaworthyErrors
         expr: >-
           sum by (cluster) (rate(seaworthy_http_requests_total{status=~"5..",route!~"/health.*"}[5m]))
           / sum by (cluster) (rate(seaworthy_http_requests_total{route!~"/health.*"}[5m])) > 0.05
+          or sum by (cluster) (rate(seaworthy_kafka_requests_total{request="Produce",code=~"-1|7|56"}[5m]))
+          / sum by (cluster) (rate(seaworthy_kafka_requests_total{request="Produce"}[5m])) > 0.05
+          or sum by (cluster) (rate(seaworthy_etcd_requests_total{code=~"4|14"}[5m]))
+          / sum by (cluster) (rate(seaworthy_etcd_requests_total[5m])) > 0.05
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of all requests fail"
+          summary: "{{ $value | humanizePercentage }} of the requests of HTTP, Kafka or etcd fail"
           description: "`seaworthy cluster health` names the cause."
           runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyerrors
       - alert: SeaworthyErrorBudget
@@ -123,10 +168,14 @@ groups:
         expr: >-
           histogram_quantile(0.99, sum by (cluster, route, le) (
           rate(seaworthy_http_request_duration_seconds_bucket{route=~"/v1/(kv|txn|leases|sessions|services).*"}[5m]))) > 1
+          or histogram_quantile(0.99, sum by (cluster, request, le) (
+          rate(seaworthy_kafka_request_duration_seconds_bucket{request=~"Produce|OffsetCommit"}[5m]))) > 1
+          or histogram_quantile(0.99, sum by (cluster, request, le) (
+          rate(seaworthy_etcd_request_duration_seconds_bucket{request=~"KV/.*"}[5m]))) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "One in a hundred requests to {{ $labels.route }} takes {{ $value | humanizeDuration }} or longer"
+          summary: "One in a hundred requests ({{ $labels.route }}{{ $labels.request }}) takes {{ $value | humanizeDuration }} or longer"
           description: "Look at the alerts on commits and disks first."
           runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyslowrequests
       - alert: SeaworthySlowCommits

@@ -145,10 +145,16 @@ tests:
       - { series: 'seaworthy_http_requests_total{cluster="new",status="503",route="/v1/kv"}', values: '0+0x12 0+100x7' }
       - { series: 'seaworthy_http_requests_total{cluster="health",status="200",route="/v1/kv"}', values: '0+94x20' }
       - { series: 'seaworthy_http_requests_total{cluster="health",status="503",route="/health"}', values: '0+6x20' }
+      - { series: 'seaworthy_kafka_requests_total{cluster="kafka",request="Produce",code="56"}', values: '0+6x20' }
+      - { series: 'seaworthy_kafka_requests_total{cluster="at",request="Produce",code="6"}', values: '0+6x20' }
+      - { series: 'seaworthy_etcd_requests_total{cluster="etcd",request="KV/Put",code="14"}', values: '0+6x20' }
+      - { series: 'seaworthy_etcd_requests_total{cluster="at",request="KV/Put",code="3"}', values: '0+6x20' }
     promql_expr_test:
       - expr: group by (cluster) (ALERTS{alertname="SeaworthyErrors",alertstate="firing"})
         eval_time: 16m
         exp_samples:
+          - { labels: '{cluster="etcd"}', value: 1 }
+          - { labels: '{cluster="kafka"}', value: 1 }
           - { labels: '{cluster="over"}', value: 1 }
   # In the cluster `past`, no request has failed for 20 minutes. In `spike`, the errors have just
   # begun.
@@ -533,3 +539,44 @@ tests:
                 `seaworthy service ls` shows which service lacks copies, `seaworthy service explain
                 NAME` why.
               runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthytaskwaits
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_health_conditions{cluster="over",kind="records_refused",severity="failure"}', values: '0+0x6 1+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="at",kind="records_refused",severity="failure"}', values: '0+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="new",kind="records_refused",severity="failure"}', values: '0+0x7 1+0x9' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyRecordsRefused",alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_health_conditions{cluster="over",kind="service_down",severity="failure"}', values: '0+0x5 1+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="at",kind="service_down",severity="failure"}', values: '0+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="new",kind="service_down",severity="failure"}', values: '0+0x6 1+0x9' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyServiceDown",alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_health_conditions{cluster="over",kind="memory_short",severity="warning"}', values: '0+0x2 1+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="at",kind="memory_short",severity="warning"}', values: '0+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="new",kind="memory_short",severity="warning"}', values: '0+0x3 1+0x9' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyMemoryShort",alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_health_conditions{cluster="over",kind="read_only",severity="failure"}', values: '0+0x2 1+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="at",kind="read_only",severity="failure"}', values: '0+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="new",kind="read_only",severity="failure"}', values: '0+0x3 1+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="own",kind="no_leader",severity="failure"}', values: '1+0x9' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyDegraded",alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }
