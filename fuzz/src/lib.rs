@@ -9,8 +9,8 @@
 //! Modules: [`mutate`] generates the input; [`disk`], [`wire`] and [`text`] are the targets, for
 //! files, messages of peers, and text that people write.
 //!
-//! There is no coverage guidance: it needs a nightly compiler. Our formats have checksums, so it
-//! matters more to start from valid samples and to correct the checksums after a mutation.
+//! There is no coverage guidance. Our formats have checksums, so the targets start from valid
+//! samples and correct the checksums after a mutation.
 
 pub mod disk;
 pub mod mutate;
