@@ -196,9 +196,9 @@ fn page_shows_live_runs_and_rejects_outdated_ones() {
         one.max.unwrap()
     );
     let mut model = page_of(&scenario, runs(&scenario, 12));
-    assert!(!page::write(&model).contains("## Live runs"));
+    assert!(!page::write_evidence(&model).contains("## Live runs"));
     model.live = Some(live::parse(&text, &scenario).unwrap());
-    let page = page::write(&model);
+    let page = page::write_evidence(&model);
     let row = format!(
         "| 7 | 3 nodes, lan | {} | {} | 412 ms | at most 1 s |",
         one.id, one.text
@@ -274,11 +274,16 @@ fn check_names_the_first_different_line() {
     std::fs::remove_dir_all(&folder).unwrap();
 }
 
+/// A page and its evidence.
+fn both(page: &Page) -> String {
+    page::write(page) + &page::write_evidence(page)
+}
+
 #[test]
 fn figures_are_read_back_from_every_page() {
     for scenario in scenarios::with_handbook_page() {
         let page = page_of(&scenario, runs(&scenario, 12));
-        let read = Figures::read(&page::write(&page), &scenario);
+        let read = Figures::read(&both(&page), &scenario);
         assert_eq!(read, Ok(page.figures), "{}", scenario.name);
     }
 }
@@ -286,17 +291,17 @@ fn figures_are_read_back_from_every_page() {
 #[test]
 fn new_text_or_bound_keeps_the_figures_and_a_new_expectation_needs_runs() {
     let mut scenario = scenarios::find("leader-crash").unwrap();
-    let old = page::write(&page_of(&scenario, runs(&scenario, 12)));
+    let old = both(&page_of(&scenario, runs(&scenario, 12)));
     scenario.what_to_do = "Have a coffee.".to_owned();
     scenario.expect[1].max = Some(777.0);
-    let new = page::write(&Page {
+    let new = both(&Page {
         figures: Figures::read(&old, &scenario).unwrap(),
         scenario: scenario.clone(),
         live: None,
     });
     assert!(new.contains("Have a coffee.") && new.contains("at most 777 ms"));
     assert!(new.contains("Measured at commit `cccc`"));
-    assert_eq!(new, page::write(&page_of(&scenario, runs(&scenario, 12))));
+    assert_eq!(new, both(&page_of(&scenario, runs(&scenario, 12))));
     scenario.expect[1].text = "Something else.".to_owned();
     let why = Figures::read(&old, &scenario).unwrap_err();
     assert_eq!(why, "no figures for T-3 (Something else.)");
