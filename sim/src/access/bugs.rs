@@ -13,6 +13,8 @@ use simdisk::Damage;
 pub(crate) enum AccessBug {
     /// The mode `required` only warns.
     RequiredIsWarn,
+    /// The mode `required` checks nothing.
+    RequiredIsOff,
     /// The mode `warn` refuses.
     WarnIsRequired,
     /// An expired certificate of a worker does not allow its renewal.
@@ -54,6 +56,7 @@ impl AccessBug {
         };
         let command = match self {
             AccessBug::RequiredIsWarn => replace_mode(AuthMode::Required, AuthMode::Warn)?,
+            AccessBug::RequiredIsOff => replace_mode(AuthMode::Required, AuthMode::Off)?,
             AccessBug::WarnIsRequired => replace_mode(AuthMode::Warn, AuthMode::Required)?,
             AccessBug::RefusesExpired => {
                 let (credentials, _) = expired_worker()?;

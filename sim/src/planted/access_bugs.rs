@@ -26,8 +26,8 @@ pub(super) static ACCESS_BUGS: [Bug; 9] = [
     Bug {
         name: "rejoin-without-token",
         description: "a manager that lost its disk gets its place back without a token",
-        injected_how: "access: the mode is set to `warn`",
-        injection: Injection::Access(AccessBug::RequiredIsWarn),
+        injected_how: "access: the mode is set to `off`",
+        injection: Injection::Access(AccessBug::RequiredIsOff),
         scenarios: &["lost-identity"],
         checkers: &[Checker::Admission],
         crash_mode: None,
