@@ -23,9 +23,9 @@ pub(super) const MARK: &str = "SEAWORTHY_MARK";
 /// Length of a clock tick in `/proc`.
 const TICK_MS: u64 = 10;
 /// Maximum reads of the environment of a process that is executing a new program.
-const EXEC_LOOKS: u32 = 100;
-/// Pause between these reads.
-const EXEC_PAUSE: Duration = Duration::from_micros(200);
+const EXEC_LOOKS: u32 = 300;
+/// The pause between these reads grows by this much. Together they last nine seconds.
+const EXEC_PAUSE_STEP: Duration = Duration::from_micros(200);
 
 /// Identifies the boot of the machine: a checksum; zero without `/proc`.
 pub(super) fn boot() -> u64 {
@@ -247,10 +247,11 @@ fn marked_processes() -> io::Result<Vec<MarkedPid>> {
 }
 
 /// The marker of a process. While a process executes a new program, its environment is empty for a
-/// moment, even after its parent knows that it runs. Then this reads again, and returns an error if
-/// the state lasts.
+/// moment, even after its parent knows that it runs. On a busy machine that can last seconds. Such a
+/// process has the marker of the leader of its group. Without another leader this reads again, and
+/// returns an error if the state lasts.
 pub(super) fn mark_of(pid: u32) -> io::Result<Option<String>> {
-    for _ in 0..EXEC_LOOKS {
+    for look in 1..=EXEC_LOOKS {
         let mut environ = Vec::new();
         let read = File::open(format!("/proc/{pid}/environ"));
         match read.and_then(|mut file| file.read_to_end(&mut environ)) {
@@ -259,10 +260,18 @@ pub(super) fn mark_of(pid: u32) -> io::Result<Option<String>> {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(None),
             Err(error) => return Err(error),
         }
-        if !environ.is_empty() || !Stat::of(pid)?.is_some_and(|stat| stat.is_executing) {
+        if !environ.is_empty() {
             return Ok(mark_in(&environ));
         }
-        std::thread::sleep(EXEC_PAUSE);
+        let Some(Stat { group, .. }) = Stat::of(pid)?.filter(|stat| stat.is_executing) else {
+            return Ok(None);
+        };
+        // The group is 0 if its leader is outside this namespace.
+        let leads = |leader: Stat| leader.group == group && !leader.is_dead();
+        if group == 0 || (group != pid && Stat::of(group)?.is_some_and(leads)) {
+            return mark_of(group);
+        }
+        std::thread::sleep(EXEC_PAUSE_STEP * look);
     }
     Err(io::Error::other(format!(
         "cannot read the marker of process {pid}: it has been starting for too long"
