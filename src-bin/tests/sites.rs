@@ -242,10 +242,10 @@ fn standby_takes_over_from_a_killed_site_and_hands_back() {
     operator.create("service create web.json");
     wait_for_starts(dir, "one.");
 
-    let reversed = operator
-        .run("site pair --primary west --standby east")
-        .unwrap_err();
-    assert!(reversed.contains("--discard"), "{reversed}");
+    until(WAIT_TIMEOUT, "a refusal of the reversed pair", || {
+        let refused = operator.run("site pair --primary west --standby east");
+        refused.unwrap_err().contains("--discard").then_some(())
+    });
     // Its partitions have different leaders, so the standby's key is passed on.
     until(WAIT_TIMEOUT, "a topic", || {
         operator.run("topic create t -p 2 --context east").ok();

@@ -392,12 +392,14 @@ async fn a_mistaken_peer_does_not_take_out_a_member() {
 #[tokio::test]
 async fn a_write_without_a_leader_was_not_executed() {
     let home = tempfile::tempdir().unwrap();
-    let (_, mut nodes) = three_managers(home.path()).await;
-    let alone = nodes.remove(0);
+    let (members, nodes) = three_managers(home.path()).await;
+    // All stop: a leader that stops could make the last one its successor.
     for node in nodes {
         stop(node).await;
     }
-    wait_for_status(&alone, |status| status.leader.0 == 0).await;
+    let place = (&*members[0].name, &*members[0].peer);
+    let alone = start(home.path(), place, &members, false).await;
+    wait_for_status(&alone, |status| status.condition == Condition::Running).await;
     let limit = Some(Duration::from_secs(1));
     let error = alone
         .handle

@@ -106,7 +106,6 @@ async fn ended_tasks_beyond_a_limit_carry_only_the_name_of_their_service() {
 #[tokio::test]
 async fn setting_the_clock_ahead_fails_no_task() {
     let world = TestManager::new(knobs());
-    world.join("w1").await;
     let mut spec = Spec::new("web", &["web"]);
     spec.update.progress_ms = 600_000;
     world
@@ -118,6 +117,8 @@ async fn setting_the_clock_ahead_fails_no_task() {
         condition: PutCondition::None,
     };
     world.command(update).await;
+    // Only now: this worker would never report the end of a task of the old version.
+    world.join("w1").await;
     world
         .until("an assigned task of the new version", |behind| {
             let mut tasks = behind.fleet.view.tasks.values();
