@@ -152,12 +152,7 @@ pub(crate) async fn watch(cluster: Cluster, clients: Clients) {
 
 /// Waits until the repaired cluster says that it is healthy.
 pub(crate) async fn expect_healthy(cluster: &Cluster) {
-    // A new partition can take longer than the shrunk bound (docs/known-issues.md).
-    let bound = match cluster.plan.streams {
-        true => Duration::from_secs(30),
-        false => bound(cluster),
-    };
-    let end = cluster.recorder.now() + bound;
+    let end = cluster.recorder.now() + bound(cluster);
     loop {
         let (is_late, health) = (cluster.recorder.now() >= end, ask(cluster).await);
         let conditions = health.iter().flat_map(|health| &health.conditions);
@@ -173,7 +168,7 @@ pub(crate) async fn expect_healthy(cluster: &Cluster) {
             return;
         }
         if is_late {
-            let wrong = wrong.join("; ");
+            let (bound, wrong) = (bound(cluster), wrong.join("; "));
             let why = if health.is_some() {
                 &wrong
             } else {

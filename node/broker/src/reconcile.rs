@@ -37,8 +37,8 @@ const SKIPPED_CHECKS_MAX: u32 = 9;
 const UNSAVED_BYTES_MIN: usize = 16 << 10;
 /// A broker is removed when it was missing among the members for this time.
 const MISSING_MAX: Duration = Duration::from_secs(2);
-/// Pause before a partition that could not be opened is opened again.
-const REOPEN_AFTER: Duration = Duration::from_secs(30);
+/// Longest pause before a partition that could not be opened is opened again.
+const REOPEN_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A node gives a partition back to the broker that should lead it after this time.
 const RETURN_AFTER: Duration = Duration::from_secs(5);
 
@@ -67,8 +67,8 @@ pub(crate) struct Reconciler {
     pub(crate) last_moved: GroupId,
     /// When managers were first missing among the members.
     pub(crate) missing: BTreeMap<NodeId, rt::Instant>,
-    /// Groups that could not be opened, and when it is tried again.
-    pub(crate) closed: BTreeMap<GroupId, rt::Instant>,
+    /// Groups that could not be opened, with the first failure and the next try.
+    pub(crate) closed: BTreeMap<GroupId, (rt::Instant, rt::Instant)>,
     /// Removed groups whose files could not be deleted at the start.
     pub(crate) leftovers: Vec<GroupId>,
     pub(crate) removals: Removals,
@@ -223,7 +223,7 @@ impl Reconciler {
         let now = self.shared.clock.now();
         for (group, partition) in streams.partitions.iter() {
             let is_open = lock(&self.shared.locals).contains_key(group);
-            let is_due = self.closed.get(group).is_none_or(|at| *at <= now);
+            let is_due = self.closed.get(group).is_none_or(|(_, at)| *at <= now);
             if partition.has_replica(me) && !is_open && is_due && !self.removals.contains(*group) {
                 self.open(*group, partition, status).await;
             }
@@ -252,6 +252,8 @@ impl Reconciler {
         if are_connected && !is_busy && self.closed.is_empty() && self.returns.is_empty() {
             self.settled.streams = Some(streams.clone());
         }
+        let reopens = self.closed.values().map(|(_, at)| at.since(now));
+        let pause = reopens.fold(pause, |pause, due| pause.min(due.max(RETRY_PAUSE)));
         let pause = match self.removals.is_running() {
             true => pause.min(RETRY_PAUSE),
             false => pause,
@@ -379,11 +381,17 @@ impl Reconciler {
                 self.closed.remove(&group);
             }
             Err(error) => {
-                let at = self.shared.clock.now().plus(REOPEN_AFTER);
-                if self.closed.insert(group, at).is_none() {
+                // A short failure, such as a lack of file descriptors, costs a short wait.
+                let now = self.shared.clock.now();
+                let since = self.closed.get(&group).map_or(now, |(since, _)| *since);
+                let pause = (now.since(since) / 2).clamp(RETRY_PAUSE, REOPEN_PAUSE_MAX);
+                if self
+                    .closed
+                    .insert(group, (since, now.plus(pause)))
+                    .is_none()
+                {
                     let (topic, number) = (&partition.topic, partition.number);
-                    let pause_s = REOPEN_AFTER.as_secs();
-                    tracing::error!(%error, "partition {number} of topic {topic} is closed on this node; trying again every {pause_s} s");
+                    tracing::error!(%error, "partition {number} of topic {topic} is closed on this node; trying again");
                 }
             }
         }
