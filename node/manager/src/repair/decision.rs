@@ -34,7 +34,7 @@ pub(super) enum Replicas {
     /// It has some, or may get some.
     Assigned,
     Moving,
-    /// A partition has no majority without it.
+    /// Only those of partitions that have no majority without it.
     Needed,
     /// A partition has no majority without it while other brokers do not respond.
     Stalled,
@@ -79,22 +79,26 @@ pub(super) enum Step {
 }
 
 impl Replicas {
-    /// Whether one of the partitions that `failed` holds has no majority without it, and why.
-    pub(super) fn without_majority<'a>(
+    /// The state of the partitions that `failed` holds; none if it has none, and gets none. While
+    /// it `stays`, none of them moves. Those that need it hold back no others.
+    pub(super) fn of<'a>(
         held: impl Iterator<Item = &'a Partition>,
         failed: NodeId,
+        stays: bool,
         is_silent: impl Fn(NodeId) -> bool,
     ) -> Option<Replicas> {
-        let mut found = None;
-        for partition in held {
-            if !partition.survives(|node| node == failed) {
-                return Some(Replicas::Needed);
-            }
-            if !partition.survives(|node| node == failed || is_silent(node)) {
-                found = Some(Replicas::Stalled);
-            }
+        let (movable, needed): (Vec<&Partition>, Vec<&Partition>) =
+            held.partition(|one| one.survives(|node| node == failed));
+        let is_stalled = |one: &&Partition| !one.survives(|node| node == failed || is_silent(node));
+        if movable.iter().any(is_stalled) {
+            Some(Replicas::Stalled)
+        } else if movable.is_empty() && !needed.is_empty() {
+            Some(Replicas::Needed)
+        } else if stays {
+            Some(Replicas::Assigned)
+        } else {
+            (!movable.is_empty()).then_some(Replicas::Moving)
         }
-        found
     }
 }
 
@@ -206,7 +210,7 @@ impl Situation {
         match self.replicas {
             Replicas::None => Step::Change(MemberChange::Remove { id: failed.id }),
             Replicas::Needed => complete(Some(&format!(
-                "start it, or run `seaworthy cluster members remove {}`; it keeps all its \
+                "start it, or run `seaworthy cluster members remove {}`; it keeps some \
                  replicas, because records of topics would be lost with it",
                 failed.name
             ))),

@@ -309,14 +309,11 @@ impl Repairer<'_> {
             return Replicas::None;
         };
         let is_silent = |node: NodeId| self.silence.contains_key(&node);
-        let held = || fleet.streams.with_replica(failed);
+        let held = fleet.streams.with_replica(failed);
         let broker = fleet.streams.brokers.get(&failed);
-        if let Some(replicas) = Replicas::without_majority(held(), failed, is_silent) {
+        let stays = broker.is_some_and(|broker| !broker.is_leaving);
+        if let Some(replicas) = Replicas::of(held, failed, stays, is_silent) {
             replicas
-        } else if broker.is_some_and(|broker| !broker.is_leaving) {
-            Replicas::Assigned
-        } else if held().next().is_some() {
-            Replicas::Moving
         } else if broker.is_some_and(|broker| !broker.removing.is_empty()) {
             Replicas::Deleted
         } else {

@@ -156,18 +156,21 @@ fn a_repair_does_not_wait_for_a_deleted_topic_without_end() {
 
 #[test]
 fn the_silence_of_another_broker_only_delays_the_move() {
-    let found = |partitions: &[&[u64]], silent| {
+    let found = |partitions: &[&[u64]], silent, stays| {
         let partition = |voters: &&[u64]| Partition {
             voters: voters.iter().copied().map(NodeId).collect(),
             ..Partition::default()
         };
         let held: Vec<Partition> = partitions.iter().map(partition).collect();
-        Replicas::without_majority(held.iter(), NodeId(3), |node| node == NodeId(silent))
+        Replicas::of(held.iter(), NodeId(3), stays, |node| node == NodeId(silent))
     };
-    assert_eq!(found(&[&[1, 2, 3]], 5), None);
-    assert_eq!(found(&[&[1, 2, 3], &[3]], 2), Some(Replicas::Needed));
+    // A partition that needs the manager holds back no other.
+    let both: &[&[u64]] = &[&[1, 2, 3], &[3]];
+    assert_eq!(found(both, 5, true), Some(Replicas::Assigned));
+    assert_eq!(found(both, 5, false), Some(Replicas::Moving));
+    assert_eq!(found(&both[1..], 5, false), Some(Replicas::Needed));
     let mut cluster = with_failed_voter();
-    cluster.replicas = found(&[&[1, 2, 3]], 2).unwrap();
+    cluster.replicas = found(both, 2, true).unwrap();
     cluster.expect(&["start 3 4", "promote 4", "demote 3", "does not respond"]);
     cluster.replicas = Replicas::Deleted;
     cluster.expect(&["--lose-records`"]);
