@@ -158,6 +158,9 @@ pub struct Site {
     /// When a follower has last noted a response of its source, by the time of the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_heard_ms: Option<u64>,
+    /// When a follower has last got a service or a secret, by the time of the log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catalog_changed_ms: Option<u64>,
     /// Size of the keys and changes that this standby lacked at the last contact.
     #[serde(default)]
     pub lag_bytes: u64,

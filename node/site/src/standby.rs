@@ -59,6 +59,29 @@ struct Follower<'a> {
     is_uncertain: bool,
     /// What the last response with keys says of their age. Only the source of a follower lags.
     source_synced_ms: u64,
+    age: Age,
+}
+
+/// How old the keys of a standby are. Under load it may never have the primary's newest revision.
+#[derive(Default)]
+struct Age {
+    /// A revision of the primary that it lacks, and when that was the newest one.
+    target: Option<(u64, u64)>,
+    /// It has the writes before this time, and no checkpoint says so yet.
+    synced_ms: Option<u64>,
+}
+
+impl Age {
+    /// The standby has the revision `own`, after a read at `sent_ms` that has found `newest`.
+    fn advance(&mut self, own: u64, newest: u64, sent_ms: u64) {
+        for (revision, time_ms) in self.target.take().into_iter().chain([(newest, sent_ms)]) {
+            if revision <= own {
+                self.synced_ms = Some(time_ms);
+            } else {
+                self.target.get_or_insert((revision, time_ms));
+            }
+        }
+    }
 }
 
 impl<'a> Follower<'a> {
@@ -73,6 +96,7 @@ impl<'a> Follower<'a> {
             checkpoint_was_behind: false,
             is_uncertain: true,
             source_synced_ms: u64::MAX,
+            age: Age::default(),
         }
     }
 
@@ -112,6 +136,9 @@ impl<'a> Follower<'a> {
             false => work_locally(context).await?,
         };
         let phase = own.phase();
+        if phase != Phase::Idle {
+            self.age = Age::default();
+        }
         if phase == Phase::Discarding || is_seeding(own.seed_until_ms, clock.wall_ms()) {
             self.is_behind = false;
             return Ok(false);
@@ -133,12 +160,17 @@ impl<'a> Follower<'a> {
             self.is_behind = false;
             return Ok(false);
         };
-        self.is_behind = batch.revision < revision || phase == Phase::Copying;
+        let applied = batch.revision;
+        self.is_behind = applied < revision || phase == Phase::Copying;
         if phase == Phase::Copying
             || !batch.events.is_empty()
             || batch.revision > batch.from.revision
         {
             context.commit(SiteStep::Keys(Box::new(batch))).await?;
+        }
+        if phase == Phase::Idle {
+            let read_ms = sent_ms.min(self.source_synced_ms);
+            self.age.advance(applied, revision, read_ms);
         }
         let has_keys = phase == Phase::Idle && !self.is_behind;
         let has_yielded = primary.role == SiteRole::Yielding
@@ -153,14 +185,14 @@ impl<'a> Follower<'a> {
             return Ok(false);
         };
         // Services and leases are read after the keys, so they are at least as new.
-        if has_keys {
+        if self.age.synced_ms.is_some() {
             if !self.catalog.follow(context, &mut self.peer).await? {
                 return Ok(false);
             }
             leases::follow(context, &mut self.peer).await?;
         }
         let progress = SiteChange::Progress {
-            synced_ms: has_keys.then_some(sent_ms.min(self.source_synced_ms)),
+            synced_ms: self.age.synced_ms.take(),
             primary_revision: revision,
             lag_bytes,
         };
@@ -236,4 +268,15 @@ async fn work_locally(context: &Context) -> Result<Feed, Error> {
         }
         context.commit(SiteStep::Continue(Nothing {})).await?;
     }
+}
+
+#[test]
+fn keys_that_are_always_behind_still_get_younger() {
+    let mut age = Age::default();
+    let reads = [(10, 25, 1), (20, 35, 2), (30, 45, 3), (45, 45, 4)];
+    let times = reads.map(|(own, newest, sent_ms)| {
+        age.advance(own, newest, sent_ms);
+        age.synced_ms.take()
+    });
+    assert_eq!(times, [None, None, Some(1), Some(4)]);
 }

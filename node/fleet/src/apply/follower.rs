@@ -7,7 +7,7 @@
 use super::events::EventSubject;
 use super::{EntryContext, Refused, refuse};
 use crate::Fleet;
-use crate::site::{Pairing, REVISION_GAP, Site, SiteChange, SiteRole, SiteState};
+use crate::site::{Loss, Pairing, REVISION_GAP, Site, SiteChange, SiteRole, SiteState};
 use base::error::Refusal;
 
 /// A follower leaves its pair only if its source has been silent for this time, milliseconds.
@@ -40,11 +40,14 @@ pub(super) fn check(site: &Site, change: &SiteChange, at: EntryContext) -> Resul
     refuse(Refusal::Conflict, message)
 }
 
-/// Each of these changes follows a response of the source.
+/// Notes the changes that follow a response of the source.
 pub(super) fn note_contact(site: &mut Site, change: &SiteChange, at: EntryContext) {
-    use SiteChange::{Observe, Pair, Progress};
+    use SiteChange::{Observe, Pair, Progress, PutSecret, PutService};
     if site.is_follower && matches!(change, Pair(_) | Observe(_) | Progress { .. }) {
         site.source_heard_ms = Some(at.time_ms);
+    }
+    if site.is_follower && matches!(change, PutService(_) | PutSecret { .. }) {
+        site.catalog_changed_ms = Some(at.time_ms);
     }
 }
 
@@ -72,7 +75,10 @@ impl Fleet {
         own.failover = Some(failover);
         let had_copy = site.synced_ms.is_some();
         let lost = failover.revision + 1..failover.revision + REVISION_GAP;
-        if had_copy && failover.loss.is_some() && lost.contains(&revision) {
+        // Services and secrets have no revisions. What it got later may be lost.
+        let changed_ms = site.catalog_changed_ms.take();
+        let has_lost = |loss: Loss| lost.contains(&revision) || changed_ms > Some(loss.since_ms);
+        if had_copy && failover.loss.is_some_and(has_lost) {
             (own.role, site.synced_ms, site.problem) = (SiteRole::Fenced, None, None);
             return;
         }

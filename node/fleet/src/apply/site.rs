@@ -124,7 +124,7 @@ impl Fleet {
                 site.synced_ms = synced_ms.or(site.synced_ms);
                 site.primary_revision = *primary_revision;
             }
-            SiteChange::PutService(spec) => return self.follow_service(spec, at),
+            SiteChange::PutService(spec) => self.follow_service(spec, at)?,
             SiteChange::RemoveService(name) => {
                 return self.remove_service(name, PutCondition::None, at).map(drop);
             }
@@ -132,9 +132,7 @@ impl Fleet {
                 name,
                 version,
                 data,
-            } => {
-                return self.replace_secret(name, *version, data, at);
-            }
+            } => self.replace_secret(name, *version, data, at)?,
             SiteChange::RemoveSecret(name) => self.drop_secret(name),
             SiteChange::Topics(change) => return self.follow_topics(change, at),
         }
@@ -201,6 +199,7 @@ impl Fleet {
             },
             peer: pairing.peer.clone(),
             is_follower: pairing.is_follower,
+            catalog_changed_ms: None,
             source_heard_ms: pairing.is_follower.then_some(at.time_ms),
             lag_bytes: 0,
             lease_ms: pairing.lease_ms,

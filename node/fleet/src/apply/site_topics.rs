@@ -128,7 +128,7 @@ impl Fleet {
         followed: &[String],
         pairing: &Pairing,
     ) -> Result<(), Refused> {
-        // It is fenced only for lost keys, so it could keep records that a failover has lost.
+        // It is not fenced for lost records, so it could keep records that a failover has lost.
         if pairing.is_follower && !pairing.topics.is_empty() {
             return refuse(Refusal::Invalid, "a follower cannot follow topics");
         }

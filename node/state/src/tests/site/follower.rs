@@ -101,6 +101,18 @@ fn only_a_follower_with_lost_changes_is_fenced() {
 }
 
 #[test]
+fn a_follower_with_a_service_that_may_be_lost_is_fenced() {
+    let (primary, mut standby) = synced_pair(None);
+    let mut follower = follower_of(&primary);
+    let spec = service::Spec::new("late", &["true"]);
+    change_at(&mut follower, 1 << 50, SiteChange::PutService(spec.into()));
+    standby.start_promotion(true);
+    standby.site(SiteChange::EndPromotion { is_complete: false });
+    follower.site(SiteChange::Observe(standby.site_state()));
+    assert_eq!(follower.site_state().role, SiteRole::Fenced);
+}
+
+#[test]
 fn follower_that_has_missed_a_failover_does_not_call_its_copy_complete() {
     let (_, mut standby) = synced_pair(None);
     let mut follower = follower_of(&standby);
