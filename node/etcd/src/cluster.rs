@@ -13,13 +13,18 @@ use crate::status::{
 use base::error;
 use base::types::{NodeId, Role};
 use bytes::Bytes;
+use fleet::access::AuthMode;
+use fleet::audit::AuditEntry;
 use handle::{Condition, Consistency, MemberStatus};
 use state::MemberChange;
 use state::command::Get;
+use std::time::Duration;
 
 /// The version of etcd whose API this is. Clients choose features by it.
 pub(crate) const VERSION: &str = "3.5.13";
 pub(crate) const CLUSTER_VERSION: &str = "3.5.0";
+/// How long a change of members waits for each of its entries in the audit log.
+const AUDIT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) async fn members(
     call: &Call,
@@ -89,12 +94,42 @@ async fn change(call: &Call, change: MemberChange) -> Result<MembersResponse, St
 }
 
 async fn change_members(call: &Call, change: MemberChange) -> Result<(), Status> {
+    let (kind, text) = match &change {
+        MemberChange::Remove { id } => ("member.removed", format!("MemberRemove {id}")),
+        MemberChange::Promote { id } => ("member.updated", format!("MemberPromote {id}")),
+        MemberChange::Transfer { to } => ("leadership.transferred", format!("MoveLeader {to}")),
+        other => ("member.updated", format!("{other:?}")),
+    };
+    // Before the change: it may remove this manager, and its caller may close the connection.
+    audit(call, "request.received", &text).await;
     let changed = call.node.handle.change_members(change, call.timeout).await;
+    if changed.is_ok() {
+        audit(call, kind, &text).await;
+    }
     changed.map_err(|error| match error.code {
         error::Code::NotFound => MEMBER_NOT_FOUND,
         _ => error.into(),
     })?;
     Ok(())
+}
+
+/// Writes to the audit log, unless auth is off. The manager's own log has the entry in any case.
+async fn audit(call: &Call, kind: &str, text: &str) {
+    let handle = &call.node.handle;
+    if handle.auth_mode() == AuthMode::Off {
+        return;
+    }
+    let (from, manager) = (&call.address, handle.status().id);
+    let entry = AuditEntry {
+        time_ms: call.node.clock.wall_ms(),
+        kind: kind.to_owned(),
+        user: call.token.as_deref().and_then(|key| handle.user_of(key)),
+        message: format!("from {from} at manager {manager}: etcd {text}"),
+    };
+    tracing::info!(kind, user = entry.user, request = entry.message, "audit");
+    let entries = vec![entry];
+    let command = fleet::Command::AuditRecord { entries };
+    handle.command(&command, Some(AUDIT_WAIT_MAX)).await.ok();
 }
 
 pub(crate) async fn move_leader(

@@ -55,7 +55,7 @@ use handle::metrics::Metrics;
 use handle::{Checked, Handle};
 use identity::Grants;
 use rt::Clock;
-use rt::budget::{Account, Reservation};
+use rt::budget::{Account, Budget, Reservation};
 use rt::pool::Pool;
 use state::command::{Command, Done, Op};
 use std::sync::Arc;
@@ -77,6 +77,7 @@ struct Node {
     /// Time without events after which a watch reports its progress, if the client wants that.
     watch_progress: Duration,
     metrics: Metrics,
+    budget: Budget,
     /// Calls that have shown no valid key yet.
     anonymous_calls: Pool,
     /// Cancelled when the node is stopping. If each connection watched the status itself, each
@@ -89,6 +90,8 @@ struct Call {
     node: Arc<Node>,
     /// The time that the client gives it.
     timeout: Option<Duration>,
+    /// Where it comes from, `host:port`.
+    address: String,
     /// The caller's key; none without one.
     token: Option<String>,
     /// What the caller may do.

@@ -14,7 +14,7 @@ use handle::{Condition, Handle, Status};
 use http::Request;
 use identity::first_bytes::FirstBytes;
 use identity::{AcceptPolicy, Callers};
-use rt::budget::Budget;
+use rt::budget::{Budget, Purpose};
 use rt::net::Listener;
 use rt::pool::Pool;
 use rt::serve::{Connection as Client, Port};
@@ -26,6 +26,12 @@ use tokio_util::sync::CancellationToken;
 /// Calls of a connection that are in progress at once. Each watch stream is one of them, but has
 /// any number of watches.
 const CALLS_MAX: u32 = 1_000;
+/// A connection is closed after this many calls without a valid key.
+const STRANGER_CALLS_MAX: usize = 64;
+/// What a connection keeps for each call that it has ever had at the same time, bytes.
+const STREAM_BYTES: usize = 1 << 10;
+/// So many of them are part of the cost of any connection.
+const FREE_STREAMS: usize = 16;
 /// Longest head of a call, bytes.
 const HEAD_BYTES_MAX: u32 = 32 << 10;
 /// What a known client may send on one connection before the server has read it, bytes. Others get
@@ -75,6 +81,7 @@ pub fn serve(
         client_url: format!("http://{}", options.address),
         watch_progress: options.watch_progress,
         metrics: options.metrics,
+        budget: options.budget,
         anonymous_calls: Pool::new(ANONYMOUS_CALLS_MAX),
         closing: CancellationToken::new(),
     });
@@ -174,10 +181,25 @@ async fn serve_calls(
     tasks: &TaskGroup,
     connection: &mut Connection<Stream, Bytes>,
 ) -> Result<(), String> {
-    let mut is_wide = false;
+    let (mut is_wide, mut stranger_calls) = (false, 0);
+    let (mut streams_max, mut memory) = (FREE_STREAMS, None);
     while let Some(call) = connection.accept().await {
         let (request, respond) = call.map_err(|error| error.to_string())?;
         start_call(node, client, tasks, request, respond);
+        stranger_calls += usize::from(client.is_stranger());
+        if stranger_calls > STRANGER_CALLS_MAX {
+            return Err("too many calls without a valid key".to_owned());
+        }
+        let streams = connection.num_wired_streams().next_power_of_two();
+        if streams > streams_max {
+            // Apart from its calls: idle connections must not keep their owner from making any.
+            let owner = format!("the connections of {}", client.account().name());
+            let account = node.budget.account(&owner);
+            drop(memory.take());
+            let reserved = account.try_reserve(Purpose::Calls, streams * STREAM_BYTES);
+            memory = Some(reserved.map_err(|error| error.to_string())?);
+            streams_max = streams;
+        }
         if !is_wide && !client.is_stranger() {
             connection.set_target_window_size(WINDOW_BYTES);
             is_wide = true;

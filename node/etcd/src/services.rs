@@ -169,6 +169,7 @@ async fn dispatch(
     let mut call = Call {
         checked: Checked::now(&node.handle),
         grants,
+        address: client.address().to_owned(),
         token: metadata.token,
         requires_leader: metadata.requires_leader,
         timeout: metadata.timeout,

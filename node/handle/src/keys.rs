@@ -43,6 +43,17 @@ impl Handle {
         Some(key.grants.clone())
     }
 
+    /// The name of that holder in events; none if the key is not accepted.
+    pub fn user_of(&self, text: &str) -> Option<String> {
+        if let Ok(manager) = self.check_admin_key(text) {
+            return Some(format!("admin of {manager}"));
+        }
+        let fleet = self.fleet();
+        let key = id_of(text).and_then(|id| fleet.api_keys.get(id))?;
+        key.check(text, self.log_time_ms()).ok()?;
+        Some(key.user.to_string())
+    }
+
     /// The manager that signed an admin key.
     pub fn check_admin_key(&self, text: &str) -> Result<Subject, AdminKeyRefused> {
         let trust = self.trust().ok_or(Rejection::UnknownAuthority)?;

@@ -1,7 +1,7 @@
 //! The calls of etcd. An empty field of protobuf is valid as a text, a message and a list, so the
 //! same inputs fit every method.
 
-use crate::{Input, MIB, Node, case, http};
+use crate::{Input, MIB, Node, case, http, write_and_wait};
 use bytes::Bytes;
 use rt::Stream;
 use std::collections::BTreeSet;
@@ -57,6 +57,40 @@ impl Input for Call {
     }
 }
 
+/// As many of the shortest calls as a connection may have.
+#[derive(Clone)]
+struct ManyCalls(Bytes);
+
+impl ManyCalls {
+    fn new() -> Self {
+        let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
+        for stream in (1..2_000_u32).step_by(2) {
+            // The first head puts its path into the table of HPACK.
+            let head: &[u8] = match stream {
+                1 => b"\x83\x86\x44\x16/etcdserverpb.KV/Range",
+                _ => b"\x83\x86\xbe",
+            };
+            let frame = [0, 0, head.len() as u8, 1, 5];
+            bytes.extend([&frame[..], &stream.to_be_bytes(), head].concat());
+        }
+        ManyCalls(bytes.into())
+    }
+}
+
+impl Input for ManyCalls {
+    fn address(running: &server::Running) -> &str {
+        Call::address(running)
+    }
+
+    fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    async fn send(self, stream: Stream, begun: Arc<Notify>) {
+        write_and_wait(stream, self.0, begun).await;
+    }
+}
+
 /// A field of bytes, or of a message.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     let mut out = vec![number << 3 | 2];
@@ -95,6 +129,8 @@ async fn check(requires_keys: bool) {
     };
     let longest = call("KV/Range", &field(1, &vec![0; MIB]));
     node.check_many("the longest key", &longest).await;
+    let cost = node.cost("many calls", &ManyCalls::new(), 120).await;
+    assert!(cost < 24 * MIB, "many calls took {cost} bytes");
     for method in methods {
         let names = messages(MIB).into_iter().map(|(name, _)| name).enumerate();
         let cases = names.map(|(at, name)| {
