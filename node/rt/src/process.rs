@@ -68,11 +68,27 @@ impl ContainerRuntime {
     }
 }
 
+/// A profile in the format of `pprof`, or why there is none.
+pub type Profile = Result<Vec<u8>, String>;
+/// Ends the sampling of a profile, also when it is dropped.
+pub type EndProfile = Box<dyn FnOnce() -> Profile + Send>;
+
+/// Makes profiles of the process. Its functions belong into jobs of an I/O thread.
+#[derive(Clone, Copy)]
+pub struct Profiler {
+    /// Begins to sample the stacks of threads that use the processor.
+    pub begin_cpu: fn() -> Result<EndProfile, String>,
+    /// The stacks that have allocated the memory in use.
+    pub heap: fn() -> Profile,
+}
+
 /// Returns the resource usage of a node's process.
 #[derive(Clone)]
 pub struct ResourceUsage {
     process: Arc<dyn Fn() -> Option<Usage> + Send + Sync>,
     threads: Option<fn() -> Vec<ThreadUsage>>,
+    /// Set by the program, which owns the allocator and the signals.
+    pub profiler: Option<Profiler>,
 }
 
 impl ResourceUsage {
@@ -81,6 +97,7 @@ impl ResourceUsage {
         ResourceUsage {
             process: Arc::new(ask),
             threads: None,
+            profiler: None,
         }
     }
 

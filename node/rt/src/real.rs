@@ -275,6 +275,10 @@ impl NetDriver for Tcp {
     }
 }
 
+/// What the kernel keeps for a client that does not read, bytes. By default it takes megabytes, of
+/// memory that all connections of the machine share.
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
+
 /// A listening TCP socket.
 struct TcpServer {
     inner: TcpListener,
@@ -286,6 +290,7 @@ impl Listener for TcpServer {
         Box::pin(async move {
             let (stream, from) = self.inner.accept().await?;
             stream.set_nodelay(true)?;
+            socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
             Ok((Box::new(stream) as Stream, from.to_string()))
         })
     }

@@ -13,12 +13,15 @@ use crate::wire::{Hello, Invalid, Probe, Purpose, RaftMessage, Reason, Reject, W
 use base::feature_level::Release;
 use base::types::{GroupId, NodeId};
 use raft::eraftpb::Message;
+use rt::Instant;
 use rt::budget::Budget;
 use rt::clock::Deadline;
 use rt::net::{Listener, Stream};
 use rt::serve::{Connection as Counted, Port};
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// The reason why an incoming connection ended, unless it was closed normally.
@@ -58,8 +61,58 @@ pub(super) async fn run(shared: Arc<Shared>, listener: Box<dyn Listener>) {
     let budget = Budget::new(&shared.env.clock, 0);
     let port = Port::new("peer", shared.knobs.peer_connections_max, &budget);
     let tasks = shared.tasks.clone();
-    let serve = move |stream, accepted| connection(Arc::clone(&shared), stream, accepted);
+    let pacer = Arc::new(Pacer::default());
+    let serve = move |stream, accepted: Counted| {
+        let (shared, pacer) = (Arc::clone(&shared), Arc::clone(&pacer));
+        async move {
+            let (clock, longest) = (&shared.env.clock, shared.knobs.connect_timeout);
+            let Some(delay) = pacer.charge(accepted.host(), clock.now(), longest) else {
+                return;
+            };
+            if !delay.is_zero() {
+                clock.sleep(delay).await;
+            }
+            connection(Arc::clone(&shared), stream, accepted.clone()).await;
+            if !accepted.is_stranger() {
+                pacer.refund(accepted.host());
+            }
+        }
+    };
     port.serve(tasks, listener, serve).await;
+}
+
+/// Limits the rate of connections from each host that are not those of members: their handshakes
+/// run beside consensus. It has the time until which each host has used its rate.
+#[derive(Default)]
+struct Pacer(Mutex<BTreeMap<String, Duration>>);
+
+impl Pacer {
+    const INTERVAL: Duration = Duration::from_millis(20);
+    /// How much of its rate a host may use at once.
+    const BURST: Duration = Duration::from_secs(1);
+
+    /// How long a new connection must wait; none if longer than `longest`.
+    fn charge(&self, host: &str, now: Instant, longest: Duration) -> Option<Duration> {
+        let mut hosts = self.lock();
+        hosts.retain(|_, until| *until > now.0);
+        let until = hosts.entry(host.to_owned()).or_insert(now.0);
+        let delay = until.saturating_sub(now.0 + Pacer::BURST);
+        (delay <= longest).then(|| {
+            *until += Pacer::INTERVAL;
+            delay
+        })
+    }
+
+    fn refund(&self, host: &str) {
+        if let Some(until) = self.lock().get_mut(host) {
+            *until = until.saturating_sub(Pacer::INTERVAL);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Duration>> {
+        let hosts = self.0.lock();
+        hosts.expect("no code panics while it holds this lock")
+    }
 }
 
 /// Describes an incoming connection for the log.
@@ -333,4 +386,13 @@ impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
         Error::Frame(error.into())
     }
+}
+
+#[test]
+fn a_flood_from_one_host_delays_no_other() {
+    let (pacer, now) = (Pacer::default(), Instant::default());
+    let charge = |host| pacer.charge(host, now, Duration::from_secs(1));
+    let delays: Vec<Duration> = std::iter::from_fn(|| charge("bad")).collect();
+    assert_eq!((delays.len(), delays[50]), (101, Duration::ZERO));
+    assert_eq!(charge("good"), Some(Duration::ZERO));
 }
