@@ -11,6 +11,9 @@ pub struct TrafficFlags {
     /// Maximum number of connections at the same time; 0 for no limit
     #[arg(long, value_name = "N", help_heading = HEADING)]
     pub connections_max: Option<u32>,
+    /// Maximum number of connections from one address at the same time; 0 for no limit
+    #[arg(long, value_name = "N", help_heading = HEADING)]
+    pub connections_per_address: Option<u32>,
     /// Connections that may wait when a limit is reached; others are closed
     #[arg(long, value_name = "N", help_heading = HEADING)]
     pub connections_waiting: Option<u32>,
@@ -56,6 +59,7 @@ impl TrafficFlags {
     pub(super) fn apply(&self, traffic: &mut Traffic) {
         let set = |field: &mut u32, given: Option<u32>| *field = given.unwrap_or(*field);
         set(&mut traffic.connections_max, self.connections_max);
+        set(&mut traffic.per_address_max, self.connections_per_address);
         set(&mut traffic.waiting_max, self.connections_waiting);
         set(&mut traffic.rate_max, self.connection_rate);
         set(&mut traffic.burst_max, self.connection_burst);

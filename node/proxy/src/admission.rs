@@ -1,6 +1,7 @@
 //! Lets calls in, as far as their limits allow: [`crate::shed`], then [`crate::rate`], then
 //! [`crate::gate`]. It protects each service in a proxy, and the HTTP API of a manager.
 
+use crate::addresses::{Addresses, Counted};
 use crate::gate::{Entry, Gate};
 use crate::rate::Rate;
 use crate::shed;
@@ -8,6 +9,7 @@ use rt::{Clock, Instant};
 use service::class::Class;
 use service::spec::Traffic;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -39,6 +41,9 @@ pub struct Admission(Mutex<Inner>);
 #[derive(Default)]
 struct Inner {
     rules: Rules,
+    /// See [`Traffic::per_address_max`].
+    per_address_max: u32,
+    addresses: Addresses,
     gate: Gate,
     rate: Rate,
     /// Calls that wait for their moment.
@@ -51,7 +56,7 @@ struct Inner {
 }
 
 /// A call that was let in, until this value is dropped.
-pub struct Admitted(Arc<Admission>);
+pub struct Admitted(Arc<Admission>, Option<Counted>);
 
 impl Drop for Admitted {
     fn drop(&mut self) {
@@ -83,7 +88,7 @@ impl Queued<'_> {
         let ticket = self.ticket.take()?;
         let mut inner = self.admission.lock();
         inner.waiting.remove(&ticket);
-        (!inner.gate.give_up(ticket)).then(|| Admitted(Arc::clone(self.admission)))
+        (!inner.gate.give_up(ticket)).then(|| Admitted(Arc::clone(self.admission), None))
     }
 }
 
@@ -101,6 +106,15 @@ impl Inner {
                 waits.send(()).ok(); // See `Queued`.
             }
         }
+    }
+
+    fn count(&mut self, client: Option<IpAddr>) -> Result<Option<Counted>, Refused> {
+        let Some(client) = client.filter(|_| self.per_address_max > 0) else {
+            return Ok(None);
+        };
+        let counted = self.addresses.add(client, self.per_address_max as usize);
+        self.refused += u64::from(counted.is_none());
+        counted.map(Some).ok_or(Refused::Limit)
     }
 
     fn check_load(&self, class: Class) -> Result<(), Refused> {
@@ -178,6 +192,7 @@ impl Admission {
     }
 
     pub(crate) fn set_limits(&self, limits: Traffic) {
+        self.lock().per_address_max = limits.per_address_max;
         self.set_rules(Rules {
             open_max: limits.connections_max,
             waiting_max: limits.waiting_max,
@@ -215,6 +230,20 @@ impl Admission {
         })
     }
 
+    /// As [`Admission::enter`], but refuses a client that has its share inside or waiting.
+    pub(crate) async fn enter_from(
+        self: &Arc<Self>,
+        client: Option<IpAddr>,
+        clock: &Clock,
+        class: Class,
+        longest: Duration,
+    ) -> Result<Admitted, Refused> {
+        let counted = self.lock().count(client)?;
+        let mut admitted = self.enter(clock, class, longest).await?;
+        admitted.1 = counted;
+        Ok(admitted)
+    }
+
     async fn try_enter(
         self: &Arc<Self>,
         clock: &Clock,
@@ -227,7 +256,7 @@ impl Admission {
             clock.sleep(delay).await;
         }
         let Some((ticket, inside)) = self.lock().enter(class)? else {
-            return Ok(Admitted(Arc::clone(self)));
+            return Ok(Admitted(Arc::clone(self), None));
         };
         let mut queued = Queued {
             admission: self,

@@ -24,6 +24,8 @@ pub struct Calls {
     pub total: u64,
     /// Calls that have failed for the caller. An attempt that another task made up for is none.
     pub errors: u64,
+    /// Errors since the last call that succeeded.
+    pub errors_in_row: u64,
     /// Calls that have ended in the last minute. Bad ones are errors.
     pub recent: Tally,
 }
@@ -53,6 +55,7 @@ impl Callers {
         // The caller may have been replaced since the call began.
         if let Some((_, calls, recent)) = self.counts.get_mut(&caller) {
             calls.errors = calls.total.min(calls.errors + u64::from(is_error));
+            calls.errors_in_row = if is_error { calls.errors_in_row + 1 } else { 0 };
             recent.add(Tally::of(is_error), RECENT, now);
         }
     }

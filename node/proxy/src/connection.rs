@@ -15,9 +15,14 @@ use rt::net::{BoxFuture, IpFilter};
 use rt::{Backoff, Clock, Stream};
 use std::collections::BTreeSet;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// A call has failed if its task neither responds nor closes for this long after the client.
+const HANG_MIN: Duration = Duration::from_secs(5);
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Bytes that are read at once in each direction.
@@ -114,7 +119,7 @@ impl Drop for ConnectionGuard {
 pub(crate) async fn forward(
     proxy: Proxy,
     shared: Arc<Shared>,
-    caller: Caller,
+    (caller, address): (Caller, Option<IpAddr>),
     target: Target,
     client: Stream,
 ) {
@@ -127,7 +132,10 @@ pub(crate) async fn forward(
     let proxy = proxy.with_timeouts(&timeouts);
     let (clock, limits) = (&proxy.clock, &proxy.limits);
     let class = proxy.table().class_of(caller);
-    let Ok(_admitted) = shared.admission.enter(clock, class, queue_max).await else {
+    let entering = shared
+        .admission
+        .enter_from(address, clock, class, queue_max);
+    let Ok(_admitted) = entering.await else {
         return failed();
     };
     let Some((place, server)) = connect(&proxy, &shared, target, BTreeSet::new()).await else {
@@ -335,14 +343,14 @@ async fn exchange(
     call.sent_to(place.choice.task);
     let (from_client, to_client) = tokio::io::split(client);
     let (from_server, to_server) = tokio::io::split(server);
-    let (client_ended, server_ended) = (AtomicBool::new(false), AtomicBool::new(false));
+    let (client_ended, server_ended) = (CancellationToken::new(), AtomicBool::new(false));
     let requests = async {
         let requested = || {
             time.ask();
             call.requested();
         };
         copy(from_client, to_server, &place.received, requested).await?;
-        client_ended.store(true, Ordering::Relaxed);
+        client_ended.cancel();
         Ok(())
     };
     let responses = async {
@@ -356,7 +364,7 @@ async fn exchange(
         };
         let ended = copy(from_server, to_client, &place.sent, responded).await;
         server_ended.store(true, Ordering::Relaxed);
-        let is_waiting = !client_ended.load(Ordering::Relaxed);
+        let is_waiting = !client_ended.is_cancelled();
         if is_waiting
             && place.received.load(Ordering::Relaxed) > 0
             && place.sent.load(Ordering::Relaxed) == 0
@@ -370,9 +378,19 @@ async fn exchange(
         }
         ended
     };
+    // A task that needs no response to a client's bytes closes its side soon after the client.
+    let hangs = async {
+        client_ended.cancelled().await;
+        if place.received.load(Ordering::Relaxed) > 0 && place.sent.load(Ordering::Relaxed) == 0 {
+            place.clock.sleep(HANG_MIN).await;
+            call.end(true);
+        }
+        future::pending().await
+    };
     tokio::select! {
         biased; // Data before the end of the idle time.
         ended = future::try_join(requests, responses) => ended.map(|_| ()),
+        never = hangs => never,
         () = silent(place, Some(idle_max)) => Err(io::ErrorKind::TimedOut.into()),
         () = half_closed(place, &server_ended) => Ok(()),
     }

@@ -4,6 +4,7 @@
 //! A connection of a client has at most one connection to a task. It is used again for the next
 //! request with the same destination, unless the task was taken out meanwhile.
 
+use crate::addresses::client_of;
 use crate::admission::{Admitted, Refused};
 use crate::callers::Caller;
 use crate::connection::{self, ConnectionGuard};
@@ -316,8 +317,10 @@ impl Client {
     pub(crate) async fn admit(&self, call: &mut Call) -> Result<(), Refusal> {
         let (clock, limits) = (&self.proxy.clock, &self.proxy.limits);
         let queue_max = limits.queue_max(&call.traffic.timeouts);
-        let class = call.class;
-        let entered = call.shared.admission.enter(clock, class, queue_max).await;
+        let (admission, from) = (&call.shared.admission, client_of(&self.peer));
+        let entered = admission
+            .enter_from(from, clock, call.class, queue_max)
+            .await;
         call.admitted = Some(entered.map_err(|why| match why {
             Refused::Limit => LIMITED,
             Refused::Shed => SHED,

@@ -33,6 +33,7 @@
 //! Caveats: only TCP. Tasks see the address of the proxy. If a task resets its connection, the
 //! client sees an ordinary end, because the runtime interface cannot reset.
 
+mod addresses;
 pub mod admission;
 pub mod breaker;
 pub mod callers;

@@ -1,5 +1,6 @@
 //! One listener for each port of the table.
 
+use crate::addresses::{Addresses, client_of};
 use crate::admission::Admission;
 use crate::callers::{Caller, Callers, Calls};
 use crate::measured::Measured;
@@ -185,8 +186,9 @@ pub struct Proxy {
     places: Arc<Semaphore>,
     /// For connections of tasks. Clients outside must not cut tasks from their databases.
     task_places: Arc<Semaphore>,
-    /// Each connection of a caller has a clone of its value.
-    callers: Arc<Mutex<BTreeMap<IpAddr, Arc<()>>>>,
+    /// Who has the `places`, and who the `task_places`.
+    clients: Addresses,
+    callers: Addresses,
     problems: Problems,
     services: Services,
     /// Cancelled when no more tables follow.
@@ -207,7 +209,8 @@ impl Proxy {
             host,
             places: Arc::new(Semaphore::new(limits.connections_max)),
             task_places: Arc::new(Semaphore::new(limits.connections_max / 2)),
-            callers: Arc::default(),
+            clients: Addresses::default(),
+            callers: Addresses::default(),
             limits,
             problems: Arc::default(),
             services: Arc::default(),
@@ -282,16 +285,12 @@ impl Proxy {
     /// Forwards a connection that was accepted elsewhere. It is closed if its caller has as many
     /// connections as there are free places: so one caller gets at most half of them.
     pub fn adopt(&self, named: Named, caller: IpAddr, client: Stream) {
-        let callers = self.callers.lock();
-        let mut callers = callers.expect("no code panics while it holds this lock");
-        callers.retain(|_, count| Arc::strong_count(count) > 1);
-        let count: &Arc<()> = callers.entry(caller).or_default();
-        let is_fair = Arc::strong_count(count) <= self.task_places.available_permits();
+        let free = self.task_places.available_permits();
         let place = Arc::clone(&self.task_places).try_acquire_owned();
-        let Some(place) = place.ok().filter(|_| is_fair) else {
+        let Some((place, count)) = place.ok().zip(self.callers.add(caller, free)) else {
             return tracing::debug!(%caller, "a task has too many connections");
         };
-        let (this, count) = (self.clone(), Arc::clone(count));
+        let this = self.clone();
         let service = self.table().caller(caller);
         self.tasks.spawn_unfinished(async move {
             this.forward_named(service, named, client).await;
@@ -396,12 +395,29 @@ impl Proxy {
         });
         let mut listener =
             LimitedListener::new(self.listen(&address).await, places, self.clock.clone());
+        let mut refused = 0_u64;
         loop {
             match listener.accept().await {
                 Ok(accepted) => {
-                    let frontend = frontends.borrow().clone();
-                    self.tasks
-                        .spawn_unfinished(self.clone().handle(frontend, accepted));
+                    // As in `adopt`. The upstreams of all tasks come from one address.
+                    let client = client_of(&accepted.peer).filter(|_| !is_for_tasks);
+                    let free = self.places.available_permits() + 1;
+                    let count = client.map(|client| self.clients.add(client, free));
+                    if let Some(None) = count {
+                        refused += 1;
+                        if refused.is_power_of_two() {
+                            tracing::warn!(
+                                from = accepted.peer,
+                                "a client has its share of this worker's connections: closing further ones"
+                            );
+                        }
+                        continue;
+                    }
+                    let handling = self.clone().handle(frontends.borrow().clone(), accepted);
+                    self.tasks.spawn_unfinished(async move {
+                        handling.await;
+                        drop(count);
+                    });
                 }
                 Err(error) => tracing::debug!(?address, %error, "cannot accept a connection"),
             }
@@ -413,8 +429,8 @@ impl Proxy {
             Frontend::Published(id, port) => {
                 if let Some(shared) = self.service(id) {
                     let caller = self.table().caller_at(&accepted.peer);
-                    let target = Target::any(port);
-                    connection::forward(self, shared, caller, target, accepted.stream).await;
+                    let (from, target) = ((caller, client_of(&accepted.peer)), Target::any(port));
+                    connection::forward(self, shared, from, target, accepted.stream).await;
                 }
             }
             Frontend::Named(caller, named) => {
@@ -455,7 +471,8 @@ impl Proxy {
         }
         drop(table);
         self.limits.idle_max = NAMED_IDLE_MAX;
-        connection::forward(self, shared, caller, Target { port, slot }, client).await;
+        let target = Target { port, slot };
+        connection::forward(self, shared, (caller, None), target, client).await;
     }
 
     /// Listens on a port, and retries until it is free.

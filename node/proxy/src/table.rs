@@ -29,7 +29,7 @@ pub struct Table {
     /// Certificates of routes, by secret.
     #[serde(skip)]
     pub certificates: BTreeMap<String, Certificate>,
-    /// Why certificates are missing or outdated, one sentence each.
+    /// Why ports are missing, or certificates are missing or outdated, one sentence each.
     pub problems: BTreeSet<String>,
     /// The hosts of all proxies.
     pub peers: BTreeSet<String>,
@@ -142,6 +142,22 @@ impl Table {
         slot.is_none_or(exists).then_some((*id, slot))
     }
 
+    /// Removes the published ports and routes that use one of `reserved`, and notes each problem.
+    pub fn remove_ports(&mut self, reserved: &[u16]) {
+        for service in self.services.values_mut() {
+            let name = &service.name;
+            let mut is_free = |port: u16| {
+                let problem = || format!("port {port} of service {name} is reserved here");
+                let is_reserved = reserved.contains(&port);
+                self.problems.extend(is_reserved.then(problem));
+                !is_reserved
+            };
+            service.ports.retain(|(port, _)| is_free(*port));
+            service.udp_ports.retain(|(port, _)| is_free(*port));
+            service.routes.retain(|route| is_free(route.port()));
+        }
+    }
+
     /// Each `host:port` on which a proxy listens, if published ports answer on `host`.
     pub fn addresses(&self, host: &str) -> Vec<String> {
         let all = self.frontends(host).into_keys();
@@ -234,6 +250,17 @@ mod tests {
                 .collect(),
             ..Table::default()
         }
+    }
+
+    #[test]
+    fn nothing_listens_on_a_reserved_port() {
+        let mut table = table(&[("web", "")]);
+        let web = table.services.get_mut(&ServiceId(0)).unwrap();
+        (web.ports, web.udp_ports) = (vec![(5432, 1), (8080, 2)], vec![(5432, 1)]);
+        table.remove_ports(&[5432]);
+        assert_eq!(table.addresses("h"), ["h:8080"]);
+        assert!(table.services[&ServiceId(0)].udp_ports.is_empty());
+        assert_eq!(table.problems.len(), 1);
     }
 
     #[test]

@@ -256,6 +256,29 @@ async fn a_connection_survives_when_its_task_is_taken_out() {
 }
 
 #[tokio::test]
+async fn one_address_gets_its_share_of_a_service_and_of_the_worker() {
+    // The worker has 256 connections.
+    for (per_address_max, share) in [(3, 3), (0, 128)] {
+        let world = World::new().await;
+        let web = world.task().await;
+        let limits = Traffic {
+            per_address_max,
+            ..Traffic::default()
+        };
+        world.publish_with(&[web], limits);
+        let mut held = Vec::new();
+        for _ in 0..share {
+            held.push(world.connect().await);
+        }
+        while world.proxy.counts()[0].tasks[0].counts.connections < share {
+            world.env.clock.sleep(Duration::from_millis(5)).await;
+        }
+        assert_eq!(world.connect().await.read(&mut [0]).await.unwrap(), 0);
+        assert_eq!(ask(held.remove(0), "1").await, format!("{web} 1"));
+    }
+}
+
+#[tokio::test]
 async fn connections_above_the_limit_wait_or_are_refused() {
     let world = World::new().await;
     let web = world.task().await;

@@ -14,6 +14,10 @@ pub struct Traffic {
     /// Connections at the same time. Zero: no limit.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub connections_max: u32,
+    /// Connections of one client's address at the same time, with those that wait. Calls by name
+    /// do not count. Zero: no limit.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub per_address_max: u32,
     /// Connections that may wait when a limit is reached. All others are closed.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub waiting_max: u32,
@@ -85,6 +89,7 @@ impl Traffic {
     pub fn with_limits_of(self, other: &Traffic) -> Traffic {
         Traffic {
             connections_max: other.connections_max,
+            per_address_max: other.per_address_max,
             waiting_max: other.waiting_max,
             rate_max: other.rate_max,
             burst_max: other.burst_max,

@@ -1,0 +1,57 @@
+//! Counts connections or calls by the address of their client.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// Clones share the counts.
+#[derive(Clone, Default)]
+pub(crate) struct Addresses(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
+
+/// Counts for its address until it is dropped.
+pub(crate) struct Counted(Addresses, IpAddr);
+
+/// What the client at `host:port` counts as. A machine with IPv6 can choose the last 64 bits.
+pub(crate) fn client_of(peer: &str) -> Option<IpAddr> {
+    Some(match peer.parse::<SocketAddr>().ok()?.ip().to_canonical() {
+        IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
+        ip => ip,
+    })
+}
+
+impl Addresses {
+    /// None if `address` has `most` already.
+    pub(crate) fn add(&self, address: IpAddr, most: usize) -> Option<Counted> {
+        let mut counts = self.lock();
+        let count = counts.get(&address).map_or(1, |count| count + 1);
+        (count <= most).then(|| {
+            counts.insert(address, count);
+            Counted(self.clone(), address)
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
+        let counts = self.0.lock();
+        counts.expect("no code panics while it holds this lock")
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        let mut counts = self.0.lock();
+        if let Some(count @ 2..) = counts.remove(&self.1) {
+            counts.insert(self.1, count - 1);
+        }
+    }
+}
+
+#[test]
+fn a_network_of_ipv6_is_one_client() {
+    let addresses = Addresses::default();
+    let add = |peer| addresses.add(client_of(peer).unwrap(), 1);
+    let first = add("[2001:db8::1]:1");
+    assert!(first.is_some() && add("[2001:db8::2]:1").is_none());
+    assert!(add("[2001:db8:0:1::1]:1").is_some() && add("10.0.0.1:1").is_some());
+    drop(first);
+    assert!(addresses.lock().is_empty());
+}
