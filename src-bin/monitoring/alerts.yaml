@@ -298,6 +298,15 @@ groups:
           summary: "The heartbeats of a worker are late again and again"
           description: "The worker is overloaded or its network is bad. It may soon be marked down."
           runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyheartbeatslate
+      - alert: SeaworthyWorkerDegraded
+        expr: >-
+          seaworthy_worker_problems > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A disk or a port of worker {{ $labels.instance }} does not work"
+          description: "`seaworthy cluster health` says which."
+          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyworkerdegraded
       - alert: SeaworthyTaskWaits
         expr: >-
           max by (cluster) (seaworthy_task_pending_oldest_seconds) > 300

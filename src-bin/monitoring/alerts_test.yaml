@@ -343,6 +343,16 @@ tests:
         eval_time: 8m
         exp_samples:
           - { labels: '{cluster="over"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_worker_problems{cluster="over"}', values: '1+0x5' }
+      - { series: 'seaworthy_worker_problems{cluster="at"}', values: '0+0x5' }
+      - { series: 'seaworthy_worker_problems{cluster="new"}', values: '0+0x3 1 1' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyWorkerDegraded",alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }
   # In the cluster `once`, the heartbeats were late a single time.
   - interval: 1m
     input_series:

@@ -158,12 +158,20 @@ kinds! {
     /// More than 5 % of the calls to the service fail.
     CallsFail "calls_fail": Failure Services "ServiceFails",
         ["service fails calls", "services fail calls"], EXPLAIN;
+    /// A disk of the worker is full, or the worker cannot write its state.
+    WorkerDiskFull "worker_disk_full": Failure Workers "WorkerDegraded",
+        ["worker cannot write", "workers cannot write"],
+        "free space on its machine; until then: seaworthy node drain NAME";
     /// The worker was marked down.
     WorkerDown "worker_down": Warning Workers "WorkerDown",
         ["worker is down", "workers are down"], INSPECT_NODE;
     /// The worker's heartbeats are late.
     WorkerSilent "worker_silent": Warning Workers "HeartbeatsLate",
         ["worker is not responding", "workers are not responding"], INSPECT_NODE;
+    /// A published port, a route or the network of containers does not work on the worker.
+    WorkerDegraded "worker_degraded": Warning Workers "WorkerDegraded",
+        ["worker lacks ports", "workers lack ports"],
+        "free the port on its machine, or publish another one";
     /// Workers from before a restore may not register yet.
     AwaitsAdoption "awaits_adoption": Warning Workers "WorkerDown",
         ["worker awaits adoption", "workers await adoption"], "seaworthy backup adopt";

@@ -258,6 +258,8 @@ pub enum Content {
     Events,
     /// Metrics in the Prometheus text format.
     Metrics,
+    /// A profile in the format of `pprof`.
+    Pprof,
 }
 
 /// The type of a request body.
@@ -297,6 +299,9 @@ pub struct Events;
 
 /// A response with metrics.
 pub struct Metrics;
+
+/// A profile in the format of `pprof`.
+pub struct Pprof;
 
 fn to_json<T: Serialize>(value: &T) -> Bytes {
     let json = serde_json::to_vec(value);
@@ -378,6 +383,18 @@ impl Response for Events {
 
     fn decode(_: &Bytes) -> Result<(), Error> {
         Ok(())
+    }
+}
+
+impl Response for Pprof {
+    type Value = Bytes;
+    const KIND: ResponseKind = ResponseKind {
+        statuses: &[200],
+        content: Content::Pprof,
+    };
+
+    fn decode(body: &Bytes) -> Result<Bytes, Error> {
+        Ok(body.clone())
     }
 }
 

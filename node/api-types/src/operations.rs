@@ -45,8 +45,8 @@ use crate::kv::{
 use crate::logs::LogsAnswer;
 use crate::nodes::{LabelsRequest, NodeAnswer, NodesAnswer, WorkerTasksAnswer};
 use crate::operation::{
-    Class, Created, Events, ExtraRight, Json, JsonOrBytes, Metrics, Operation, Optional, Raw,
-    Request, Response, Role, Route, Stored,
+    Class, Created, Events, ExtraRight, Json, JsonOrBytes, Metrics, Operation, Optional, Pprof,
+    Raw, Request, Response, Role, Route, Stored,
 };
 use crate::params::*;
 use crate::quotas::{QuotaRequest, QuotasAnswer};
@@ -182,7 +182,7 @@ operations! {
     ContinueService: POST "/v1/services/{name}/continue" -> Json<ServiceWritten>,
         Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
     /// Rolls a service back to its previous specification, or to an earlier one. It keeps its
-    /// replicas, and limits for calls that were set after the last rollout began.
+    /// replicas, and limits for calls that were set without a rollout.
     RollBackService: POST "/v1/services/{name}/rollback" -> Json<ServiceWritten>,
         Write, Operate(Service) + PreviousSpec, [SERVICE, TO_VERSION, ETAG],
         [NotFound, Conflict, PreconditionFailed];
@@ -607,6 +607,13 @@ operations! {
     /// Measures the processor time of each thread of this node. One profile runs at a time.
     ShowProfile: GET "/v1/admin/profile" -> Json<ProfileAnswer>,
         Node, Admin, [PROFILE_MS], [Conflict, ShuttingDown];
+    /// Samples the stacks of this node's busy threads, for `pprof`. One profile runs at a time.
+    ShowCpuProfile: GET "/debug/pprof/profile" -> Pprof,
+        Node, Admin, [PROFILE_SECONDS], [Conflict, ShuttingDown];
+    /// Returns the stacks that have allocated this node's memory, for `pprof`. The node must have
+    /// started with the variable `PPROF_ALLOC_SAMPLE_RATE`, such as 524288.
+    ShowHeapProfile: GET "/debug/pprof/heap" -> Pprof,
+        Node, Admin, [], [Conflict, ShuttingDown];
     /// Returns this document.
     ShowOpenapi: GET "/openapi.json" -> Json<serde_json::Value>,
         Node, Anyone, [], [];

@@ -464,6 +464,8 @@ params! {
 
     /// How long to measure, milliseconds; at most 30000.
     PROFILE_MS: NonZeroU64 = Query "duration_ms", required(), example("100");
+    /// How long to measure, seconds; at most 30, which is the default.
+    PROFILE_SECONDS: NonZeroU64 = Query "seconds", example("1");
 
     /// Name of the topic.
     TOPIC: String = Path "name", example("orders");

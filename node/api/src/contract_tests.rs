@@ -193,7 +193,8 @@ async fn every_documented_request_gets_a_documented_response() {
     world.add_brokers();
     let document = super::openapi();
     for route in ROUTES {
-        if let Content::Events = route.response.content {
+        // Only the program has a profiler.
+        if let Content::Events | Content::Pprof = route.response.content {
             continue;
         }
         if matches!(route.id, Id::IssueSignedToken | Id::IssueCertificate) {

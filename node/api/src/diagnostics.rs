@@ -1,15 +1,19 @@
-//! The recent log and the processor profile of this manager, for `cluster diagnose`.
+//! The recent log and the profiles of this manager.
 
-use super::reply::{Reply, reply};
+use super::Api;
+use super::reply::{Reply, content_response, reply};
 use super::request::{ApiRequest, invalid};
 use api_types::diagnostics::{ManagerLogAnswer, PROFILE_MS_MAX, ProfileAnswer, ThreadProfile};
-use api_types::params::PROFILE_MS;
+use api_types::params::{PROFILE_MS, PROFILE_SECONDS};
+use axum::response::Response;
 use base::error::{Code, Error};
-use rt::process::ThreadUsage;
-use rt::{Env, IoThreads, RecentLog};
+use http::StatusCode;
+use rt::process::{Profile, Profiler, ThreadUsage};
+use rt::{Env, IoThread, IoThreads, RecentLog};
 use std::cmp::Reverse;
+use std::num::NonZeroU64;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 pub(super) struct Diagnostics {
     log: RecentLog,
@@ -25,6 +29,15 @@ impl Diagnostics {
             io_threads: env.io_threads.clone(),
             profile_permit: Semaphore::new(1),
         }
+    }
+
+    /// The permit and the thread for a profile.
+    fn begin(&self) -> Result<(SemaphorePermit<'_>, IoThread), Error> {
+        let permit = self.profile_permit.try_acquire().map_err(|_| {
+            let error = no_profile("another profile of this node is running".to_owned());
+            error.hint("retry when it has ended")
+        })?;
+        Ok((permit, self.io_threads.open("profile")))
     }
 }
 
@@ -44,25 +57,59 @@ pub(super) async fn profile(call: ApiRequest) -> Result<Reply<ProfileAnswer>, Er
         let message = "this system does not report the processor time of threads";
         return Err(Error::new(Code::Conflict, message));
     };
-    let Ok(_permit) = api.diagnostics.profile_permit.try_acquire() else {
-        let error = Error::new(Code::Conflict, "another profile of this node is running");
-        return Err(error.hint("retry when it has ended"));
-    };
-    let stopping = || Error::new(Code::ShuttingDown, "this node is stopping");
-    let io_thread = api.diagnostics.io_threads.open("profile");
-    let before = io_thread.run(threads).await.map_err(|_| stopping())?;
+    let (_permit, io_thread) = api.diagnostics.begin()?;
+    let before = io_thread.run(threads).await.map_err(stopping)?;
     let began = api.clock.now();
-    tokio::select! {
-        biased; // Shutdown first.
-        () = api.closing.cancelled() => return Err(stopping()),
-        () = api.clock.sleep(Duration::from_millis(duration_ms)) => {}
-    }
-    let after = io_thread.run(threads).await.map_err(|_| stopping())?;
+    measure_for(api, duration_ms).await?;
+    let after = io_thread.run(threads).await.map_err(stopping)?;
     let took = api.clock.now().since(began);
     reply(ProfileAnswer {
         duration_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
         threads: difference(&before, after),
     })
+}
+
+pub(super) async fn cpu_profile(call: ApiRequest) -> Result<Response, Error> {
+    let (api, most) = (&call.api, PROFILE_MS_MAX / 1_000);
+    let seconds = call.get(&PROFILE_SECONDS).map_or(most, NonZeroU64::get);
+    if seconds > most {
+        return Err(invalid(format!("`seconds` must be at most {most}")));
+    }
+    let (_permit, io_thread) = api.diagnostics.begin()?;
+    let begun = io_thread.run(profiler(api)?.begin_cpu).await;
+    let end = begun.map_err(stopping)?.map_err(no_profile)?;
+    measure_for(api, seconds * 1_000).await?;
+    pprof_response(io_thread.run(end).await.map_err(stopping)?)
+}
+
+pub(super) async fn heap_profile(call: ApiRequest) -> Result<Response, Error> {
+    let (_permit, io_thread) = call.api.diagnostics.begin()?;
+    let profile = io_thread.run(profiler(&call.api)?.heap).await;
+    pprof_response(profile.map_err(stopping)?)
+}
+
+fn profiler(api: &Api) -> Result<Profiler, Error> {
+    let missing = || no_profile("only a manager with its own process has profiles".to_owned());
+    api.process.profiler.ok_or_else(missing)
+}
+
+fn pprof_response(profile: Profile) -> Result<Response, Error> {
+    let (kind, body) = ("application/octet-stream", profile.map_err(no_profile)?);
+    Ok(content_response(StatusCode::OK, kind, body.into()))
+}
+
+fn no_profile(why: String) -> Error {
+    Error::new(Code::Conflict, why)
+}
+
+fn stopping<E>(_: E) -> Error {
+    Error::new(Code::ShuttingDown, "this node is stopping")
+}
+
+async fn measure_for(api: &Api, duration_ms: u64) -> Result<(), Error> {
+    let measuring = api.clock.sleep(Duration::from_millis(duration_ms));
+    let measured = api.closing.run_until_cancelled(measuring).await;
+    measured.ok_or(()).map_err(stopping)
 }
 
 /// What each thread has used between two measurements, the busiest first.

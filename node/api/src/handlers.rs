@@ -252,6 +252,8 @@ handlers! {
     ShowStats => health::stats,
     ShowManagerLog => super::diagnostics::log,
     ShowProfile => super::diagnostics::profile,
+    ShowCpuProfile => super::diagnostics::cpu_profile,
+    ShowHeapProfile => super::diagnostics::heap_profile,
     ShowOpenapi => health::openapi,
 
     RunbookListNodes => cluster::nodes,

@@ -46,10 +46,11 @@ pub(super) async fn health(call: ApiRequest) -> Result<Reply<ManagersHealthAnswe
         }
     });
     let fleet = api.handle.fleet();
-    let (managers, contacts, failing) = futures::join!(
+    let (managers, contacts, failing, of_workers) = futures::join!(
         futures::future::join_all(asked),
         LastContacts::ask(&call),
         traffic::failing_services(api, &fleet),
+        traffic::worker_conditions(api, &fleet),
     );
     let mut found = of_managers(&managers);
     found.extend(conditions::of_cluster(
@@ -57,7 +58,7 @@ pub(super) async fn health(call: ApiRequest) -> Result<Reply<ManagersHealthAnswe
         &api.handle.fleet(),
         &contacts.silent(),
     ));
-    found.extend(failing);
+    found.extend(failing.into_iter().chain(of_workers));
     found.sort_by_key(|one| one.kind);
     let (headline, kinds) = (
         headline(&found, status.leader.0 != 0),

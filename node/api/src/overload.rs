@@ -85,7 +85,10 @@ pub(super) fn is_low(route: &Route) -> bool {
 /// Whether a request may wait for long without work. It counts only for the rate.
 fn mostly_waits(route: &Route) -> bool {
     route.class == Kind::Stream
-        || matches!(route.id, Id::ReadRecords | Id::ShowExec | Id::ShowProfile)
+        || matches!(
+            route.id,
+            Id::ReadRecords | Id::ShowExec | Id::ShowProfile | Id::ShowCpuProfile
+        )
 }
 
 #[cfg(test)]

@@ -52,7 +52,8 @@ async fn sample(api: &Api, fleet: &Fleet, trials: &mut Trials) {
         let service = &fleet.view.services[id];
         subjects.push((service, *hold, subject(fleet, service, *hold), trial));
     }
-    let mut reports = unordered_reports(api, fleet);
+    let services = subjects.iter().map(|(service, ..)| service.id).collect();
+    let mut reports = unordered_reports(api, fleet, &services);
     let (mut asked, mut read, mut last_error) = (0, BTreeSet::new(), None);
     while let Some((worker, report)) = reports.next().await {
         asked += 1;

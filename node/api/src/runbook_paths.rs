@@ -33,7 +33,7 @@ const PATHS: &[(&str, &str)] = &[
     ),
     (
         "/debug/pprof",
-        "for processor time by thread, use GET /v1/admin/profile with `duration_ms`; by function, `perf record --pid PID` on the node; for memory, GET /stats",
+        "use GET /debug/pprof/profile or /debug/pprof/heap; for threads, GET /v1/admin/profile with `duration_ms`",
     ),
 ];
 

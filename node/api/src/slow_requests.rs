@@ -33,8 +33,10 @@ impl SlowRequests {
         (status, took): (u16, Duration),
         now_ms: u64,
     ) {
-        let waits =
-            || route.has(&WAIT_MS.info) || [Id::ReadSiteKeys, Id::ShowProfile].contains(&route.id);
+        let waits = || {
+            route.has(&WAIT_MS.info)
+                || [Id::ReadSiteKeys, Id::ShowProfile, Id::ShowCpuProfile].contains(&route.id)
+        };
         if took < SLOW || route.class == Class::Stream || waits() {
             return;
         }

@@ -19,9 +19,10 @@ use fleet::Fleet;
 use futures::{Stream, StreamExt, stream};
 use identity::rights::{Kind, Needed, Object, Role};
 use scheduler::model::{Service, Status, Worker};
+use serde::de::DeserializeOwned;
 use service::latency::Histogram;
 use service::slo::Tally;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Workers that are asked at the same time.
@@ -32,11 +33,15 @@ const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const HEALTH_STEP: Duration = Duration::from_secs(1);
 /// Fewer failed calls in a minute are no condition of health.
 const FAILED_CALLS_MIN: u64 = 3;
+/// Longest text of a worker in a condition, characters.
+const PROBLEM_CHARS_MAX: usize = 300;
+/// Services that fit into the head of a request to a worker.
+const NAMED_MAX: usize = 300;
 /// Path of the worker's own API.
 const TARGET: &str = "/v1/traffic";
 
 /// The name of a worker, and what it has counted.
-type Report = (String, Result<WorkerTraffic, Error>);
+type Report<T = WorkerTraffic> = (String, Result<T, Error>);
 
 pub(super) async fn traffic(call: ApiRequest) -> Result<Reply<TrafficAnswer>, Error> {
     let (fleet, _) = read(&call).await?;
@@ -94,7 +99,7 @@ pub(super) async fn roots(
     if !spec.is_reachable() && spec.upstreams.is_empty() {
         return Ok((Vec::new(), 0));
     }
-    let asking = requests(&call.api, fleet);
+    let asking = requests::<WorkerTraffic>(&call.api, fleet, TARGET.to_owned());
     let (mut map, mut unread) = (CallMap::default(), asking.len());
     let reports = stream::iter(asking).buffer_unordered(ASKED_MAX);
     let mut reports = reports.take_until(call.api.clock.sleep(EXPLAIN_TIMEOUT));
@@ -133,6 +138,33 @@ pub(super) async fn calls(call: ApiRequest) -> Result<Reply<CallsAnswer>, Error>
     })
 }
 
+/// What only the workers themselves know: their disks, and their ports.
+pub(super) async fn worker_conditions(api: &Api, fleet: &Fleet) -> Vec<HealthCondition> {
+    #[derive(Default, serde::Deserialize)]
+    struct Health {
+        disk: Option<String>,
+        unpublished: Vec<String>,
+    }
+    let asking = requests::<Health>(api, fleet, "/health".to_owned());
+    let answers = stream::iter(asking).buffer_unordered(ASKED_MAX);
+    let (mut answers, mut found) = (answers.take_until(api.clock.sleep(HEALTH_STEP)), Vec::new());
+    while let Some((name, health)) = answers.next().await {
+        let Health { disk, unpublished } = health.unwrap_or_default();
+        let disk = disk.map(|why| (ConditionKind::WorkerDiskFull, why));
+        let port = unpublished.into_iter().next();
+        for (kind, why) in disk
+            .into_iter()
+            .chain(port.map(|why| (ConditionKind::WorkerDegraded, why)))
+        {
+            let why = why.chars().filter(|one| !one.is_control());
+            let why: String = why.take(PROBLEM_CHARS_MAX).collect();
+            found.push(kind.of(&name, format!("worker {name}: {why}")));
+        }
+    }
+    found.sort_by(|a, b| a.object.cmp(&b.object));
+    found
+}
+
 /// The services whose calls fail now. Workers count by the minute, so a second look tells whether
 /// the failures go on.
 pub(super) async fn failing_services(api: &Api, fleet: &Fleet) -> Vec<HealthCondition> {
@@ -141,13 +173,15 @@ pub(super) async fn failing_services(api: &Api, fleet: &Fleet) -> Vec<HealthCond
         return Vec::new();
     }
     let first = count_calls(api, fleet).await;
-    if first.values().all(|(_, recent)| recent.bad == 0) {
+    if first.values().all(|(_, recent, _)| recent.bad == 0) {
         return Vec::new();
     }
     api.clock.sleep(HEALTH_STEP).await;
     let mut sums: BTreeMap<ServiceId, [Tally; 2]> = BTreeMap::new();
-    for (key, (all, recent)) in count_calls(api, fleet).await {
-        let (before, _) = first.get(&key).copied().unwrap_or((all, recent));
+    let mut hanging = BTreeSet::new();
+    for (key, (all, recent, hangs)) in count_calls(api, fleet).await {
+        let before = first.get(&key).map_or(all, |(before, ..)| *before);
+        hanging.extend(hangs.then_some(key.1));
         let [now, minute] = sums.entry(key.1).or_default();
         *now += Tally {
             calls: all.calls.saturating_sub(before.calls),
@@ -158,7 +192,7 @@ pub(super) async fn failing_services(api: &Api, fleet: &Fleet) -> Vec<HealthCond
     let condition = |(id, [now, minute]): (ServiceId, [Tally; 2])| {
         // Without new calls, a service that has only failed still does.
         let goes_on = has_errors(now) || now.calls == 0 && minute.bad == minute.calls;
-        let fails = goes_on && minute.bad >= FAILED_CALLS_MIN;
+        let fails = (goes_on || hanging.contains(&id)) && minute.bad >= FAILED_CALLS_MIN;
         let (name, Tally { calls, bad }) = (name_of(fleet, id).filter(|_| fails)?, minute);
         let message = format!("calls to service {name} fail: {bad} of {calls} in the last minute");
         Some(ConditionKind::CallsFail.of(name, message))
@@ -166,17 +200,24 @@ pub(super) async fn failing_services(api: &Api, fleet: &Fleet) -> Vec<HealthCond
     sums.into_iter().filter_map(condition).collect()
 }
 
-/// All calls and those of the last minute, by worker and service.
-async fn count_calls(api: &Api, fleet: &Fleet) -> BTreeMap<(String, ServiceId), (Tally, Tally)> {
-    let mut counts: BTreeMap<_, (Tally, Tally)> = BTreeMap::new();
-    let mut reports = unordered_reports(api, fleet).take_until(api.clock.sleep(HEALTH_STEP));
+/// By worker and service: all calls, those of the last minute, and whether it seems to hang. Then
+/// the last calls have failed and the next ones wait, so a second may pass without a failure.
+async fn count_calls(
+    api: &Api,
+    fleet: &Fleet,
+) -> BTreeMap<(String, ServiceId), (Tally, Tally, bool)> {
+    let mut counts: BTreeMap<_, (Tally, Tally, bool)> = BTreeMap::new();
+    let reports = unordered_reports(api, fleet, &BTreeSet::new());
+    let mut reports = reports.take_until(api.clock.sleep(HEALTH_STEP));
     while let Some((worker, report)) = reports.next().await {
         for called in report.unwrap_or_default().services {
-            let (all, recent) = counts.entry((worker.clone(), called.service)).or_default();
+            let (all, recent, hangs) = counts.entry((worker.clone(), called.service)).or_default();
+            let is_waiting = called.tasks.iter().any(|task| task.open > 0);
             for one in &called.callers {
                 let (calls, bad) = (one.calls, one.errors);
                 *all += Tally { calls, bad };
                 *recent += one.recent;
+                *hangs |= is_waiting && one.errors_in_row >= FAILED_CALLS_MIN;
             }
         }
     }
@@ -185,28 +226,47 @@ async fn count_calls(api: &Api, fleet: &Fleet) -> BTreeMap<(String, ServiceId), 
 
 /// Asks each worker that is not down.
 pub(super) fn reports(api: &Api, fleet: &Fleet) -> impl Stream<Item = Report> + Unpin {
-    stream::iter(requests(api, fleet)).buffered(ASKED_MAX)
+    stream::iter(requests(api, fleet, TARGET.to_owned())).buffered(ASKED_MAX)
 }
 
-/// As [`reports`], in any order: a silent worker does not delay those after it.
-pub(super) fn unordered_reports(api: &Api, fleet: &Fleet) -> impl Stream<Item = Report> + Unpin {
-    stream::iter(requests(api, fleet)).buffer_unordered(ASKED_MAX)
+/// As [`reports`], in any order: a silent worker does not delay those after it. If `services` names
+/// some, the others may be left out.
+pub(super) fn unordered_reports<'a>(
+    api: &'a Api,
+    fleet: &'a Fleet,
+    services: &BTreeSet<ServiceId>,
+) -> impl Stream<Item = Report> + Unpin + use<'a> {
+    let ids: Vec<String> = services.iter().map(|id| id.0.to_string()).collect();
+    let target = match (1..=NAMED_MAX).contains(&ids.len()) {
+        true => format!("{TARGET}?services={}", ids.join(",")),
+        false => TARGET.to_owned(),
+    };
+    stream::iter(requests(api, fleet, target)).buffer_unordered(ASKED_MAX)
 }
 
-fn requests(api: &Api, fleet: &Fleet) -> Vec<impl Future<Output = Report>> {
+fn requests<T: DeserializeOwned>(
+    api: &Api,
+    fleet: &Fleet,
+    target: String,
+) -> Vec<impl Future<Output = Report<T>>> {
     let workers = fleet.view.workers.values();
     let mut asking = Vec::new();
     for worker in workers.filter(|worker| worker.status != Status::Down) {
-        asking.push(report(api, fleet, worker));
+        asking.push(report(api, fleet, worker, target.clone()));
     }
     asking
 }
 
-async fn report(api: &Api, fleet: &Fleet, worker: &Worker) -> Report {
+async fn report<T: DeserializeOwned>(
+    api: &Api,
+    fleet: &Fleet,
+    worker: &Worker,
+    target: String,
+) -> Report<T> {
     let details = fleet.worker_details.get(&worker.id);
     let address = details.map_or("", |details| details.address.as_str());
     let to = (worker.id, worker.name.as_str(), address);
-    let response = read_json(api, to, TARGET.to_owned()).await;
+    let response = read_json(api, to, target).await;
     (worker.name.clone(), response)
 }
 

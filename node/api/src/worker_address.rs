@@ -2,19 +2,34 @@
 //! their tasks from programs on their own loopback. The log cannot decide this, because it does not
 //! know where a registration came from.
 
+use super::Api;
+use super::logs::exchange;
 use base::error::{Code, Error};
+use bytes::Bytes;
 use fleet::Fleet;
+use fleet::command::MachineInfo;
 use fleet::worker_protocol::RegisterCall;
+use http::Request;
+use http::header::HOST;
+use proxy::allowed_ips;
+use rt::connection::{Connection, Outgoing};
+use serde_json::Value;
 use std::net::IpAddr;
+use std::time::Duration;
+
+/// How long a worker may take to answer at its address.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest accepted answer there, bytes.
+const HEALTH_BYTES_MAX: usize = 256 << 10;
 
 /// Checks the address in a registration that comes from `caller`. `caller` and `managers` are
-/// `host:port`.
+/// `host:port`. Returns true if the address is new, and may be that of another machine.
 pub(super) fn check_address(
     call: &RegisterCall,
     caller: &str,
     managers: &[String],
     fleet: &Fleet,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     let (machine, identity) = (&call.machine, call.worker_state.identity);
     let is_manager = |from| managers.iter().any(|one| ip(one) == Some(from));
     let is_remote = ip(caller).is_some_and(|from| !from.is_loopback() && !is_manager(from));
@@ -23,8 +38,11 @@ pub(super) fn check_address(
     let is_known = details.is_some_and(|one| {
         one.incarnation == identity.incarnation && one.address == machine.address
     });
-    if !is_remote || is_known || !reaches_loopback(&machine.address) {
-        return Ok(());
+    if !is_remote || is_known {
+        return Ok(false);
+    }
+    if !reaches_loopback(&machine.address) {
+        return Ok(ip(&machine.address) != ip(caller));
     }
     let (name, address) = (machine.name.escape_debug(), machine.address.escape_debug());
     let message = format!(
@@ -34,6 +52,32 @@ pub(super) fn check_address(
         "start it with an address that managers can reach (--listen, --advertise); \
          on the machine of a manager, it can also join through 127.0.0.1",
     ))
+}
+
+/// Checks that the worker itself answers at its address. Other workers forward calls to that host,
+/// so a worker could otherwise lead them to any machine of the network.
+pub(super) async fn confirm_address(api: &Api, machine: &MachineInfo) -> Result<(), Error> {
+    let (name, address, env) = (&machine.name, &machine.address, &api.dialer);
+    let asking = async {
+        let request = Request::get("/health").header(HOST, address);
+        let request = request.body(Outgoing::new(Bytes::new()));
+        let request = request.map_err(|error| error.to_string())?;
+        let stream = env.net.connect_if(address, allowed_ips(false, false)).await;
+        let stream = stream.map_err(|error| error.to_string())?;
+        let connection = Connection::over(stream, &env.tasks).await?;
+        let response = exchange(connection, request, HEALTH_BYTES_MAX).await?;
+        Ok::<Value, String>(serde_json::from_slice(&response.body).unwrap_or_default())
+    };
+    match api.clock.timeout(CONFIRM_TIMEOUT, asking).await {
+        Ok(Ok(health)) if health["worker"] == name.as_str() => Ok(()),
+        // Without the reason, which would tell the caller what runs there.
+        _ => {
+            let (name, address) = (name.escape_debug(), address.escape_debug());
+            let message = format!("worker {name} does not answer at its address {address}");
+            let hint = "start it with an address that managers can reach (--listen, --advertise)";
+            Err(Error::new(Code::InvalidArgument, message).hint(hint))
+        }
+    }
 }
 
 /// Whether a connection to `address` stays on the machine that opens it, as far as its text shows.

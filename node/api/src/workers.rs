@@ -4,11 +4,12 @@
 use super::reply::{Reply, reply};
 use super::request::ApiRequest;
 use super::worker_access::{check_incarnation, proven_authority};
-use super::worker_address::check_address;
+use super::worker_address::{check_address, confirm_address};
 use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, ENDPOINTS_INDEX, EPOCH, WAIT_MS, WORKER};
 use base::error::{Code, Error};
 use base::types::WorkerId;
 use fleet::Fleet;
+use fleet::access::AuthMode;
 use fleet::command::WorkerReports;
 use fleet::report::Observation;
 use fleet::worker_protocol;
@@ -37,12 +38,16 @@ pub(super) async fn register(
     let request = body.signing_request.clone();
     let handle = call.api.handle.clone();
     let managers = manager_addresses(&handle.status());
-    check_address(
+    let is_unproven = check_address(
         &body,
         call.connected.connection.address(),
         &managers,
         &handle.fleet(),
     )?;
+    // Otherwise anybody can run anything on the workers.
+    if is_unproven && handle.auth_mode() == AuthMode::Required {
+        confirm_address(&call.api, &body.machine).await?;
+    }
     let registration = worker_protocol::Call::Register(Box::new(body));
     let mut answer = handle.dispatch(None, registration, call.timeout()).await?;
     if let worker_protocol::Reply::Registered {

@@ -66,8 +66,7 @@ list. The update fails if somebody else changes the service at the same time.")]
     Update(Box<Update>),
     /// Roll back to the previous version, or to an earlier one
     ///
-    /// The service keeps its replicas, and limits for calls that were set after the last rollout
-    /// began.
+    /// The service keeps its replicas, and limits for calls that were set without a rollout.
     Rollback {
         /// The service
         name: String,

@@ -72,7 +72,8 @@ const ROUTED: &str = "
     GET /admin/cluster/members | POST /admin/cluster/leave | GET /admin/topics
     GET /admin/partitions | GET /admin/partitions/health | POST /admin/partitions/rebalance
     GET /admin/partitions/rebalance-status | POST /admin/brokers/2/drain
-    GET /admin/brokers/2/partitions | GET /admin/metadata/export | POST /admin/readonly";
+    GET /admin/brokers/2/partitions | GET /admin/metadata/export | POST /admin/readonly
+    GET /debug/pprof/profile | GET /debug/pprof/profile?seconds=30 | GET /debug/pprof/heap";
 
 /// Requests whose error says what to use.
 const HINTED: &str = "
@@ -81,7 +82,6 @@ const HINTED: &str = "
     GET /resilience/circuit-breakers
     POST /admin/storage/compact | POST /admin/storage/compact?aggressive=true
     POST /admin/storage/rebuild-index | POST /admin/quotas
-    GET /debug/pprof/profile | GET /debug/pprof/profile?seconds=30 | GET /debug/pprof/heap
     GET /debug/pprof/goroutine?debug=2";
 
 fn items(list: &str) -> impl Iterator<Item = &str> {

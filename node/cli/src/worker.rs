@@ -73,6 +73,10 @@ pub struct Start {
     /// Ports for tasks behind published ports; other workers must reach them
     #[arg(long, value_name = "FIRST-LAST", value_parser = port_range, default_value = "20000-29999")]
     pub task_ports: RangeInclusive<u16>,
+    /// Ports of other programs on this machine. No service is published on them here, also while
+    /// they are free
+    #[arg(long, value_delimiter = ',', value_name = "PORT,...")]
+    pub reserved_ports: Vec<u16>,
     /// Networks that may connect to the task ports of containers, besides the advertised addresses
     /// of workers
     #[arg(long, value_delimiter = ',', value_name = "CIDR,...")]
@@ -209,6 +213,7 @@ fn worker_options(start: Start, token: Option<String>) -> Result<WorkerOptions, 
             hosts: start.hosts,
             publish_host,
             task_ports: start.task_ports,
+            reserved_ports: start.reserved_ports,
         },
         stop_tasks: start.stop_tasks,
         network: NetworkConfig {

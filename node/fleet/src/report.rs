@@ -67,6 +67,9 @@ pub struct Exit {
     /// Whether it was killed because it exceeded its memory limit.
     #[serde(default)]
     pub oom: bool,
+    /// Whether it was killed to free the worker's disk of its files outside volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub evicted: bool,
 }
 
 impl Exit {
@@ -75,6 +78,7 @@ impl Exit {
         code: None,
         signal: None,
         oom: false,
+        evicted: false,
     };
 
     pub fn is_success(self) -> bool {
@@ -85,6 +89,9 @@ impl Exit {
     pub fn describe(self) -> String {
         match self {
             Exit { oom: true, .. } => "exceeded its memory limit and was killed".to_owned(),
+            Exit { evicted: true, .. } => {
+                "was killed to free its worker's disk: it had most files outside volumes".to_owned()
+            }
             Exit {
                 code: Some(code), ..
             } => format!("exited with code {code}"),

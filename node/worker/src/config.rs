@@ -24,6 +24,8 @@ pub struct WorkerConfig {
     pub publish_host: String,
     /// Ports for tasks behind published ports.
     pub task_ports: RangeInclusive<u16>,
+    /// Ports of other programs, on which no service is published here.
+    pub reserved_ports: Vec<u16>,
 }
 
 /// Default of [`WorkerConfig::task_ports`]: below the ports that systems use for outgoing

@@ -122,6 +122,11 @@ pub trait Executor: Send + Sync {
         Box::pin(async { false })
     }
 
+    /// Says so if a disk of its tasks is full.
+    fn full_disk(&self) -> BoxFuture<'static, Option<String>> {
+        Box::pin(async { None })
+    }
+
     /// Starts an operator's program in a running attempt, and returns its id.
     fn start_exec(
         &self,

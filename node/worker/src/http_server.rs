@@ -53,6 +53,9 @@ const TAIL_LINES: usize = 100;
 /// The paths of this server, for hints in errors.
 const ROUTES: &str = "/health, /metrics, /v1/tasks, /v1/tasks/{id}/logs, /v1/images, /v1/usage, /v1/traffic and /v1/serving";
 
+/// How long health and metrics wait for the free space of the disks.
+const DISK_WAIT_MAX: Duration = Duration::from_millis(300);
+
 type HttpResponse = Response<Full<Bytes>>;
 
 /// Shared state of all requests.
@@ -183,7 +186,7 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         ["v1", "usage"] => usage::measure(server)
             .await
             .map(|usage| json_answer(&json!(usage))),
-        ["v1", "traffic"] => traffic(server).await,
+        ["v1", "traffic"] => traffic(server, query).await,
         ["v1", "tasks", id, "logs"] => logs(server, id, query).await,
         _ => {
             let error = Error::new(Code::NotFound, format!("unknown path {path}"));
@@ -225,7 +228,8 @@ async fn restart(
 /// `GET /health`: 200 while the worker manages its tasks; the body lists problems.
 async fn health(server: &Server) -> Result<HttpResponse, Error> {
     let status = worker_status(server).await?;
-    let problems = status.problems();
+    let (mut problems, full) = (status.problems(), full_disk(server).await);
+    problems.extend(full.clone());
     let word = match problems.is_empty() {
         true => "healthy",
         false => "degraded",
@@ -242,7 +246,15 @@ async fn health(server: &Server) -> Result<HttpResponse, Error> {
         "reports_waiting": status.reports_waiting,
         "tasks": status.tasks.len(),
         "problems": problems,
+        "disk": full.or(status.unsaved),
+        "unpublished": status.unpublished,
     })))
+}
+
+/// None also if the disk does not answer at once.
+async fn full_disk(server: &Server) -> Option<String> {
+    let asking = server.executor.full_disk();
+    server.clock.timeout(DISK_WAIT_MAX, asking).await.ok()?
 }
 
 async fn tasks(server: &Server) -> Result<HttpResponse, Error> {
@@ -253,15 +265,24 @@ async fn tasks(server: &Server) -> Result<HttpResponse, Error> {
     Ok(json_answer(&answer))
 }
 
-async fn traffic(server: &Server) -> Result<HttpResponse, Error> {
+async fn traffic(server: &Server, query: &str) -> Result<HttpResponse, Error> {
     let traffic = server.proxy.traffic().await;
-    let traffic = traffic.map_err(|why| Error::new(Code::Timeout, why))?;
+    let mut traffic = traffic.map_err(|why| Error::new(Code::Timeout, why))?;
+    if let Some(ids) = query.strip_prefix("services=") {
+        let ids: Result<Vec<u64>, _> = ids.split(',').map(str::parse).collect();
+        let invalid = |_| Error::new(Code::InvalidArgument, "`services` must be a list of ids");
+        let ids = ids.map_err(invalid)?;
+        traffic.services.retain(|one| ids.contains(&one.service.0));
+    }
     Ok(json_answer(&json!(traffic)))
 }
 
 /// `GET /metrics`, in the Prometheus text format.
 async fn metrics(server: &Server) -> Result<HttpResponse, Error> {
-    let mut page = page(&worker_status(server).await?);
+    let mut page = page(
+        &worker_status(server).await?,
+        full_disk(server).await.is_some(),
+    );
     page += &usage::metrics(&usage::measure(server).await.unwrap_or_default());
     page += &traffic_report::metrics(&server.proxy.traffic().await.unwrap_or_default());
     Ok(response(
@@ -351,7 +372,7 @@ pub(super) async fn worker_status(server: &Server) -> Result<Status, Error> {
 }
 
 /// The metrics page.
-fn page(status: &Status) -> String {
+fn page(status: &Status, is_disk_full: bool) -> String {
     let mut page = String::new();
     let mut gauge = |name: &str, help: &str, samples: &[(String, f64)]| {
         let mut text = format!("# HELP {name} {help}\n# TYPE {name} gauge\n");
@@ -408,6 +429,11 @@ fn page(status: &Status) -> String {
         "seaworthy_worker_is_unsaved",
         "1 if this worker's state cannot be written, else 0.",
         &one(u64::from(status.unsaved.is_some())),
+    );
+    gauge(
+        "seaworthy_worker_problems",
+        "Disks that are full or fail, and ports, routes and networks that do not work.",
+        &one(u64::from(is_disk_full || status.unsaved.is_some()) + status.unpublished.len() as u64),
     );
     page
 }

@@ -140,6 +140,7 @@ mod restart_request;
 mod running;
 pub mod secret_files;
 mod security;
+mod space;
 pub mod status;
 pub mod task;
 pub mod task_types;

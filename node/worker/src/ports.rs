@@ -31,6 +31,8 @@ pub(super) struct TaskPorts {
     /// Address on which a port is tried.
     host: String,
     range: RangeInclusive<u16>,
+    /// Ports of other programs.
+    reserved: Vec<u16>,
     taken: Arc<Mutex<BTreeMap<u16, TaskId>>>,
 }
 
@@ -47,8 +49,13 @@ impl TaskPorts {
             executor,
             host,
             range,
+            reserved: Vec::new(),
             taken: Arc::default(),
         }
+    }
+
+    pub(super) fn without(self, reserved: Vec<u16>) -> Self {
+        TaskPorts { reserved, ..self }
     }
 
     fn taken(&self) -> MutexGuard<'_, BTreeMap<u16, TaskId>> {
@@ -104,6 +111,15 @@ impl TaskPorts {
     pub(super) async fn choose(&self, assignment: &Assignment) -> Result<Listening, ExecutorError> {
         let (task, spec) = (assignment.task, &assignment.spec);
         self.release(task);
+        let mut own = spec.host_ports();
+        if spec.image.is_some() && matches!(self.networking, Networking::Host(_)) {
+            own.extend(spec.port_targets());
+        }
+        if let Some(port) = own.iter().find(|port| self.reserved.contains(port)) {
+            return Err(temporary_error(format!(
+                "port {port} is reserved on this worker"
+            )));
+        }
         let (network, container) = match (&spec.image, &self.networking) {
             (None, _) => (None, None),
             (Some(_), Networking::Refused(why)) => return Err(temporary_error(why.clone())),
@@ -182,7 +198,7 @@ impl TaskPorts {
         let start = (task.0 as usize + own * PORT_STRIDE) % count;
         let order = (0..count.min(TRIES_MAX)).map(|step| (start + step) % count);
         for port in order.map(|offset| first + offset as u16) {
-            if self.taken().contains_key(&port) {
+            if self.taken().contains_key(&port) || self.reserved.contains(&port) {
                 continue;
             }
             self.taken().insert(port, task);

@@ -20,6 +20,7 @@ use super::executor::{Executor, InputFuture};
 use super::logs::{self, LogPage, LogQuery};
 use super::network::Networking;
 use super::secret_files::{self, SecretDir, SecretFile};
+use super::space::full_disk;
 use super::task_types::{ExecutorError, ProcessHandle, Signal};
 use super::volumes;
 use super::worker_types::RunningAttempt;
@@ -220,10 +221,10 @@ impl ProcessExecutor {
     /// Directories of a task's volumes, by environment variable.
     fn volumes(&self, assignment: &Assignment) -> Result<BTreeMap<String, PathBuf>, ExecutorError> {
         let paths = volumes::paths(&self.dir, assignment)?.into_iter();
-        Ok(paths
-            .zip(&assignment.spec.volumes)
-            .map(|((_, path), mount)| (volume_variable(mount.declared_name()), path))
-            .collect())
+        let files = paths.map(|(_, path)| path.join(volumes::FILES));
+        let mounts = assignment.spec.volumes.iter();
+        let names = mounts.map(|mount| volume_variable(mount.declared_name()));
+        Ok(names.zip(files).collect())
     }
 
     /// Creates the directories of a task's volumes, or returns why they must not be created
@@ -642,6 +643,11 @@ impl Executor for ProcessExecutor {
                 tracing::warn!(%error, "cannot rotate task logs");
             }
         })
+    }
+
+    fn full_disk(&self) -> BoxFuture<'static, Option<String>> {
+        let (io_thread, dir) = (self.io_thread.clone(), self.dir.clone());
+        Box::pin(async move { io_thread.run(move || full_disk(&dir)).await.ok()? })
     }
 
     fn free_space(&self) -> BoxFuture<'static, bool> {

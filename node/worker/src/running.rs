@@ -265,6 +265,7 @@ fn begin(
         healthy,
         taken_out,
         certificates,
+        config.reserved_ports.clone(),
         tables,
     ));
     tasks.spawn(proxy.run(followed));
@@ -290,7 +291,8 @@ fn begin(
             Arc::clone(&executor),
             host,
             config.task_ports,
-        ),
+        )
+        .without(config.reserved_ports),
         serving,
         proxy: Arc::clone(&proxy),
         stop: stop.clone(),

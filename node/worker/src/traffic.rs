@@ -237,6 +237,7 @@ pub(super) async fn make_tables(
     mut local: watch::Receiver<Local>,
     mut down: watch::Receiver<BTreeSet<TaskId>>,
     mut certificates: Certificates,
+    reserved_ports: Vec<u16>,
     tables: watch::Sender<Arc<Table>>,
 ) {
     loop {
@@ -245,6 +246,7 @@ pub(super) async fn make_tables(
             let mut table = catalog.table(&local.borrow_and_update());
             peer_health::take_out(&mut table, &down.borrow_and_update());
             certificates.fill(&mut table, catalog.worker, catalog.services.values());
+            table.remove_ports(&reserved_ports);
             table
         };
         tables.send_if_modified(|known| {

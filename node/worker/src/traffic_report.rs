@@ -37,6 +37,7 @@ fn caller((caller, calls): (Caller, Calls)) -> CallerTraffic {
         caller,
         calls: calls.total,
         errors: calls.errors,
+        errors_in_row: calls.errors_in_row,
         recent: calls.recent,
     }
 }

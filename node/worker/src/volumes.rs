@@ -1,7 +1,8 @@
 //! Volumes on the worker's disk: one directory each, created once.
 //!
 //! ```text
-//! volumes/NAME.TASK          the volume's files; TASK is the first task that used it
+//! volumes/NAME.TASK          the volume; TASK is the first task that used it
+//! volumes/NAME.TASK/_data    its files, as with Docker
 //! volumes-known/NAME.TASK    a record that the directory existed
 //! ```
 //!
@@ -11,9 +12,9 @@
 //! were on an earlier disk of the worker, which managers list in the assignment. The records are
 //! outside of `volumes`, because that may be a separate file system.
 //!
-//! The root of a container can leave setuid programs and devices in a volume. So other users of the
-//! machine cannot enter `volumes`, until a task without an image has a volume: such a task may drop
-//! its privileges, and then must still reach its files.
+//! The root of a container can leave setuid programs and devices in a volume, and set the mode of
+//! `_data`. So other users of the machine cannot enter the directory around it. They can while a
+//! task without an image has the volume: that may drop its privileges, and must reach its files.
 #![expect(
     clippy::disallowed_methods,
     reason = "volume directories; runs on an I/O thread, and on a simulated disk in the simulator"
@@ -32,9 +33,11 @@ use std::path::{Path, PathBuf};
 const RECORDS: &str = "volumes-known";
 /// Contents of the record of a volume that is on another file system than the worker's directory.
 const MOUNTED: &str = "mounted";
-/// Mode of `volumes` while only containers have used it. The runtime mounts as the worker's user.
+/// The directory in a volume that tasks see.
+pub(super) const FILES: &str = "_data";
+/// Mode of the volume of a container. The runtime mounts as the worker's user.
 const CLOSED_MODE: u32 = 0o700;
-/// Its mode after that.
+/// Mode of other volumes, and of `volumes`.
 const OPEN_MODE: u32 = 0o711;
 
 /// The names of a task's volumes, with their directories.
@@ -59,8 +62,8 @@ pub(super) fn paths<'a>(
 /// Creates the directories of a task's new volumes. Fails if a directory that existed before is
 /// missing.
 pub(super) fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorError> {
-    for (name, path) in paths(dir, assignment)? {
-        let file_name = assignment.volume_dir(name);
+    for (name, volume) in paths(dir, assignment)? {
+        let (file_name, path) = (assignment.volume_dir(name), volume.join(FILES));
         let note = dir.join(RECORDS).join(&file_name);
         let known = match fs::read_to_string(&note) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -68,6 +71,12 @@ pub(super) fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorEr
         };
         let is_there = path.try_exists();
         if !is_there.map_err(|error| io_error("access", &path, &error))? {
+            if has_files(&volume).unwrap_or(false) {
+                return Err(temporary_error(format!(
+                    "volume {name} has files in {}, but no directory {FILES}: create it, and move them into it",
+                    volume.display()
+                )));
+            }
             let why = match (&known, assignment.lost_volumes.contains(name)) {
                 (Some(_), _) => {
                     "its directory is missing: mount its file system or restore its files"
@@ -83,8 +92,9 @@ pub(super) fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorEr
             }
             fs::create_dir_all(&path).map_err(|error| io_error("create", &path, &error))?;
             // Before the record: after a power loss there must be no record without a directory.
-            disk::sync_dir(&dir.join("volumes"))
-                .map_err(|error| temporary_error(error.to_string()))?;
+            for parent in [&volume, &dir.join("volumes")] {
+                disk::sync_dir(parent).map_err(|error| temporary_error(error.to_string()))?;
+            }
         }
         let device = |path: &Path| {
             let metadata = fs::metadata(path).map_err(|error| io_error("access", path, &error))?;
@@ -109,32 +119,23 @@ pub(super) fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorEr
             disk::replace(&records_dir, &file_name, &temporary, marker.as_bytes())
                 .map_err(|error| temporary_error(error.to_string()))?;
         }
-    }
-    let (volumes, spec) = (dir.join("volumes"), &assignment.spec);
-    // Some file systems have no modes.
-    if !spec.volumes.is_empty()
-        && let Err(error) = set_access(&volumes, spec.image.is_some())
-    {
-        tracing::warn!(%error, path = %volumes.display(), "cannot set the permissions: other users of this machine may be able to use the files of volumes");
+        let mode = match assignment.spec.image {
+            Some(_) => CLOSED_MODE,
+            None => OPEN_MODE,
+        };
+        for (path, mode) in [(&volume, mode), (&dir.join("volumes"), OPEN_MODE)] {
+            // Some file systems have no modes.
+            if let Err(error) = fs::set_permissions(path, fs::Permissions::from_mode(mode)) {
+                tracing::warn!(%error, path = %path.display(), "cannot set the permissions: other users of this machine may be able to use the files of a volume");
+            }
+        }
     }
     Ok(())
 }
 
-/// Sets the mode of the directory `volumes` for a task that uses it.
-fn set_access(volumes: &Path, is_container: bool) -> io::Result<()> {
-    let mode = fs::metadata(volumes)?.mode() & 0o777;
-    let wanted = match (is_container, mode) {
-        (true, OPEN_MODE) => {
-            tracing::warn!(path = %volumes.display(), "tasks without an image have volumes here too, so other users of this machine can run programs that a container leaves in its volume: mount this directory with nosuid,nodev");
-            OPEN_MODE
-        }
-        (true, _) => CLOSED_MODE,
-        (false, _) => OPEN_MODE,
-    };
-    match mode == wanted {
-        true => Ok(()),
-        false => fs::set_permissions(volumes, fs::Permissions::from_mode(wanted)),
-    }
+fn has_files(dir: &Path) -> io::Result<bool> {
+    let is_used = |entry: fs::DirEntry| entry.file_name() != "lost+found";
+    Ok(fs::read_dir(dir)?.flatten().any(is_used))
 }
 
 /// Changes the owner of a task's empty volumes to the task's user. Volumes with files or with
@@ -145,12 +146,9 @@ pub(super) fn set_owner(
     (uid, gid): (u32, u32),
 ) -> Result<(), ExecutorError> {
     for (_, path) in paths(dir, assignment)? {
+        let path = path.join(FILES);
         let given = fs::metadata(&path).and_then(|metadata| {
-            let is_used = |entry: io::Result<fs::DirEntry>| {
-                entry.is_ok_and(|entry| entry.file_name() != "lost+found")
-            };
-            let is_new =
-                (metadata.uid(), metadata.gid()) == (0, 0) && !fs::read_dir(&path)?.any(is_used);
+            let is_new = (metadata.uid(), metadata.gid()) == (0, 0) && !has_files(&path)?;
             // Some file systems have no owners or do not allow changing them; the task may be able
             // to write anyway.
             if is_new && let Err(error) = chown(&path, Some(uid), Some(gid)) {
@@ -176,7 +174,7 @@ mod tests {
     fn a_missing_volume_is_not_created_again() {
         let root = tempfile::tempdir().unwrap();
         let task = assignment(1, writer("data"));
-        let volume = root.path().join("volumes/data");
+        let volume = root.path().join("volumes/data/_data");
         let note = root.path().join(RECORDS).join("data");
         let refused = |task: &Assignment, word: &str| {
             let refusal = make(root.path(), task).unwrap_err();
@@ -207,21 +205,28 @@ mod tests {
         task.lost_volumes.insert("data".to_owned());
         let refusal = make(root.path(), &task).unwrap_err();
         assert!(refusal.message.contains("disk was replaced"), "{refusal:?}");
-        fs::create_dir_all(root.path().join("volumes/data")).unwrap();
+        fs::create_dir_all(root.path().join("volumes/data/_data")).unwrap();
         make(root.path(), &task).unwrap();
     }
 
     #[test]
-    fn other_users_cannot_enter_volumes_until_a_command_has_one() {
+    fn other_users_can_enter_only_the_volumes_of_commands() {
         let root = tempfile::tempdir().unwrap();
-        let mode_after = |image: Option<&str>| {
-            let mut spec = writer("data");
+        for (name, image) in [("a", Some("db")), ("b", None)] {
+            let mut spec = writer(name);
             spec.image = image.map(str::to_owned);
             make(root.path(), &assignment(1, spec)).unwrap();
-            fs::metadata(root.path().join("volumes")).unwrap().mode() & 0o777
-        };
-        assert_eq!(mode_after(Some("db")), 0o700);
-        assert_eq!(mode_after(None), 0o711);
-        assert_eq!(mode_after(Some("db")), 0o711, "the command still runs");
+        }
+        let mode = |path: &str| fs::metadata(root.path().join(path)).unwrap().mode() & 0o777;
+        let modes = ["volumes", "volumes/a", "volumes/b"].map(mode);
+        assert_eq!(modes, [0o711, 0o700, 0o711]);
+    }
+
+    #[test]
+    fn files_that_were_restored_to_the_wrong_place_are_not_hidden() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir_all(root.path().join("volumes/data/base")).unwrap();
+        let refusal = make(root.path(), &assignment(1, writer("data"))).unwrap_err();
+        assert!(refusal.message.contains("move them"), "{refusal:?}");
     }
 }

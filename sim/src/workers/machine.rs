@@ -45,6 +45,7 @@ const KILLED: Exit = Exit {
     code: None,
     signal: Some(9),
     oom: false,
+    evicted: false,
 };
 
 #[derive(Clone)]

@@ -115,6 +115,7 @@ fn config(cluster: &Cluster, number: u32) -> WorkerConfig {
         hosts: Vec::new(),
         publish_host: name,
         task_ports: worker::config::TASK_PORTS,
+        reserved_ports: Vec::new(),
     }
 }
 

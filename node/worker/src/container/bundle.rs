@@ -315,6 +315,7 @@ impl Bundle<'_> {
                 )));
             }
             let source = self.volumes.join(self.assignment.volume_dir(volume));
+            let source = source.join(crate::volumes::FILES);
             let access = if *read_only { "ro" } else { "rw" };
             mounts.push(bind(&source, target, &["rbind", access]));
         }
@@ -537,7 +538,7 @@ mod tests {
             .iter()
             .find(|mount| mount["destination"] == "/data")
             .unwrap();
-        assert_eq!(data["source"], "/w/volumes/d");
+        assert_eq!(data["source"], "/w/volumes/d/_data");
         assert!(
             made["process"]["env"]
                 .as_array()

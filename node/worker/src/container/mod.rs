@@ -43,6 +43,7 @@
 mod archive_tests;
 mod bundle;
 mod download;
+mod eviction;
 mod exec;
 mod files;
 mod health;
@@ -90,7 +91,7 @@ use rt::processes::Usage;
 use rt::processes::{Command, ExitInfo, ProcessId};
 use rt::{Clock, Env, Images, Instant, IoThread, Processes, TaskGroup};
 use service::spec::HealthCheck;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -135,6 +136,8 @@ pub struct ContainerExecutor {
     tasks: TaskGroup,
     /// Results of runtimes that ended before `wait` was called: a container may be short.
     early: Arc<Mutex<BTreeMap<ProcessId, ExitInfo>>>,
+    /// Attempts that were killed for their files, until they have ended.
+    evicted: Arc<Mutex<BTreeSet<Key>>>,
     /// The worker's directory.
     dir: PathBuf,
 }
@@ -172,6 +175,7 @@ impl ContainerExecutor {
             preparing: Preparing::default(),
             tasks: env.tasks(),
             early: Arc::default(),
+            evicted: Arc::default(),
             dir,
         }
     }
@@ -574,7 +578,9 @@ impl Executor for ContainerExecutor {
                 }
             };
             this.clear(key).await;
-            this.process.exit(task, this.mark(key), ended).await
+            let exit = this.process.exit(task, this.mark(key), ended).await;
+            let evicted = this.end_eviction(key).await && !exit.is_success();
+            Exit { evicted, ..exit }
         })
     }
 
@@ -650,6 +656,10 @@ impl Executor for ContainerExecutor {
         })
     }
 
+    fn full_disk(&self) -> BoxFuture<'static, Option<String>> {
+        self.process.full_disk()
+    }
+
     fn free_space(&self) -> BoxFuture<'static, bool> {
         self.process.free_space()
     }
@@ -659,6 +669,7 @@ impl Executor for ContainerExecutor {
         Box::pin(async move {
             this.process.tidy().await;
             this.store.tidy(this.dir.join("tasks")).await;
+            this.evict().await;
         })
     }
 

@@ -31,6 +31,7 @@ use std::path::Path;
 use std::{fs, io};
 
 const LOWER: &str = "lower";
+pub(super) const UPPER: &str = "upper";
 /// Mounts the overlay of the bundle `$0`, and becomes the program in its arguments. Relative paths
 /// need no escaping in the options. Without an index, the mount of the previous attempt may still
 /// be ending.
@@ -119,11 +120,11 @@ fn open_root(bundle: &Path) -> Option<OwnedFd> {
 
 /// Creates the directories of an overlay on the root file system `image`.
 pub(super) fn create(bundle: &Path, image: &Path) -> io::Result<()> {
-    for name in ["upper", "work", ROOTFS] {
+    for name in [UPPER, "work", ROOTFS] {
         fs::create_dir(bundle.join(name))?;
     }
     // The container's `/` has the owner and the mode of the upper layer.
-    let (upper, root) = (bundle.join("upper"), fs::metadata(image)?);
+    let (upper, root) = (bundle.join(UPPER), fs::metadata(image)?);
     chown(&upper, Some(root.uid()), Some(root.gid()))?;
     fs::set_permissions(&upper, root.permissions())?;
     symlink(image, bundle.join(LOWER))

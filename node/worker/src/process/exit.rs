@@ -28,6 +28,7 @@ impl ProcessExecutor {
             code: known.code,
             signal: known.signal,
             oom: ended.oom && known.code != Some(0),
+            evicted: false,
         }
     }
 }

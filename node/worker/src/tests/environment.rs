@@ -399,6 +399,7 @@ impl TestCluster {
             hosts: Vec::new(),
             publish_host: "127.0.0.1".to_owned(),
             task_ports: crate::config::TASK_PORTS,
+            reserved_ports: Vec::new(),
         };
         let executor = Arc::new(self.table.clone());
         start(self.env.clone(), config, self.knobs.clone(), executor).await

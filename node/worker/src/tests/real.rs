@@ -691,7 +691,7 @@ async fn a_process_is_not_started_without_its_volume() {
     let task = Arc::new(assignment(1, spec));
     let handle = worker.start(Arc::clone(&task)).await;
     worker.wait(1, &handle).await;
-    std::fs::remove_dir(worker.root.path().join("volumes/data")).unwrap();
+    std::fs::remove_dir_all(worker.root.path().join("volumes/data")).unwrap();
     let again = worker.executor.start(task, 2, Vec::new()).await;
     let refusal = again.unwrap_err();
     assert!(refusal.message.contains("is missing"), "{refusal:?}");

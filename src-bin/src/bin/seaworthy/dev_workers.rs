@@ -76,6 +76,7 @@ pub(crate) async fn start(
             hosts: Vec::new(),
             publish_host: format!("127.0.0.{number}"),
             task_ports: ::worker::config::TASK_PORTS,
+            reserved_ports: Vec::new(),
         };
         let worker = worker::start(config, Knobs::default(), &means).await?;
         real::raise_open_files();

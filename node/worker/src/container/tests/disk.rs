@@ -54,15 +54,15 @@ async fn a_new_volume_is_owned_by_the_images_user() {
     spec.image = Some("h/web:1".to_owned());
     spec.volumes.push(data());
     let owner = || {
-        let metadata = fs::metadata(worker.path("volumes/data")).unwrap();
+        let metadata = fs::metadata(worker.path("volumes/data/_data")).unwrap();
         (metadata.uid(), metadata.gid())
     };
     let handle = worker.start(Arc::new(assignment(1, spec.clone()))).await;
     worker.wait(1, &handle).await;
     assert_eq!(owner(), (1001, 7));
     // A volume with files keeps its owner.
-    std::os::unix::fs::chown(worker.path("volumes/data"), Some(0), Some(0)).unwrap();
-    fs::write(worker.path("volumes/data/x"), "").unwrap();
+    std::os::unix::fs::chown(worker.path("volumes/data/_data"), Some(0), Some(0)).unwrap();
+    fs::write(worker.path("volumes/data/_data/x"), "").unwrap();
     let handle = worker.start(Arc::new(assignment(2, spec))).await;
     worker.wait(2, &handle).await;
     assert_eq!(owner(), (0, 0));
@@ -76,12 +76,36 @@ async fn a_container_is_not_started_without_its_volume() {
     let writer = Arc::new(writer);
     let handle = worker.start(Arc::clone(&writer)).await;
     worker.wait(1, &handle).await;
-    fs::remove_dir(worker.path("volumes/data")).unwrap();
+    fs::remove_dir_all(worker.path("volumes/data")).unwrap();
     let again = worker.executor.start(writer, 2, Vec::new()).await;
     let refusal = again.unwrap_err();
     let has_text = refusal.message.contains("its directory is missing");
     assert!(has_text && !refusal.is_permanent, "{refusal:?}");
     assert!(!worker.path("volumes/data").exists());
+}
+
+#[tokio::test]
+async fn the_container_with_most_files_is_evicted_and_starts_again() {
+    let worker = TestWorker::new();
+    let mut handles = Vec::new();
+    for task in [1, 2] {
+        handles.push(worker.start(worker.script(task, "sleep 1000")).await);
+        let upper = worker.path(&format!("tasks/{task}/bundle/upper/deep"));
+        fs::create_dir_all(&upper).unwrap();
+        fs::write(upper.join("file"), vec![1; (task as usize) << 20]).unwrap();
+    }
+    worker.executor.evict_above(3 << 20).await;
+    assert_eq!(worker.executor.list_running().await.unwrap().len(), 2);
+    worker.executor.evict_above(1 << 19).await;
+    assert!(worker.wait(2, &handles[1]).await.evicted);
+    assert!(!worker.path("tasks/2/bundle").exists());
+    let again = worker
+        .executor
+        .start(worker.script(2, "true"), 2, Vec::new());
+    let again = again.await.unwrap();
+    assert!(worker.executor.wait(TaskId(2), 2, again).await.is_success());
+    worker.executor.signal(&handles[0], Signal::Kill);
+    assert!(!worker.wait(1, &handles[0]).await.evicted);
 }
 
 #[tokio::test]

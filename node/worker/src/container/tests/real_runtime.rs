@@ -23,8 +23,8 @@ async fn a_real_runtime_behaves_like_the_fake_one() {
     let mut one = assignment(1, worker.spec(&["sh", "-c", script]));
     Arc::make_mut(&mut one.spec).volumes.push(data());
     Arc::make_mut(&mut one.spec).resources.limits.memory_bytes = 64 << 20;
-    fs::create_dir_all(worker.path("volumes/data")).unwrap();
-    fs::write(worker.path("volumes/data/x"), "of the volume\n").unwrap();
+    fs::create_dir_all(worker.path("volumes/data/_data")).unwrap();
+    fs::write(worker.path("volumes/data/_data/x"), "of the volume\n").unwrap();
     let one = Arc::new(one);
     worker.lease(Duration::from_secs(600));
     let handle = worker.start(Arc::clone(&one)).await;
