@@ -199,7 +199,7 @@ pub struct ServiceVersion {
     /// Whether all tasks had this template at some time. True for the first version.
     #[serde(default)]
     pub rolled_out: bool,
-    /// Whether its limits for calls were changed after its template was introduced.
+    /// Whether its limits for calls were last changed without a rollout.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_later_limits: bool,
     /// Shared, because the whole fleet is copied with each entry that changes it.
@@ -463,9 +463,10 @@ impl Service {
     /// stays if the current version was never completely rolled out.
     pub fn set_spec(&mut self, spec: Spec, now_ms: u64) {
         let version = self.current.version + 1;
+        let traffic = self.current.spec.traffic;
+        let has_same_limits = traffic.with_limits_of(&spec.traffic) == traffic;
         if !self.current.spec.needs_rollout(&spec) {
-            let before = self.current.spec.traffic;
-            self.current.has_later_limits |= before.with_limits_of(&spec.traffic) != before;
+            self.current.has_later_limits |= !has_same_limits;
             self.current.version = version;
             self.current.spec = Arc::new(spec);
             return;
@@ -477,7 +478,7 @@ impl Service {
             version,
             template_version,
             rolled_out: back.is_some_and(|previous| previous.rolled_out),
-            has_later_limits: false,
+            has_later_limits: self.current.has_later_limits && has_same_limits,
             spec: Arc::new(spec),
         };
         let before = std::mem::replace(&mut self.current, revision);
@@ -489,8 +490,8 @@ impl Service {
     }
 
     /// The specification with which this service returns to `earlier`. It keeps the number of
-    /// copies, class, feature and objective, and limits for calls that were set after the last
-    /// rollout began: an incident may depend on them.
+    /// copies, class, feature and objective, and limits for calls that were set without a
+    /// rollout: an incident may depend on them.
     pub fn restored(&self, earlier: &Spec) -> Spec {
         let (current, has_port) = (&self.current.spec, earlier.is_reachable());
         let keeps_limits = self.current.has_later_limits && has_port;
