@@ -13,6 +13,7 @@
 mod backup;
 mod backup_topics;
 mod common;
+mod evidence;
 mod fleet;
 mod identity;
 mod kill_nine;

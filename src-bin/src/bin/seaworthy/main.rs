@@ -4,8 +4,8 @@
 //! Reading order: this file; [`server`], a manager and its signals; [`worker`], a worker and its
 //! signals; [`init`], process 1 of a container; [`dev`] with [`dev_workers`], a development
 //! cluster; [`start`], the start of a node; [`restore`] and [`drill`], new clusters from backups;
-//! [`site_drill`] and [`drill_copy`]; [`restart`]; [`witness`]; [`logs`]; [`wal`]. Every command
-//! that a scenario can run is in the crate `cli`.
+//! [`site_drill`] and [`drill_copy`]; [`restart`]; [`witness`]; [`logs`]; [`profiles`]; [`wal`].
+//! Every command that a scenario can run is in the crate `cli`.
 #![expect(
     clippy::disallowed_methods,
     reason = "only the program uses the operating system directly: runtime, files, environment"
@@ -17,6 +17,7 @@ mod drill;
 mod drill_copy;
 mod init;
 mod logs;
+mod profiles;
 mod restart;
 mod restore;
 mod restore_topics;

@@ -57,7 +57,8 @@ pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
         .map_err(|error| Error::local(format!("cannot listen for signals: {error}"), ""))?;
     let knobs = Knobs::default();
     let stop_bound = knobs.stop_timeout + STOP_GRACE;
-    let env = real::env(&config.name).map_err(|error| Error::local(error.to_string(), ""))?;
+    let mut env = real::env(&config.name).map_err(|error| Error::local(error.to_string(), ""))?;
+    env.process.profiler = Some(crate::profiles::PROFILER);
     let clock = env.clock.clone();
     let running = start(Env { recent_log, ..env }, config, knobs)
         .await
