@@ -9,7 +9,7 @@ use crate::Finding;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Licences that are compatible with a program under Apache-2.0.
-pub const LICENCES: [&str; 11] = [
+pub const LICENCES: [&str; 12] = [
     "0BSD",
     "Apache-2.0",
     "Apache-2.0 WITH LLVM-exception",
@@ -19,6 +19,7 @@ pub const LICENCES: [&str; 11] = [
     "CC0-1.0",
     "ISC",
     "MIT",
+    "NCSA",
     "Unicode-3.0",
     "Zlib",
 ];

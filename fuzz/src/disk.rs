@@ -1,204 +1,148 @@
-//! Targets whose input comes from a damaged disk: log records, whole logs, snapshot files.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "writes damaged files to a real disk; never runs in the simulator"
-)]
+//! Targets whose input comes from a damaged disk, or from a storage of backups.
 
-use crate::Target;
-use crate::mutate::Source;
-use base::types::{ClusterId, GroupId, Incarnation, Index, NodeId, Term};
+use crate::parts;
+use backup::Manifest;
 use bytes::Bytes;
 use std::fs;
 use store::snapshot;
-use wal::{Entry, Genesis, HardState, Record, SnapshotMark, Wal};
+use stream_log::compaction::{Pass, Plan, Step};
+use stream_log::{StreamLog, batch, object, records};
+use wal::Wal;
 
-pub const TARGETS: &[Target] = &[
-    Target {
-        name: "wal-record",
-        cost: 1,
-        run: wal_record,
-    },
-    Target {
-        name: "wal-files",
-        cost: 20,
-        run: wal_files,
-    },
-    Target {
-        name: "snapshot",
-        cost: 20,
-        run: snapshot_file,
-    },
+/// The files of the log in the corpus, and the length of its segments.
+const WAL_FILES: [&str; 3] = [
+    "anchor",
+    "00000000000000000001.wal",
+    "00000000000000000002.wal",
 ];
+const WAL_SEGMENT_BYTES: u64 = 16 << 10;
 
-/// The committed log of format version 1: file names and contents.
-const WAL: [(&str, &[u8]); 3] = [
-    (
-        "anchor",
-        include_bytes!("../../node/wal/fixtures/wal-v1/anchor"),
-    ),
-    (
-        "00000000000000000001.wal",
-        include_bytes!("../../node/wal/fixtures/wal-v1/00000000000000000001.wal"),
-    ),
-    (
-        "00000000000000000002.wal",
-        include_bytes!("../../node/wal/fixtures/wal-v1/00000000000000000002.wal"),
-    ),
-];
-
-/// The committed snapshot, whose state has format 2.
-const SNAPSHOT: (&str, &[u8]) = (
-    "00000000000000000120-2.snap",
-    include_bytes!("../../node/store/fixtures/state-3/00000000000000000120-2.snap"),
-);
-
-/// Segment length of the committed log, bytes.
-const SEGMENT_BYTES: u64 = 16 << 10;
-
-/// Records that decode must survive a round trip.
-fn wal_record(source: &mut Source) -> bool {
-    let mut bytes = source.mutated(&[sample_records()]);
-    if !source.one_in(4) {
-        repair(&mut bytes);
+/// The parts are the files of a log. A log that opens must open again, with the same contents.
+pub fn wal_files(input: &[u8]) -> bool {
+    let has_records = wal_records(input);
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    for (name, bytes) in WAL_FILES.iter().zip(parts(input)) {
+        fs::write(dir.path().join(name), bytes).expect("a temporary file");
     }
-    let Ok(records) = wal::decode(Bytes::from(bytes)) else {
+    let verdict = wal::inspect(dir.path()).map(|inspection| inspection.verdict);
+    let options = wal::Options::new(WAL_SEGMENT_BYTES);
+    let Ok((log, first)) = Wal::open(dir.path(), options) else {
+        return has_records;
+    };
+    drop(log);
+    assert_eq!(verdict.ok().as_ref(), Some(&first.verdict));
+    let (_, second) = Wal::open(dir.path(), options).expect("a log that opened opens again");
+    assert_eq!(second.verdict, wal::RecoveryStatus::Clean);
+    assert_eq!(
+        (&second.genesis, &second.groups),
+        (&first.genesis, &first.groups)
+    );
+    first.genesis.is_some()
+}
+
+/// The input is the body of a record. If it decodes, it must survive a round trip.
+fn wal_records(body: &[u8]) -> bool {
+    let head = [body.len() as u32, crc32c::crc32c(body)].map(u32::to_le_bytes);
+    let Ok(records) = wal::decode([head.as_flattened(), body].concat().into()) else {
         return false;
     };
     let mut again = Vec::new();
     for record in &records {
         wal::encode(record, &mut again).expect("a decoded record is short enough to encode");
     }
-    assert_eq!(
-        wal::decode(Bytes::from(again)).as_ref(),
-        Ok(&records),
-        "records survive a round trip"
-    );
+    assert_eq!(wal::decode(again.into()).as_ref(), Ok(&records));
     !records.is_empty()
 }
 
-/// One record of each kind, encoded.
-fn sample_records() -> Vec<u8> {
-    let group = GroupId(0);
-    let entry = |index| Entry {
-        index: Index(index),
-        term: Term(2),
-        kind: 0,
-        context: Bytes::from_static(b"context"),
-        data: Bytes::from_static(b"some data"),
-    };
-    let genesis = Genesis {
-        cluster_id: ClusterId(7),
-        node_id: NodeId(1),
-        incarnation: Incarnation(9),
-        extra: Bytes::from_static(b"extra"),
-    };
-    let state = HardState {
-        term: Term(2),
-        vote: NodeId(1),
-        commit: Index(4),
-    };
-    let records = [
-        Record::Genesis(genesis),
-        Record::HardState { group, state },
-        Record::Entries {
-            group,
-            entries: vec![entry(4), entry(5)],
-        },
-        Record::SnapshotMark {
-            group,
-            mark: SnapshotMark {
-                index: Index(3),
-                term: Term(1),
-            },
-        },
-        Record::Removal { group },
-        Record::Note("a note".to_owned()),
-    ];
-    let mut bytes = Vec::new();
-    for record in &records {
-        wal::encode(record, &mut bytes).expect("a short record encodes");
+/// A batch of records with the right length and checksum.
+pub(crate) fn repaired_batch(bytes: &[u8]) -> Vec<u8> {
+    let mut batch = bytes.to_vec();
+    if let Some(checked) = bytes.get(21..) {
+        batch[8..12].copy_from_slice(&(bytes.len() as u32 - 12).to_be_bytes());
+        batch[17..21].copy_from_slice(&crc32c::crc32c(checked).to_be_bytes());
     }
-    bytes
+    batch
 }
 
-/// Corrects the checksums of all records with plausible lengths, so that mutated records reach the
-/// decoder after the checksum.
-fn repair(bytes: &mut [u8]) {
-    let mut at = 0;
-    while let Some(head) = bytes.get(at..at + 4) {
-        let length = u32::from_le_bytes(head.try_into().expect("four bytes")) as usize;
-        let Some(body) = bytes.get(at + 8..).and_then(|rest| rest.get(..length)) else {
-            return;
-        };
-        let crc = crc32c_bitwise(body);
-        bytes[at + 4..at + 8].copy_from_slice(&crc.to_le_bytes());
-        at += 8 + length;
-    }
-}
-
-/// CRC-32C, computed bit by bit, independently of the product's implementation.
-fn crc32c_bitwise(bytes: &[u8]) -> u32 {
-    let step = |crc: u32, _| (crc >> 1) ^ (0x82f6_3b78 & (crc & 1).wrapping_neg());
-    !bytes
-        .iter()
-        .fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), step))
-}
-
-/// Inspecting a damaged log must not panic, and opening it returns a log or an error. A log that
-/// opens must open again.
-fn wal_files(source: &mut Source) -> bool {
+/// The parts are batches, which are read alone and as a segment. Those that a producer may send are
+/// also appended to a log, which must then be compacted, read and opened again.
+pub fn segments(input: &[u8]) -> bool {
+    let batches: Vec<Vec<u8>> = parts(input).into_iter().map(repaired_batch).collect();
+    let (segment, options) = (batches.concat(), stream_log::Options { segment_bytes: 256 });
+    drop((
+        object::decode_index(input),
+        object::read_block(&segment, 1, 100),
+    ));
+    let _ = (
+        object::find_time(&segment, 0, 5),
+        batch::count_records(&segment),
+    );
     let dir = tempfile::tempdir().expect("a temporary folder");
-    let damaged = source.below(WAL.len());
-    for (at, (name, bytes)) in WAL.iter().enumerate() {
-        if at == damaged && source.one_in(8) {
-            continue; // A missing file.
+    fs::write(dir.path().join("00000000000000000000.log"), &segment).expect("a temporary file");
+    if let Ok(mut log) = StreamLog::open(dir.path(), options, 0..1) {
+        drop((log.read(0, 1 << 20), log.find_time(5)));
+    }
+    let dir = dir.path().join("new");
+    let mut log = StreamLog::open(&dir, options, 0..0).expect("an empty log opens");
+    for mut batch in batches {
+        drop(records::decode(&Bytes::from(batch.clone())));
+        if batch::check_new(&batch).is_ok() {
+            batch::stamp(&mut batch, log.end(), 1);
+            log.append(&batch).expect("a valid batch is appended");
         }
-        let bytes = if at == damaged {
-            source.mutated(&[bytes])
-        } else {
-            bytes.to_vec()
-        };
-        fs::write(dir.path().join(name), bytes).expect("a temporary file");
     }
-    let verdict = wal::inspect(dir.path()).map(|inspection| inspection.verdict);
-    let options = wal::Options::new(SEGMENT_BYTES);
-    let Ok((log, first)) = Wal::open(dir.path(), options) else {
-        return false;
-    };
+    let end = log.end();
+    compact(&mut log).expect("valid batches are compacted");
     drop(log);
-    assert_eq!(
-        verdict.ok().as_ref(),
-        Some(&first.verdict),
-        "inspection and opening agree"
-    );
-    let (_, second) = Wal::open(dir.path(), options).expect("a log that opened opens again");
-    assert_eq!(
-        second.verdict,
-        wal::RecoveryStatus::Clean,
-        "opening repairs the end of the log"
-    );
-    assert_eq!(second.genesis, first.genesis);
-    assert_eq!(second.groups, first.groups, "opening twice changes nothing");
-    true
+    let mut log = StreamLog::open(&dir, options, 0..end).expect("a log opens again");
+    log.find_time(5).expect("an intact log is searched");
+    end > 0
+        && !log
+            .read(0, 1 << 20)
+            .expect("an intact log is read")
+            .is_empty()
 }
 
-/// A changed snapshot must not verify.
-fn snapshot_file(source: &mut Source) -> bool {
+fn compact(log: &mut StreamLog) -> Result<(), stream_log::Error> {
+    log.close_before(log.end())?;
+    log.sync()?;
+    let mut pass = Pass::new(Plan {
+        offsets: 0..log.end(),
+        tombstones_end: 0,
+        aborted: Vec::new(),
+        keys_max: 1_000,
+        period_ms: Some(1_000),
+    });
+    loop {
+        pass.read(log)?;
+        match pass.work()? {
+            Step::Continue => {}
+            Step::Replace(replacement) => log.replace(replacement)?,
+            Step::Done(_) => return Ok(()),
+        }
+    }
+}
+
+/// The input is read as a backup, as its manifest, as its snapshot, and as a part of an archive.
+pub fn backups(input: &[u8]) -> bool {
+    drop(Manifest::decode(input, input.len() as u64));
+    drop(backup::log::decode_entries(input));
+    let _ = backup::manifest::parse_name(&String::from_utf8_lossy(input));
+    let manifest = serde_json::from_slice::<Manifest>(input);
+    if let Ok(manifest) = &manifest {
+        let end = manifest.encode();
+        if let Some(total) = manifest.snapshot_bytes.checked_add(end.len() as u64) {
+            Manifest::decode(&end, total).expect("an encoded manifest decodes");
+        }
+        drop((Manifest::decode(&end, 1), manifest.object_name()));
+    }
     let dir = tempfile::tempdir().expect("a temporary folder");
-    let path = dir.path().join(SNAPSHOT.0);
-    let untouched = source.one_in(8);
-    let bytes = if untouched {
-        SNAPSHOT.1.to_vec()
-    } else {
-        source.mutated(&[SNAPSHOT.1])
-    };
-    fs::write(&path, &bytes).expect("a temporary file");
-    let verified = snapshot::verify(&path).is_ok();
-    assert_eq!(
-        verified,
-        bytes == SNAPSHOT.1,
-        "a snapshot verifies if and only if it is unchanged"
+    let path = dir.path().join("00000000000000000120-2.snap");
+    fs::write(&path, input).expect("a temporary file");
+    let (verified, meta) = (snapshot::verify(&path), snapshot::read_meta(&path));
+    assert!(
+        verified.is_err() || meta.is_ok(),
+        "a valid snapshot is read"
     );
-    drop(snapshot::read_meta(&path)); // Must not panic, but may succeed.
-    verified
+    manifest.is_ok() || verified.is_ok()
 }

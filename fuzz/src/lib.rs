@@ -1,89 +1,69 @@
-//! Fuzz tests for decoders and parsers.
+//! Targets for libFuzzer, through `cargo fuzz`. `ci/fuzz` runs them.
 //!
-//! A [`Target`] is a function that gets random bytes and panics if a property is violated. The
-//! property is never "it succeeds", but "it does not panic, and accepted input is valid". [`run`]
-//! calls it repeatedly. Each iteration uses its own ChaCha stream, derived from target, seed and
-//! iteration, so each failure can be replayed alone with
-//! `cargo run -p fuzz -- TARGET SEED ITERATION`.
+//! A target gets bytes, and panics if a property is violated. The property is never "it succeeds",
+//! but "it does not panic, and accepted input is valid". It returns whether the input was accepted.
+//! Our formats have checksums, so targets correct them first.
 //!
-//! Modules: [`mutate`] generates the input; [`disk`], [`wire`] and [`text`] are the targets, for
-//! files, messages of peers, and text that people write.
-//!
-//! There is no coverage guidance. Our formats have checksums, so the targets start from valid
-//! samples and correct the checksums after a mutation.
+//! `seeds/TARGET` is the corpus from which each run starts, and which a test replays. Add each
+//! input there that has found a bug.
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    clippy::unwrap_used,
+    reason = "targets use real files and runtimes; they never run in the simulator"
+)]
 
 pub mod disk;
-pub mod mutate;
+pub mod manager;
+#[path = "../../node/server/tests/costs/net.rs"]
+mod net;
 pub mod text;
 pub mod wire;
+pub mod witness;
 
-use mutate::Source;
-use std::fmt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::LazyLock;
+use tokio::runtime::{Builder, Runtime};
 
-/// A function to fuzz.
-#[derive(Clone, Copy)]
-pub struct Target {
-    /// Name in commands and failures.
-    pub name: &'static str,
-    /// Cost of an iteration, relative to a decoder in memory. The smoke test divides its iterations
-    /// by this.
-    pub cost: u64,
-    /// Reads input from the source and panics if a property is violated. Returns true if the input
-    /// was accepted.
-    pub run: fn(&mut Source) -> bool,
-}
+/// A name, and its function.
+pub type Target = (&'static str, fn(&[u8]) -> bool);
 
-/// A violated property, and how to reproduce it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    pub target: &'static str,
-    pub seed: u64,
-    pub iteration: u64,
-    /// Message of the panic.
-    pub message: String,
-}
+pub const TARGETS: &[Target] = &[
+    ("backups", disk::backups),
+    ("compose", text::compose),
+    ("config", text::config),
+    ("dns", wire::dns),
+    ("etcd", manager::etcd),
+    ("http_json", text::http_json),
+    ("kafka", manager::kafka),
+    ("peer", wire::peer),
+    ("segments", disk::segments),
+    ("wal_files", disk::wal_files),
+    ("witness", witness::witness),
+];
 
-impl fmt::Display for Failure {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Failure {
-            target,
-            seed,
-            iteration,
-            message,
-        } = self;
-        write!(
-            out,
-            "{target}: {message}\n  reproduce with: cargo run -p fuzz -- {target} {seed} {iteration}"
-        )
+static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    runtime.expect("a runtime starts")
+});
+
+/// Splits an input that has several requests or files.
+fn parts(input: &[u8]) -> Vec<&[u8]> {
+    const SEPARATOR: &[u8] = b"\n--\n";
+    let (mut parts, mut rest) = (Vec::new(), input);
+    while let Some(at) = rest
+        .windows(SEPARATOR.len())
+        .position(|one| one == SEPARATOR)
+    {
+        parts.push(&rest[..at]);
+        rest = &rest[at + SEPARATOR.len()..];
     }
+    parts.push(rest);
+    parts
 }
 
-pub fn targets() -> Vec<Target> {
-    [disk::TARGETS, wire::TARGETS, text::TARGETS].concat()
-}
-
-/// Runs `iterations` of a target and returns how many inputs were accepted. Stops at the first
-/// failure.
-pub fn run(target: Target, seed: u64, iterations: u64) -> Result<u64, Failure> {
-    let accepted = (0..iterations).map(|iteration| run_once(target, seed, iteration));
-    accepted.map(|accepted| accepted.map(u64::from)).sum()
-}
-
-/// Runs one iteration. Returns true if the input was accepted.
-pub fn run_once(target: Target, seed: u64, iteration: u64) -> Result<bool, Failure> {
-    let mut source = Source::new(target.name, seed, iteration);
-    catch_unwind(AssertUnwindSafe(|| (target.run)(&mut source))).map_err(|panic| Failure {
-        target: target.name,
-        seed,
-        iteration,
-        message: message(panic.as_ref()),
-    })
-}
-
-/// The message of a panic.
-fn message(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().cloned();
-    let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-    text.unwrap_or_else(|| "a panic without a message".to_owned())
+/// An environment whose network is in memory. Its listeners get the ports 1, 2 and so on.
+fn env() -> rt::Env {
+    let mut env = rt::real::env("n1").expect("the system has random numbers");
+    env.net = rt::Net::new(net::InMemory::default());
+    env
 }

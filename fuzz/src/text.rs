@@ -1,8 +1,5 @@
-//! Targets whose input comes from a person or a client: configuration, JSON of the HTTP API,
-//! scenarios.
+//! Targets whose input comes from a person or a client.
 
-use crate::Target;
-use crate::mutate::Source;
 use api::txn::txn_command;
 use api_types::cluster::{MemberRequest, TransferRequest};
 use api_types::kv::{LeaseRequest, Record};
@@ -10,81 +7,35 @@ use api_types::txn::TxnRequest;
 use base::config::{Limits, Sources, load};
 use scenarios::Scenario;
 use serde_json::{from_str, to_string};
+use service::Spec;
+use service::project::Project;
 
-pub const TARGETS: &[Target] = &[
-    Target {
-        name: "config",
-        cost: 5,
-        run: config,
-    },
-    Target {
-        name: "http-json",
-        cost: 1,
-        run: http_json,
-    },
-    Target {
-        name: "scenario",
-        cost: 5,
-        run: scenario,
-    },
-];
+/// A file of services, in any format. It is refused with a reason, or has valid services that
+/// managers can read.
+pub fn compose(input: &[u8]) -> bool {
+    let project = Project {
+        ignore_unsupported: true,
+        is_stack: true,
+        name: Some("shop"),
+        ..Project::default()
+    };
+    let read = service::file::read_in("-", &String::from_utf8_lossy(input), &project);
+    assert!(!read.as_ref().is_err_and(Vec::is_empty));
+    for spec in read.iter().flat_map(|file| &file.specs) {
+        let sent = to_string(spec).expect("a service is plain data");
+        assert_eq!(from_str::<Spec>(&sent).ok().as_ref(), Some(spec));
+        drop(spec.check());
+    }
+    read.is_ok()
+}
 
-const CONFIG: &str = r#"
-name = "n1"
-data_dir = "data"
-profile = "edge"
-[listen]
-http = "127.0.0.1:7101"
-peer = "127.0.0.1:7201"
-[[cluster.members]]
-name = "n1"
-peer = "127.0.0.1:7201"
-http = "127.0.0.1:7101"
-[limits]
-key_bytes_max = 4096
-[storage]
-snapshot_entries = 1000
-[log]
-format = "json"
-"#;
-
-const TXN: &str = r#"{
-"compare": [ {"key": "a", "target": "version", "relation": "equal", "number": 0} ],
-"success": [ {"put": {"key": "a", "value": "b", "lease": 0, "prev": true}} ],
-"failure": [ {"get": {"key": "a", "prefix": true}}, {"delete": {"key_base64": "YQ=="}} ]
-}"#;
-
-const SCENARIO: &str = include_str!("../../scenarios/files/leader-crash.toml");
-
-/// Words to insert in the wrong place.
-const WORDS: &[&str] = &[
-    "\"\"",
-    "-1",
-    "0",
-    "18446744073709551615",
-    "18446744073709551616",
-    "1e400",
-    "nan",
-    "true",
-    "null",
-    "[",
-    "]]",
-    "{",
-    "}",
-    "[listen]",
-    "[[cluster.members]]",
-    "=",
-    "\"\u{0}\"",
-    "\"\u{10ffff}\"",
-    "\"127.0.0.1:0\"",
-    "\":99999\"",
-    "'''",
-    "\"\"\"",
-];
-
-/// A configuration loads or is rejected with a reason. A loaded one can be displayed and validated.
-fn config(source: &mut Source) -> bool {
-    let text = source.mutated_text(&[CONFIG], WORDS);
+/// The configuration of a manager, or a scenario. It loads, or is refused with a reason.
+pub fn config(input: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(input).into_owned();
+    if let Ok(scenario) = Scenario::parse(&text) {
+        let again = toml::to_string(&scenario).expect("a scenario is plain data");
+        Scenario::parse(&again).expect("a scenario survives a round trip");
+    }
     let sources = Sources {
         file: Some(("node.toml".to_owned(), text)),
         ..Sources::default()
@@ -106,8 +57,8 @@ fn config(source: &mut Source) -> bool {
 }
 
 /// A request body that parses must survive a round trip.
-fn http_json(source: &mut Source) -> bool {
-    let text = source.mutated_text(&[TXN], WORDS);
+pub fn http_json(input: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(input);
     let request = from_str::<TxnRequest>(&text).ok();
     if let Some(request) = &request {
         let again = to_string(request).expect("a request is plain data");
@@ -125,15 +76,4 @@ fn http_json(source: &mut Source) -> bool {
     drop(from_str::<MemberRequest>(&text));
     drop(from_str::<TransferRequest>(&text));
     request.is_some()
-}
-
-/// A scenario that parses must survive a round trip.
-fn scenario(source: &mut Source) -> bool {
-    let text = source.mutated_text(&[SCENARIO], WORDS);
-    let Ok(scenario) = Scenario::parse(&text) else {
-        return false;
-    };
-    let again = toml::to_string(&scenario).expect("a scenario is plain data");
-    Scenario::parse(&again).expect("a scenario survives a round trip");
-    true
 }

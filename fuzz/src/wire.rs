@@ -1,47 +1,13 @@
-//! Targets whose input comes from a peer or a log entry: frames, messages, commands, outcomes.
+//! Targets whose input comes from a peer, a log entry or a container.
 
-use crate::Target;
-use crate::mutate::Source;
 use base::types::{GroupId, NodeId};
-use bytes::{Bytes, BytesMut};
+use bridge::dns;
+use bytes::BytesMut;
 use prost::Message;
-use state::MemberChange;
-use state::command::{Command, Done, Op, Outcome, Put, PutDone, SessionOpen};
+use state::command::{Command, Outcome};
+use std::net::Ipv4Addr;
 use transport::wire;
-use transport::wire::{Forward, ForwardReply, Kind, PeerRequest, RaftMessage, handshake};
-
-pub const TARGETS: &[Target] = &[
-    Target {
-        name: "frame",
-        cost: 1,
-        run: frames,
-    },
-    Target {
-        name: "raft-message",
-        cost: 1,
-        run: raft_message,
-    },
-    Target {
-        name: "greeting",
-        cost: 1,
-        run: greetings,
-    },
-    Target {
-        name: "forward",
-        cost: 1,
-        run: forwards,
-    },
-    Target {
-        name: "command",
-        cost: 1,
-        run: commands,
-    },
-    Target {
-        name: "outcome",
-        cost: 1,
-        run: outcomes,
-    },
-];
+use transport::wire::{Forward, ForwardReply, RaftMessage, handshake};
 
 /// Longest frame that the targets accept, bytes.
 const FRAME_BYTES_MAX: usize = 4 << 10;
@@ -50,43 +16,56 @@ const FRAME_BYTES_MAX: usize = 4 << 10;
 const PEER: NodeId = NodeId(2);
 const ME: NodeId = NodeId(1);
 
-/// Decodes frames from a stream. Every frame must consume bytes, but not more than available.
-fn frames(source: &mut Source) -> bool {
-    let mut sample = BytesMut::new();
-    for kind in Kind::ALL {
-        let message = handshake::Join {
-            name: "n2".to_owned(),
-            ..Default::default()
-        };
-        wire::frame::encode(&mut sample, kind, &message, FRAME_BYTES_MAX).expect("a short frame");
+/// The input is read as frames, and as each message of peers and of the log.
+pub fn peer(input: &[u8]) -> bool {
+    frames(input);
+    drop(Forward::decode(input).map(Forward::open));
+    drop(ForwardReply::decode(input).map(ForwardReply::open));
+    drop(wire::SnapshotFile::from_data(input));
+    wire::request::error_from_json(&String::from_utf8_lossy(input));
+    let accepted = [
+        raft_message(input),
+        decoded::<handshake::Hello>(input),
+        decoded::<handshake::Welcome>(input),
+        decoded::<handshake::Reject>(input),
+        decoded::<handshake::ProbeAnswer>(input),
+        decoded::<handshake::Join>(input),
+        decoded::<handshake::Joined>(input),
+        decoded::<handshake::JoinAnswer>(input),
+        decoded::<wire::SnapshotRequest>(input),
+        decoded::<wire::SnapshotChunk>(input),
+        decoded::<Command>(input),
+        decoded::<Outcome>(input),
+    ];
+    accepted.contains(&true)
+}
+
+/// A query that parses has responses, and they are no queries.
+pub fn dns(input: &[u8]) -> bool {
+    let Some(query) = dns::Query::parse(input) else {
+        return false;
+    };
+    let _ = dns::name_and_stack(&query.name());
+    let address = Some(Ipv4Addr::LOCALHOST);
+    for response in [query.respond(address), query.respond(None), query.deny()] {
+        let response = response.expect("a query has a response");
+        assert!(response[..2] == input[..2] && dns::Query::parse(&response).is_none());
     }
-    let mut stream = BytesMut::from(source.mutated(&[sample]).as_slice());
-    let whole = stream.len();
-    let mut left = whole;
+    true
+}
+
+/// Every frame must consume bytes.
+fn frames(input: &[u8]) {
+    let (mut stream, mut left) = (BytesMut::from(input), input.len());
     while let Ok(Some(frame)) = wire::frame::decode(&mut stream, FRAME_BYTES_MAX) {
-        assert!(stream.len() < left, "a frame consumes bytes");
-        assert!(
-            frame.payload.len() <= FRAME_BYTES_MAX,
-            "a payload is within its limit"
-        );
+        assert!(stream.len() < left && frame.payload.len() <= FRAME_BYTES_MAX);
         left = stream.len();
     }
-    left < whole
 }
 
 /// An accepted message must name its real sender and receiver, and can be encoded again.
-fn raft_message(source: &mut Source) -> bool {
-    let kinds = source.below(24) as i32;
-    let sample = RaftMessage {
-        kind: kinds,
-        from: PEER.0,
-        to: ME.0,
-        term: 1 + source.below(3) as u64,
-        index: source.below(4) as u64,
-        ..RaftMessage::default()
-    };
-    let bytes = source.mutated(&[sample.encode_to_vec()]);
-    let Ok(wire) = RaftMessage::decode(bytes.as_slice()) else {
+fn raft_message(input: &[u8]) -> bool {
+    let Ok(wire) = RaftMessage::decode(input) else {
         return false;
     };
     round_trip(&wire);
@@ -94,80 +73,11 @@ fn raft_message(source: &mut Source) -> bool {
     let Ok(message) = wire.open(PEER, ME) else {
         return false;
     };
-    assert_eq!(
-        (message.from, message.to),
-        (PEER.0, ME.0),
-        "an accepted message has the right sender and receiver"
-    );
+    assert_eq!((message.from, message.to), (PEER.0, ME.0));
     let again = wire::raft::to_wire(group, &message).expect("an accepted message can be encoded");
-    again
-        .open(PEER, ME)
-        .expect("an encoded message is accepted");
+    let opened = again.open(PEER, ME);
+    opened.expect("an encoded message is accepted");
     true
-}
-
-/// Handshake messages that decode must survive a round trip.
-fn greetings(source: &mut Source) -> bool {
-    let hello = handshake::Hello::default().encode_to_vec();
-    let join = handshake::Join {
-        name: "n2".to_owned(),
-        ..Default::default()
-    }
-    .encode_to_vec();
-    let bytes = source.mutated(&[hello, join]);
-    let accepted = [
-        decoded::<handshake::Hello>(&bytes),
-        decoded::<handshake::Welcome>(&bytes),
-        decoded::<handshake::Reject>(&bytes),
-        decoded::<handshake::ProbeAnswer>(&bytes),
-        decoded::<handshake::Join>(&bytes),
-        decoded::<handshake::Joined>(&bytes),
-        decoded::<handshake::JoinAnswer>(&bytes),
-    ];
-    accepted.contains(&true)
-}
-
-/// A forwarded request decodes to a request or an error.
-fn forwards(source: &mut Source) -> bool {
-    let promote = MemberChange::Promote { id: NodeId(3) };
-    let ask = Forward::new(7, 1_000, PeerRequest::Change(promote)).encode_to_vec();
-    let bytes = source.mutated(&[ask]);
-    let accepted = Forward::decode(bytes.as_slice()).is_ok_and(|forward| forward.open().is_ok());
-    if let Ok(reply) = ForwardReply::decode(bytes.as_slice()) {
-        drop(reply.open());
-    }
-    decoded::<wire::SnapshotRequest>(&bytes);
-    decoded::<wire::SnapshotChunk>(&bytes);
-    drop(wire::SnapshotFile::from_data(&bytes));
-    wire::request::error_from_json(&String::from_utf8_lossy(&bytes));
-    accepted
-}
-
-/// A command in the log.
-fn commands(source: &mut Source) -> bool {
-    let put = Put {
-        key: Bytes::from_static(b"key"),
-        value: Bytes::from_static(b"value"),
-        ..Put::default()
-    };
-    let samples = [Op::Put(put), Op::SessionOpen(SessionOpen {})].map(|op| {
-        let command = Command {
-            time_ms: 1_000,
-            op: Some(op),
-            ..Command::default()
-        };
-        command.encode_to_vec()
-    });
-    decoded::<Command>(&source.mutated(&samples))
-}
-
-/// An outcome stored in a session.
-fn outcomes(source: &mut Source) -> bool {
-    let outcome = Outcome {
-        done: Some(Done::Put(PutDone::default())),
-        ..Outcome::default()
-    };
-    decoded::<Outcome>(&source.mutated(&[outcome.encode_to_vec()]))
 }
 
 /// Decodes a message and checks that it survives a round trip. Returns true if it decoded.

@@ -15,14 +15,14 @@ pub(crate) const QUERY_BYTES_MAX: usize = 1_500;
 const STACKS: &str = ".stack";
 
 /// A query with one question.
-pub(crate) struct Query {
+pub struct Query {
     id: u16,
     wants_recursion: bool,
     question: Question<'static>,
 }
 
 impl Query {
-    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+    pub fn parse(bytes: &[u8]) -> Option<Self> {
         if bytes.len() > QUERY_BYTES_MAX || bytes.get(4..6)? != [0, 1] {
             return None;
         }
@@ -39,7 +39,7 @@ impl Query {
         })
     }
 
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         let labels = self.question.qname.as_bytes();
         labels
             .map(String::from_utf8_lossy)
@@ -48,7 +48,7 @@ impl Query {
     }
 
     /// The response for a name that has this address and no other records; a failure without one.
-    pub(crate) fn respond(&self, address: Option<Ipv4Addr>) -> Option<Vec<u8>> {
+    pub fn respond(&self, address: Option<Ipv4Addr>) -> Option<Vec<u8>> {
         let (question, mut response) = (&self.question, self.reply());
         match (address, question.qtype) {
             (None, _) => *response.rcode_mut() = RCODE::ServerFailure,
@@ -64,7 +64,7 @@ impl Query {
     }
 
     /// The response for a name that does not exist.
-    pub(crate) fn deny(&self) -> Option<Vec<u8>> {
+    pub fn deny(&self) -> Option<Vec<u8>> {
         let mut response = self.reply();
         *response.rcode_mut() = RCODE::NameError;
         response.build_bytes_vec_compressed().ok()
@@ -131,7 +131,7 @@ pub(crate) fn command_resolv_conf(machine: &str, gateway: Ipv4Addr, stack: Optio
 }
 
 /// Splits a name in lower case that has one of these search domains.
-pub(crate) fn name_and_stack(full: &str) -> Option<(&str, Option<&str>)> {
+pub fn name_and_stack(full: &str) -> Option<(&str, Option<&str>)> {
     let name = full.strip_suffix(DOMAIN)?;
     let both = name
         .strip_suffix(STACKS)

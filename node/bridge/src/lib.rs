@@ -27,7 +27,7 @@
 mod conntrack;
 mod control;
 mod datagrams;
-mod dns;
+pub mod dns;
 mod gateway;
 mod host;
 mod host_ports;
