@@ -24,7 +24,7 @@ pub use live::{LiveMeasure, LiveRecord, LiveRun};
 pub use procedure::Procedure;
 pub use registry::{all, find, with_handbook_page};
 pub use sites::{Incident, Sites};
-pub use step::{Action, Crash, CutDirection, CutShape, Step, Target, TokenKind, Trigger};
+pub use step::{Action, Crash, CutDirection, CutShape, Remedy, Step, Target, TokenKind, Trigger};
 pub use streams::{Replica, Streams, Topic};
 pub use sweep::{Cost, Costs, Sweep};
 pub use traffic::{Caller, Entrance, RequestFault};

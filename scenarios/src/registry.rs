@@ -135,6 +135,10 @@ const FILES: &[(&str, &str)] = files![
     "streams-retention",
     "streams-rebalance",
     "streams-long-stall",
+    "remedy-calls",
+    "remedy-services",
+    "remedy-full-keys",
+    "remedy-full-topics",
     "store-stall",
     "streams-broken-link",
     "streams-slow-disk",
@@ -187,6 +191,58 @@ fn read(name: &str, text: &str) -> Scenario {
 
 #[cfg(test)]
 mod tests {
+    use crate::Action;
+    use std::collections::BTreeSet;
+
+    /// Words of commands that change nothing.
+    const READS: &str = "check describe diagnose events explain health info inspect logs ls \
+        partitions ps status verify wal";
+    /// Commands that the simulator runs by itself: in procedures and sites, with auth, and in the
+    /// steps `transfer`, `add_manager` and `remove_manager`.
+    const BUILT_IN: [&str; 9] = [
+        "backup ",
+        "cluster members",
+        "cluster recover",
+        "cluster repair",
+        "cluster restart",
+        "cluster token",
+        "cluster transfer",
+        "cluster upgrade",
+        "site ",
+    ];
+
+    /// The first two words of a command.
+    fn verb(line: &str) -> String {
+        let words = line.split(|one: char| one.is_whitespace() || one == '`');
+        let words: Vec<&str> = words.filter(|word| !word.is_empty()).take(2).collect();
+        words.join(" ")
+    }
+
+    #[test]
+    fn a_scenario_runs_each_command_that_a_page_advises() {
+        let mut run = BTreeSet::new();
+        for step in super::all().into_iter().flat_map(|one| one.step) {
+            match step.action {
+                Action::Command { line, .. } => drop(run.insert(verb(&line))),
+                Action::Remedy(remedy) => run.extend(remedy.lines.iter().map(|line| verb(line))),
+                _ => {}
+            }
+        }
+        let mut untried = Vec::new();
+        for page in super::with_handbook_page() {
+            let advised = page.what_to_do.split("`seaworthy").skip(1).map(verb);
+            // Not a metric, and not a flag.
+            let advised = advised.filter(|verb| verb.starts_with(char::is_alphabetic));
+            untried.extend(advised.filter(|verb| {
+                let reads = verb
+                    .split(' ')
+                    .any(|word| READS.split(' ').any(|one| one == word));
+                !(reads || run.contains(verb) || BUILT_IN.iter().any(|one| verb.starts_with(one)))
+            }));
+        }
+        assert_eq!(untried, [""; 0], "add a step `remedy` for each");
+    }
+
     #[test]
     fn every_scenario_is_complete() {
         for scenario in super::all() {

@@ -188,12 +188,15 @@ pub enum Action {
     Transfer,
     /// An operator runs a command. The production command line runs inside the simulation.
     Command {
-        /// The command line, without `seaworthy`.
+        /// The command line, without `seaworthy`. `< 5KiB` at its end is random text as input.
+        /// `{the worker of NAME}` and `{revision}` are replaced.
         line: String,
         /// Expected exit code, if it is checked.
         #[serde(default)]
         exit: Option<u8>,
     },
+    /// An operator follows advice of the handbook. The run fails unless it helps.
+    Remedy(Remedy),
     /// Hosts are cut off from others. The rest of the network works.
     CutOff {
         who: Target,
@@ -318,12 +321,33 @@ pub enum Action {
     },
 }
 
+/// Commands, and what they must change in the output of another one.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Remedy {
+    /// The commands, as in [`Action::Command`]. Each must succeed.
+    pub lines: Vec<String>,
+    /// The command that shows the symptom, and later the result.
+    pub check: String,
+    /// Text that it prints before, and not afterwards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ends: Option<String>,
+    /// Text that it prints afterwards, and not before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub begins: Option<String>,
+    /// How long the operator waits for the symptom, and then for the result, seconds.
+    pub within_s: u64,
+}
+
 impl Action {
     /// Whether the step disturbs the cluster, rather than using or watching it.
     pub fn is_fault(&self) -> bool {
         !matches!(
             self,
-            Action::Command { .. } | Action::FleetCommand { .. } | Action::Observe { .. }
+            Action::Command { .. }
+                | Action::Remedy(_)
+                | Action::FleetCommand { .. }
+                | Action::Observe { .. }
         )
     }
 

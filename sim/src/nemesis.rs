@@ -1,6 +1,7 @@
 //! Injects faults into simulated nodes, and cleans up after them. [`workloads::nemesis`] decides
-//! when. Disk faults are in [`disks`].
+//! when. Disk faults are in [`disks`], and what operators do in [`commands`].
 
+mod commands;
 mod disks;
 
 use crate::access;
@@ -26,13 +27,6 @@ use workloads::targets::Nodes;
 
 /// Longest time that a power loss waits for a sync to interrupt.
 const SYNC_WAIT: Duration = Duration::from_millis(60);
-
-/// Commands that change the voters.
-const CHANGES: [&str; 3] = [
-    "cluster members promote",
-    "cluster members demote",
-    "cluster members remove",
-];
 
 /// A command that an operator ran.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
@@ -348,6 +342,7 @@ impl Faults {
             }
             Action::Transfer => self.run_command("cluster transfer", None).await,
             Action::Command { line, exit } => self.run_command(line, *exit).await,
+            Action::Remedy(remedy) => self.apply_remedy(remedy).await,
             Action::SegmentRot { topic, replica } => {
                 let (topic, replica) = (*planned.pick(topic, 0), *planned.pick(replica, 1));
                 self.streams()
@@ -637,39 +632,6 @@ impl Faults {
         for name in &names {
             self.cluster.resume(name);
         }
-    }
-
-    /// Runs an operator's command on a separate host.
-    async fn run_command(&self, line: &str, exit: Option<u8>) {
-        let at = self.cluster.recorder.now().saturating_sub(self.start);
-        let asked = self.cluster.recorder.now();
-        let recorder = &self.cluster.recorder;
-        let last_change = recorder.read(|recorded| recorded.oracle.last_change());
-        let (code, output) = crate::operator::run(&self.cluster, line).await;
-        if code == 0 && CHANGES.iter().any(|change| line.starts_with(change)) {
-            recorder.change_reported(last_change);
-        }
-        let took = self.cluster.recorder.now() - asked;
-        self.cluster.recorder.log(
-            "operator",
-            Level::Story,
-            format!("$ seaworthy {line}  -> exit {code}"),
-        );
-        self.cluster.recorder.sometimes("an operator's command ran");
-        if let Some(right) = exit.filter(|right| *right != code) {
-            self.cluster.recorder.fail(format!(
-                "`seaworthy {line}` ended with exit code {code} instead of {right}:\n{output}"
-            ));
-        }
-        let at_ms = u64::try_from(at.as_millis()).unwrap_or(u64::MAX);
-        let run = CommandRun {
-            at_ms,
-            line: line.to_owned(),
-            exit: code,
-            took_ms: took.as_secs_f64() * 1e3,
-            output,
-        };
-        self.lock_commands().push(run);
     }
 
     /// Ends all faults and starts everything that is down.

@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::trace::Level;
+use rand::Rng;
 use rt::TaskGroup;
 use rt::journal::{Event, JournalSink};
 use std::io::{self, Write};
@@ -43,11 +44,26 @@ impl Write for OutputBuffer {
     }
 }
 
+/// The command, and the input that `< 5KiB` at its end stands for: lines of random letters.
+fn split_input<'a>(line: &'a str, env: &rt::Env) -> (&'a str, Vec<u8>) {
+    let split = line.strip_suffix("KiB").and_then(|it| it.rsplit_once('<'));
+    let Some((command, Ok(kib))) = split.map(|(it, kib)| (it, kib.trim().parse::<usize>())) else {
+        return (line, Vec::new());
+    };
+    let mut rng = env.rngs.stream("input");
+    let letter = |at: usize| match at % 4_096 {
+        0 => b'\n',
+        _ => rng.random_range(b'a'..=b'z'),
+    };
+    (command, (1..=kib << 10).map(letter).collect())
+}
+
 /// Runs `seaworthy <line>`; returns exit code and output. The endpoints are all managers. Those
 /// that were removed and still run come first: the operator has not changed the list. The
 /// operator exports the API key and the authority that a command prints.
 pub async fn run(cluster: &Cluster, line: &str) -> (u8, String) {
     let env = cluster.world.env(HOST, NoJournal);
+    let (line, input) = split_input(line, &env);
     let tasks = TaskGroup::default();
     let paper = OutputBuffer::default();
     let mut names = cluster.manager_names();
@@ -62,11 +78,19 @@ pub async fn run(cluster: &Cluster, line: &str) -> (u8, String) {
         Box::new(paper.clone()),
         Box::new(paper.clone()),
     )
-    .variables(cluster.access.variables());
+    .variables(cluster.access.variables())
+    .input(Box::new(io::Cursor::new(input.clone())))
+    .reader(Box::new(move |name| match name {
+        "-" => Ok(input.clone()),
+        _ => Err(io::ErrorKind::NotFound.into()),
+    }));
     let mut args = vec!["seaworthy".to_owned()];
     args.extend(line.split_whitespace().map(str::to_owned));
-    args.push("--endpoints".to_owned());
-    args.push(endpoints.join(","));
+    let end = args
+        .iter()
+        .position(|one| one == "--")
+        .unwrap_or(args.len());
+    args.splice(end..end, ["--endpoints".to_owned(), endpoints.join(",")]);
     let code = cli::run(args, &world).await;
     tasks.stop().await;
     let output = paper.text();

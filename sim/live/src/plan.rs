@@ -385,6 +385,7 @@ fn unsupported_reason(planned: &PlannedStep) -> Option<&'static str> {
         | Action::TaskCrash { .. }
         | Action::RequestsFail { .. }
         | Action::Load { .. }
+        | Action::Remedy(_)
         | Action::Observe { .. } => return Some("only the simulator has this step"),
         Action::ExecutorFails { .. } => {
             return Some("the operating system cannot be made to refuse a process");

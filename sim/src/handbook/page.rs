@@ -113,7 +113,9 @@ pub fn figures(data: &PageData, commit: &str) -> Figures {
     let trimmed = |text: String| text.trim().to_owned();
     Figures {
         rows: data.rows.iter().map(cells).collect(),
-        symptom: run.symptom.as_ref().map(symptom).unwrap_or_default(),
+        symptom: (run.symptom.as_ref().map(symptom))
+            .or_else(|| reported_problem(run))
+            .unwrap_or_default(),
         timeline: trimmed(picture(data, run)),
         events: trimmed(story(run)),
         commands: trimmed(commands(run)),
@@ -198,15 +200,7 @@ fn symptom(seen: &Symptom) -> String {
     };
     // Writing to a string cannot fail.
     if seen.shows_a_problem() {
-        // The problems follow the tables.
-        let problems = seen.output.trim().rsplit("\n\n").next().unwrap_or_default();
-        let mut problems: Vec<&str> = problems.lines().collect();
-        if problems.len() > PROBLEM_LINES_MAX + 2 {
-            problems.splice(PROBLEM_LINES_MAX..problems.len() - 1, ["..."]);
-        }
-        let (command, problems) = ("$ seaworthy cluster health", problems.join("\n"));
-        write!(out, ":\n\n```console\n{command}\n...\n{problems}\n```\n\n").ok();
-        write!(out, "- Its exit code was {}.", seen.exit).ok();
+        out += &problems("cluster health", &seen.output, seen.exit);
     } else {
         out.push_str(":\n\n- `seaworthy cluster health` showed no problem.");
     }
@@ -225,6 +219,33 @@ fn symptom(seen: &Symptom) -> String {
         .ok();
     }
     out
+}
+
+/// The first look of the operator of sites or of a procedure that has shown a problem.
+fn reported_problem(run: &Report) -> Option<String> {
+    const LOOKS: [&str; 4] = [
+        "site status",
+        "cluster health",
+        "cluster partitions",
+        "backup verify",
+    ];
+    let mut failed = run.commands.iter().filter(|one| one.exit != 0);
+    let look = failed.find(|one| LOOKS.iter().any(|look| one.line.starts_with(look)))?;
+    let shown = problems(&look.line, &look.output, look.exit);
+    Some(format!("{RECORDED}during the outage{shown}"))
+}
+
+/// The end of a command's output: the problems follow the tables.
+fn problems(line: &str, output: &str, exit: u8) -> String {
+    let problems = output.trim().rsplit("\n\n").next().unwrap_or_default();
+    let mut problems: Vec<&str> = problems.lines().map(str::trim_end).collect();
+    if problems.len() > PROBLEM_LINES_MAX + 2 {
+        problems.splice(PROBLEM_LINES_MAX..problems.len() - 1, ["..."]);
+    }
+    let problems = problems.join("\n");
+    format!(
+        ":\n\n```console\n$ seaworthy {line}\n...\n{problems}\n```\n\n- Its exit code was {exit}."
+    )
 }
 
 /// Times that an operator may wait for, and shares of calls that fail, one per line.

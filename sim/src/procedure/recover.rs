@@ -41,6 +41,7 @@ pub(super) async fn from_disks(run: &Run, load: &Load) -> Result<(), String> {
         .add_fault("net", FaultKind::Cut, (cut_at, ended), "cut off");
     cut_load.stop(run).await?;
     run.pause(1_000..2_000).await;
+    run.command("cluster health").await;
     run.end_process(&last, Crash::Stop).await;
     let mut old = run.end_cluster(load).await;
     old.statuses = statuses.into_iter().map(|(_, status)| status).collect();

@@ -200,7 +200,9 @@ impl Pair {
                 format!("— {}", incidents::describe(incident)),
             );
             self.recorder.count_fault();
+            let looking = madsim::task::spawn(self.clone().look_at_standby());
             let (printed, ()) = tokio::join!(incidents::run(self, incident), chain::disturb(self));
+            looking.abort();
             let printed = printed?;
             self.linger(500..1_500).await;
             let former = self.pair_state().primary;

@@ -102,6 +102,15 @@ impl Pair {
         self.command(&line).await.ok();
     }
 
+    /// For the page of the handbook: the status a few seconds after an incident has begun.
+    pub(super) async fn look_at_standby(self) {
+        let (plan, standby) = (&self.sites[0].plan, 1 - self.pair_state().primary);
+        if plan.scenario.handbook && plan.seed <= crate::symptom::SHOWN_SEED_MAX {
+            madsim::time::sleep(std::time::Duration::from_secs(4)).await;
+            self.show_status(standby).await;
+        }
+    }
+
     /// Pairs the sites in their current roles, or gives them the current token of the witness.
     pub(super) async fn pair(&self, flags: &str) -> Result<(), String> {
         let primary = self.pair_state().primary;
