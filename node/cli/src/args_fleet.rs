@@ -344,11 +344,7 @@ start it with an empty data directory.")]
         /// The worker
         name: String,
         /// Labels to set or remove
-        #[arg(
-            required = true,
-            value_name = "KEY=VALUE|KEY-",
-            allow_hyphen_values = true
-        )]
+        #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
         labels: Vec<String>,
     },
 }
