@@ -55,7 +55,7 @@ pub struct CallerTraffic {
     pub calls: u64,
     /// Calls that were refused, reached no task, got no response, or got a status from 500.
     pub errors: u64,
-    /// Errors since the last call that succeeded.
+    /// Errors since the last call that succeeded. Zero if the calls have ended.
     #[serde(default)]
     pub errors_in_row: u64,
     /// Calls that have ended in the last minute. Bad ones are errors.

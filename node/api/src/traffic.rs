@@ -201,7 +201,7 @@ pub(super) async fn failing_services(api: &Api, fleet: &Fleet) -> Vec<HealthCond
 }
 
 /// By worker and service: all calls, those of the last minute, and whether it seems to hang. Then
-/// the last calls have failed and the next ones wait, so a second may pass without a failure.
+/// the last calls have failed, but slowly, so a second may pass without a failure.
 async fn count_calls(
     api: &Api,
     fleet: &Fleet,
@@ -212,12 +212,11 @@ async fn count_calls(
     while let Some((worker, report)) = reports.next().await {
         for called in report.unwrap_or_default().services {
             let (all, recent, hangs) = counts.entry((worker.clone(), called.service)).or_default();
-            let is_waiting = called.tasks.iter().any(|task| task.open > 0);
             for one in &called.callers {
                 let (calls, bad) = (one.calls, one.errors);
                 *all += Tally { calls, bad };
                 *recent += one.recent;
-                *hangs |= is_waiting && one.errors_in_row >= FAILED_CALLS_MIN;
+                *hangs |= one.errors_in_row >= FAILED_CALLS_MIN;
             }
         }
     }

@@ -13,6 +13,8 @@ use std::time::Duration;
 const CALLERS_MAX: usize = 128;
 /// The window of [`Calls::recent`].
 const RECENT: Duration = Duration::from_secs(60);
+/// After this time without an error or a connection, calls no longer fail.
+const ROW_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The service whose task makes a call. None: a client outside, or one that cannot be identified.
 pub type Caller = Option<ServiceId>;
@@ -24,8 +26,10 @@ pub struct Calls {
     pub total: u64,
     /// Calls that have failed for the caller. An attempt that another task made up for is none.
     pub errors: u64,
-    /// Errors since the last call that succeeded.
+    /// Errors since the last call that succeeded. Zero if the calls have ended.
     pub errors_in_row: u64,
+    /// When the last one was.
+    pub failed_at: Instant,
     /// Calls that have ended in the last minute. Bad ones are errors.
     pub recent: Tally,
 }
@@ -56,6 +60,7 @@ impl Callers {
         if let Some((_, calls, recent)) = self.counts.get_mut(&caller) {
             calls.errors = calls.total.min(calls.errors + u64::from(is_error));
             calls.errors_in_row = if is_error { calls.errors_in_row + 1 } else { 0 };
+            calls.failed_at = if is_error { now } else { calls.failed_at };
             recent.add(Tally::of(is_error), RECENT, now);
         }
     }
@@ -64,10 +69,20 @@ impl Callers {
         self.turn > 0
     }
 
-    pub(crate) fn counts(&self, now: Instant) -> BTreeMap<Caller, Calls> {
+    /// `is_waiting`: the service has open connections.
+    pub(crate) fn counts(&self, now: Instant, is_waiting: bool) -> BTreeMap<Caller, Calls> {
         let counts = self.counts.iter().map(|(id, (_, calls, recent))| {
             let recent = recent.sum(RECENT, now);
-            (*id, Calls { recent, ..*calls })
+            let goes_on = is_waiting || now.since(calls.failed_at) <= ROW_PAUSE_MAX;
+            let errors_in_row = if goes_on { calls.errors_in_row } else { 0 };
+            (
+                *id,
+                Calls {
+                    recent,
+                    errors_in_row,
+                    ..*calls
+                },
+            )
         });
         counts.collect()
     }
@@ -85,7 +100,7 @@ mod tests {
             callers.begin(None);
         }
         callers.end(Some(ServiceId(0)), true, Instant::default());
-        let counts = callers.counts(Instant::default());
+        let counts = callers.counts(Instant::default(), false);
         assert_eq!(counts.len(), CALLERS_MAX);
         assert_eq!(counts[&None].total, 1_000);
         assert!(counts.contains_key(&Some(ServiceId(999))));

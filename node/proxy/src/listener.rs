@@ -313,6 +313,8 @@ impl Proxy {
         let counts = shown.map(|(id, shared)| {
             let (waiting, refused) = shared.admission.counts();
             let ejected = shared.pool().outliers.ejected(self.clock.now()).collect();
+            let tasks: Vec<Listed> = shared.pool().tasks().collect();
+            let is_waiting = tasks.iter().any(|task| task.counts.open > 0);
             let name = shared.name.lock();
             ServiceCounts {
                 service: *id,
@@ -327,8 +329,8 @@ impl Proxy {
                 ejections: shared.ejections.load(Ordering::Relaxed),
                 ejected,
                 unserved: shared.unserved.load(Ordering::Relaxed),
-                tasks: shared.pool().tasks().collect(),
-                callers: shared.callers().counts(self.clock.now()),
+                tasks,
+                callers: shared.callers().counts(self.clock.now(), is_waiting),
                 outcomes: shared.outcomes().summary(self.clock.now()),
             }
         });
