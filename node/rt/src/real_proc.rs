@@ -247,7 +247,7 @@ fn marked_processes() -> io::Result<Vec<MarkedPid>> {
 }
 
 /// The marker of a process. While a process executes a new program, its environment is empty for a
-/// moment, even after its parent knows that it runs. On a busy machine that can last seconds. Such a
+/// moment, even after its parent knows that it runs. Under load that can last seconds. Such a
 /// process has the marker of the leader of its group. Without another leader this reads again, and
 /// returns an error if the state lasts.
 pub(super) fn mark_of(pid: u32) -> io::Result<Option<String>> {
