@@ -44,7 +44,10 @@ pub const BANNED: [(&str, &str); 11] = [
 
 /// Packages that are allowed in several versions, with the reason: a dependency still needs the
 /// older one.
-pub const DUPLICATES: [(&str, &str); 24] = [
+pub const DUPLICATES: [(&str, &str); 27] = [
+    ("bitflags", "1 in the nix of pprof"),
+    ("object", "0.40 in backtrace for pprof, 0.41 in the simulator"),
+    ("quick-xml", "0.41 in object_store, 0.42 in pprof-alloc"),
     (
         "base64",
         "0.23 in hyper-util for reqwest of the registry client",
@@ -66,7 +69,7 @@ pub const DUPLICATES: [(&str, &str); 24] = [
     ("darling_macro", "follows darling"),
     (
         "nix",
-        "0.30 with sockets in bridge, 0.31 without in object_store",
+        "0.26 in pprof, 0.30 with sockets in bridge, 0.31 without in object_store",
     ),
     (
         "getrandom",

@@ -62,9 +62,10 @@ fn the_simulator_pulls_no_images() {
                 .any(|name| dep["name"] == *name)
         })
     });
-    // The program is no library, so the simulator cannot link it.
+    // The program is no library, so the simulator cannot link it. Nothing links the fuzz targets.
     let users = users.map(|node| node["id"].to_string());
-    let users: Vec<_> = users.filter(|id| !id.contains("#seaworthy@")).collect();
+    let is_linked = |id: &String| !id.contains("#seaworthy@") && !id.contains("/fuzz#");
+    let users: Vec<_> = users.filter(is_linked).collect();
     assert!(
         users.is_empty(),
         "{users:?} link registry, object-storage or bridge, which open real connections"
