@@ -46,7 +46,10 @@ pub const BANNED: [(&str, &str); 11] = [
 /// older one.
 pub const DUPLICATES: [(&str, &str); 27] = [
     ("bitflags", "1 in the nix of pprof"),
-    ("object", "0.40 in backtrace for pprof, 0.41 in the simulator"),
+    (
+        "object",
+        "0.40 in backtrace for pprof, 0.41 in the simulator",
+    ),
     ("quick-xml", "0.41 in object_store, 0.42 in pprof-alloc"),
     (
         "base64",

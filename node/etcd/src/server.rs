@@ -1,5 +1,6 @@
 //! Connections, and the beginning of their calls.
 
+use crate::access::token;
 use crate::encoding::{Requests, Transport};
 use crate::grpc;
 use crate::services::{self, Metadata};
@@ -185,11 +186,14 @@ async fn serve_calls(
     let (mut streams_max, mut memory) = (FREE_STREAMS, None);
     while let Some(call) = connection.accept().await {
         let (request, respond) = call.map_err(|error| error.to_string())?;
-        start_call(node, client, tasks, request, respond);
-        stranger_calls += usize::from(client.is_stranger());
-        if stranger_calls > STRANGER_CALLS_MAX {
-            return Err("too many calls without a valid key".to_owned());
+        // Before a call starts: that would keep the memory of all streams.
+        if client.is_stranger() && node.grants(token(request.headers())).is_err() {
+            stranger_calls += 1;
+            if connection.num_wired_streams().max(stranger_calls) > STRANGER_CALLS_MAX {
+                return Err("too many calls without a valid key".to_owned());
+            }
         }
+        start_call(node, client, tasks, request, respond);
         let streams = connection.num_wired_streams().next_power_of_two();
         if streams > streams_max {
             // Apart from its calls: idle connections must not keep their owner from making any.
