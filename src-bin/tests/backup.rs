@@ -387,6 +387,8 @@ fn archived_log_restores_any_moment_after_a_backup() {
     // Another leader, and another manager that is asked.
     let leader = crate::common::leader(&servers);
     servers[leader].kill();
+    // A write that a follower forwards to the dead leader has an unknown outcome.
+    assert_eq!(value_of(&servers, "a"), "1");
     json(&servers, &["kv", "put", "a", "2"]);
     let last = json(&servers, &archive);
     servers[leader].start();
