@@ -10,7 +10,7 @@ use toml::{Table, Value};
 /// Members with their own versions and lints, with the reason.
 pub const STANDALONE: &[(&str, &str)] = &[
     (
-        "node/raft-proto/Cargo.toml",
+        "node/replication/raft-proto/Cargo.toml",
         "replaces a package of crates.io and must build like that one",
     ),
     (

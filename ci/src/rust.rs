@@ -186,7 +186,7 @@ mod tests {
     fn correct_file_passes() {
         let text =
             "//! Doc.\nfn f() { tokio::select! {\n    biased; // why\n    _ = a => {}\n} }\n";
-        assert_eq!(lines("node/wal/src/a.rs", text), [0; 0]);
+        assert_eq!(lines("node/replication/wal/src/a.rs", text), [0; 0]);
     }
 
     #[test]
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn test_for_the_simulator_is_found() {
         let text = "//! cfg(madsim)\n#[cfg(madsim)]\nfn f() {}";
-        assert_eq!(lines("node/wal/src/a.rs", text), [2]);
+        assert_eq!(lines("node/replication/wal/src/a.rs", text), [2]);
         assert_eq!(lines("scenarios/src/a.rs", text), [2]);
         assert_eq!(lines("sim/src/a.rs", text), [0; 0]);
     }

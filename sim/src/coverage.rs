@@ -85,9 +85,9 @@ impl NodeFile {
     /// Recognises a file of the node by its absolute path.
     pub fn of(file: &str) -> Option<NodeFile> {
         let (_, within) = file.rsplit_once(&format!("/{CRATES}/"))?;
-        let (crate_name, rest) = within.split_once('/')?;
-        rest.starts_with("src/").then(|| NodeFile {
-            crate_name: crate_name.to_owned(),
+        let (folder, _) = within.split_once("/src/")?;
+        Some(NodeFile {
+            crate_name: folder.rsplit('/').next()?.to_owned(),
             path: format!("{CRATES}/{within}"),
         })
     }

@@ -81,7 +81,7 @@ pub mod situations;
 pub mod streams;
 pub mod sweep;
 pub mod symptom;
-#[path = "../../node/replica/src/text_map.rs"]
+#[path = "../../node/replication/replica/src/text_map.rs"]
 #[allow(dead_code, reason = "the tests of the replica use all of it")]
 mod text_map;
 pub mod timeline;

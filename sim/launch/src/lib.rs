@@ -306,12 +306,17 @@ mod tests {
             text.contains("sancov-module")
         };
         let mut uncounted = Vec::new();
-        for entry in root().join("node").read_dir().expect("node is a folder") {
-            let entry = entry.expect("node can be read");
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let is_crate = entry.path().join("Cargo.toml").is_file();
-            if is_crate && !is_counted(&format!("node/{name}/src/lib.rs")) {
-                uncounted.push(name);
+        let folders = |parent: &Path| {
+            let entries = parent.read_dir().into_iter().flatten().flatten();
+            entries.map(|entry| entry.path()).collect::<Vec<_>>()
+        };
+        let areas = folders(&root().join("node"));
+        let crates = areas.iter().flat_map(|area| folders(area));
+        for folder in crates.chain(areas.clone()) {
+            let file = folder.join("src/lib.rs");
+            let file = file.strip_prefix(root()).expect("it is below the root");
+            if folder.join("Cargo.toml").is_file() && !is_counted(&file.to_string_lossy()) {
+                uncounted.extend(folder.file_name().map(ToOwned::to_owned));
             }
         }
         uncounted.sort();

@@ -179,10 +179,10 @@ fn insert_mutants(
         })?;
     }
     files.insert(
-        "node/base/src/mutant.rs".to_owned(),
+        "node/foundation/base/src/mutant.rs".to_owned(),
         plant::switch_module(len).into_bytes(),
     );
-    change(files, "node/base/src/lib.rs", |text| {
+    change(files, "node/foundation/base/src/lib.rs", |text| {
         Some(text + "\npub mod mutant;\n")
     })?;
     change(files, "sim/src/run.rs", |text| {

@@ -196,7 +196,7 @@ fn unit_test(
     // A failure needs no smaller example, and must not become an input of other tests.
     test.env("PROPTEST_MAX_SHRINK_ITERS", "0");
     test.env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1");
-    test.current_dir(built.copy.join("node").join(of_crate));
+    test.current_dir(&built.copy);
     test
 }
 

@@ -111,7 +111,7 @@ fn draw_alternates_between_parts_and_depends_only_on_the_seed() {
 fn named(name: &str) -> Mutant {
     Mutant {
         name: name.to_owned(),
-        file: "node/wal/src/lib.rs".to_owned(),
+        file: "node/replication/wal/src/lib.rs".to_owned(),
         ..mutant(span((1, 1), (1, 1)), span((1, 1), (1, 1)), "")
     }
 }
@@ -119,8 +119,8 @@ fn named(name: &str) -> Mutant {
 #[test]
 fn names_have_no_lines_and_differ() {
     let mut mutants = [
-        named("node/wal/src/lib.rs:3:9: replace < with > in open"),
-        named("node/wal/src/lib.rs:7:9: replace < with > in open"),
+        named("node/replication/wal/src/lib.rs:3:9: replace < with > in open"),
+        named("node/replication/wal/src/lib.rs:7:9: replace < with > in open"),
     ];
     name_without_lines(&mut mutants);
     let name = "wal/src/lib.rs: replace < with > in open";

@@ -109,7 +109,7 @@ fn faults(level_1: &str, later: &[Later]) -> Vec<String> {
 )]
 fn every_field_of_a_service_has_a_feature_level() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/spec-level-1.txt");
-    let previous = concat!(env!("CARGO_MANIFEST_DIR"), "/../../ci/previous-release");
+    let previous = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../ci/previous-release");
     let previous = std::fs::read_to_string(previous).unwrap();
     if std::env::var("SEAWORTHY_GOLDEN").is_ok() && previous.lines().any(|line| line == "none") {
         let text: String = fields().iter().map(|line| format!("{line}\n")).collect();

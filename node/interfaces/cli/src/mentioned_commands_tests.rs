@@ -86,7 +86,7 @@ fn files(directory: &Path, endings: &[&str], found: &mut Vec<PathBuf>) {
 fn every_mentioned_command_exists() {
     let mut root = Cli::command();
     root.build();
-    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     let mut paths = vec![repository.join("README.md")];
     files(&repository.join("docs"), &[".md"], &mut paths);
     files(&repository.join("scenarios/files"), &[".toml"], &mut paths);
