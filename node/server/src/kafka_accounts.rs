@@ -2,9 +2,10 @@
 
 use fleet::access::{Access, AuthMode};
 use handle::{Consistency, Handle};
-use identity::{ApiKey, Tls};
+use identity::ApiKey;
 use rt::net::BoxFuture;
 use std::sync::Arc;
+use tls::Tls;
 
 pub(crate) struct ClusterAccounts(pub(crate) Handle);
 

@@ -11,13 +11,14 @@ use fleet::Command;
 use fleet::access::AuthMode;
 use fleet::token_hash;
 use handle::Consistency;
-use identity::{Expected, Peer, Tls};
+use identity::Peer;
 use rt::{Env, real};
 use serde_json::{Value, json};
 use service::{Spec, State};
 use state::MemberChange;
 use std::sync::Arc;
 use std::time::Duration;
+use tls::{Expected, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Sends one request; returns the status and JSON of the response.

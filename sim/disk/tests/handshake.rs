@@ -6,13 +6,13 @@
 use base::types::{ClusterId, NodeId};
 use identity::authority::USER_LIFETIME;
 use identity::{
-    AcceptPolicy, Authority, Callers, Credentials, Expected, Identity, Peer, PrivateKey,
-    SigningRequest, Subject, Tls, TrustBundle,
+    Authority, Credentials, Identity, Peer, PrivateKey, SigningRequest, Subject, TrustBundle,
 };
 use rt::clock::{ClockDriver, Sleep};
 use rt::{Clock, Instant, Rngs};
 use simdisk::World;
 use std::sync::Arc;
+use tls::{AcceptPolicy, Callers, Expected, Tls};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex, split};
 
 const NOW_MS: u64 = 1_780_000_000_000;

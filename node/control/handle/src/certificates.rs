@@ -18,12 +18,11 @@ use identity::api_key::SecretId;
 use identity::credentials::answer_pem;
 use identity::request::Host;
 use identity::signed_token::{self, Claims};
-use identity::{
-    Authority, AuthorityRecord, Credentials, Identity, Peer, SigningRequest, Subject, Tls,
-};
+use identity::{Authority, AuthorityRecord, Credentials, Identity, Peer, SigningRequest, Subject};
 use rt::Clock;
 use std::sync::Arc;
 use std::time::Duration;
+use tls::Tls;
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 

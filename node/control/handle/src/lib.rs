@@ -44,7 +44,7 @@ use base::types::{
 use fleet::access::AuthMode;
 use fleet::publisher::Subscriber;
 use fleet::{Fleet, worker_protocol};
-use identity::{Peer, Subject, Tls, TrustBundle};
+use identity::{Peer, Subject, TrustBundle};
 use rt::budget::Reservation;
 use rt::{Clock, Instant};
 use serde::Serialize;
@@ -54,6 +54,7 @@ use state::{HistoryQuery, MemberChange, WatchBatch};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::snapshot::SnapshotInfo;
+use tls::Tls;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 /// Freshness of a read response.

@@ -7,7 +7,8 @@
 //! [`feature_level`], what the members of a cluster may write;
 //! [`format_version`], refusing what this version cannot read; [`disk_error`], kinds of file system
 //! errors; [`files`], durable changes; [`permissions`], files that only this user may read;
-//! [`browsers`], requests that web pages of other sites must not make.
+//! [`browsers`], requests that web pages of other sites must not make; [`time`] and [`rng`],
+//! what pure code knows of clocks and random numbers.
 //!
 //! Nothing here uses a clock, a disk (except [`files`] and [`permissions`]) or the network.
 
@@ -22,6 +23,8 @@ pub mod json_text;
 pub mod knobs;
 pub mod map;
 pub mod permissions;
+pub mod rng;
+pub mod time;
 pub mod tolerant;
 pub mod types;
 pub mod view;

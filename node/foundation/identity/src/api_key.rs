@@ -290,9 +290,9 @@ fn random_hex<const BYTES: usize>(rng: &mut impl RngCore) -> Zeroizing<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base::rng::Rngs;
     use proptest::prelude::*;
     use rand_chacha::ChaCha8Rng;
-    use rt::Rngs;
 
     const HOUR: Duration = Duration::from_hours(1);
 

@@ -43,7 +43,7 @@ pub struct Serial(Vec<u8>);
 /// Bytes that are not a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a certificate: {0}")]
-pub struct Malformed(pub(super) String);
+pub struct Malformed(pub String);
 
 impl Certificate {
     pub fn from_der(der: &[u8]) -> Result<Self, Malformed> {
@@ -109,7 +109,7 @@ impl Certificate {
     }
 
     /// The holder's name in DER.
-    pub(super) fn subject_der(&self) -> &[u8] {
+    pub fn subject_der(&self) -> &[u8] {
         &self.0.subject
     }
 

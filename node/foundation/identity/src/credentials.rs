@@ -23,7 +23,7 @@ pub const ROTATION_SPREAD: Duration = Duration::from_mins(10);
 pub struct Credentials {
     pub(super) key: PrivateKey,
     pub(super) certificate: Certificate,
-    pub(super) trust: TrustBundle,
+    pub trust: TrustBundle,
 }
 
 impl Credentials {
@@ -67,6 +67,10 @@ impl Credentials {
 
     pub fn certificate(&self) -> &Certificate {
         &self.certificate
+    }
+
+    pub fn key(&self) -> &PrivateKey {
+        &self.key
     }
 
     pub fn trust(&self) -> &TrustBundle {
@@ -143,6 +147,6 @@ pub fn answer_pem(certificate: &Certificate, trust: &TrustBundle) -> String {
 }
 
 /// One section of a PEM file.
-pub(super) fn pem(label: &str, der: &[u8]) -> String {
+pub fn pem(label: &str, der: &[u8]) -> String {
     encode_string(label, LineEnding::LF, der).expect("a label and bytes have a PEM form")
 }

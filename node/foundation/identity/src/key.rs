@@ -121,7 +121,7 @@ impl FromStr for Fingerprint {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rt::Rngs;
+    use base::rng::Rngs;
 
     fn generate(seed: u8) -> PrivateKey {
         PrivateKey::generate(&mut Rngs::from_seed([seed; 32]).stream("test"))

@@ -1,10 +1,10 @@
 //! Who may connect, and what they may do. The crate has no state of its own: records of authorities
-//! and API keys are values for the replicated state; time, random numbers and streams are
-//! arguments.
+//! and API keys are values for the replicated state; time and random numbers are
+//! arguments. The crate `tls` has the connections.
 //!
 //! Reading order: [`name`], who there is; [`certificate`] and [`authority`], how they prove it;
 //! [`trust`], what a node believes; [`request`], how a node gets a certificate; [`credentials`],
-//! what it keeps (on disk: [`credentials_file`]); [`token`], how it joins; [`tls`], connections.
+//! what it keeps (on disk: [`credentials_file`]); [`token`], how it joins.
 //! Then [`rights`], [`api_key`], [`signed_token`] and [`admin_key`].
 //!
 //! ```text
@@ -29,18 +29,14 @@ pub mod authority;
 pub mod certificate;
 pub mod credentials;
 pub mod credentials_file;
-pub mod first_bytes;
 pub mod key;
 pub mod name;
 pub mod request;
 pub mod rights;
 pub mod scram;
 pub mod signed_token;
-pub mod tls;
 pub mod token;
 pub mod trust;
-mod verified;
-mod verifier;
 
 pub use api_key::ApiKey;
 pub use authority::{Authority, AuthorityRecord};
@@ -50,9 +46,5 @@ pub use key::{Fingerprint, PrivateKey};
 pub use name::{Identity, Subject, UserName};
 pub use request::{Requester, SigningRequest, check_issue};
 pub use rights::{Grant, Grants, MissingRight, Needed, check};
-pub use tls::{AcceptPolicy, Accepted, Callers, Expected, Tls};
 pub use token::JoinToken;
 pub use trust::{Peer, Rejection, TrustBundle};
-
-#[cfg(test)]
-mod tests;

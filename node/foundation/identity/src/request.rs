@@ -44,7 +44,7 @@ pub struct SigningRequest {
     pub(super) public_key: SubjectPublicKeyInfo,
     /// Host names and addresses under which foreign clients (browsers, Kafka and etcd clients) find
     /// a manager. Ignored for other holders.
-    pub(super) hosts: Vec<Host>,
+    pub hosts: Vec<Host>,
 }
 
 /// A host name or address. Never an identity: only for clients that know nothing else.

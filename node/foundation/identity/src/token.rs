@@ -98,8 +98,8 @@ impl fmt::Debug for JoinToken {
 mod tests {
     use super::*;
     use crate::key::PrivateKey;
+    use base::rng::Rngs;
     use proptest::prelude::*;
-    use rt::Rngs;
 
     #[test]
     fn token_carries_its_authority() {

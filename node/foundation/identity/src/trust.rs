@@ -65,7 +65,7 @@ pub enum Rejection {
 
 impl Peer {
     /// The holder of a certificate whose signature has been verified.
-    pub(super) fn of(certificate: &[u8]) -> Result<Self, Rejection> {
+    pub fn of(certificate: &[u8]) -> Result<Self, Rejection> {
         let malformed = |reason: String| Rejection::Malformed(reason);
         let certificate = Certificate::from_der(certificate);
         let certificate = certificate.map_err(|error| malformed(error.to_string()))?;
@@ -111,7 +111,7 @@ impl Peer {
 }
 
 impl TrustBundle {
-    pub(super) fn new(
+    pub fn new(
         cluster: ClusterId,
         root: Certificate,
         previous: Option<Certificate>,
@@ -137,7 +137,7 @@ impl TrustBundle {
     }
 
     /// Reads the certificates of [`TrustBundle::to_pem`], in any order but that of the roots.
-    pub(super) fn from_certificates(
+    pub fn from_certificates(
         cluster: ClusterId,
         certificates: Vec<Certificate>,
     ) -> Result<Self, Malformed> {
@@ -166,7 +166,7 @@ impl TrustBundle {
     /// What a server or client sends after its own certificate: whatever a peer with an older or
     /// newer bundle needs, and the roots for nodes that know only a fingerprint. The cross-signed
     /// certificate comes before the root with the same name, because OpenSSL tries only the first.
-    pub(super) fn chain(&self) -> impl Iterator<Item = &Certificate> {
+    pub fn chain(&self) -> impl Iterator<Item = &Certificate> {
         self.cross_signed.iter().chain(self.roots())
     }
 
@@ -197,7 +197,7 @@ impl TrustBundle {
     /// As [`TrustBundle::verify`], but also accepts the certificates of another cluster with the
     /// same authority: a cluster that is restored from a backup gets a new id. So the caller checks
     /// the cluster.
-    pub(super) fn verify_restored(
+    pub fn verify_restored(
         &self,
         certificate: &[u8],
         others: &[CertificateDer<'_>],
@@ -207,7 +207,7 @@ impl TrustBundle {
         verify_chain(self.roots(), certificate, others, usage, now_ms)
     }
 
-    pub(super) fn check_cluster(&self, peer: &Peer) -> Result<(), Rejection> {
+    pub fn check_cluster(&self, peer: &Peer) -> Result<(), Rejection> {
         match peer.identity.cluster == self.cluster {
             true => Ok(()),
             false => Err(Rejection::OtherCluster(peer.identity.cluster)),

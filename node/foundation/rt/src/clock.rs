@@ -10,22 +10,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-/// A reading of the monotonic clock: time since the clock's origin. Comparable only on the same
-/// node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Instant(pub Duration);
-
-impl Instant {
-    /// Time from `earlier` to `self`; zero if `earlier` is later.
-    pub fn since(self, earlier: Instant) -> Duration {
-        self.0.saturating_sub(earlier.0)
-    }
-
-    /// The reading `span` later.
-    pub fn plus(self, span: Duration) -> Instant {
-        Instant(self.0.saturating_add(span))
-    }
-}
+pub use base::time::Instant;
 
 /// Completes at a certain time. `Sync`, because hyper's timers must be.
 pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;

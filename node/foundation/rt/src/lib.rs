@@ -6,7 +6,7 @@
 //! a thread or a random source directly. (`wal`, `store`, `secrets`, `replica` and `worker` access
 //! files, but only inside [`IoThread::run`].) Nothing here has a `cfg` for the simulator.
 //!
-//! Reading order: [`clock`], [`net`], [`io_thread`], [`rng`], [`journal`], [`tasks`], [`process`],
+//! Reading order: [`clock`], [`net`], [`io_thread`], [`journal`], [`tasks`], [`process`],
 //! [`processes`], [`images`], [`objects`], [`recent_log`]; then [`real`], and `real_processes` with
 //! the other `real_` modules. [`connection`] and `http` are for HTTP/1.1 over [`net`], [`backoff`]
 //! for all reconnects. What callers may use of a node: [`serve`], [`budget`] and [`pool`].
@@ -32,12 +32,12 @@ mod real_proc;
 mod real_processes;
 mod real_watchdog;
 pub mod recent_log;
-pub mod rng;
 pub mod serve;
 pub mod tasks;
 pub mod timeout_stream;
 
 pub use backoff::Backoff;
+pub use base::rng::Rngs;
 pub use clock::{Clock, Instant};
 pub use images::Images;
 pub use io_thread::{IoThread, IoThreads};
@@ -46,7 +46,6 @@ pub use net::{Net, Stream};
 pub use process::ResourceUsage;
 pub use processes::Processes;
 pub use recent_log::RecentLog;
-pub use rng::Rngs;
 pub use tasks::{Spawner, TaskGroup};
 
 /// Everything that a node uses of its environment.

@@ -13,12 +13,13 @@ use base::types::WorkerId;
 use fleet::access::{AuthMode, StoredAuthority};
 use handle::testing::status;
 use identity::{
-    ApiKey, Authority, Credentials, Grants, Peer, PrivateKey, SigningRequest, Subject, Tls, request,
+    ApiKey, Authority, Credentials, Grants, Peer, PrivateKey, SigningRequest, Subject, request,
 };
 use rt::Rngs;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
+use tls::Tls;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const HOUR_MS: u64 = 3_600_000;

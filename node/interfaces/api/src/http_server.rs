@@ -11,7 +11,6 @@ use handle::Condition;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use identity::{AcceptPolicy, Callers};
 use rt::http::Timer;
 use rt::net::Listener;
 use rt::serve::Connection;
@@ -20,6 +19,7 @@ use rt::{Stream, TaskGroup};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tls::{AcceptPolicy, Callers};
 
 /// How often raw metric samples are aggregated.
 const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);

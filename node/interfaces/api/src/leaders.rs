@@ -7,9 +7,9 @@ use api_types::operation::Response as _;
 use api_types::{Call, CallParts, Operation};
 use base::error::{Code, Error, Leader};
 use http_client::request;
-use identity::Expected;
 use rt::connection::RawResponse;
 use std::time::Duration;
+use tls::Expected;
 
 type ResponseOf<O> = <<O as Operation>::Response as api_types::operation::Response>::Value;
 

@@ -20,11 +20,12 @@ use fleet::backup::BackupSettings;
 use handle::certificates::Issuer;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use identity::{Expected, Rejection, tls};
+use identity::Rejection;
 use rt::connection::{Connection, Outgoing};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use tls::Expected;
 
 /// Timeout of a request to a worker.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -19,9 +19,7 @@ use fleet::worker_protocol;
 use handle::metrics::Metrics;
 use handle::testing::status;
 use handle::{Handle, LogEntries, ReadFreshness, Request, Status};
-use identity::{
-    Authority, Credentials, Expected, Identity, Peer, PrivateKey, SigningRequest, Subject, Tls,
-};
+use identity::{Authority, Credentials, Identity, Peer, PrivateKey, SigningRequest, Subject};
 use rt::{Env, Rngs, Stream, TaskGroup};
 use secrets::seal::DataKey;
 use state::command::{
@@ -34,6 +32,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::snapshot::SnapshotInfo;
+use tls::{Expected, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 

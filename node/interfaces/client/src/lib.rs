@@ -42,7 +42,7 @@ use http::HeaderValue;
 use http::header::ACCEPT;
 use http_client::errors::response_error;
 use http_client::{Attempts, Pool};
-use identity::{Credentials, Expected, Fingerprint, Peer, Tls};
+use identity::{Credentials, Fingerprint, Peer};
 use leader_discovery::LeaderDiscovery;
 use rand_chacha::ChaCha8Rng;
 use rt::connection::{Connection, Outgoing, RawResponse};
@@ -53,6 +53,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use tls::{Expected, Tls};
 
 /// An attempt with less time would end without a response, and hide the error of the one before.
 const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(100);

@@ -13,8 +13,6 @@ use h2::{Ping, PingPong, RecvStream};
 use handle::metrics::Metrics;
 use handle::{Condition, Handle, Status};
 use http::Request;
-use identity::first_bytes::FirstBytes;
-use identity::{AcceptPolicy, Callers};
 use rt::budget::{Budget, Purpose};
 use rt::net::Listener;
 use rt::pool::Pool;
@@ -22,6 +20,8 @@ use rt::serve::{Connection as Client, Port};
 use rt::{Clock, Env, Stream, TaskGroup};
 use std::sync::Arc;
 use std::time::Duration;
+use tls::first_bytes::FirstBytes;
+use tls::{AcceptPolicy, Callers};
 use tokio_util::sync::CancellationToken;
 
 /// Calls of a connection that are in progress at once. Each watch stream is one of them, but has

@@ -94,13 +94,14 @@ use handle::certificates::Issuer;
 use handle::metrics::Metrics;
 use handle::vault::Vault;
 use handle::{Condition, Handle, QueuedCall, Request, Status};
-use identity::{Peer, Tls};
+use identity::Peer;
 use join_certificate::JoinIssuer;
 use rt::net::Listener;
 use rt::{Env, Event, TaskGroup};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tls::Tls;
 use tokio::sync::{mpsc, watch};
 use transport::{Addresses, Inbound, MembershipPolicy, Security, Transport};
 

@@ -13,11 +13,12 @@ use crate::wire::{
 use base::error::{Code, Error as ClientError};
 use base::feature_level::Release;
 use base::types::NodeId;
-use identity::{Expected, JoinToken, Rejection};
+use identity::{JoinToken, Rejection};
 use rand_chacha::ChaCha8Rng;
 use rt::clock::Elapsed;
 use rt::net::Stream;
 use rt::{Backoff, Clock, Instant};
+use tls::Expected;
 use tokio::io::{ReadHalf, WriteHalf};
 
 /// Longest frame accepted before the handshake is done, bytes.
@@ -42,7 +43,7 @@ pub(super) enum Error {
     #[error("this node belongs to no cluster yet")]
     NotReady,
     #[error("no TLS connection: {0}")]
-    Tls(#[from] identity::tls::Error),
+    Tls(#[from] tls::Error),
 }
 
 impl Error {
@@ -63,7 +64,7 @@ impl Error {
     /// True if the peer may have lost its certificate with its disk: it has ended the TLS
     /// handshake, or has the certificate of another authority.
     pub(super) fn may_be_lost_identity(&self) -> bool {
-        use identity::tls::Error::{Failed, Rejected};
+        use tls::Error::{Failed, Rejected};
         matches!(
             self,
             Error::Tls(Failed(_) | Rejected(Rejection::UnknownAuthority))

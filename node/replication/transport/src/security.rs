@@ -13,12 +13,13 @@ use crate::wire::{Join, Reason, Reject};
 use base::error::Error as ClientError;
 use base::types::NodeId;
 use fleet::Fleet;
-use identity::first_bytes::FirstBytes;
-use identity::tls::{Error, Refused};
-use identity::{AcceptPolicy, Callers, Expected, Peer, Subject, Tls};
+use identity::{Peer, Subject};
 use rt::Stream;
 use rt::net::BoxFuture;
 use std::sync::Arc;
+use tls::first_bytes::FirstBytes;
+use tls::{AcceptPolicy, Callers, Expected, Tls};
+use tls::{Error, Refused};
 use tokio::sync::watch;
 
 /// Issues certificates for nodes that join.

@@ -17,14 +17,15 @@ use fleet::access::AuthMode;
 use fleet::token_hash;
 use fleet::worker_protocol::AssignmentsAnswer;
 use identity::{
-    AcceptPolicy, Callers, Credentials, Expected, Fingerprint, Identity, JoinToken, Peer,
-    PrivateKey, Rejection, SigningRequest, Subject, Tls, TrustBundle, request, tls,
+    Credentials, Fingerprint, Identity, JoinToken, Peer, PrivateKey, Rejection, SigningRequest,
+    Subject, TrustBundle, request,
 };
 use rand_chacha::ChaCha8Rng;
 use rt::connection::Connection;
 use rt::{Clock, Env, Instant, Net, Stream, TaskGroup};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use tls::{AcceptPolicy, Callers, Expected, Tls};
 
 /// Minimum time between two registrations that end for a new certificate: managers may be unable to
 /// issue one, or the clocks so different that each one seems out of date.

@@ -6,13 +6,14 @@
 use fleet::access::{Access, AuthMode};
 use identity::api_key::ApiKeyRefused;
 use identity::rights::{Kind, Object, Role};
-use identity::{ApiKey, Grant, Grants, Needed, Tls, admin_key};
+use identity::{ApiKey, Grant, Grants, Needed, admin_key};
 use rt::net::BoxFuture;
 use rt::{Clock, Instant};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use stream::ErrorCode;
 use stream::topics::Refusal;
+use tls::Tls;
 
 /// The user name for admin keys (`seaworthy key admin`).
 const ADMIN: &str = "root";

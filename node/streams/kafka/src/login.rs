@@ -12,12 +12,12 @@ use crate::wire::{Reader, Wire};
 use bytes::{Buf, Bytes, BytesMut};
 use fleet::access::AuthMode;
 use identity::api_key::ApiKeyRefused;
-use identity::{AcceptPolicy, Callers, tls};
 use rand_core::RngCore;
 use rt::Stream;
 use rt::serve::Connection;
 use std::io;
 use stream::ErrorCode;
+use tls::{AcceptPolicy, Callers};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Longest request before a login, bytes.

@@ -26,7 +26,10 @@ fn calls_are_found_by_their_target() {
 #[test]
 fn files_of_the_node_are_recognised() {
     let place = |file: &str| NodeFile::of(file).map(|file| (file.crate_name, file.path));
-    let expected = ("wal".to_owned(), "node/replication/wal/src/tests/model.rs".to_owned());
+    let expected = (
+        "wal".to_owned(),
+        "node/replication/wal/src/tests/model.rs".to_owned(),
+    );
     assert_eq!(
         place("/build/seaworthy/node/replication/wal/src/tests/model.rs"),
         Some(expected)

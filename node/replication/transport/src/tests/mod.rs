@@ -10,7 +10,8 @@ mod tls;
 
 use super::testnet::TestNet;
 use super::*;
-use ::identity::{Peer, Tls};
+use ::identity::Peer;
+use ::tls::Tls;
 use base::error::Code;
 use base::types::ClusterId;
 use fleet::Fleet;

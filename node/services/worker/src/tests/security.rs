@@ -10,14 +10,15 @@ use base::types::{ClusterId, NodeId, WorkerId};
 use identity::authority::USER_LIFETIME;
 use identity::credentials::answer_pem;
 use identity::{
-    AcceptPolicy, Authority, AuthorityRecord, Callers, Certificate, Credentials, Identity,
-    JoinToken, Peer, PrivateKey, SigningRequest, Subject, Tls, request,
+    Authority, AuthorityRecord, Certificate, Credentials, Identity, JoinToken, Peer, PrivateKey,
+    SigningRequest, Subject, request,
 };
 use rand_chacha::ChaCha8Rng;
 use rt::{Env, TaskGroup, real};
 use secrets::seal::DataKey;
 use std::path::Path;
 use std::sync::Arc;
+use tls::{AcceptPolicy, Callers, Tls};
 
 const CLUSTER: ClusterId = ClusterId(1);
 const WORKER: WorkerId = WorkerId(7);

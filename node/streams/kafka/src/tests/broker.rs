@@ -4,7 +4,7 @@ use crate::access::Accounts;
 use crate::broker::*;
 use bytes::Bytes;
 use fleet::access::{Access, AuthMode};
-use identity::{ApiKey, Tls};
+use identity::ApiKey;
 use rt::net::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -17,6 +17,7 @@ use stream::isolation::{Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::topics::Refusal;
 use stream::transactions::ProducerEpoch;
+use tls::Tls;
 use tokio::sync::watch;
 
 pub(crate) const TOPIC: &str = "a";

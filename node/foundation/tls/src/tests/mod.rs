@@ -1,4 +1,4 @@
-//! Tests of the crate as its users see it: a small cluster whose nodes meet over streams in memory.
+//! Tests of this crate with `identity`: a small cluster whose nodes meet over streams in memory.
 
 mod admin_key;
 mod authority;
@@ -6,14 +6,14 @@ mod handshake;
 mod openssl;
 mod signed_token;
 
-use crate::authority::{Authority, AuthorityRecord, USER_LIFETIME};
-use crate::credentials::Credentials;
-use crate::key::PrivateKey;
-use crate::name::{Identity, Subject};
-use crate::request::{Host, SigningRequest};
-use crate::tls::{IsRevoked, Tls};
-use crate::trust::Peer;
+use crate::{IsRevoked, Tls};
 use base::types::ClusterId;
+use identity::authority::{Authority, AuthorityRecord, USER_LIFETIME};
+use identity::credentials::Credentials;
+use identity::key::PrivateKey;
+use identity::name::{Identity, Subject};
+use identity::request::{Host, SigningRequest};
+use identity::trust::Peer;
 use rand_chacha::ChaCha8Rng;
 use rt::clock::{ClockDriver, Sleep};
 use rt::{Clock, Instant, Rngs};

@@ -1,7 +1,7 @@
-//! Connects the rules of [`crate::trust`] to rustls, which calls them during a handshake.
+//! Connects the rules of [`identity::trust`] to rustls, which calls them during a handshake.
 
-use crate::tls::{Callers, Expected, IsRevoked};
-use crate::trust::{Rejection, TrustBundle};
+use crate::{Callers, Expected, IsRevoked};
+use identity::trust::{Rejection, TrustBundle};
 use rt::Clock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};

@@ -1,25 +1,25 @@
 //! Certificates without connections: issuing, trust, rotation, renewal.
 
 use super::*;
-use crate::authority::{NODE_LIFETIME, RotationRefused};
-use crate::certificate::{CERTIFICATE_BYTES_MAX, Certificate};
-use crate::credentials::ROTATION_SPREAD;
-use crate::credentials_file;
-use crate::request::{IssueRefused, Requester, check_issue};
-use crate::rights::Grants;
-use crate::trust::{Rejection, TrustBundle, Usage, verify_by_fingerprint};
+use identity::authority::{NODE_LIFETIME, RotationRefused};
+use identity::certificate::{CERTIFICATE_BYTES_MAX, Certificate};
+use identity::credentials::ROTATION_SPREAD;
+use identity::credentials_file;
+use identity::request::{IssueRefused, Requester, check_issue};
+use identity::rights::Grants;
+use identity::trust::{Rejection, TrustBundle, Usage, verify_by_fingerprint};
 use proptest::prelude::*;
 use rustls::pki_types::CertificateDer;
 
 /// Verifies credentials as a peer with this bundle would.
 fn verify(trust: &TrustBundle, credentials: &Credentials, now_ms: u64) -> Result<Peer, Rejection> {
     let others: Vec<CertificateDer<'_>> = credentials
-        .trust
+        .trust()
         .chain()
         .map(|one| one.der().into())
         .collect();
     trust.verify(
-        credentials.certificate.der(),
+        credentials.certificate().der(),
         &others,
         Usage::Client,
         now_ms,
@@ -96,11 +96,11 @@ fn certificate_of_a_node_cannot_issue_others() {
     let trust = cluster.record.trust(cluster.id);
     let thief = cluster.issue("worker/1", NOW_MS);
     // The thief signs a certificate for a manager with the key of a worker.
-    let mut forged = Authority::new(thief.key.clone()).seal(&cluster.data_key, &mut cluster.rng);
+    let mut forged = Authority::new(thief.key().clone()).seal(&cluster.data_key, &mut cluster.rng);
     std::mem::swap(&mut cluster.record, &mut forged);
     let manager = cluster.issue("manager/1", NOW_MS);
-    let others = [CertificateDer::from(thief.certificate.der())];
-    let found = trust.verify(manager.certificate.der(), &others, Usage::Client, NOW_MS);
+    let others = [CertificateDer::from(thief.certificate().der())];
+    let found = trust.verify(manager.certificate().der(), &others, Usage::Client, NOW_MS);
     assert_eq!(found, Err(Rejection::UnknownAuthority));
 }
 
@@ -109,7 +109,7 @@ fn people_cannot_pass_for_servers() {
     let mut cluster = Cluster::new(1);
     let trust = cluster.record.trust(cluster.id);
     let person = cluster.issue("user/ann", NOW_MS);
-    let found = trust.verify(person.certificate.der(), &[], Usage::Server, NOW_MS);
+    let found = trust.verify(person.certificate().der(), &[], Usage::Server, NOW_MS);
     assert!(matches!(found, Err(Rejection::Malformed(_))), "{found:?}");
 }
 
@@ -195,12 +195,12 @@ fn everybody_accepts_everybody_during_a_rotation() {
     }
     let token = old_trust.root.fingerprint();
     let others: Vec<CertificateDer<'_>> = new_trust.chain().map(|one| one.der().into()).collect();
-    let joined = verify_by_fingerprint(token, new.certificate.der(), &others, NOW_MS);
+    let joined = verify_by_fingerprint(token, new.certificate().der(), &others, NOW_MS);
     assert!(
         joined.is_ok(),
         "a token from before the rotation: {joined:?}"
     );
-    assert!(!new_trust.is_current_issuer(&old.certificate));
+    assert!(!new_trust.is_current_issuer(old.certificate()));
 
     let next = PrivateKey::generate(&mut cluster.rng);
     let again = cluster.record.rotate(
@@ -225,8 +225,8 @@ fn renewal_is_spread_and_comes_in_time() {
     let old = cluster.issue("worker/1", NOW_MS);
     let mut rng = cluster.rng.clone();
     let (from, until) = (
-        old.certificate.valid_from_ms(),
-        old.certificate.valid_until_ms(),
+        old.certificate().valid_from_ms(),
+        old.certificate().valid_until_ms(),
     );
     let times: Vec<u64> = (0..100).map(|_| old.renewal_ms(NOW_MS, &mut rng)).collect();
     let lifetime = until - from;
@@ -266,7 +266,8 @@ fn credentials_survive_their_file() {
         cluster.issue("worker/1", NOW_MS),
         cluster.issue("worker/2", NOW_MS),
     );
-    let mixed = Credentials::new(one.key, other.certificate, other.trust).unwrap_err();
+    let mixed =
+        Credentials::new(one.key().clone(), other.certificate().clone(), other.trust).unwrap_err();
     assert!(mixed.to_string().contains("another key"), "{mixed}");
 }
 
@@ -293,8 +294,8 @@ fn credentials_are_replaced_on_disk() {
 #[test]
 fn damage_is_no_panic() {
     let credentials = Cluster::new(1).issue("manager/1", NOW_MS);
-    let (file, certificate) = (credentials.to_pem(), credentials.certificate.der());
-    let request = SigningRequest::create(&credentials.key, &[]);
+    let (file, certificate) = (credentials.to_pem(), credentials.certificate().der());
+    let request = SigningRequest::create(credentials.key(), &[]);
     let cases = ProptestConfig::with_cases(64);
     proptest!(cases, |(at: prop::sample::Index, bit in 0_u8..8, garbage: Vec<u8>)| {
         let flip = |bytes: &[u8]| {

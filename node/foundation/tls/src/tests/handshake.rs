@@ -5,10 +5,10 @@
 )]
 
 use super::*;
-use crate::tls::{AcceptPolicy, Accepted, Callers, Error, Expected, Refused, refused};
-use crate::token::JoinToken;
-use crate::trust::Rejection;
+use crate::{AcceptPolicy, Accepted, Callers, Error, Expected, Refused, refused};
 use base::types::{NodeId, WorkerId};
+use identity::token::JoinToken;
+use identity::trust::Rejection;
 use proptest::prelude::*;
 use rt::Stream;
 use std::io;

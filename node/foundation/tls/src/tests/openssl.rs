@@ -7,7 +7,7 @@
 )]
 
 use super::*;
-use crate::tls::{AcceptPolicy, Callers};
+use crate::{AcceptPolicy, Callers};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -52,7 +52,7 @@ fn write(dir: &Path, name: &str, credentials: &Credentials) {
     let trust = credentials.trust();
     std::fs::write(
         dir.join(format!("{name}-root.pem")),
-        crate::credentials::pem("CERTIFICATE", trust.root.der()),
+        identity::credentials::pem("CERTIFICATE", trust.root.der()),
     )
     .unwrap();
     std::fs::write(dir.join(format!("{name}-all.pem")), trust.to_pem()).unwrap();
@@ -97,7 +97,7 @@ fn openssl_verifies_certificates_and_requests() {
 
     std::fs::write(
         dir.path().join("ours.csr"),
-        SigningRequest::create(&new.key, &[]),
+        SigningRequest::create(new.key(), &[]),
     )
     .unwrap();
     let (is_valid, text) = run("req -inform DER -in ours.csr -noout -verify");

@@ -10,15 +10,21 @@
 //! runtime interface, so the simulator runs all of this. The random numbers of a handshake are
 //! drawn by `ring` from the operating system, whose call the simulator answers from the seed.
 
-use crate::certificate::Malformed;
-use crate::credentials::Credentials;
+pub mod first_bytes;
+#[cfg(test)]
+mod tests;
+mod verified;
+mod verifier;
+
 use crate::first_bytes::FirstBytes;
-use crate::key::Fingerprint;
-use crate::name::Subject;
-use crate::trust::{Peer, Rejection, TrustBundle, Usage, verify_by_fingerprint};
 use crate::verified::VerifiedStream;
 use crate::verifier::{ClientVerifier, NodeTime, ServerVerifier};
 use base::types::{NodeId, WorkerId};
+use identity::certificate::Malformed;
+use identity::credentials::Credentials;
+use identity::key::Fingerprint;
+use identity::name::Subject;
+use identity::trust::{Peer, Rejection, TrustBundle, Usage, verify_by_fingerprint};
 use rt::{Clock, Stream};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
@@ -53,8 +59,8 @@ struct Shared {
 
 /// What new connections use.
 #[derive(Clone, Default)]
-pub(super) struct Current {
-    pub(super) trust: Option<Arc<TrustBundle>>,
+struct Current {
+    trust: Option<Arc<TrustBundle>>,
     certified: Option<Arc<CertifiedKey>>,
     /// The servers for [`Callers::Managers`] and [`Callers::Anyone`].
     servers: Option<(Arc<ServerConfig>, Arc<ServerConfig>)>,
@@ -150,12 +156,12 @@ impl Tls {
     /// do not trust the authority of the peer.
     pub fn install(&self, credentials: &Credentials) -> Result<(), Malformed> {
         let malformed = |error: rustls::Error| Malformed(error.to_string());
-        let trust = Arc::new(credentials.trust.clone());
-        let own = std::iter::once(&credentials.certificate);
+        let trust = Arc::new(credentials.trust().clone());
+        let own = std::iter::once(credentials.certificate());
         let chain = own
             .chain(trust.chain())
             .map(|one| one.der().to_vec().into());
-        let der = credentials.key.to_der();
+        let der = credentials.key().to_der();
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(der.as_slice()));
         let provider = &self.0.provider;
         let key = provider.key_provider.load_private_key(key.clone_key());

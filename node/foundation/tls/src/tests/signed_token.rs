@@ -1,11 +1,11 @@
 //! Signed tokens of this cluster, of others, and forged ones.
 
 use super::{Cluster, NOW_MS, subject};
-use crate::api_key::SecretId;
-use crate::signed_token::{Claims, TokenRefused, check, sign};
 use base::types::ClusterId;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use identity::api_key::SecretId;
+use identity::signed_token::{Claims, TokenRefused, check, sign};
 use proptest::prelude::*;
 
 /// A token that ends a minute from now.

@@ -1,8 +1,8 @@
 //! Admin keys of managers, workers and strangers.
 
 use super::{Cluster, NOW_MS, subject};
-use crate::admin_key::{AdminKeyRefused, PREFIX, check, create};
-use crate::trust::Rejection;
+use identity::admin_key::{AdminKeyRefused, PREFIX, check, create};
+use identity::trust::Rejection;
 use proptest::prelude::*;
 
 const HOUR_MS: u64 = 60 * 60 * 1000;

@@ -2,8 +2,8 @@
 //! connections that somebody has opened with a stolen certificate would outlive the rotation that
 //! is meant to end them.
 
-use crate::tls::Current;
-use crate::trust::{Rejection, TrustBundle};
+use crate::Current;
+use identity::trust::{Rejection, TrustBundle};
 use rt::Stream;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
