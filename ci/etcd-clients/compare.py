@@ -12,7 +12,7 @@ from commands import COMMANDS, Background
 from random_commands import generate
 
 PORT = int(os.environ.get("ETCD_PORT", "12379"))
-PAGE = "docs/etcd.md"
+PAGE = "docs/use/etcd.md"
 BEGIN, END = "<!-- table: ci/etcd-clients/run -->\n", "<!-- end of table -->\n"
 ENVIRONMENT = {**os.environ, "ETCDCTL_API": "3"}
 

@@ -1,4 +1,4 @@
-"""Runs the check of each foreign program, and writes its row of the table in docs/etcd.md."""
+"""Runs the check of each foreign program, and writes its row of the table in docs/use/etcd.md."""
 
 import importlib.metadata
 import os
@@ -8,7 +8,7 @@ import sys
 
 from servers import output
 
-PAGE = "docs/etcd.md"
+PAGE = "docs/use/etcd.md"
 BEGIN, END = "<!-- table: ci/etcd-clients/run --programs -->\n", "<!-- end of programs -->\n"
 HEAD = "| Check | Program and version | What was run | Result |\n| --- | --- | --- | --- |\n"
 

@@ -1,7 +1,7 @@
 """Sends the same random requests to the JSON gateways of etcd and of Seaworthy, and compares answers.
 
 Arguments: seed and number of requests. They have fields and nestings that etcdctl cannot send.
-They avoid the differences that docs/etcd.md lists.
+They avoid the differences that docs/use/etcd.md lists.
 """
 
 import json

@@ -22,7 +22,7 @@ pub fn broken_links(path: &str, text: &str, exists: impl Fn(&str) -> bool) -> Ve
     found
 }
 
-/// Finds missing documents that a Rust file names, such as `docs/GLOSSARY.md`.
+/// Finds missing documents that a Rust file names, such as `docs/reference/glossary.md`.
 pub fn missing_documents(path: &str, text: &str, exists: impl Fn(&str) -> bool) -> Vec<Finding> {
     let mut found = Vec::new();
     for (line, content) in numbered(text) {

@@ -34,7 +34,9 @@ fn no_text_depends_on_one_machine() {
 
 #[test]
 fn prose_ends_at_column_100() {
-    let generated = |path: &str| path.starts_with("docs/handbook/"); // `storm handbook` writes it.
+    // `storm handbook` writes these pages, and an entry of the summary cannot be wrapped.
+    let generated =
+        |path: &str| path.starts_with("docs/operate/handbook/") || path == "docs/SUMMARY.md";
     over(&tree::read(), "", |path, text| match generated(path) {
         true => Vec::new(),
         false => prose::long_lines(path, text),
@@ -63,13 +65,13 @@ fn named_documents_exist() {
 
 #[test]
 fn glossary_is_sorted_without_duplicates() {
-    over(&tree::read(), "docs/GLOSSARY.md", docs::glossary);
+    over(&tree::read(), "docs/reference/glossary.md", docs::glossary);
 }
 
 #[test]
 fn evidence_in_the_table_of_defects_exists() {
     let tree = tree::read();
-    over(&tree, "docs/defects.md", |path, text| {
+    over(&tree, "docs/internals/defects.md", |path, text| {
         docs::missing_evidence(path, text, &tree)
     });
 }
@@ -82,7 +84,9 @@ fn every_scenario_is_registered() {
 #[test]
 fn every_requirement_id_of_a_scenario_is_explained() {
     let tree = tree::read();
-    let runbooks = tree.get("docs/runbooks.md").expect("the page exists");
+    let runbooks = tree
+        .get("docs/reference/runbooks.md")
+        .expect("the page exists");
     over(&tree, ".toml", |path, text| {
         let mut found = Vec::new();
         for (index, line) in text.lines().enumerate() {
@@ -90,7 +94,7 @@ fn every_requirement_id_of_a_scenario_is_explained() {
                 && let Some(id) = line.strip_prefix("id = ")
                 && !runbooks.contains(&format!("| {} |", id.trim_matches('"')))
             {
-                let what = format!("explain {id} in docs/runbooks.md");
+                let what = format!("explain {id} in docs/reference/runbooks.md");
                 found.push(ci::Finding::new(path, index + 1, what));
             }
         }

@@ -304,7 +304,7 @@ const TIMES_MAX: f64 = 1_000.0;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Expectation {
-    /// Id of the requirement, such as T-3 (docs/runbooks.md).
+    /// Id of the requirement, such as T-3 (docs/reference/runbooks.md).
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
     /// Name of the measure, known to `sim` (`storm list --measures` prints them).

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// The host that reads the pages.
 const HOST: &str = "prometheus";
-/// Time between two reads of a page: the interval that docs/install.md recommends.
+/// Time between two reads of a page: the interval that docs/operate/install.md recommends.
 pub const SCRAPE_INTERVAL: Duration = Duration::from_secs(15);
 /// A node that takes longer counts as down, as in Prometheus.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -156,7 +156,7 @@ struct Target {
 /// A cluster, and the label `cluster` of its targets.
 pub type Watched = (Option<&'static str>, Cluster);
 
-/// The nodes of the cluster, with the jobs that docs/install.md recommends.
+/// The nodes of the cluster, with the jobs that docs/operate/install.md recommends.
 fn targets((label, cluster): &Watched) -> impl Iterator<Item = Target> {
     let managers = cluster.manager_names().into_iter().map(|name| Target {
         endpoint: format!("{name}:8080"),

@@ -26,7 +26,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// Default price of an edge, in picoseconds (docs/SIMULATION.md describes the measurement).
+/// Default price of an edge, in picoseconds (docs/internals/simulation.md describes the
+/// measurement).
 pub const EDGE_PS: u32 = 2_000;
 
 /// Work below this is carried over to the next poll: a timer for each poll would cost more than the

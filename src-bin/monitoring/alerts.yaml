@@ -1,6 +1,6 @@
-# Alert rules for Prometheus. docs/handbook/alerts.md says what to do for each alert.
+# Alert rules for Prometheus. docs/operate/handbook/alerts.md says what to do for each alert.
 #
-# The managers must be in a job called `seaworthy` (docs/install.md). If one Prometheus watches
+# The managers must be in a job called `seaworthy` (docs/operate/install.md). If one Prometheus watches
 # several clusters, give the targets of each one a label `cluster`.
 # `critical`: users notice, or soon will. `warning`: look at it during the day.
 groups:
@@ -15,7 +15,7 @@ groups:
         annotations:
           summary: "No manager leads: nothing can be written"
           description: "Tasks keep running. Run `seaworthy cluster health` and start managers until a majority runs."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthynoleader
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthynoleader
       - alert: SeaworthyQuorumLost
         expr: >-
           sum by (cluster) (up{job="seaworthy"}) <= count by (cluster) (up{job="seaworthy"}) / 2
@@ -24,7 +24,7 @@ groups:
         annotations:
           summary: "Only {{ $value }} managers respond: less than a majority"
           description: "Start managers, in any order. Delete no data and create no new cluster."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyquorumlost
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyquorumlost
       - alert: SeaworthyManagerDown
         expr: >-
           up{job="seaworthy"} == 0
@@ -33,7 +33,7 @@ groups:
         annotations:
           summary: "Manager {{ $labels.instance }} does not respond"
           description: "The others continue. Start it before a second one fails."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthymanagerdown
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthymanagerdown
       - alert: SeaworthyManagerCutOff
         expr: >-
           max by (cluster) (seaworthy_nodes_total{role="manager",status="silent"})
@@ -43,7 +43,7 @@ groups:
         annotations:
           summary: "The leader cannot reach {{ $value }} managers, although more of them run"
           description: "Check the network between the managers, port 8101."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthymanagercutoff
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthymanagercutoff
       - alert: SeaworthyTwoLeaders
         expr: >-
           sum by (cluster) (seaworthy_raft_is_leader) > 1
@@ -52,7 +52,7 @@ groups:
         annotations:
           summary: "{{ $value }} managers lead"
           description: "A leader without a majority steps down within seconds. So these managers belong to different clusters."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthytwoleaders
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthytwoleaders
       - alert: SeaworthyFrequentElections
         expr: >-
           sum by (cluster) (increase(seaworthy_raft_elections_total[15m])) > 5
@@ -60,7 +60,7 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} elections within 15 minutes"
           description: "Each one delays writes. Usual causes are slow disks and lossy networks."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyfrequentelections
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyfrequentelections
       - alert: SeaworthyManagerBehind
         expr: >-
           max by (cluster, peer) (seaworthy_raft_replication_lag_entries) > 5000
@@ -69,7 +69,7 @@ groups:
         annotations:
           summary: "Manager {{ $labels.peer }} is {{ $value }} entries behind the leader"
           description: "It cannot replace the leader. Check its disk and its network."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthymanagerbehind
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthymanagerbehind
       - alert: SeaworthyTopicUnavailable
         expr: >-
           max by (cluster) (seaworthy_stream_partitions_without_leader) > 0
@@ -78,7 +78,7 @@ groups:
         annotations:
           summary: "{{ $value }} partitions of topics have no leader"
           description: "Nobody can write to them or read them. Start the managers that have their replicas."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthytopicunavailable
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthytopicunavailable
       - alert: SeaworthyTopicUnderReplicated
         expr: >-
           sum by (cluster) (seaworthy_stream_under_replicated_partitions) > 0
@@ -87,7 +87,7 @@ groups:
         annotations:
           summary: "{{ $value }} partitions of topics lack a replica"
           description: "Records are safe, but another failure can make them unavailable."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthytopicunderreplicated
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthytopicunderreplicated
       - alert: SeaworthyDataLost
         expr: >-
           seaworthy_data_lost == 1 unless seaworthy_data_lost offset 1d == 1
@@ -95,7 +95,7 @@ groups:
         annotations:
           summary: "The log of manager {{ $labels.instance }} was damaged or missing when it started"
           description: "It has joined again by itself. Check its disk: this alert ends after a day."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthydatalost
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthydatalost
   # These follow the conditions that `seaworthy cluster health` lists.
   - name: seaworthy-health
     rules:
@@ -107,7 +107,7 @@ groups:
         annotations:
           summary: "{{ $value }} topics refuse records, because their managers are full"
           description: "Free space, or let the topics keep less. Producers continue by themselves."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyrecordsrefused
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyrecordsrefused
       - alert: SeaworthyServiceDown
         expr: >-
           min by (cluster) (seaworthy_health_conditions{kind="service_down"}) > 0
@@ -116,7 +116,7 @@ groups:
         annotations:
           summary: "{{ $value }} services have no task that runs"
           description: "`seaworthy cluster health` names them, `seaworthy service explain NAME` says why."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyservicedown
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyservicedown
       - alert: SeaworthyMemoryShort
         expr: >-
           max by (cluster, instance) (seaworthy_health_conditions{kind="memory_short"}) > 0
@@ -125,7 +125,7 @@ groups:
         annotations:
           summary: "Clients of {{ $labels.instance }} wait for its memory, or are refused"
           description: "Find clients that do not read their answers, or raise `limits.memory_bytes`."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthymemoryshort
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthymemoryshort
       # Every failure that has no rule of its own.
       - alert: SeaworthyDegraded
         expr: >-
@@ -136,7 +136,7 @@ groups:
         annotations:
           summary: "The cluster is not healthy: {{ $labels.kind }}"
           description: "`seaworthy cluster health` says what to do."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthydegraded
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthydegraded
   - name: seaworthy-requests
     rules:
       - alert: SeaworthyErrors
@@ -152,7 +152,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests of HTTP, Kafka or etcd fail"
           description: "`seaworthy cluster health` names the cause."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyerrors
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyerrors
       - alert: SeaworthyErrorBudget
         expr: >-
           (sum by (cluster) (rate(seaworthy_http_requests_total{status=~"5..",route!~"/health.*"}[1h]))
@@ -163,7 +163,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests of the last hour failed"
           description: "At this rate, a monthly budget of 0.1 % is used up in three days."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyerrorbudget
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyerrorbudget
       - alert: SeaworthySlowRequests
         expr: >-
           histogram_quantile(0.99, sum by (cluster, route, le) (
@@ -177,7 +177,7 @@ groups:
         annotations:
           summary: "One in a hundred requests ({{ $labels.route }}{{ $labels.request }}) takes {{ $value | humanizeDuration }} or longer"
           description: "Look at the alerts on commits and disks first."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyslowrequests
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyslowrequests
       - alert: SeaworthySlowCommits
         expr: >-
           histogram_quantile(0.95, sum by (cluster, le) (
@@ -187,7 +187,7 @@ groups:
         annotations:
           summary: "One in twenty writes takes {{ $value | humanizeDuration }} or longer to commit"
           description: "A majority has slow disks, or the network between the managers is slow."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyslowcommits
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyslowcommits
   - name: seaworthy-disks
     rules:
       - alert: SeaworthySlowDisk
@@ -199,7 +199,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} needs {{ $value | humanizeDuration }} to sync the log"
           description: "If this manager leads, hand over with `seaworthy cluster transfer`."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyslowdisk
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyslowdisk
       - alert: SeaworthyDiskSpaceLow
         expr: >-
           seaworthy_disk_free_bytes / seaworthy_disk_size_bytes < 0.2
@@ -208,7 +208,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free space"
           description: "Free or add space. Never delete files in the data directory."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthydiskspacelow
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthydiskspacelow
       - alert: SeaworthyDiskFullSoon
         expr: >-
           predict_linear(seaworthy_disk_free_bytes[6h], 4 * 86400) < 0
@@ -217,7 +217,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within four days"
           description: "Free or add space. Never delete files in the data directory."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthydiskfullsoon
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthydiskfullsoon
       - alert: SeaworthyReadOnly
         expr: >-
           seaworthy_read_only == 1
@@ -226,7 +226,7 @@ groups:
         annotations:
           summary: "Manager {{ $labels.instance }} does not lead, because its disk is nearly full"
           description: "Free or add space. The manager recovers by itself."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyreadonly
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyreadonly
       - alert: SeaworthyWritesRefused
         expr: >-
           min by (cluster) (seaworthy_read_only) == 1
@@ -235,7 +235,7 @@ groups:
         annotations:
           summary: "All managers refuse writes, because their disks are nearly full"
           description: "Free or add space on one of them. Writes resume by themselves."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthywritesrefused
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthywritesrefused
       - alert: SeaworthyLogTooLong
         expr: >-
           seaworthy_wal_segments_total > 100
@@ -245,7 +245,7 @@ groups:
         annotations:
           summary: "The log of {{ $labels.instance }} has {{ $value }} files"
           description: "Snapshots fail, or their transfer to another manager does not end."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthylogtoolong
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthylogtoolong
   # One Prometheus must watch both sites. With several pairs, give their targets a label `pair`.
   - name: seaworthy-sites
     rules:
@@ -258,7 +258,7 @@ groups:
         annotations:
           summary: "Neither site accepts writes"
           description: "Run `seaworthy site status` on both sites. Repair the primary, or fail over."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthynoprimarysite
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthynoprimarysite
       - alert: SeaworthyStandbyBehind
         expr: >-
           min by (cluster) (seaworthy_site_lag_seconds) > 5
@@ -268,7 +268,7 @@ groups:
         annotations:
           summary: "The standby site is more than 5 seconds behind, or has no complete copy"
           description: "A failover would lose more than usual, or is not possible. `seaworthy site status` says why."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthystandbybehind
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthystandbybehind
       - alert: SeaworthyWitnessProblem
         expr: >-
           min by (cluster) (seaworthy_site_witness_has_problem) > 0
@@ -277,7 +277,7 @@ groups:
         annotations:
           summary: "A site has a problem with its witness"
           description: "There is no automatic failover, or the primary depends on the standby. `seaworthy site status` says why."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthywitnessproblem
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthywitnessproblem
   - name: seaworthy-workers
     rules:
       - alert: SeaworthyWorkerDown
@@ -288,7 +288,7 @@ groups:
         annotations:
           summary: "{{ $value }} workers are down"
           description: "Their tasks run elsewhere if there is room. `seaworthy node ls` names the workers."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyworkerdown
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyworkerdown
       - alert: SeaworthyHeartbeatsLate
         expr: >-
           max by (cluster) (max_over_time(seaworthy_worker_suspicion_phi[2m])) > 8
@@ -297,7 +297,7 @@ groups:
         annotations:
           summary: "The heartbeats of a worker are late again and again"
           description: "The worker is overloaded or its network is bad. It may soon be marked down."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyheartbeatslate
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyheartbeatslate
       - alert: SeaworthyWorkerDegraded
         expr: >-
           seaworthy_worker_problems > 0
@@ -306,7 +306,7 @@ groups:
         annotations:
           summary: "A disk or a port of worker {{ $labels.instance }} does not work"
           description: "`seaworthy cluster health` says which."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyworkerdegraded
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyworkerdegraded
       - alert: SeaworthyTaskWaits
         expr: >-
           max by (cluster) (seaworthy_task_pending_oldest_seconds) > 300
@@ -314,7 +314,7 @@ groups:
         annotations:
           summary: "A task has waited for a worker for {{ $value | humanizeDuration }}"
           description: "`seaworthy service ls` shows which service lacks copies, `seaworthy service explain NAME` why."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthytaskwaits
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthytaskwaits
       - alert: SeaworthyTasksFail
         expr: >-
           sum by (cluster) (increase(seaworthy_tasks_failed_total[10m])) > 3
@@ -325,7 +325,7 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} tasks failed within 10 minutes"
           description: "`seaworthy events` names them, `seaworthy service logs NAME` shows their output."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthytasksfail
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthytasksfail
       - alert: SeaworthyWorkersFull
         expr: >-
           max by (cluster) (seaworthy_worker_cpus_reserved / seaworthy_worker_cpus) > 0.85
@@ -335,7 +335,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the workers' CPUs or memory is reserved"
           description: "If a worker fails, its tasks may not fit elsewhere. Add a worker."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyworkersfull
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyworkersfull
       - alert: SeaworthyBreakerOpen
         expr: >-
           count by (cluster, service) (min by (cluster, service, task) (seaworthy_traffic_is_reachable) == 0) > 0
@@ -344,7 +344,7 @@ groups:
         annotations:
           summary: "{{ $value }} tasks of {{ $labels.service }} get no connections"
           description: "Connections to them have failed. `seaworthy service traffic NAME` names the tasks."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthybreakeropen
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthybreakeropen
   - name: seaworthy-services
     rules:
       - alert: SeaworthyBreakerProbing
@@ -355,7 +355,7 @@ groups:
         annotations:
           summary: "Breakers of {{ $labels.service }} test their tasks again and again"
           description: "Tasks fail now and then. `seaworthy service traffic NAME` names them."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthybreakerprobing
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthybreakerprobing
       - alert: SeaworthyServiceErrors
         expr: >-
           sum by (cluster, service) (rate(seaworthy_traffic_call_errors_total[5m]))
@@ -365,7 +365,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.service }} fail"
           description: "`seaworthy service explain NAME` names the service at which the failures begin."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyserviceerrors
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyserviceerrors
       - alert: SeaworthyServiceFails
         expr: >-
           sum by (cluster, service) (rate(seaworthy_traffic_call_errors_total[5m]))
@@ -375,7 +375,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.service }} fail"
           description: "`seaworthy service explain NAME` names the service at which the failures begin."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyservicefails
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyservicefails
       - alert: SeaworthyServiceSlow
         expr: >-
           histogram_quantile(0.95,
@@ -385,7 +385,7 @@ groups:
         annotations:
           summary: "5 % of the calls to {{ $labels.service }} take more than {{ $value | humanizeDuration }}"
           description: "`seaworthy service traffic NAME` shows the latency of each task."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyserviceslow
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyserviceslow
       - alert: SeaworthyServiceVerySlow
         expr: >-
           histogram_quantile(0.95,
@@ -395,7 +395,7 @@ groups:
         annotations:
           summary: "5 % of the calls to {{ $labels.service }} take more than {{ $value | humanizeDuration }}"
           description: "`seaworthy service traffic NAME` shows the latency of each task."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyserviceveryslow
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyserviceveryslow
       - alert: SeaworthyServiceBudgetLow
         expr: >-
           sum by (cluster, service) (seaworthy_traffic_slo_window_bad_calls)
@@ -406,7 +406,7 @@ groups:
         annotations:
           summary: "{{ $labels.service }} has used {{ $value | humanizePercentage }} of its error budget"
           description: "`seaworthy service traffic NAME` shows the budget and its burn rates."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyservicebudgetlow
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyservicebudgetlow
       - alert: SeaworthyServiceBudgetBurns
         expr: >-
           sum by (cluster, service) (rate(seaworthy_traffic_slo_bad_calls_total[1h]))
@@ -420,7 +420,7 @@ groups:
         annotations:
           summary: "{{ $labels.service }} uses its error budget {{ $value | humanize }} times too fast"
           description: "`seaworthy service traffic NAME` shows the budget and its burn rates."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthyservicebudgetburns
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyservicebudgetburns
   - name: seaworthy-monitoring
     rules:
       - alert: SeaworthyNotMonitored
@@ -431,4 +431,4 @@ groups:
         annotations:
           summary: "Prometheus has no managers to watch"
           description: "The job must be called `seaworthy`. Until then no other alert can fire."
-          runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthynotmonitored
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthynotmonitored

@@ -538,7 +538,7 @@ tests:
             exp_annotations:
               summary: The disk of n1:8001 has 12.3% free space
               description: Free or add space. Never delete files in the data directory.
-              runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthydiskspacelow
+              runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthydiskspacelow
       - alertname: SeaworthyTaskWaits
         eval_time: 6m
         exp_alerts:
@@ -548,7 +548,7 @@ tests:
               description: >-
                 `seaworthy service ls` shows which service lacks copies, `seaworthy service explain
                 NAME` why.
-              runbook_url: file:///usr/share/seaworthy/handbook/alerts.md#seaworthytaskwaits
+              runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthytaskwaits
   - interval: 1m
     input_series:
       - { series: 'seaworthy_health_conditions{cluster="over",kind="records_refused",severity="failure"}', values: '0+0x6 1+0x9' }

@@ -1,5 +1,5 @@
 # A cluster of three managers on Kubernetes. Push the image to a registry of yours, name it below,
-# and apply this file (docs/install.md):
+# and apply this file (docs/operate/install.md):
 #
 #   kubectl apply -f kubernetes.yaml
 #   kubectl exec seaworthy-0 -- seaworthy key admin --data-dir /var/lib/seaworthy/manager

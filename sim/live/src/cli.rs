@@ -34,7 +34,7 @@ struct Live {
     #[arg(long)]
     print_plan: bool,
     /// Record the measurements of a successful run in this file, such as
-    /// docs/live/leader-crash.json
+    /// docs/operate/live/leader-crash.json
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
     /// Program to run as every node [default: `seaworthy` beside this program]

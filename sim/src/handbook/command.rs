@@ -36,7 +36,7 @@ pub struct HandbookArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
     /// Folder of the handbook
-    #[arg(long, default_value = "docs/handbook")]
+    #[arg(long, default_value = "docs/operate/handbook")]
     out: PathBuf,
     /// Write and run nothing; list the pages whose texts differ from their scenario files, exit
     /// code 1 if there are any

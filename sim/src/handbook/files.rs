@@ -1,5 +1,4 @@
-//! The files of the handbook: pages, charts, index and mdBook's configuration; written, or compared
-//! with the committed ones.
+//! The handbook's files: pages, charts and index; written, or compared with the committed ones.
 #![expect(
     clippy::disallowed_methods,
     reason = "the handbook's files are on the real disk, outside of any run"
@@ -19,10 +18,6 @@ const ALERTS: &str = "alerts.md";
 
 /// The folder with the runs behind the pages.
 const EVIDENCE: &str = "evidence";
-
-const BOOK_TOML: &str = "# Written by `storm handbook`. Build: mdbook build docs/handbook\n\
-[book]\ntitle = \"Seaworthy handbook\"\nlanguage = \"en\"\nsrc = \".\"\n\n\
-[build]\nbuild-dir = \"../../target/handbook\"\ncreate-missing = false\n";
 
 /// The page `about.md`.
 const ABOUT: &str = "\
@@ -64,8 +59,8 @@ situations occur often.
 
 ## What is not simulated
 
-Slow processors, full memory, faulty firmware and human error. [docs/SIMULATION.md](../SIMULATION.md)
-lists what the simulation covers and what it does not. [docs/GLOSSARY.md](../GLOSSARY.md) explains the
+Slow processors, full memory, faulty firmware and human error. [The simulator](../../internals/simulation.md)
+lists what the simulation covers and what it does not. The [glossary](../../reference/glossary.md) explains the
 terms.
 
 ## How to reproduce it
@@ -81,9 +76,7 @@ $ storm replay NAME --seed N     # print one run, event by event; --html writes 
 /// All files but the charts, which change only when a page is measured.
 pub fn files(models: &[Page]) -> Files {
     let mut files = Files::new();
-    files.insert("book.toml".to_owned(), BOOK_TOML.to_owned());
     files.insert("about.md".to_owned(), ABOUT.to_owned());
-    files.insert("SUMMARY.md".to_owned(), summary(models));
     files.insert("README.md".to_owned(), index(models));
     for model in models {
         files.insert(format!("{}.md", model.scenario.name), page::write(model));
@@ -96,27 +89,6 @@ pub fn files(models: &[Page]) -> Files {
 /// The path of the evidence for a page, within the handbook.
 pub(super) fn evidence_of(scenario: &Scenario) -> String {
     format!("{EVIDENCE}/{}.md", scenario.name)
-}
-
-fn summary(models: &[Page]) -> String {
-    let mut out = format!(
-        "# Summary\n\n[Seaworthy handbook](README.md)\n\n- [An alert is raised]({ALERTS})\n"
-    );
-    for model in models {
-        // Writing to a string cannot fail.
-        writeln!(
-            out,
-            "- [{}]({}.md)",
-            model.scenario.title, model.scenario.name
-        )
-        .ok();
-    }
-    writeln!(out, "- [Evidence]({EVIDENCE}/README.md)").ok();
-    for one in models.iter().map(|model| &model.scenario) {
-        writeln!(out, "  - [{}]({})", one.title, evidence_of(one)).ok();
-    }
-    out.push_str("\n[About these pages](about.md)\n");
-    out
 }
 
 fn index(models: &[Page]) -> String {
@@ -161,7 +133,7 @@ fn evidence_index(models: &[Page]) -> String {
             .ok();
         }
     }
-    out.push_str("\n## What is covered\n\nThe pages that cover each [requirement](../../runbooks.md).\n\n| Id | Pages |\n| --- | --- |\n");
+    out.push_str("\n## What is covered\n\nThe pages that cover each [requirement](../../../reference/runbooks.md).\n\n| Id | Pages |\n| --- | --- |\n");
     for (id, pages) in pages_by_requirement(models) {
         writeln!(out, "| {id} | {} |", pages.join(", ")).ok();
     }

@@ -1,5 +1,5 @@
-//! The part of a page about live runs: real processes in real time, recorded in `docs/live` by
-//! `storm live --record`.
+//! The part of a page about live runs: real processes in real time, recorded in `docs/operate/live`
+//! by `storm live --record`.
 //!
 //! Nothing is run here: a live run never gives the same numbers twice, but a page must. A record
 //! that no longer matches its scenario is an error, so that no page shows numbers for something

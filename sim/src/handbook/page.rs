@@ -459,7 +459,7 @@ fn evidence(model: &PageData, run: &Report, commit: &str) -> String {
          - Errors returned to clients: {}.\n\
          - Measured at commit `{commit}`. At other commits, the same seeds give other runs.\n\
          - Replay the run above: `{replay}`\n\
-         - See it as a [page](../../replay.md): `{replay} --html`\n\n\
+         - See it as a [page](../../../internals/replay.md): `{replay} --html`\n\n\
          Events in {}, with the number of runs in which each happened:\n\n| Runs | Event |\n| ---: | --- |\n",
         model.sum(|run| run.operations),
         model.sum(|run| run.acknowledged),

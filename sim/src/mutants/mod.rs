@@ -45,7 +45,7 @@ const PARTS: [(&str, &[&str]); 5] = [
 /// So many mutants are inserted for each wanted one, since many do not compile.
 const INSERTED_PER_WANTED: usize = 2;
 /// The document with the tables.
-const DOCUMENT: &str = "docs/SIMULATION.md";
+const DOCUMENT: &str = "docs/internals/simulation.md";
 /// The file in the command's folder with the last table.
 const TABLE: &str = "table.md";
 
@@ -63,7 +63,7 @@ pub(crate) struct MutantsArgs {
     /// Instead of mutants, put back the faults in sim/past-bugs.toml, and list which runs show them
     #[arg(long)]
     past_bugs: bool,
-    /// Also write the table into docs/SIMULATION.md
+    /// Also write the table into docs/internals/simulation.md
     #[arg(long)]
     write: bool,
     /// Folder for the copy, its builds and the results, outside of the repository; a second call
@@ -75,8 +75,8 @@ pub(crate) struct MutantsArgs {
     jobs: usize,
 }
 
-/// Draws and tests mutants, and prints the table for docs/SIMULATION.md. Survivors are not a
-/// failure of the command.
+/// Draws and tests mutants, and prints the table for docs/internals/simulation.md. Survivors are
+/// not a failure of the command.
 pub(crate) fn mutants(args: &MutantsArgs) -> Result<bool> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("..")

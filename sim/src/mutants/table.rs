@@ -1,4 +1,4 @@
-//! The table of mutants for docs/SIMULATION.md.
+//! The table of mutants for docs/internals/simulation.md.
 
 use super::plant::Mutant;
 use serde::{Deserialize, Serialize};

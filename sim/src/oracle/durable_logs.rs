@@ -1,10 +1,10 @@
 //! The durable contents of each node's log, read from the pages that syncs wrote, not from what the
 //! node reports.
 //!
-//! This is a second reader of `docs/format/wal-v1.md`. It processes each page once, when it becomes
-//! durable, so the state can be checked after every message. It keeps entries that were trimmed
-//! from the log, and detects a new log by a different first batch. If a disk lied about a sync, it
-//! has more than the disk.
+//! This is a second reader of `docs/internals/formats/wal-v1.md`. It processes each page once, when
+//! it becomes durable, so the state can be checked after every message. It keeps entries that were
+//! trimmed from the log, and detects a new log by a different first batch. If a disk lied about a
+//! sync, it has more than the disk.
 
 use base::types::{CONTROL_GROUP, Index, NodeId, Term};
 use simdisk::{SyncedPage, disk};

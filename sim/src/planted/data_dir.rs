@@ -25,7 +25,7 @@ const REAPPLIED_MAX: usize = 8;
 /// Maximum number of entries that a store lacks before its position.
 const SKIPPED_MAX: usize = 8;
 
-/// Key of the record that has the store's position in the log (`docs/format/store.md`).
+/// Key of the record that has the store's position in the log (`docs/internals/formats/store.md`).
 const POSITION: [u8; 2] = [0x01, 0x01];
 
 /// The data directory of a node that is down.

@@ -1,4 +1,4 @@
-//! Forced recovery after the loss of a majority (`docs/backup.md`).
+//! Forced recovery after the loss of a majority (`docs/operate/backup.md`).
 
 use super::checks::{self, Promise};
 use super::load::Load;

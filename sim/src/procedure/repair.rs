@@ -1,5 +1,5 @@
 //! Automatic repair, with faults that must not start one, and the tools around it
-//! (`docs/repair.md`).
+//! (`docs/operate/repair.md`).
 
 use super::bugs::ProcedureBug;
 use super::load::Load;

@@ -1,4 +1,4 @@
-//! Rolling restarts and upgrades while clients write (`docs/install.md`).
+//! Rolling restarts and upgrades while clients write (`docs/operate/install.md`).
 
 use super::load::Load;
 use super::{POLL_INTERVAL, Run, WAIT_MAX, checks};

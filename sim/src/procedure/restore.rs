@@ -1,4 +1,4 @@
-//! Backups, and the restores from them (`docs/backup.md`).
+//! Backups, and the restores from them (`docs/operate/backup.md`).
 
 use super::checks::{self, Promise};
 use super::load::Load;

@@ -1,7 +1,7 @@
 //! The keys of the fleet's records in the replicated state.
 //!
 //! These bytes are on disk and in snapshots. The number of a family is never reused (see
-//! `docs/format/store.md`).
+//! `docs/internals/formats/store.md`).
 
 use super::records::Key;
 use base::types::{GroupId, NodeId, ServiceId, TaskId, WorkerId};

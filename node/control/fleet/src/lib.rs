@@ -19,7 +19,7 @@
 //! [`worker_protocol`], messages between workers and managers, with [`assignment`] and [`report`];
 //! [`publisher`], publishes the fleet to other tasks of this node; [`site`], standby clusters.
 //!
-//! No code here uses a clock, a disk or the network. `docs/orchestration.md` is the contract.
+//! No code here uses a clock, a disk or the network. `docs/use/orchestration.md` is the contract.
 
 pub mod access;
 pub mod apply;

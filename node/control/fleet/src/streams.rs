@@ -110,7 +110,7 @@ pub struct Partition {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<NodeId>,
     /// Brokers that have ever confirmed that. A new replica of theirs must not pass for the old
-    /// one: see `docs/decisions/returning-replicas.md`.
+    /// one: see `docs/internals/decisions/returning-replicas.md`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub deleted: BTreeSet<NodeId>,
     /// The last leader that has reported itself; zero for none.

@@ -9,7 +9,7 @@
 //! be called regularly (the API server does). `quanta`, a dependency of the recorder, calibrates
 //! itself on first use with a busy loop on the clock, so the simulator must call
 //! `quanta::Instant::now()` once before its first run. Seven gauges have documented names that end
-//! in `_total`, like those of counters: docs/decisions/gauges-named-total.md.
+//! in `_total`, like those of counters: docs/internals/decisions/gauges-named-total.md.
 
 mod clients;
 mod fleet;
@@ -452,7 +452,8 @@ mod tests {
         assert!(first.contains("seaworthy_raft_replication_lag_entries{peer=\"2\"} 4\n"));
     }
 
-    /// Gauges with a counter's name in the runbooks (docs/decisions/gauges-named-total.md).
+    /// Gauges with a counter's name in the runbooks
+    /// (docs/internals/decisions/gauges-named-total.md).
     const CALLED_TOTAL: [&str; 7] = [
         "seaworthy_nodes_total",
         "seaworthy_raft_log_entries_total",

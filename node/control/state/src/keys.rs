@@ -2,7 +2,7 @@
 //! So the order in the store is the order in which families are scanned.
 //!
 //! These bytes are on disk and in snapshots. The number of a family is never reused (see
-//! `docs/format/store.md`).
+//! `docs/internals/formats/store.md`).
 
 use base::view::{Bounds, number, record_key as key};
 use bytes::Bytes;

@@ -14,7 +14,7 @@
 //!
 //! Every listener calls [`CrossSiteGuard::check`] before it looks up the route. Routes with a JSON
 //! body also require its `Content-Type`, which a page cannot set without the server's permission
-//! (`api::request`). `docs/browsers.md` describes what a reverse proxy must do.
+//! (`api::request`). `docs/operate/browsers.md` describes what a reverse proxy must do.
 
 use crate::error::{Code, Error};
 use http::header::{HOST, ORIGIN};

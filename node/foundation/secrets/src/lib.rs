@@ -26,8 +26,8 @@
 //! decrypt every secret, whichever one leads. A manager that returns with an empty disk gets a new
 //! share from any other that has one. A value is acknowledged only when a majority of the voters
 //! have shares, so that the loss of one disk cannot make it unreadable. In an earlier product each
-//! manager derived its own key, and no manager could read the secrets of another (docs/defects.md,
-//! row 7).
+//! manager derived its own key, and no manager could read the secrets of another
+//! (docs/internals/defects.md, row 7).
 //!
 //! A cluster without secrets generates no keys and no key files, except the key pairs of workers.
 //!
@@ -37,7 +37,7 @@
 //!   without its key file. Root on a worker can read the secrets of its tasks, root on a manager
 //!   can read all.
 //! - While auth is off, anyone who can reach a manager's peer port can request a share, and anyone
-//!   who can read the traffic can read a value on its way to the API (docs/access.md).
+//!   who can read the traffic can read a value on its way to the API (docs/operate/access.md).
 //! - A removed manager has known the data key. After the removal of an untrusted manager, replace
 //!   the key (`cluster rotate-keys`) and update all secrets.
 

@@ -316,7 +316,7 @@ mod tests {
 
     #[test]
     fn the_handbook_has_advice_for_every_kind() {
-        let page = include_str!("../../../../docs/handbook/alerts.md");
+        let page = include_str!("../../../../docs/operate/handbook/alerts.md");
         for kind in ConditionKind::ALL {
             let alert = kind.of("", "").alert;
             assert!(page.contains(&format!("\n## {alert}\n")), "{alert}");

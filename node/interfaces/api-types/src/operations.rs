@@ -618,7 +618,7 @@ operations! {
     ShowOpenapi: GET "/openapi.json" -> Json<serde_json::Value>,
         Node, Anyone, [], [];
 
-    // Aliases for the runbooks (docs/runbooks.md).
+    // Aliases for the runbooks (docs/reference/runbooks.md).
 
     /// Lists the members, in the format of the runbooks.
     RunbookListNodes: GET "/cluster/nodes" -> Json<RunbookNodes>,

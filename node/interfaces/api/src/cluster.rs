@@ -1,5 +1,5 @@
 //! Cluster routes: members, membership changes, snapshots, and aliases for older runbooks
-//! (docs/runbooks.md).
+//! (docs/reference/runbooks.md).
 
 use super::access::handle_for;
 use super::reply::{Reply, reply};

@@ -41,7 +41,7 @@ fn describe(addresses: &[String], mode: AuthMode, lacks_certificates: bool) -> O
         _ if addresses.is_empty() => None,
         AuthMode::Off | AuthMode::Warn => Some(format!(
             "auth is {mode}, so everybody who reaches {} has all rights: switch to `seaworthy cluster auth required` \
-             (docs/access.md), or listen on 127.0.0.1; if this is intended, set cluster.auth = \"off\" on this manager",
+             (docs/operate/access.md), or listen on 127.0.0.1; if this is intended, set cluster.auth = \"off\" on this manager",
             addresses.join(", ")
         )),
         AuthMode::Required => lacks_certificates.then(|| {

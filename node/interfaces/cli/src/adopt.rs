@@ -104,7 +104,7 @@ pub(super) async fn run(
     }
     for (worker, dir) in &unused {
         text += &format!(
-            "worker {worker} keeps volumes/{dir}, but this cluster does not know it: the volume starts empty (docs/backup.md says how to use the old files)\n"
+            "worker {worker} keeps volumes/{dir}, but this cluster does not know it: the volume starts empty (docs/operate/backup.md says how to use the old files)\n"
         );
     }
     if yes {

@@ -1,5 +1,5 @@
 //! The topics of `backup`: copies partitions from their leaders to the storage, and verifies them.
-//! `docs/decisions/topics-in-backups.md` has the reasons.
+//! `docs/internals/decisions/topics-in-backups.md` has the reasons.
 
 use super::args_backup::TopicChoice;
 use super::backup::local;

@@ -1,7 +1,7 @@
 //! What the runbooks tell an operator to type exists here, or gets an answer with what to use.
 //!
-//! The lists have each command and path of the runbooks (docs/runbooks.md) once for each set of
-//! flags, without the name of the program and with values of our own.
+//! The lists have each command and path of the runbooks (docs/reference/runbooks.md) once for each
+//! set of flags, without the name of the program and with values of our own.
 #![expect(clippy::disallowed_methods, reason = "#[tokio::test] builds a runtime")]
 
 use super::alias;

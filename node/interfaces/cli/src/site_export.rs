@@ -1,4 +1,5 @@
-//! Exports what a fenced site has and the new primary may lack. `docs/sites.md` has the format.
+//! Exports what a fenced site has and the new primary may lack. `docs/operate/sites.md` has the
+//! format.
 
 use super::context::{CommandOutput, Context, HostCommand};
 use super::exit::Error;

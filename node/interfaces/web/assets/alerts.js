@@ -31,7 +31,7 @@ export const AlertList = ({ list, max = 1_000 }) => html`
   </ul>
 `;
 
-/** The sections of `docs/handbook/alerts.md`, by name. The manager has a copy of that file. */
+/** The sections of `docs/operate/handbook/alerts.md`, by name. The manager has a copy of that file. */
 function useHandbook() {
   const [sections, setSections] = useState(null);
   useEffect(() => {

@@ -69,7 +69,7 @@ assets! {
     "/web/topics.js": JAVASCRIPT = "topics.js";
     "/web/traffic.js": JAVASCRIPT = "traffic.js";
     "/web/alerts.js": JAVASCRIPT = "alerts.js";
-    "/web/alerts.md": TEXT = "../../../../docs/handbook/alerts.md";
+    "/web/alerts.md": TEXT = "../../../../docs/operate/handbook/alerts.md";
     "/web/events.js": JAVASCRIPT = "events.js";
     "/web/actions.js": JAVASCRIPT = "actions.js";
     "/web/vendor/preact.js": JAVASCRIPT = "vendor/preact.js";

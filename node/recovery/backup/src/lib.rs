@@ -1,9 +1,9 @@
 //! Backups: a snapshot of the control group in one object, with everything that is needed to
 //! restore it elsewhere. The records of topics are in further objects.
 //!
-//! A backup is a snapshot file, followed by a [`Manifest`] (`docs/format/backup-v1.md`). So the
-//! snapshot is verified, copied and loaded by the code that managers use for their own, and a list
-//! of backups needs only the end of each object.
+//! A backup is a snapshot file, followed by a [`Manifest`] (`docs/internals/formats/backup-v1.md`).
+//! So the snapshot is verified, copied and loaded by the code that managers use for their own, and
+//! a list of backups needs only the end of each object.
 //!
 //! Reading order: [`manifest`], the format; [`file`](mod@file), a backup on the local disk;
 //! [`storage`], where backups are kept; [`archive`], storing, listing, fetching and removing them;

@@ -9,7 +9,7 @@
 //!
 //! A directory with any trace of a member never bootstraps a cluster, over any number of starts:
 //! next to the remains of an old cluster a new one would look like the old one without its data.
-//! `docs/format/identity.md` describes the rule.
+//! `docs/internals/formats/identity.md` describes the rule.
 
 use super::Shared;
 use super::bootstrap::{ClusterIdentity, find_cluster};

@@ -1,8 +1,8 @@
 //! The directories of stores, and the marker in each one.
 //!
 //! The marker is one line of text, `seaworthy-store 2 <starts> <crc>`, described in
-//! `docs/format/store.md`. It says that the store was created completely, and how many starts have
-//! used it since its records were last verified.
+//! `docs/internals/formats/store.md`. It says that the store was created completely, and how many
+//! starts have used it since its records were last verified.
 
 #![expect(
     clippy::disallowed_methods,

@@ -6,7 +6,7 @@
 //! After [`Wal::sync`] returned, [`Wal::open`] returns every batch so far, whole and in order, or
 //! fails with [`Error::Damaged`] if it cannot prove that. A batch that was not synced is recovered
 //! whole or not at all. Records that were trimmed, truncated or overwritten never come back. The
-//! format is described in `docs/format/wal-v1.md`.
+//! format is described in `docs/internals/formats/wal-v1.md`.
 //!
 //! # Layout on disk
 //!

@@ -218,7 +218,7 @@ impl Host {
             let chain = &entry["chain"];
             let is_passed = chain["hook"] == "forward" || chain["hook"] == "input";
             if is_passed && chain["policy"] == "drop" && chain["family"] != "ip6" {
-                tracing::warn!(table = %chain["table"], chain = %chain["name"], "a firewall drops packets by default: it must accept those of the interfaces swb* (docs/networking.md)");
+                tracing::warn!(table = %chain["table"], chain = %chain["name"], "a firewall drops packets by default: it must accept those of the interfaces swb* (docs/use/networking.md)");
             }
         }
     }

@@ -11,15 +11,15 @@
 //! ```
 //!
 //! Addresses have a meaning on one machine only, so workers need no agreement and no tunnels
-//! (`docs/decisions/container-networks.md`). A worker changes nothing on its machine before its
-//! first container, or task with `cluster_dns`.
+//! (`docs/internals/decisions/container-networks.md`). A worker changes nothing on its machine
+//! before its first container, or task with `cluster_dns`.
 //!
 //! Reading order: `subnet`, addresses and names of interfaces, and `rules`, the nftables table
 //! (both pure); `host`, the commands; `sockets`; `network`, the state of one worker, with
-//! `host_ports`. The proxy's process (`docs/decisions/proxy-process.md`): `control`, its protocol;
-//! in the worker `supervisor`, with `proxy_client`; in the process itself `proxy_process`, with
-//! `gateway`, `names` and `dns`, the servers for containers, and `relay` for UDP, with `sessions`,
-//! `resolver`, `datagrams` and `conntrack`.
+//! `host_ports`. The proxy's process (`docs/internals/decisions/proxy-process.md`): `control`, its
+//! protocol; in the worker `supervisor`, with `proxy_client`; in the process itself
+//! `proxy_process`, with `gateway`, `names` and `dns`, the servers for containers, and `relay` for
+//! UDP, with `sessions`, `resolver`, `datagrams` and `conntrack`.
 //!
 //! The simulator does not link this crate: it uses sockets and processes directly. Not supported:
 //! IPv6.

@@ -9,8 +9,8 @@
 //! Every manager would compute the same result for the same [`ClusterView`] and [`LeaderContext`];
 //! only the leader does.
 //!
-//! `docs/orchestration.md` is the contract. Read it first; this page says how the code implements
-//! it.
+//! `docs/use/orchestration.md` is the contract. Read it first; this page says how the code
+//! implements it.
 //!
 //! # Reading order
 //!

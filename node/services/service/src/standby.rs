@@ -1,4 +1,4 @@
-//! What a standby site does with a service (`docs/sites.md`).
+//! What a standby site does with a service (`docs/operate/sites.md`).
 
 use crate::spec::{RestartCondition, Spec};
 use schemars::JsonSchema;

@@ -3,10 +3,10 @@
 //!
 //! The file is always replaced as a whole: written to a temporary file, synced, renamed, and the
 //! directory synced. After a power loss either the old or the new file exists. Length and CRC-32C
-//! detect damage; the format is `docs/format/worker-v1.md`. A damaged file is kept under another
-//! name for inspection, and the worker starts with an empty state and a new incarnation: managers
-//! see that in its registration and replace its tasks. A file with another format version is
-//! refused and stays unchanged.
+//! detect damage; the format is `docs/internals/formats/worker-v1.md`. A damaged file is kept under
+//! another name for inspection, and the worker starts with an empty state and a new incarnation:
+//! managers see that in its registration and replace its tasks. A file with another format version
+//! is refused and stays unchanged.
 //!
 //! Next to it are a list of managers, which only speeds up joining the cluster again, the last
 //! known tasks behind published ports, and a list of join tokens that prove nothing any more.

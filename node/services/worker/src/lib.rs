@@ -1,6 +1,6 @@
 //! The worker runs the tasks assigned to it, with or without a connection to managers.
 //!
-//! `docs/orchestration.md` states the guarantees; this page explains how the worker keeps them.
+//! `docs/use/orchestration.md` states the guarantees; this page explains how the worker keeps them.
 //!
 //! # Overview
 //!

@@ -1,6 +1,6 @@
 //! Compacts partitions. The leader of a partition decides how far, and its command tells the other
 //! replicas. Each node then rewrites its own segments, one partition at a time, on a thread of its
-//! own. `docs/decisions/key-compaction.md` has the reasons.
+//! own. `docs/internals/decisions/key-compaction.md` has the reasons.
 //!
 //! A pass relies only on what the replica has saved. So after a crash, the saved state still fits
 //! the segments, whichever of them were replaced.

@@ -1,5 +1,5 @@
 //! Tiered storage: closed segments in an object store that all managers share.
-//! `docs/decisions/tiered-storage.md` has the reasons.
+//! `docs/internals/decisions/tiered-storage.md` has the reasons.
 //!
 //! `upload` copies segments there and lets the replicas remove theirs, `read` serves their records,
 //! and `sweep` deletes objects that are not used. This file has the names of objects, and the calls

@@ -20,8 +20,8 @@
 //! - The memory for requests and answers has a bound, for each connection and for all.
 //!
 //! The messages are not those of the crate `kafka-protocol`: it allocates memory for the length
-//! that a request claims, so four bytes end the process (docs/decisions/kafka-messages.md). The
-//! tests compare both.
+//! that a request claims, so four bytes end the process
+//! (docs/internals/decisions/kafka-messages.md). The tests compare both.
 //!
 //! # What is left out
 //!

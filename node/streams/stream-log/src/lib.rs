@@ -18,7 +18,7 @@
 //! - The offsets of batches have no gaps. Where compaction has removed all records, there is an
 //!   empty batch.
 //!
-//! The format is described in `docs/format/stream-log-v1.md`.
+//! The format is described in `docs/internals/formats/stream-log-v1.md`.
 //!
 //! # Reading order
 //!

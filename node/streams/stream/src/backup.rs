@@ -1,5 +1,5 @@
 //! What a backup keeps of a partition besides its records, and what a restored cluster makes of it.
-//! `docs/decisions/topics-in-backups.md` has the reasons.
+//! `docs/internals/decisions/topics-in-backups.md` has the reasons.
 
 use crate::compaction::{Compaction, Progress};
 use crate::isolation::{End, Serial};

@@ -1,5 +1,5 @@
 //! A partition on a standby site: it gets the batches of the primary's partition, with their
-//! offsets and leader epochs. `docs/decisions/topics-on-a-standby.md` has the reasons.
+//! offsets and leader epochs. `docs/internals/decisions/topics-on-a-standby.md` has the reasons.
 //!
 //! Producers and transactions are read from the batches. So the copy can take over after any batch:
 //! it knows repeated batches, and hides the records of open and aborted transactions.

@@ -1,5 +1,5 @@
 //! The segments of a partition that are in remote storage, and where its local records begin.
-//! Replicated. `docs/decisions/tiered-storage.md` has the reasons.
+//! Replicated. `docs/internals/decisions/tiered-storage.md` has the reasons.
 //!
 //! The remote segments have no gaps, and the first one has the start of the partition. The local
 //! records begin at or before their end. So each offset is in at least one place.

@@ -269,7 +269,7 @@ fn check_names_the_first_different_line() {
     assert!(files::compare(&folder, &files).unwrap().is_empty());
     std::fs::write(folder.join("power-loss.md"), "# Old\n").unwrap();
     std::fs::write(folder.join("gone.md"), "").unwrap();
-    std::fs::remove_file(folder.join("SUMMARY.md")).unwrap();
+    std::fs::remove_file(folder.join("about.md")).unwrap();
     assert_eq!(files::compare(&folder, &files).unwrap().len(), 3);
     std::fs::remove_dir_all(&folder).unwrap();
 }

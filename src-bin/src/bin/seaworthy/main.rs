@@ -159,7 +159,7 @@ fn catch_unless_ignored(kind: SignalKind) -> io::Result<impl Future<Output = ()>
 
 /// Up to this number of cores, one thread serves all connections of a node. The I/O threads of the
 /// storage already keep these cores busy, and more threads would only pass work to each other
-/// (docs/PERFORMANCE.md).
+/// (docs/reference/performance.md).
 const SINGLE_THREAD_CORES_MAX: usize = 2;
 
 /// Nodes use all cores. Other commands use one thread, to leave the cores to a node on the same

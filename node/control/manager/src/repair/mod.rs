@@ -1,4 +1,5 @@
-//! Automatic repair: the leader replaces a voter that is down by a spare (`docs/repair.md`).
+//! Automatic repair: the leader replaces a voter that is down by a spare
+//! (`docs/operate/repair.md`).
 //!
 //! Here it observes the members and carries out steps; `decision` chooses them. Silence is counted
 //! anew in each term, and only while this task runs.

@@ -1,4 +1,5 @@
-//! The leader of a standby follows topics. `docs/decisions/topics-on-a-standby.md` has the reasons.
+//! The leader of a standby follows topics. `docs/internals/decisions/topics-on-a-standby.md` has
+//! the reasons.
 //!
 //! A round reads the primary's list of topics and its committed offsets (`offsets`), copies records
 //! for a while (`records`), stores the offsets, and commits the progress. It runs beside the copy

@@ -1,5 +1,5 @@
 //! The witness: a process in a third place that renews the primary's lease on behalf of the
-//! standby. `docs/decisions/site-witness.md` says why that is safe.
+//! standby. `docs/internals/decisions/site-witness.md` says why that is safe.
 //!
 //! Reading order: `register`, the rules, pure; `wire`, one request over one connection; `server`,
 //! the process; `disk`, its files; `metrics`. Managers use it in `primary` and `failover`.

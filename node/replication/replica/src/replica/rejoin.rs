@@ -2,7 +2,7 @@
 //! id.
 //!
 //! The new replica must not be taken for the old one: it has neither its entries nor its votes.
-//! `docs/decisions/returning-replicas.md` says why the two rules here are enough.
+//! `docs/internals/decisions/returning-replicas.md` says why the two rules here are enough.
 
 use super::Replica;
 use crate::state_machine::StateMachine;

@@ -3,8 +3,8 @@
 //!
 //! Snapshots and the WAL are the durable data of a node. A file is written under a temporary name,
 //! synced, renamed, and then the directory is synced. So it has its final name only when it is
-//! complete and durable. Format version 1 is described in `docs/format/snapshot-v1.md`; a test
-//! reads a committed file of it.
+//! complete and durable. Format version 1 is described in `docs/internals/formats/snapshot-v1.md`;
+//! a test reads a committed file of it.
 //!
 //! Modules: `format`, the encoding; `file`, [`write()`], [`verify`] and [`load`]; `dir`, file
 //! names, [`list`] and [`remove_old`]; `transfer`, reading chunks of a file for another node, and
