@@ -1,6 +1,6 @@
 //! Targets whose input comes from a person or a client.
 
-use api::txn::txn_command;
+use api::keys::txn::txn_command;
 use api_types::cluster::{MemberRequest, TransferRequest};
 use api_types::kv::{LeaseRequest, Record};
 use api_types::txn::TxnRequest;

@@ -1,24 +1,9 @@
 //! The HTTP API of a manager: JSON over HTTP/1.1.
 //!
-//! Reading order: `routes`, the router; `request`, request parsing; `access` and `worker_access`,
-//! the permission check; `handlers`, the handler of each operation; `reply`, responses; `kv` with
-//! `txn`, `leases`, `watch`, `cluster` and `health`, the handlers; `http_server`, connections and
-//! their limits; `openapi`, the OpenAPI document; `web_page`, the files of the web page; `managers`
-//! and `conditions`, the health of the cluster; `exposure`, warnings about open listeners. The
-//! operations and their JSON types are in [`api_types`].
-//!
-//! Handlers of orchestration: `services`, `nodes`, `volumes`, `secrets`, `tokens`, `api_keys`,
-//! `events`, `explain`, `plan`, `logs`, with `lists`, pages and filters, and `fleet_watch`, watches
-//! on `fleet_stream`. `workers` serves the messages of workers, with `worker_address`.
-//!
-//! Calls to services: `traffic` asks the workers, for `budgets` and `cascade`; `ramps` with
-//! `ramp_trial` does so on the leader; `switches` has what operators switch off.
-//!
-//! Around the permission check: `caller`, who sends a request; `credentials`, signed tokens and
-//! certificates; `audit`, entries of the audit log. `overload` then limits the requests.
-//!
-//! Handlers of streams: `topics`, `records` and `groups`, with `streams`, what they share, and
-//! `leaders`, requests to other leaders of partitions. `stream_metrics` reports their state.
+//! Reading order: `server`, the way of a request from its connection to its handler; `access`, who
+//! sends it and whether they may. Then the handlers, in one folder for each noun: `keys`,
+//! `services`, `traffic`, `workers`, `topics`, `cluster`, `backups` and `sites`. The operations and
+//! their JSON types are in [`api_types`].
 //!
 //! Rules:
 //! - Requests that a web page made a browser send are refused before anything else
@@ -36,105 +21,20 @@
 //!   history only when the client is ready, and a write that waits too long closes the connection.
 
 mod access;
-mod api_keys;
-mod audit;
-mod backup;
-mod backup_topics;
-mod breakers;
-mod brokers;
-mod budgets;
-mod caller;
-mod cascade;
+mod backups;
 mod cluster;
-mod conditions;
-mod credentials;
-mod diagnostics;
-mod disk_forecast;
-mod events;
-mod exec;
-mod explain;
-mod exposure;
-mod fleet_responses;
-mod fleet_stream;
-mod fleet_watch;
-mod groups;
-mod handlers;
-mod health;
-mod http_server;
-mod kv;
-mod leaders;
-mod leases;
-mod lists;
-mod logs;
-mod managers;
-mod memory;
-mod nodes;
-mod openapi;
-mod overload;
-mod plan;
-mod quotas;
-mod ramp_trial;
-mod ramps;
-mod read_only;
-mod records;
-mod repair;
-mod reply;
-mod request;
-mod reserved_ports;
-mod responses;
-mod routes;
-mod runbook_paths;
-mod secrets;
+pub mod keys;
+mod server;
 mod services;
-mod site;
-mod site_feed;
-mod site_services;
-mod site_topics;
-mod slow_requests;
-mod stream_metrics;
-mod streams;
-mod switches;
-mod tokens;
+mod sites;
 mod topics;
 mod traffic;
-pub mod txn;
-mod upgrade;
-mod usage;
-mod volumes;
-mod watch;
-mod web_page;
-mod worker_access;
-mod worker_address;
 mod workers;
 
-#[cfg(test)]
-mod access_tests;
-#[cfg(test)]
-mod audit_tests;
-#[cfg(test)]
-mod bounds_tests;
-#[cfg(test)]
-mod browser_tests;
-#[cfg(test)]
-mod contract_tests;
-#[cfg(test)]
-mod credential_tests;
-#[cfg(test)]
-mod fleet_tests;
-#[cfg(test)]
-mod hostile_tests;
-#[cfg(test)]
-mod list_tests;
-#[cfg(test)]
-mod stream_tests;
-#[cfg(any(test, feature = "testing"))]
-mod test_broker;
 #[cfg(any(test, feature = "testing"))]
 pub mod test_server;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod web_page_tests;
 
 use base::browsers::CrossSiteGuard;
 use base::config::Limits;
@@ -198,10 +98,10 @@ struct Api {
     unauthorized_at: Mutex<Option<Instant>>,
     /// None: requests have no limits.
     admission: Option<Arc<proxy::admission::Admission>>,
-    audit: audit::Recorder,
-    slow_requests: slow_requests::SlowRequests,
-    diagnostics: diagnostics::Diagnostics,
-    disk_forecast: Mutex<disk_forecast::DiskForecast>,
+    audit: access::audit::Recorder,
+    slow_requests: cluster::slow_requests::SlowRequests,
+    diagnostics: cluster::diagnostics::Diagnostics,
+    disk_forecast: Mutex<cluster::disk_forecast::DiskForecast>,
     /// Cancelled when the node is stopping.
     closing: CancellationToken,
     /// Used to read task output from workers.
@@ -209,7 +109,7 @@ struct Api {
     /// Permits for plans: each uses a processor for up to seconds.
     plan_permits: Semaphore,
     port: Port,
-    observed: Mutex<conditions::Observed>,
+    observed: Mutex<cluster::conditions::Observed>,
     /// The OpenAPI document, once somebody has asked for it.
     openapi: Mutex<Option<bytes::Bytes>>,
     /// Healthy tasks behind published ports, for the long polls of workers.
@@ -257,16 +157,16 @@ pub fn serve(
         streams,
         clock: env.clock.clone(),
         metrics,
-        admission: overload::admission(&options.limits),
+        admission: server::overload::admission(&options.limits),
         options,
         started_at: env.clock.now(),
         process: env.process.clone(),
         node_header: signature,
         token_rng: Mutex::new(rng),
         unauthorized_at: Mutex::new(None),
-        audit: audit::Recorder::default(),
-        slow_requests: slow_requests::SlowRequests::default(),
-        diagnostics: diagnostics::Diagnostics::new(env),
+        audit: access::audit::Recorder::default(),
+        slow_requests: cluster::slow_requests::SlowRequests::default(),
+        diagnostics: cluster::diagnostics::Diagnostics::new(env),
         disk_forecast: Mutex::default(),
         closing: CancellationToken::new(),
         dialer: Dialer {
@@ -279,21 +179,21 @@ pub fn serve(
         openapi: Mutex::default(),
         endpoints: Mutex::default(),
     });
-    tasks.spawn(http_server::upkeep_metrics(Arc::clone(&api)));
+    tasks.spawn(server::upkeep_metrics(Arc::clone(&api)));
     if !api.options.addresses_that_need_auth.is_empty() {
-        tasks.spawn(exposure::log_problem(Arc::clone(&api)));
+        tasks.spawn(access::exposure::log_problem(Arc::clone(&api)));
     }
-    tasks.spawn(conditions::observe(Arc::clone(&api)));
-    tasks.spawn(audit::write_changes(Arc::clone(&api)));
-    tasks.spawn(audit::write_access(Arc::clone(&api)));
-    tasks.spawn(ramps::run(Arc::clone(&api)));
+    tasks.spawn(cluster::conditions::observe(Arc::clone(&api)));
+    tasks.spawn(access::audit::write_changes(Arc::clone(&api)));
+    tasks.spawn(access::audit::write_access(Arc::clone(&api)));
+    tasks.spawn(traffic::ramps::run(Arc::clone(&api)));
     if let Some(broker) = api.streams.clone() {
-        tasks.spawn(stream_metrics::run(Arc::clone(&api), broker));
+        tasks.spawn(topics::metrics::run(Arc::clone(&api), broker));
     }
-    tasks.spawn(http_server::accept(api, tasks.clone(), listener));
+    tasks.spawn(server::accept(api, tasks.clone(), listener));
 }
 
 /// The OpenAPI document, for documentation and tests.
 pub fn openapi() -> serde_json::Value {
-    openapi::document()
+    server::openapi::document()
 }

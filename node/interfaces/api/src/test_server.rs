@@ -5,8 +5,8 @@
     reason = "only tests use it"
 )]
 
-pub use super::test_broker::FakeBroker;
-use super::{Options, serve};
+pub use crate::topics::test_broker::FakeBroker;
+use crate::{Options, serve};
 use base::config::Limits;
 use base::error::Refusal;
 use base::error::{Code, Error};
@@ -99,9 +99,9 @@ pub struct TestServer {
     /// Used only by a server that was started with streams.
     pub broker: Arc<FakeBroker>,
     /// Accepts TLS when it has a certificate.
-    pub(super) tls: Tls,
+    pub(crate) tls: Tls,
     /// Opens TLS for all requests of the test; none: they use plain connections.
-    pub(super) client: Option<Tls>,
+    pub(crate) client: Option<Tls>,
     pub vault: handle::vault::Vault,
     /// Holds the data key of the secrets.
     _home: tempfile::TempDir,
@@ -219,7 +219,7 @@ impl TestServer {
         self.client = Some(client);
     }
 
-    pub(super) async fn connect(&self) -> Stream {
+    pub(crate) async fn connect(&self) -> Stream {
         let stream = self.env.net.connect(&self.address).await.unwrap();
         match &self.client {
             None => stream,

@@ -4,9 +4,9 @@
     reason = "each test builds the runtime it runs on"
 )]
 
-use super::contract_tests::assert_matches_schema;
-use super::health::not_ready;
-use super::test_server::TestServer;
+use crate::cluster::health::not_ready;
+use crate::server::contract_tests::assert_matches_schema;
+use crate::test_server::TestServer;
 use api_types::cluster::HealthStatus;
 use base::error::Code;
 use base::types::{Index, NodeId};
@@ -291,7 +291,7 @@ fn the_last_event_of_a_stream_gives_the_reason() {
         (Condition::Poisoned { reason }, Code::Poisoned, "disk gone"),
     ] {
         picture.condition = condition;
-        let error = super::watch::end_error(&picture);
+        let error = crate::keys::watch::end_error(&picture);
         assert_eq!(error.code, code);
         assert!(error.message.contains(word), "{error}");
     }
@@ -382,8 +382,9 @@ async fn a_removed_manager_responds_only_to_requests_about_itself() {
 
 #[test]
 fn health_names_the_unhealthy_component() {
-    let check_health =
-        |status: &_| super::health::answer(status, super::conditions::of_status(status));
+    let check_health = |status: &_| {
+        crate::cluster::health::answer(status, crate::cluster::conditions::of_status(status))
+    };
     let mut picture = status();
     assert!(not_ready(&picture).is_none());
     picture.older_cluster = Some("n2 calls".to_owned());
@@ -421,7 +422,7 @@ async fn a_revocation_that_fails_after_its_first_entry_has_an_unknown_outcome() 
     use base::error::Refusal;
     use state::command::{Done, LeaseDone};
     let world = TestServer::new().await;
-    let refusal = super::test_server::refused(Refusal::NotPrimary, None);
+    let refusal = crate::test_server::refused(Refusal::NotPrimary, None);
     let results = [refusal.clone(), Done::Lease(LeaseDone::default()), refusal];
     world.replica.lock().unwrap().results.extend(results);
     for is_unknown in [false, true] {

@@ -1,8 +1,8 @@
 //! The context of a command: runtime, output streams, environment variables, files, and the host.
 
-use super::args::{self, Output};
-use super::backup::FetchedBackup;
-use super::exit::{Error, Exit};
+use crate::args::Output;
+use crate::backups::FetchedBackup;
+use crate::exit::{Error, Exit};
 use ::backup::Storage;
 use base::config::{Config, TokenText};
 use rt::net::BoxFuture;
@@ -42,7 +42,7 @@ pub enum HostCommand {
     /// Run a manager until it is stopped. The configuration is complete and valid.
     Server(Box<Config>),
     /// Run a worker until it is stopped.
-    Worker(Box<super::worker::WorkerOptions>),
+    Worker(Box<crate::daemons::worker::WorkerOptions>),
     /// Run the witness of two sites until it is stopped.
     Witness {
         data_dir: String,
@@ -50,7 +50,7 @@ pub enum HostCommand {
         metrics_listen: Option<String>,
     },
     /// Run a development cluster.
-    Dev(args::Dev),
+    Dev(crate::daemons::args::Dev),
     /// Replace a file that only the user can read. Creates its directory.
     SavePrivate { path: String, text: TokenText },
     /// Show the write-ahead log in a data directory.
@@ -70,11 +70,11 @@ pub enum HostCommand {
         output: Output,
     },
     /// Start a copy of a standby in isolation, and check it.
-    SiteDrill(Box<super::site_drill::CopyDrill>),
+    SiteDrill(Box<crate::sites::drill::CopyDrill>),
     /// Compare data directories after the loss of a majority, and create a cluster from the best.
     Recover {
         config: Box<Config>,
-        options: args::Recover,
+        options: crate::cluster::args::Recover,
         output: Output,
     },
     /// Write files, each with its name and content, to an existing directory.
@@ -150,7 +150,7 @@ impl Context {
     }
 
     /// The variables and files that a Compose file may use.
-    pub(super) fn project(&self, ignore_unsupported: bool) -> Project<'_> {
+    pub(crate) fn project(&self, ignore_unsupported: bool) -> Project<'_> {
         Project {
             ignore_unsupported,
             variables: self.variables.clone(),
@@ -165,7 +165,7 @@ impl Context {
         self
     }
 
-    pub(super) fn registries(&self) -> Option<&Images> {
+    pub(crate) fn registries(&self) -> Option<&Images> {
         self.registries.as_ref()
     }
 
@@ -176,7 +176,7 @@ impl Context {
     }
 
     /// Opens a storage of backups, for reading or also for writing.
-    pub(super) fn storage(&self, location: &str, writes: bool) -> Result<Storage, Error> {
+    pub(crate) fn storage(&self, location: &str, writes: bool) -> Result<Storage, Error> {
         (self.storage)(location, &self.variables, writes)
             .map_err(|why| Error::local(why, "check --storage"))
     }
@@ -188,12 +188,12 @@ impl Context {
     }
 
     /// Hands `command` to the host.
-    pub(super) async fn host(&self, command: HostCommand) -> Result<Exit, Error> {
+    pub(crate) async fn host(&self, command: HostCommand) -> Result<Exit, Error> {
         (self.host)(command).await
     }
 
     /// The next part of standard input; nothing at its end. Blocks until there is some.
-    pub(super) fn read_input(&self) -> Result<Vec<u8>, Error> {
+    pub(crate) fn read_input(&self) -> Result<Vec<u8>, Error> {
         let mut part = vec![0; INPUT_BYTES];
         let mut input = self.input.lock().expect("no reader panics");
         loop {
@@ -212,13 +212,13 @@ impl Context {
     }
 
     /// Standard input, for a command that must go on while it waits for it.
-    pub(super) fn take_input(&self) -> InputStream {
+    pub(crate) fn take_input(&self) -> InputStream {
         let mut input = self.input.lock().expect("no reader panics");
         std::mem::replace(&mut *input, Box::new(io::empty()))
     }
 
     /// Reads a file named on the command line.
-    pub(super) fn read(&self, name: &str) -> Result<Vec<u8>, Error> {
+    pub(crate) fn read(&self, name: &str) -> Result<Vec<u8>, Error> {
         (self.reader)(name).map_err(|error| {
             let message = format!("cannot read {name}: {error}");
             Error::usage(message, "use an existing file, or - for standard input")
@@ -226,7 +226,7 @@ impl Context {
     }
 
     /// Reads a file; none if it does not exist.
-    pub(super) fn read_if_exists(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
+    pub(crate) fn read_if_exists(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
         match (self.reader)(name) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -283,7 +283,7 @@ fn lock(sink: &Mutex<OutputStream>) -> MutexGuard<'_, OutputStream> {
     sink.lock().expect("no writer panics while holding a sink")
 }
 
-pub(super) fn no_host() -> Error {
+pub(crate) fn no_host() -> Error {
     Error::local(
         "this command is not available here",
         "run it with the program `seaworthy`",

@@ -1,110 +1,42 @@
 //! The command line as a library: the program and the simulator run the same commands.
 //!
-//! Reading order: [`run`], the entry point; [`args`] and [`args_fleet`], the arguments;
-//! [`context`], the context of a command; [`exit`], exit codes; [`remote`], requests to a cluster;
-//! then one file per noun (`kv`, `cluster`, `config`, `service`, ...). [`bench`] has the load
-//! generators.
+//! Reading order: [`run`], the entry point; [`args`], the nouns and the global flags; [`context`],
+//! the context of a command; [`exit`], exit codes; [`remote`], requests to a cluster. Then one
+//! folder for each noun (`keys`, `services`, `topics`, `cluster`, ...), with its arguments in
+//! `args.rs` and its commands beside them.
 //!
 //! Nothing here prints, exits, reads the environment or opens a file directly: [`Context`] does, so
 //! that a scenario can run commands inside the simulation. Commands that need the operating system
 //! (`server`, `worker`, `dev`, `debug wal`, `man`, restores) go to [`context::Host`], which only
 //! the program provides.
 
-mod adopt;
+pub mod access;
 pub mod alias;
-mod apply;
-pub mod archive;
 pub mod args;
-pub mod args_backup;
-mod args_bench;
-pub mod args_broker;
-pub mod args_fleet;
-pub mod args_repair;
-pub mod args_secret;
-pub mod args_site;
-pub mod args_stack;
-pub mod args_stream;
-pub mod args_traffic;
-pub mod backup;
-pub mod backup_loss;
-mod backup_output;
-mod backup_topics;
+pub mod backups;
 pub mod bench;
-mod broker;
 pub mod cluster;
-pub mod config;
-mod consume;
-mod container_flags;
 pub mod context;
-mod contexts;
-mod daemon_args;
-mod diagnose;
-pub mod events;
-mod exec;
+pub mod daemons;
 pub mod exit;
-mod explain;
-pub mod group;
-mod health;
-mod key;
-pub mod kv;
-pub mod lease;
-mod logs;
+pub mod keys;
 mod man;
-pub mod node;
-mod partitions;
-pub mod pin;
-mod private_dir;
-mod produce;
-mod quota;
 pub mod remote;
-mod repair;
-mod restart_lock;
-mod restart_workers;
 pub mod secret;
-pub mod service;
-mod site;
-pub mod site_drill;
-mod site_export;
-mod site_follow;
-mod site_seed;
-mod site_services;
-mod site_topics;
-mod slo_flags;
-mod slo_output;
-mod spec_flags;
-mod stack;
-mod stack_secrets;
-mod switches;
+pub mod services;
+pub mod sites;
+pub mod stacks;
 pub mod table;
-mod token;
-mod top;
-pub mod topic;
-mod traffic;
-mod traffic_flags;
-mod traffic_reset;
-pub mod txn;
-mod upgrade;
-mod verify;
-pub mod volume;
-pub mod watch;
-pub mod worker;
+pub mod topics;
+pub mod traffic;
+pub mod workers;
 
-#[cfg(test)]
-mod archive_tests;
-#[cfg(test)]
-mod fleet_tests;
-#[cfg(test)]
-mod http_tests;
 #[cfg(test)]
 mod mentioned_commands_tests;
 #[cfg(test)]
 mod outcome_tests;
 #[cfg(test)]
-mod pin_tests;
-#[cfg(test)]
 mod runbook_tests;
-#[cfg(test)]
-mod stream_tests;
 #[cfg(test)]
 pub(crate) mod test_terminal;
 #[cfg(test)]
@@ -127,7 +59,7 @@ pub fn run(args: Vec<String>, context: &Context) -> BoxFuture<'_, u8> {
 
 async fn parse_and_run(args: Vec<String>, context: &Context) -> u8 {
     let args = alias::expand(args);
-    let parsed = daemon_args::parse(&args).map_or_else(|| Cli::try_parse_from(&args), Ok);
+    let parsed = daemons::parser::parse(&args).map_or_else(|| Cli::try_parse_from(&args), Ok);
     let cli = match parsed {
         Ok(cli) => cli,
         Err(error) => {
@@ -183,32 +115,40 @@ fn printable(text: &str) -> String {
 async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, Error> {
     let remote = || remote::Remote::new(&cli.global, context);
     match cli.command {
-        Command::Kv(command) => kv::run(command, &remote()?, output, context).await,
-        Command::Lease(command) => lease::run(command, &remote()?, output, context).await,
+        Command::Kv(command) => keys::run(command, &remote()?, output, context).await,
+        Command::Lease(command) => keys::lease::run(command, &remote()?, output, context).await,
         Command::Cluster(command) => cluster::run(command, &remote()?, output, context).await,
-        Command::Service(command) => service::run(command, &remote()?, output, context).await,
+        Command::Service(command) => services::run(command, &remote()?, output, context).await,
         Command::Apply(options) => {
-            Box::pin(apply::run(&options, &remote()?, output, context)).await
+            Box::pin(stacks::apply::run(&options, &remote()?, output, context)).await
         }
-        Command::Stack(command) => stack::run(command, &remote()?, output, context).await,
-        Command::Top(options) => top::run(&options, &remote()?, output, context).await,
-        Command::Feature(command) => switches::feature(command, &remote()?, output, context).await,
-        Command::Node(command) => node::run(command, &remote()?, output, context).await,
-        Command::Volume(command) => volume::run(command, &remote()?, output, context).await,
+        Command::Stack(command) => stacks::run(command, &remote()?, output, context).await,
+        Command::Top(options) => services::top::run(&options, &remote()?, output, context).await,
+        Command::Feature(command) => {
+            traffic::switches::feature(command, &remote()?, output, context).await
+        }
+        Command::Node(command) => workers::run(command, &remote()?, output, context).await,
+        Command::Volume(command) => {
+            workers::volume::run(command, &remote()?, output, context).await
+        }
         Command::Secret(command) => secret::run(command, &remote()?, output, context).await,
-        Command::Topic(command) => topic::run(command, &remote()?, output, context).await,
-        Command::Group(command) => group::run(command, &remote()?, output, context).await,
-        Command::Broker(command) => broker::run(command, &remote()?, output, context).await,
-        Command::Quota(command) => quota::run(command, &remote()?, output, context).await,
-        Command::Key(command) => key::run(command, remote, output, context).await,
-        Command::Context(command) => contexts::run(command, &cli.global, output, context).await,
-        Command::Backup(command) => backup::run(command, remote, output, context).await,
-        Command::Site(command) => Box::pin(site::run(command, &cli.global, output, context)).await,
-        Command::Events(options) => events::run(&options, &remote()?, output, context).await,
+        Command::Topic(command) => topics::run(command, &remote()?, output, context).await,
+        Command::Group(command) => topics::group::run(command, &remote()?, output, context).await,
+        Command::Broker(command) => topics::broker::run(command, &remote()?, output, context).await,
+        Command::Quota(command) => topics::quota::run(command, &remote()?, output, context).await,
+        Command::Key(command) => access::run(command, remote, output, context).await,
+        Command::Context(command) => {
+            access::contexts::run(command, &cli.global, output, context).await
+        }
+        Command::Backup(command) => backups::run(command, remote, output, context).await,
+        Command::Site(command) => Box::pin(sites::run(command, &cli.global, output, context)).await,
+        Command::Events(options) => {
+            services::events::run(&options, &remote()?, output, context).await
+        }
         Command::Bench(options) => bench(&options, &remote()?, output, context).await,
-        Command::Config(command) => config::run(command, output, context).await,
-        Command::Worker(command) => worker::run(command, context).await,
-        Command::Server(settings) => config::serve(&settings, context).await,
+        Command::Config(command) => daemons::config::run(command, output, context).await,
+        Command::Worker(command) => daemons::worker::run(command, context).await,
+        Command::Server(settings) => daemons::config::serve(&settings, context).await,
         Command::Dev(options) => context.host(HostCommand::Dev(options)).await,
         Command::Debug(Debug::Wal { dir }) => context.host(HostCommand::Wal { dir, output }).await,
         Command::Completion { shell } => completion(shell, context),
@@ -221,13 +161,13 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
 }
 
 async fn bench(
-    options: &args::Bench,
+    options: &bench::args::Bench,
     remote: &remote::Remote,
     output: Output,
     context: &Context,
 ) -> Result<Exit, Error> {
     let (json, text) = match &options.verb {
-        Some(args::BenchVerb::Fleet(options)) => {
+        Some(bench::args::BenchVerb::Fleet(options)) => {
             let report = crate::bench::fleet::run(options, remote, context).await?;
             (report.json(), report.text())
         }

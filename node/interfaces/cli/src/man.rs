@@ -1,6 +1,6 @@
 //! `man`: one manual page for each command, from the same definition as `--help`.
 
-use super::args::Cli;
+use crate::args::Cli;
 use clap::CommandFactory;
 use clap::builder::Resettable;
 use clap_mangen::Man;
@@ -8,7 +8,7 @@ use clap_mangen::roff::{Roff, roman};
 use std::io;
 
 /// File name and text of every manual page, such as `seaworthy-kv-put.1`.
-pub(super) fn pages() -> io::Result<Vec<(String, Vec<u8>)>> {
+pub(crate) fn pages() -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut pages = Vec::new();
     let mut root = Cli::command().disable_help_subcommand(true);
     root.build();

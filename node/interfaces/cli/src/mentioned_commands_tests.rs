@@ -4,8 +4,8 @@
     reason = "the test reads the sources and documents of the repository"
 )]
 
-use super::alias;
-use super::args::Cli;
+use crate::alias;
+use crate::args::Cli;
 use clap::{Command, CommandFactory};
 use std::fs;
 use std::path::{Path, PathBuf};

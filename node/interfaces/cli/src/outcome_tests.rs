@@ -4,7 +4,7 @@
     reason = "tests run in the real world: #[tokio::test] builds a runtime"
 )]
 
-use super::test_terminal::TestTerminal;
+use crate::test_terminal::TestTerminal;
 use base::error::{Code, Error};
 use serde_json::json;
 use std::sync::Mutex;

@@ -4,10 +4,10 @@
 //! are repeated until the timeout, unless no endpoint responds: then the command fails immediately,
 //! so that the operator sees it.
 
-use super::args::{self, Global};
-use super::context::Context;
-use super::contexts;
-use super::exit;
+use crate::access::contexts;
+use crate::args::{self, Global};
+use crate::context::Context;
+use crate::exit;
 use api_types::operations::ShowCluster;
 use api_types::params::CONTINUE;
 use api_types::{Call, Operation};
@@ -105,7 +105,7 @@ fn unless_expired(own: Credentials, context: &Context) -> Result<Credentials, ex
     if context.env.clock.wall_ms() <= until_ms {
         return Ok(own);
     }
-    let message = format!("the certificate expired {}", super::table::time(until_ms));
+    let message = format!("the certificate expired {}", crate::table::time(until_ms));
     let hint = "set SEAWORTHY_API_KEY, and get another one: seaworthy key certificate FILE";
     Err(exit::Error::local(message, hint))
 }
@@ -316,7 +316,7 @@ impl Remote {
     }
 }
 
-pub(super) fn members_of(cluster: &Value) -> &[Value] {
+pub(crate) fn members_of(cluster: &Value) -> &[Value] {
     let members = cluster.get("members").and_then(Value::as_array);
     members.map_or(&[], Vec::as_slice)
 }
@@ -334,7 +334,7 @@ fn cluster_id(cluster: &Value) -> Option<Value> {
 }
 
 /// Whether the node that reported `cluster` is its leader.
-pub(super) fn is_of_leader(cluster: &Value) -> bool {
+pub(crate) fn is_of_leader(cluster: &Value) -> bool {
     // Zero stands for no leader, and for the id of a node that has not joined.
     let leader = cluster.get("leader").filter(|leader| **leader != 0);
     leader.is_some() && leader == cluster.get("id")

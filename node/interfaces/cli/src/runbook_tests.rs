@@ -4,9 +4,9 @@
 //! set of flags, without the name of the program and with values of our own.
 #![expect(clippy::disallowed_methods, reason = "#[tokio::test] builds a runtime")]
 
-use super::alias;
-use super::args::Cli;
-use super::test_terminal::TestTerminal;
+use crate::alias;
+use crate::args::Cli;
+use crate::test_terminal::TestTerminal;
 use api::test_server::TestServer;
 use clap::Parser;
 

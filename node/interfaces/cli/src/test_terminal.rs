@@ -1,9 +1,9 @@
 //! For tests: a server that responds from a closure and records its requests, and a terminal that
 //! runs commands against it.
 
-use super::context::{Host, HostCommand, OutputStream, no_host};
-use super::exit::Exit;
-use super::{Context, run};
+use crate::context::{Host, HostCommand, OutputStream, no_host};
+use crate::exit::Exit;
+use crate::{Context, run};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
@@ -205,7 +205,7 @@ impl Write for CapturedOutput {
 }
 
 /// The answer of a manager with these conditions to `/health`.
-pub(super) fn health(conditions: &[api_types::conditions::HealthCondition]) -> serde_json::Value {
+pub(crate) fn health(conditions: &[api_types::conditions::HealthCondition]) -> serde_json::Value {
     let part = serde_json::json!({"status": "healthy", "message": ""});
     serde_json::json!({
         "status": api_types::conditions::status_of(conditions), "node": "n1",

@@ -7,8 +7,8 @@
     reason = "tests run in the real world: #[tokio::test] builds a runtime, golden texts are files"
 )]
 
-use super::args::{Cli, duration};
-use super::test_terminal::{RecordedRequest, TestTerminal, health};
+use crate::args::{Cli, duration};
+use crate::test_terminal::{RecordedRequest, TestTerminal, health};
 use api_types::conditions::ConditionKind as Kind;
 use base::error::{Code, Error, Leader};
 use base::types::NodeId;

@@ -7,7 +7,8 @@ use base::config::{
     Cluster, Config, Limits, Listen, Log, LogFormat, MemberConfig, Storage, Workers,
 };
 use base::knobs::{Knobs, Profile};
-use cli::args::{DEV_PORT_BASE, Dev};
+use cli::args::DEV_PORT_BASE;
+use cli::daemons::args::Dev;
 use cli::{Error, Exit};
 use handle::Handle;
 use rt::{Clock, Env, TaskGroup, real};

@@ -4,7 +4,7 @@
 
 use base::config::Config;
 use cli::Error;
-use cli::backup::FetchedBackup;
+use cli::backups::FetchedBackup;
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Env, Net, Stream};
 use std::fs::{self, File};

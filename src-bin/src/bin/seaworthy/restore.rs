@@ -10,9 +10,10 @@ use base::config::Config;
 use base::knobs::Knobs;
 use base::types::{Index, Term};
 use broker::restore::{PartitionLoss, RestoredPartition, Restorer};
-use cli::args::{Output, Recover};
-use cli::backup::FetchedBackup;
-use cli::backup_loss::Loss;
+use cli::args::Output;
+use cli::backups::FetchedBackup;
+use cli::backups::loss::Loss;
+use cli::cluster::args::Recover;
 use cli::{Error, Exit, table};
 use fleet::access::AuthMode;
 use replica::restore::{

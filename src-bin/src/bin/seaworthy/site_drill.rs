@@ -9,7 +9,7 @@ use crate::drill_copy::{self, CopyDir};
 use crate::restore::{env, restore};
 use crate::start::{Running, start};
 use base::knobs::Knobs;
-use cli::site_drill::{Check, CopyDrill, CopyResult};
+use cli::sites::drill::{Check, CopyDrill, CopyResult};
 use cli::{Error, Exit};
 use fleet::Fleet;
 use handle::Handle;

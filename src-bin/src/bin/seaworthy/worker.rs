@@ -9,7 +9,7 @@
 use crate::{logs, restart};
 use base::config::LogFormat;
 use base::knobs::Knobs;
-use cli::worker::WorkerOptions;
+use cli::daemons::worker::WorkerOptions;
 use cli::{Error, Exit};
 use rt::process::ContainerRuntime;
 use rt::real;

@@ -11,6 +11,8 @@
 //! machine with the cluster that it measures, so it is cheap: a request is one buffer that is
 //! patched in place and sent with one write, a response is reduced to its status and length.
 
+pub mod args;
+
 mod client;
 mod cost;
 pub mod fleet;
@@ -20,7 +22,7 @@ pub mod report;
 mod tests;
 mod wire;
 
-use crate::args::{Bench, Op};
+use crate::bench::args::{Bench, Op};
 use crate::cluster::leader_of;
 use crate::remote::{Remote, address};
 use crate::{Context, Error};

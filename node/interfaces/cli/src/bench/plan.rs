@@ -1,6 +1,6 @@
 //! The plan of a benchmark: which requests are sent, and when.
 
-use crate::args::{Bench, Op};
+use crate::bench::args::{Bench, Op};
 use crate::remote::Remote;
 use rand_core::RngCore;
 use rt::Instant;

@@ -1,7 +1,7 @@
 //! The results: counted by the clients, printed as text or JSON.
 
 use super::cost::Cost;
-use crate::args::{Bench, Op};
+use crate::bench::args::{Bench, Op};
 use crate::table;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};

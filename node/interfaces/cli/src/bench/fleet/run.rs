@@ -7,7 +7,7 @@ use super::connection::Dialer;
 use super::report::{Report, Row};
 use super::worker::{LABEL, Worker};
 use super::worker_pool::{Progress, WorkerPool};
-use crate::args::BenchFleet;
+use crate::bench::args::BenchFleet;
 use crate::bench::cost::{Cost, Costs};
 use crate::bench::report::Tally;
 use crate::remote::{Remote, address};

@@ -1,0 +1,206 @@
+//! Routes of API keys and of the auth mode. The text of a key is generated here and returned once;
+//! the cluster stores only its hashes.
+
+use crate::access::{caller_grants, forbidden, handle_for};
+use crate::keys::responses::write_header;
+use crate::server::lists::page;
+use crate::server::reply::{Reply, reply};
+use crate::server::request::{ApiRequest, invalid};
+use crate::services::{commit, not_found, read};
+use crate::workers::nodes::commit_command;
+use api_types::access::{
+    ApiKeyCreated, ApiKeyInfo, ApiKeyRequest, ApiKeysAnswer, AuthAnswer, AuthRequest, KeysRequest,
+    RotateRequest,
+};
+use api_types::header::WriteHeader;
+use api_types::params::API_KEY;
+use base::error::{Code, Error};
+use base::types::Consistency;
+use fleet::Command;
+use fleet::access::AuthMode;
+use identity::api_key::{ApiKey, ApiKeyText};
+use identity::{Grants, MissingRight, UserName};
+use rand_chacha::ChaCha8Rng;
+use std::time::Duration;
+
+/// Default time for which the old secret of a rotated key is accepted, milliseconds: one hour.
+const OVERLAP_MS: u64 = 3_600_000;
+
+pub(crate) async fn show_auth(call: ApiRequest) -> Result<Reply<AuthAnswer>, Error> {
+    let (fleet, fresh) = read(&call).await?;
+    let authority = fleet.usable_authority();
+    let handle = &call.api.handle;
+    reply(AuthAnswer {
+        mode: handle.auth_mode(),
+        authority: authority.map(|authority| authority.root.fingerprint().to_string()),
+        certificate: handle.trust().map(|trust| trust.roots_to_pem()),
+        rotation_waits_for: handle.nodes_before_rotation(call.timeout()).await?,
+        fresh,
+    })
+}
+
+pub(crate) async fn set_auth(
+    call: ApiRequest,
+    body: AuthRequest,
+) -> Result<Reply<WriteHeader>, Error> {
+    if body.mode == AuthMode::Required {
+        check_nodes_are_ready(&call).await?;
+    }
+    commit_command(&call, Command::AuthModeSet { mode: body.mode }).await
+}
+
+/// Replaces the data key and the authority, or ends the acceptance of the previous authority.
+pub(crate) async fn rotate_keys(
+    call: ApiRequest,
+    body: KeysRequest,
+) -> Result<Reply<WriteHeader>, Error> {
+    if body.finish {
+        check_managers_are_ready(&call).await?;
+        return commit_command(&call, Command::AuthorityRetire).await;
+    }
+    let outcome = handle_for(&call).rotate_keys(call.timeout()).await?;
+    reply(write_header(&outcome))
+}
+
+/// Refuses to end the acceptance of the previous authority while a manager needs it. Such managers
+/// could be the majority as soon as another one fails, and would never find each other.
+async fn check_managers_are_ready(call: &ApiRequest) -> Result<(), Error> {
+    let handle = &call.api.handle;
+    let missing = handle.managers_before_rotation(call.timeout()).await?;
+    refuse_if_any(
+        &missing,
+        "these managers have no certificate of the new authority",
+        "start them, and wait a minute; or first remove them: seaworthy cluster members remove ID",
+    )
+}
+
+/// Refuses to require certificates while a node has none: it would lose its place in the cluster,
+/// and its tasks.
+async fn check_nodes_are_ready(call: &ApiRequest) -> Result<(), Error> {
+    let handle = &call.api.handle;
+    let (fleet, _) = handle
+        .read_fleet(Consistency::Linearizable, call.timeout())
+        .await?;
+    if !fleet.has_administrator(None, call.api.clock.wall_ms()) {
+        let message = "nobody could administer the cluster";
+        let hint = "first create an API key with all rights that does not expire: seaworthy key create NAME --all";
+        return Err(Error::new(Code::Conflict, message).hint(hint));
+    }
+    let missing = handle.nodes_without_certificate(call.timeout()).await?;
+    refuse_if_any(
+        &missing,
+        "these nodes have no certificate yet",
+        "set the mode `warn`, and wait: nodes get their certificates within a minute; remove nodes that do not come back",
+    )
+}
+
+/// A conflict that lists `nodes`, unless there are none.
+fn refuse_if_any(nodes: &[String], problem: &str, hint: &str) -> Result<(), Error> {
+    if nodes.is_empty() {
+        return Ok(());
+    }
+    let message = format!("{problem}: {}", nodes.join(", "));
+    Err(Error::new(Code::Conflict, message).hint(hint))
+}
+
+pub(crate) async fn create(
+    call: ApiRequest,
+    body: ApiKeyRequest,
+) -> Result<Reply<ApiKeyCreated>, Error> {
+    let user = body.user.parse::<UserName>();
+    let user = user.map_err(|error| invalid(error.to_string()))?;
+    let grants = Grants::parse(body.grants.iter().map(String::as_str));
+    let grants = grants.map_err(|error| invalid(error.to_string()))?;
+    let creator = caller_grants(&call)?;
+    let now_ms = call.api.clock.wall_ms();
+    let expires_ms = body.ttl_ms.map(|ttl| now_ms.saturating_add(ttl));
+    let (text, key) = generate(&call, |rng| {
+        ApiKey::create(user, grants, &creator, expires_ms, now_ms, rng)
+    })?;
+    let (id, user) = (key.id.clone(), key.user.to_string());
+    let (_, place) = commit(&call, &Command::ApiKeyCreate { key }).await?;
+    reply(ApiKeyCreated {
+        place,
+        id,
+        user,
+        key: text.to_string(),
+        authority: authority(&call),
+    })
+}
+
+pub(crate) async fn rotate(
+    call: ApiRequest,
+    body: RotateRequest,
+) -> Result<Reply<ApiKeyCreated>, Error> {
+    let id = call.required(&API_KEY);
+    let handle = &call.api.handle;
+    let (fleet, _) = handle
+        .read_fleet(Consistency::Linearizable, call.timeout())
+        .await?;
+    let ids = || fleet.api_keys.keys().map(String::as_str);
+    let known = fleet.api_keys.get(&id);
+    let known = known.ok_or_else(|| not_found("API key", &id, ids()))?;
+    let (caller, now_ms) = (caller_grants(&call)?, call.api.clock.wall_ms());
+    let overlap_ms = body.overlap_ms.unwrap_or(OVERLAP_MS);
+    let overlap = Duration::from_millis(overlap_ms);
+    let (text, rotated) = generate(&call, |rng| known.rotate(&caller, overlap, now_ms, rng))?;
+    let command = Command::ApiKeyRotate {
+        id: id.clone(),
+        secret: rotated.secret,
+        overlap_ms,
+    };
+    let (_, place) = commit(&call, &command).await?;
+    reply(ApiKeyCreated {
+        place,
+        id,
+        user: rotated.user.to_string(),
+        key: text.to_string(),
+        authority: authority(&call),
+    })
+}
+
+/// With it, clients recognize the managers to which they may show the key.
+fn authority(call: &ApiRequest) -> Option<String> {
+    let trust = call.api.handle.trust()?;
+    Some(trust.root.fingerprint().to_string())
+}
+
+/// Runs `make` with the random numbers for tokens.
+fn generate(
+    call: &ApiRequest,
+    make: impl FnOnce(&mut ChaCha8Rng) -> Result<(ApiKeyText, ApiKey), MissingRight>,
+) -> Result<(ApiKeyText, ApiKey), Error> {
+    let mut rng = call
+        .api
+        .token_rng
+        .lock()
+        .expect("no code panics while it holds this lock");
+    make(&mut rng).map_err(|missing| forbidden(&missing))
+}
+
+pub(crate) async fn list(call: ApiRequest) -> Result<Reply<ApiKeysAnswer>, Error> {
+    let (fleet, fresh) = read(&call).await?;
+    let keys = fleet.api_keys.iter();
+    let (keys, next_page) = page(&call, keys.map(|(id, key)| (id.clone(), key_info(key))))?;
+    reply(ApiKeysAnswer {
+        keys,
+        next_page,
+        fresh,
+    })
+}
+
+fn key_info(key: &ApiKey) -> ApiKeyInfo {
+    ApiKeyInfo {
+        id: key.id.clone(),
+        user: key.user.to_string(),
+        grants: key.grants.iter().map(ToString::to_string).collect(),
+        created_ms: key.created_ms,
+        expires_ms: key.expires_ms,
+        revoked_ms: key.revoked_ms,
+    }
+}
+
+pub(crate) async fn revoke(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+    let id = call.required(&API_KEY);
+    commit_command(&call, Command::ApiKeyRevoke { id }).await
+}

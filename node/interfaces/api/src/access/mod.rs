@@ -1,0 +1,516 @@
+//! Decides whether a caller may do what a request asks for. No other code decides this.
+//!
+//! The list of operations has the role that each one needs, the kind of the objects for which it is
+//! needed, and the rights that no role includes. Here these are checked for a request.
+//!
+//! [`caller`] finds out who sends it. Keys and the auth mode are those of the state that this node
+//! has applied:
+//!
+//! - After a start, requests wait until this node has loaded its state.
+//! - Before a change, a leader must have confirmed within the last second that the state is
+//!   current. So a manager that was stopped or paused while a key was revoked does not accept it
+//!   for a change.
+//! - Reads are only checked against the applied state, so that they work without a leader. But a
+//!   read may wait until this node has caught up. So a result is withheld if the rights have
+//!   changed since the request was checked.
+//! - Streams check the rights again before each event.
+//! - A key that this node does not know may be new: it is refused only after a confirmed read.
+
+pub(crate) mod api_keys;
+pub(crate) mod audit;
+pub(crate) mod caller;
+pub(crate) mod credentials;
+pub(crate) mod exposure;
+mod reserved_ports;
+pub(crate) mod tokens;
+
+#[cfg(test)]
+mod audit_tests;
+#[cfg(test)]
+mod credential_tests;
+#[cfg(test)]
+pub(crate) mod http_tests;
+
+use crate::access::caller::{Caller, Credential, identify};
+use crate::keys::key_range;
+use crate::keys::txn::txn_command;
+use crate::server::request::ApiRequest;
+use crate::services::secrets;
+use crate::workers::access as worker_access;
+use api_types::operation::ExtraRight;
+use api_types::operations::Id;
+use api_types::params::{
+    FORCE, GROUP, KEY, NAME_PREFIX, OF_SERVICE, Param, SECRET, SERVICE, TASK, TO_VERSION, TOPIC,
+    VOLUME, WATCHED_KEY,
+};
+use api_types::streams::ResetRequest;
+use api_types::tokens::TokenRequest;
+use api_types::txn::TxnRequest;
+use api_types::{Role, Route};
+use base::error::{Code, Error};
+use bytes::Bytes;
+use fleet::access::AuthMode;
+use fleet::{Fleet, TokenRole};
+pub(crate) use handle::Checked;
+use handle::Handle;
+use http::Method;
+use identity::rights::{self, Kind, Object, Right, prefix_of_keys};
+use identity::{Grant, Grants, MissingRight, Needed};
+use serde::Deserialize;
+use service::Spec;
+use state::Access;
+
+/// The name in the body of a request that creates something.
+#[derive(Deserialize)]
+struct Named {
+    name: String,
+}
+
+/// What the caller of a permitted request may see besides its objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    Everything,
+    /// Only objects whose names start with the prefixes of the caller's rights.
+    Limited,
+}
+
+/// Refuses a request whose caller lacks a right. While auth is `warn`, only logs it.
+pub(crate) async fn check(call: &ApiRequest) -> Result<Scope, Error> {
+    if call.route.role == Role::Anyone {
+        return Ok(Scope::Everything);
+    }
+    // Names and addresses of members are all that a starting node can tell, and what it waits for.
+    if call.route.id == Id::ShowCluster && !call.api.handle.is_loaded() {
+        return Ok(Scope::Everything);
+    }
+    wait_for_current_rights(call).await?;
+    let fleet = call.api.handle.fleet();
+    match call.api.handle.auth_mode() {
+        AuthMode::Off => Ok(Scope::Everything),
+        AuthMode::Required => match authorize(&fleet, call) {
+            // `check_caller` lets everybody pass while this node has not applied the mode.
+            Err(_) => authorize(&*caller::deciding_fleet(call).await?, call),
+            permitted => permitted,
+        },
+        AuthMode::Warn => {
+            if let Err(error) = authorize(&fleet, call) {
+                call.api.warn_unauthorized(call.route.name, &error);
+            }
+            Ok(Scope::Everything)
+        }
+    }
+}
+
+/// See the comment of the module.
+async fn wait_for_current_rights(call: &ApiRequest) -> Result<(), Error> {
+    let (api, timeout) = (&call.api, call.timeout());
+    api.handle.wait_until_loaded(timeout).await?;
+    // Some operations that write nothing to the log change a node, such as its restart.
+    let changes = call.route.class.is_write() || call.route.method != Method::GET;
+    match changes {
+        true => api.handle.confirm_rights(timeout).await,
+        false => Ok(()),
+    }
+}
+
+/// Checks the rights for a stream again.
+pub(crate) fn check_again(call: &ApiRequest) -> Result<(), Error> {
+    let fleet = call.api.handle.fleet();
+    match call.api.handle.auth_mode() {
+        AuthMode::Off | AuthMode::Warn => Ok(()),
+        AuthMode::Required => authorize(&fleet, call).map(|_| ()),
+    }
+}
+
+/// Refuses a caller without a valid key before the body of the request is read. The other rights
+/// may depend on the body. Returns the owner of the request, for its share of connections and
+/// memory; none for a stranger.
+pub(crate) async fn check_caller(call: &ApiRequest) -> Result<Option<String>, Error> {
+    let handle = &call.api.handle;
+    if call.route.role == Role::Anyone || call.route.id == Id::ShowCluster && !handle.is_loaded() {
+        return Ok(None);
+    }
+    handle.wait_until_loaded(call.timeout()).await?;
+    let Some(role) = role_of(call) else {
+        return worker_access::check_caller(call);
+    };
+    let by_address = || Some(call.connected.connection.address_as_owner());
+    let mut fleet = handle.fleet();
+    let is_required = |fleet: &Fleet| fleet.access.mode == AuthMode::Required;
+    if !is_required(&fleet) {
+        return Ok(by_address());
+    }
+    if let Some(owner) = identify(&fleet, call).ok().and_then(|one| one.owner()) {
+        return Ok(Some(owner));
+    }
+    fleet = caller::deciding_fleet(call).await?;
+    if !is_required(&fleet) {
+        return Ok(by_address());
+    }
+    let caller = identify(&fleet, call)?;
+    if !caller.is_known() {
+        caller.check(&Needed::Role(role, Object::Cluster))?;
+    }
+    Ok(caller.owner())
+}
+
+/// The role that the operation needs; none for those without checks.
+fn role_of(call: &ApiRequest) -> Option<rights::Role> {
+    match call.route.role {
+        Role::Anyone | Role::Worker => None,
+        Role::Read => Some(rights::Role::Read),
+        Role::Operate => Some(rights::Role::Operate),
+        Role::Admin => Some(rights::Role::Admin),
+    }
+}
+
+/// What the caller may give to others: everything until requests need rights.
+pub(crate) fn caller_grants(call: &ApiRequest) -> Result<Grants, Error> {
+    let fleet = call.api.handle.fleet();
+    match call.api.handle.auth_mode() {
+        AuthMode::Off | AuthMode::Warn => Ok(Grants::all()),
+        AuthMode::Required => Ok(identify(&fleet, call)?.grants.into_owned()),
+    }
+}
+
+/// The handle for the changes of a request: their events say who sent it.
+pub(crate) fn handle_for(call: &ApiRequest) -> Handle {
+    call.api.handle.for_user(&caller::user(call))
+}
+
+/// The error for a caller that lacks a right.
+pub(crate) fn forbidden(missing: &MissingRight) -> Error {
+    Error::new(Code::Forbidden, missing.to_string())
+}
+
+fn authorize(fleet: &Fleet, call: &ApiRequest) -> Result<Scope, Error> {
+    let caller = identify(fleet, call)?;
+    let Some(role) = role_of(call) else {
+        return Ok(Scope::Everything);
+    };
+    let scope = check_role(fleet, call, &caller, role)?;
+    check_extra_right(fleet, call, &caller)?;
+    if gives_lasting_access(call.route) && matches!(caller.credential, Credential::Derived { .. }) {
+        let message = "a token or certificate cannot do this: the result would outlast it";
+        return Err(Error::new(Code::Forbidden, message).hint("use the API key itself"));
+    }
+    Ok(scope)
+}
+
+/// Whether an operation creates a credential, or lets somebody in without one.
+fn gives_lasting_access(route: &Route) -> bool {
+    matches!(route.id, Id::CreateApiKey | Id::RotateApiKey)
+        // The new one could be of a newer authority, and so survive `rotate-keys`.
+        || matches!(route.id, Id::IssueSignedToken | Id::IssueCertificate)
+        || matches!(
+            route.extra_right,
+            Some(ExtraRight::TokenOfBody | ExtraRight::AllRights)
+        )
+}
+
+fn check_role(
+    fleet: &Fleet,
+    call: &ApiRequest,
+    caller: &Caller<'_>,
+    role: rights::Role,
+) -> Result<Scope, Error> {
+    let everything = Needed::Role(role, Object::Cluster);
+    if caller.grants.check(&everything).is_ok() {
+        return Ok(Scope::Everything);
+    }
+    match call.route.id {
+        Id::Transact => check_transaction(call, caller)?,
+        _ if call.route.extra_right == Some(ExtraRight::Replicate) && caller.is_known() => {}
+        // Every key permits what clients need to find the leader.
+        Id::ShowCluster if caller.is_known() => {}
+        // They give nothing that the caller does not have.
+        Id::IssueSignedToken | Id::IssueCertificate if caller.is_known() => {}
+        // Whoever may write keys may also repeat writes safely.
+        Id::OpenSession | Id::CloseSession if caller.may_write_keys() => {}
+        _ => match object(fleet, call)? {
+            Some((kind, name)) => caller.check(&Needed::Role(role, Object::Named(kind, &name)))?,
+            None => caller.check(&everything)?,
+        },
+    }
+    Ok(Scope::Limited)
+}
+
+/// The object of a request, or the prefix of the names of several; none for the cluster. The list
+/// of operations has its kind, and parameters or the body have its name.
+fn object(fleet: &Fleet, call: &ApiRequest) -> Result<Option<(Kind, Bytes)>, Error> {
+    let Some(kind) = call.route.kind else {
+        return Ok(None);
+    };
+    let name = match kind {
+        Kind::Key => Some(keys(call)?),
+        Kind::Service => service_name(fleet, call)?.map(Bytes::from),
+        Kind::Secret => Some(Bytes::from(name(call, &SECRET)?)),
+        Kind::Volume => Some(Bytes::from(name(call, &VOLUME)?)),
+        Kind::Topic => Some(Bytes::from(name(call, &TOPIC)?)),
+        Kind::Group => Some(Bytes::from(name(call, &GROUP)?)),
+        // Only the Kafka protocol has transactions.
+        Kind::Transaction => None,
+    };
+    Ok(name.map(|name| (kind, name)))
+}
+
+/// The name in the path, the prefix of a list, or the name in the body.
+fn name(call: &ApiRequest, in_path: &Param<String>) -> Result<String, Error> {
+    if call.route.has(&in_path.info) {
+        return Ok(call.required(in_path));
+    }
+    if call.route.has(&NAME_PREFIX.info) {
+        return Ok(call.get(&NAME_PREFIX).unwrap_or_default());
+    }
+    // An error of `json` could contain a part of a secret.
+    match call.route.kind {
+        Some(Kind::Secret) => Ok(secrets::body::<Named>(call)?.name),
+        _ => Ok(call.json::<Named>()?.name),
+    }
+}
+
+/// As [`name`]; for requests about tasks and events, the name of their service. None if they are
+/// about those of all services.
+fn service_name(fleet: &Fleet, call: &ApiRequest) -> Result<Option<String>, Error> {
+    if call.route.has(&TASK.info) {
+        let task = fleet.view.tasks.get(&call.required(&TASK));
+        let service = task.and_then(|task| fleet.view.services.get(&task.service));
+        return Ok(service.map(|one| one.current.spec.name.clone()));
+    }
+    if call.route.has(&OF_SERVICE.info) {
+        // An id would name another service than the one with this name.
+        let service = call.get(&OF_SERVICE);
+        return Ok(service.filter(|name| name.parse::<u64>().is_err()));
+    }
+    name(call, &SERVICE).map(Some)
+}
+
+/// The key of a request, or the prefix of its keys.
+fn keys(call: &ApiRequest) -> Result<Bytes, Error> {
+    if call.route.has(&KEY.info) {
+        return Ok(call.required(&KEY));
+    }
+    let watched = call.route.has(&WATCHED_KEY.info);
+    match watched.then(|| call.get(&WATCHED_KEY)).flatten() {
+        Some(key) => Ok(key),
+        None => range_prefix(call),
+    }
+}
+
+/// The prefix that all keys of the requested range have in common.
+fn range_prefix(call: &ApiRequest) -> Result<Bytes, Error> {
+    let range = key_range(call)?;
+    Ok(range.map_or_else(Bytes::new, |(start, end)| common_prefix(&start, &end)))
+}
+
+/// As [`range_prefix`].
+fn common_prefix(start: &Bytes, end: &[u8]) -> Bytes {
+    start.slice_ref(prefix_of_keys(start, end))
+}
+
+fn check_transaction(call: &ApiRequest, caller: &Caller<'_>) -> Result<(), Error> {
+    let check = |role, start: &Bytes, end: &[u8]| {
+        let keys = common_prefix(start, end);
+        caller.check(&Needed::Role(role, Object::Named(Kind::Key, &keys)))
+    };
+    let request: TxnRequest = call.json()?;
+    let txn = txn_command(&request, &call.api.options.limits)?;
+    if txn.success.is_empty() && txn.failure.is_empty() {
+        return caller.check(&Needed::Role(rights::Role::Operate, Object::Cluster));
+    }
+    txn.ranges()
+        .try_for_each(|(access, key, end)| match access {
+            Access::Read => check(rights::Role::Read, key, end),
+            Access::Write => check(rights::Role::Operate, key, end),
+        })
+}
+
+/// Checks what the operation needs besides its role.
+fn check_extra_right(fleet: &Fleet, call: &ApiRequest, caller: &Caller<'_>) -> Result<(), Error> {
+    let Some(right) = call.route.extra_right else {
+        return Ok(());
+    };
+    let check_new_spec = |spec: &Spec| {
+        check_spec(spec, caller)?;
+        let Some(port) = reserved_ports::find(spec, fleet, &call.api) else {
+            return Ok(());
+        };
+        let checked = caller.check(&Needed::Right(Right::HostCommands, spec.name.as_bytes()));
+        let hint = format!("port {port} is privileged, or a node uses it: choose another one");
+        checked.map_err(|error| error.hint(hint))
+    };
+    match right {
+        ExtraRight::Spec => check_new_spec(&call.json()?),
+        ExtraRight::PreviousSpec => {
+            let service = fleet.service(&call.required(&SERVICE));
+            let target = service.and_then(|service| match call.get(&TO_VERSION) {
+                Some(version) => fleet.specs.get(&(service.id, version)),
+                None => service.rollback_target().map(|target| &target.spec),
+            });
+            target.map_or(Ok(()), |spec| check_new_spec(spec))
+        }
+        ExtraRight::Exec => {
+            let task = fleet.view.tasks.get(&call.required(&TASK));
+            let spec = task.and_then(|task| fleet.specs.get(&(task.service, task.version)));
+            // A task that this node does not know yet may be any task.
+            let Some(spec) = spec else {
+                return check_all_rights(caller);
+            };
+            caller.check(&Needed::Right(Right::Exec, spec.name.as_bytes()))?;
+            check_spec(spec, caller)
+        }
+        ExtraRight::SecretValue => {
+            let name = call.required(&SECRET);
+            caller.check(&Needed::Right(Right::SecretValues, name.as_bytes()))
+        }
+        ExtraRight::ForcedRemoval => match call.flag(&FORCE) {
+            true => caller.check(&Needed::Right(Right::ForcedRemoval, b"")),
+            false => Ok(()),
+        },
+        // The answer has offsets of the topic.
+        ExtraRight::TopicOfBody => match call.json::<ResetRequest>()?.topic {
+            Some(topic) => {
+                let topic = Object::Named(Kind::Topic, topic.as_bytes());
+                caller.check(&Needed::Role(rights::Role::Read, topic))
+            }
+            // The group may have read any topic.
+            None => {
+                let all = Object::Named(Kind::Topic, b"");
+                caller.check(&Needed::Role(rights::Role::Read, all))
+            }
+        },
+        ExtraRight::TokenOfBody => match request_of_token(call)?.role {
+            TokenRole::Worker => caller.check(&Needed::Right(Right::Tokens, b"")),
+            TokenRole::Manager => check_all_rights(caller),
+        },
+        ExtraRight::Replicate => caller.check(&Needed::Right(Right::Replicate, b"")),
+        ExtraRight::Tokens => caller.check(&Needed::Right(Right::Tokens, b"")),
+        // Without auth, everybody has all rights. The recovery key opens the key of the cluster's
+        // certificate authority in later backups, which gives all rights, too.
+        ExtraRight::AllRights => check_all_rights(caller),
+    }
+}
+
+fn check_all_rights(caller: &Caller<'_>) -> Result<(), Error> {
+    let all = caller.grants.check_includes(&Grants::all());
+    all.map_err(|missing| caller.refusal(&missing))
+}
+
+/// The body of a request for a join token, which may be empty.
+fn request_of_token(call: &ApiRequest) -> Result<TokenRequest, Error> {
+    match call.body.is_empty() {
+        true => Ok(TokenRequest::default()),
+        false => call.json(),
+    }
+}
+
+/// Checks what the tasks of a service get from their worker and from the cluster.
+fn check_spec(spec: &Spec, caller: &Caller<'_>) -> Result<(), Error> {
+    match &spec.image {
+        None => caller.check(&Needed::Right(Right::HostCommands, spec.name.as_bytes()))?,
+        Some(image) => {
+            if let Some(path) = host_path(image) {
+                caller.check(&Needed::Right(Right::HostPaths, path.as_bytes()))?;
+            }
+        }
+    }
+    for bind in &spec.container.binds {
+        caller.check(&Needed::Right(Right::HostPaths, bind.source.as_bytes()))?;
+    }
+    if spec.container.controls_host() {
+        caller.check(&Needed::Right(Right::HostCommands, spec.name.as_bytes()))?;
+    }
+    if let Some(name) = &spec.container.registry_secret {
+        caller.check(&Needed::Right(Right::SecretValues, name.as_bytes()))?;
+    }
+    // An alias takes the calls of the whole stack to that host, and anybody can name a stack.
+    if let Some(stack) = &spec.stack
+        && !spec.container.aliases.is_empty()
+    {
+        let prefix = format!("{stack}-");
+        let services = Object::Named(Kind::Service, prefix.as_bytes());
+        caller.check(&Needed::Role(rights::Role::Operate, services))?;
+    }
+    for mount in &spec.volumes {
+        let volume = Object::Named(Kind::Volume, mount.volume.as_bytes());
+        caller.check(&Needed::Role(rights::Role::Operate, volume))?;
+    }
+    for name in spec.certificates() {
+        caller.check(&Needed::Right(Right::SecretValues, name.as_bytes()))?;
+    }
+    let mut secrets = spec.secrets.iter();
+    secrets.try_for_each(|mount| {
+        caller.check(&Needed::Right(Right::SecretValues, mount.secret.as_bytes()))
+    })
+}
+
+/// The path of an image that is read from the worker's disk: `rootfs:PATH` or `oci:PATH:TAG`.
+fn host_path(image: &str) -> Option<&str> {
+    if let Some(path) = image.strip_prefix("rootfs:") {
+        return Some(path);
+    }
+    let layout = image.strip_prefix("oci:")?;
+    let tagged = layout.rsplit_once(':');
+    let tagged = tagged.filter(|(_, tag)| !tag.contains('/'));
+    Some(tagged.map_or(layout, |(path, _)| path))
+}
+
+impl Caller<'_> {
+    fn check(&self, needed: &Needed<'_>) -> Result<(), Error> {
+        let checked = self.grants.check(needed);
+        checked.map_err(|missing| self.refusal(&missing))
+    }
+
+    fn is_known(&self) -> bool {
+        !matches!(self.credential, Credential::None)
+    }
+
+    fn owner(&self) -> Option<String> {
+        match &self.credential {
+            Credential::None => None,
+            Credential::ApiKey(key) | Credential::Derived { key, .. } => {
+                Some(identity::api_key::owner(Some(&key.id)))
+            }
+            Credential::AdminKey(_) => Some(identity::api_key::owner(None)),
+        }
+    }
+
+    fn may_write_keys(&self) -> bool {
+        self.grants.iter().any(|grant| {
+            matches!(grant, Grant::Scoped(role, Kind::Key, _) if *role >= rights::Role::Operate)
+        })
+    }
+
+    fn refusal(&self, missing: &MissingRight) -> Error {
+        let hint = match &self.credential {
+            Credential::None => "the request has no API key: set SEAWORTHY_API_KEY, or send the header `Authorization: Bearer KEY`".to_owned(),
+            Credential::ApiKey(key) | Credential::Derived { key, .. } => format!("API key {} of {} lacks it", key.id, key.user),
+            Credential::AdminKey(_) => "this version of the manager does not give it to admin keys".to_owned(),
+        };
+        forbidden(missing).hint(hint)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_images_on_the_workers_disk_have_a_path() {
+        assert_eq!(host_path("oci:/a/b:1.2"), Some("/a/b"));
+        assert_eq!(host_path("oci:/a:x/b"), Some("/a:x/b"));
+        assert_eq!(host_path("rootfs:/r.tar.gz"), Some("/r.tar.gz"));
+        assert_eq!(host_path("registry.example/web:1"), None);
+    }
+
+    #[test]
+    fn prefix_covers_the_whole_range() {
+        let prefix = |start: &'static str, end: &'static str| {
+            common_prefix(&Bytes::from(start), end.as_bytes())
+        };
+        assert_eq!(prefix("web-1", ""), "web-1");
+        assert_eq!(prefix("web-", "web."), "web-");
+        assert_eq!(prefix("web-", "wex"), "we");
+        assert_eq!(prefix("web-", "\0"), "");
+    }
+}

@@ -1,0 +1,86 @@
+//! Routes that hand out partitions for backups.
+
+use crate::server::reply::{Reply, reply};
+use crate::server::request::ApiRequest;
+use crate::topics::streams::{broker, group_error, manager, not_leader, partition_error, place};
+use api_types::backup::{BackupCheckpoint, BackupPartition, BackupRecords};
+use api_types::params::BACKUP_OFFSET;
+use base::error::Error;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use fleet::streams::{OFFSETS, Streams};
+use handle::Consistency;
+use kafka::Broker;
+use stream::ErrorCode;
+use stream::offsets::TopicPartition;
+
+pub(crate) fn partitions(call: &ApiRequest, streams: &Streams) -> Vec<BackupPartition> {
+    let members = call.api.handle.status().members;
+    let partitions = streams.partitions.iter().map(|(group, one)| {
+        let mut members = members.iter().map(|one| &one.member);
+        let leader = members.find(|member| member.id == one.leader.0);
+        BackupPartition {
+            topic: one.topic.clone(),
+            partition: one.number,
+            group: group.0,
+            leader_http: leader.map(|member| member.http.clone()),
+        }
+    });
+    partitions.collect()
+}
+
+pub(crate) async fn checkpoint(call: ApiRequest) -> Result<Reply<BackupCheckpoint>, Error> {
+    let (broker, place) = (broker(&call)?, place(&call)?);
+    wait_for_topics(&call).await?;
+    let taken = broker.checkpoint(&place).await;
+    let taken = unless_removed(&call, &*broker, &place, taken)?;
+    reply(BackupCheckpoint {
+        data: taken.map(|taken| STANDARD.encode(taken.to_bytes())),
+    })
+}
+
+pub(crate) async fn records(call: ApiRequest) -> Result<Reply<BackupRecords>, Error> {
+    let (broker, place) = (broker(&call)?, place(&call)?);
+    wait_for_topics(&call).await?;
+    let offset = i64::try_from(call.required(&BACKUP_OFFSET)).unwrap_or(i64::MAX);
+    let read = broker.read_for_backup(&place, offset).await;
+    let read = unless_removed(&call, &*broker, &place, read)?;
+    reply(
+        read.map_or_else(BackupRecords::default, |read| BackupRecords {
+            group: Some(read.group),
+            data: STANDARD.encode(read.batches),
+            start_offset: read.start,
+            compacted_offset_min: read.compaction.done_end,
+            compacted_offset_max: read.compaction.wanted.end,
+            tombstones_offset_max: read.compaction.wanted.tombstones_end,
+        }),
+    )
+}
+
+/// A topic that this manager does not know yet must not look like a removed one.
+async fn wait_for_topics(call: &ApiRequest) -> Result<(), Error> {
+    let reading = call.api.handle.read_fleet(Consistency::Linearizable, None);
+    reading.await.map(drop)
+}
+
+fn unless_removed<T>(
+    call: &ApiRequest,
+    broker: &dyn Broker,
+    place: &TopicPartition,
+    result: Result<T, ErrorCode>,
+) -> Result<Option<T>, Error> {
+    match result {
+        Ok(found) => Ok(Some(found)),
+        Err(ErrorCode::UnknownTopicOrPartition) => Ok(None),
+        Err(_) if place.topic == OFFSETS => {
+            let coordinator = broker.coordinator("").ok();
+            Err(match coordinator.and_then(|id| manager(call, id)) {
+                Some(leader) if leader.id != call.api.handle.status().id => {
+                    not_leader("the consumer groups", leader)
+                }
+                _ => group_error(OFFSETS, ErrorCode::CoordinatorNotAvailable),
+            })
+        }
+        Err(code) => Err(partition_error(call, broker, place, code)),
+    }
+}

@@ -1,0 +1,433 @@
+//! Finds the conditions of this manager, and those of the cluster as far as it knows them
+//! ([`api_types::conditions`]).
+//!
+//! A task looks at services, topics and failed requests every second, so that `/health` computes
+//! nothing that grows with the cluster.
+
+use crate::Api;
+use crate::services::responses::{TaskCounts, count_tasks};
+use crate::topics::topic_info;
+use api_types::cluster::{DiskSpace, REMOVED};
+use api_types::conditions::{ConditionKind as Kind, HealthCondition};
+use base::types::{ServiceId, WorkerId};
+use fleet::Fleet;
+use fleet::site::SiteRole;
+use handle::metrics::{Outcomes, RequestKind};
+use handle::{Condition, Status};
+use rt::Instant;
+use rt::budget::Purpose;
+use scheduler::model::{Service, Status as WorkerStatus};
+use service::policy::DegradationLevel;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of committed but unapplied entries of a node that counts as ready.
+pub(crate) const READY_LAG_MAX: u64 = 1_000;
+/// A service without a task counts as down after this time. Updates stop the only one for a moment.
+const DOWN_AFTER: Duration = Duration::from_secs(5);
+/// Requests fail if at least this share did in each half of the last [`SAMPLES`], percent. An
+/// election ends sooner.
+const FAILED_PERCENT_MIN: u64 = 5;
+const SAMPLES: usize = 7;
+/// After a service with more tasks than this, requests get a turn.
+const YIELD_TASKS: u64 = 500;
+/// A disk is nearly full if more than this share is used, percent, and less than
+/// [`FREE_BYTES_MIN`] are free.
+const USED_PERCENT_MAX: u64 = 85;
+const FREE_BYTES_MIN: u64 = 16 << 30;
+const FULL_SOON: Duration = Duration::from_secs(4 * 86_400);
+
+/// What the task has seen.
+#[derive(Default)]
+pub(crate) struct Observed {
+    /// Since when services have had no task.
+    without_tasks: BTreeMap<ServiceId, Instant>,
+    /// The number of objects with each condition of the cluster.
+    counts: BTreeMap<Kind, usize>,
+    /// Counters at the last looks, oldest first.
+    samples: VecDeque<Sample>,
+}
+
+struct Sample {
+    /// In the order of [`RequestKind::ALL`].
+    requests: [Outcomes; 2],
+    shortages: u64,
+}
+
+fn observed(api: &Api) -> MutexGuard<'_, Observed> {
+    let observed = api.observed.lock();
+    observed.expect("no code panics while it holds this lock")
+}
+
+/// Runs as long as the API server.
+pub(crate) async fn observe(api: Arc<Api>) {
+    let none = BTreeMap::new();
+    loop {
+        api.clock.sleep(INTERVAL).await;
+        let (fleet, now) = (api.handle.fleet(), api.clock.now());
+        let usage = Purpose::ALL.map(|purpose| api.options.budget.usage(purpose));
+        let sample = Sample {
+            requests: RequestKind::ALL.map(|kind| api.metrics.outcomes(kind)),
+            shortages: usage.iter().map(|one| one.shortages).sum(),
+        };
+        let (mut found, mut without_tasks) =
+            (of_all_but_services(&api, &fleet, &none), BTreeMap::new());
+        for service in fleet.view.services.values() {
+            let since = observed(&api).without_tasks.get(&service.id).copied();
+            let since = since.unwrap_or(now);
+            let standing = Standing::of(&fleet, service, &|_| false);
+            without_tasks.extend(standing.is_without_tasks.then_some((service.id, since)));
+            found.extend(standing.condition(service, now.since(since)));
+            if standing.counts.desired > YIELD_TASKS {
+                tokio::task::yield_now().await;
+            }
+        }
+        let mut observed = observed(&api);
+        observed.without_tasks = without_tasks;
+        observed.samples.push_back(sample);
+        if observed.samples.len() > SAMPLES {
+            observed.samples.pop_front();
+        }
+        observed.counts.clear();
+        for one in found {
+            *observed.counts.entry(one.kind).or_default() += 1;
+        }
+    }
+}
+
+/// The conditions of the cluster at the last look, each kind once and without names.
+pub(crate) fn counted(api: &Api) -> Vec<HealthCondition> {
+    let observed = observed(api);
+    let counts = observed.counts.iter();
+    counts
+        .map(|(kind, count)| kind.of("", kind.count(*count)))
+        .collect()
+}
+
+/// Sets the metric of conditions.
+pub(crate) fn report(api: &Api) {
+    let mut counts = observed(api).counts.clone();
+    counts.extend(of_manager(api).iter().map(|one| (one.kind, 1)));
+    for kind in Kind::ALL {
+        let (info, count) = (kind.info(), counts.get(kind).copied().unwrap_or(0));
+        let is_failure = info.severity == api_types::conditions::Severity::Failure;
+        api.metrics.set_conditions(info.name, is_failure, count);
+    }
+}
+
+/// The disk with the data directory; none until it is known.
+pub(crate) fn disk(api: &Api) -> Option<DiskSpace> {
+    let [free_bytes, size_bytes] = api.metrics.disk();
+    let forecast = api.disk_forecast.lock();
+    let forecast = forecast.expect("no code panics while it holds this lock");
+    let full_in = forecast.full_in(api.clock.now(), free_bytes);
+    (size_bytes > 0).then(|| DiskSpace {
+        free_bytes,
+        size_bytes,
+        full_in_s: full_in.map(|left| left.as_secs()),
+    })
+}
+
+/// The conditions of this manager itself, the worst first. Anybody may read them.
+pub(crate) fn of_manager(api: &Api) -> Vec<HealthCondition> {
+    let (status, fleet) = (api.handle.status(), api.handle.fleet());
+    let mut found = of_status(&status);
+    let mut add = |kind: Kind, message: String| found.push(kind.of(&status.name, message));
+    if let Some(broker) = fleet.streams.brokers.get(&status.id) {
+        if broker.is_full {
+            let message = "it refuses records, because its disk is nearly full";
+            add(Kind::BrokerFull, message.to_owned());
+        } else if broker.details.is_at_quota {
+            let message = "its partitions refuse records: they are near `storage.stream_bytes_max`";
+            add(Kind::BrokerFull, message.to_owned());
+        }
+    }
+    if fleet.access.is_read_only(api.handle.log_time_ms()) {
+        add(
+            Kind::ReadOnly,
+            "read-only: an operator has set it".to_owned(),
+        );
+    }
+    let role = fleet.site.as_ref().map(|site| site.state.role);
+    if matches!(role, Some(SiteRole::Primary | SiteRole::Fenced))
+        && let Some(reason) = api.handle.not_primary()
+    {
+        add(Kind::SiteNotWritable, reason);
+    }
+    let level = fleet.switches.level;
+    if level != DegradationLevel::Normal {
+        let message =
+            format!("the degradation level is {level}: services of lower classes refuse calls");
+        add(Kind::Degradation, message);
+    }
+    if let Some(message) = crate::access::exposure::problem(api) {
+        add(Kind::Exposed, message);
+    }
+    if let Some(disk) = disk(api) {
+        let (used, free_mib) = (disk.used_percent(), disk.free_bytes >> 20);
+        if used > USED_PERCENT_MAX && disk.free_bytes < FREE_BYTES_MIN {
+            let message = format!("its disk is nearly full: {used}% used, {free_mib} MiB free");
+            add(Kind::DiskLow, message);
+        } else if let Some(left) = disk.full_in_s.filter(|left| *left < FULL_SOON.as_secs()) {
+            let message = format!("its disk will be full within {} h", left.div_ceil(3_600));
+            add(Kind::DiskFullSoon, message);
+        }
+    }
+    for (kind, message) in of_samples(&observed(api).samples) {
+        add(kind, message);
+    }
+    found.sort_by_key(|one| one.kind);
+    found
+}
+
+fn of_samples(samples: &VecDeque<Sample>) -> Vec<(Kind, String)> {
+    let (mut found, last) = (Vec::new(), SAMPLES - 1);
+    if samples.len() < SAMPLES {
+        return found;
+    }
+    let halves = [(0, last / 2), (last / 2, last)].map(|(from, to)| (&samples[from], &samples[to]));
+    for (at, kind) in RequestKind::ALL.into_iter().enumerate() {
+        let counts = halves.map(|(from, to)| {
+            let (from, to) = (&from.requests[at], &to.requests[at]);
+            (to.failed - from.failed, to.all - from.all)
+        });
+        let is_bad =
+            |(failed, all): &(u64, u64)| *failed > 0 && failed * 100 >= all * FAILED_PERCENT_MIN;
+        if counts.iter().all(is_bad) {
+            let (failed, all) = (counts[0].0 + counts[1].0, counts[0].1 + counts[1].1);
+            let (name, error) = (kind.name(), &samples[last].requests[at].last_error);
+            let message = format!("{failed} of its last {all} requests for {name} failed: {error}");
+            found.push((Kind::RequestsFail, message));
+        }
+    }
+    if halves
+        .iter()
+        .all(|(from, to)| to.shortages > from.shortages)
+    {
+        let message = "clients wait for their share of its memory, or are refused";
+        found.push((Kind::MemoryShort, message.to_owned()));
+    }
+    found
+}
+
+/// The conditions that follow from the status of the replica.
+pub(crate) fn of_status(status: &Status) -> Vec<HealthCondition> {
+    let mut found = Vec::new();
+    let mut add = |kind: Kind, message: String| found.push(kind.of(&status.name, message));
+    match &status.condition {
+        Condition::Starting { waiting_for } => {
+            let message = format!("starting: waiting for {waiting_for}");
+            add(Kind::ManagerNotReady, message);
+        }
+        Condition::Rejoining { reason } => {
+            let message = format!("cannot vote until it has rejoined the cluster: {reason}");
+            add(Kind::ManagerNotReady, message);
+        }
+        Condition::Contested { reason } => {
+            add(Kind::ManagerFailed, format!("refuses writes: {reason}"));
+        }
+        Condition::Removed => add(Kind::ManagerFailed, REMOVED.to_owned()),
+        Condition::Poisoned { reason } => add(Kind::ManagerFailed, reason.clone()),
+        Condition::Stopping => add(Kind::ManagerFailed, "stopping".to_owned()),
+        Condition::Running if status.leader.0 == 0 => {
+            let refused = status.members.iter().filter_map(|one| {
+                let reason = one.refusal.as_ref()?;
+                Some(format!("; no connection to {}: {reason}", one.member.name))
+            });
+            let refused: String = refused.collect();
+            let message = format!("no leader: writes and linearizable reads are blocked{refused}");
+            add(Kind::NoLeader, message);
+        }
+        Condition::Running => {
+            if let Some(warning) = &status.older_cluster {
+                add(Kind::ManagerNotReady, warning.clone());
+            }
+            if status.cannot_call_leader {
+                let message = "it hears the leader, but cannot call it: it serves no writes";
+                add(Kind::ManagerCutOff, message.to_owned());
+            }
+        }
+    }
+    let lag = status.commit_index.0.saturating_sub(status.applied_index.0);
+    if status.read_only {
+        let message =
+            "the disk is nearly full: as a leader, this node refuses writes until space is freed";
+        add(Kind::DiskFull, message.to_owned());
+    } else if status.is_disk_stalled {
+        let message = "a write to its disk has not ended for some seconds";
+        add(Kind::DiskStalled, message.to_owned());
+    } else if lag > READY_LAG_MAX {
+        let message = format!("{lag} committed entries are not applied yet");
+        add(Kind::DiskStalled, message);
+    }
+    if let Some(reason) = &status.no_snapshot {
+        add(Kind::NoSnapshot, reason.clone());
+    }
+    found
+}
+
+/// The conditions of topics, workers and services. `silent` has the workers whose heartbeats are
+/// late, with the time since the last one.
+pub(crate) fn of_cluster(
+    api: &Api,
+    fleet: &Fleet,
+    silent: &BTreeMap<WorkerId, Duration>,
+) -> Vec<HealthCondition> {
+    let mut found = of_all_but_services(api, fleet, silent);
+    let (without_tasks, now) = (observed(api).without_tasks.clone(), api.clock.now());
+    let is_silent = |worker| silent.get(&worker).is_some_and(|time| *time >= DOWN_AFTER);
+    found.extend(fleet.view.services.values().filter_map(|service| {
+        let since = without_tasks.get(&service.id).copied().unwrap_or(now);
+        Standing::of(fleet, service, &is_silent).condition(service, now.since(since))
+    }));
+    found
+}
+
+fn of_all_but_services(
+    api: &Api,
+    fleet: &Fleet,
+    silent: &BTreeMap<WorkerId, Duration>,
+) -> Vec<HealthCondition> {
+    let mut found = of_topics(api);
+    let members = api.handle.status().members;
+    let voters = members
+        .iter()
+        .filter(|one| one.role != base::types::Role::Learner);
+    if voters.count() == 2 {
+        let message = "the cluster has two voters: it accepts no writes if one of them fails";
+        found.push(Kind::TwoVoters.of("", message));
+    }
+    let restored = fleet.backup.restored.filter(|from| !from.adopts_workers);
+    for worker in fleet.view.workers.values() {
+        let name = &worker.name;
+        // Workers that have joined after the restore have higher ids.
+        let (kind, state) = if restored.is_some_and(|from| worker.id.0 <= from.index.0) {
+            (Kind::AwaitsAdoption, "awaits adoption".to_owned())
+        } else if worker.status == WorkerStatus::Down {
+            let details = fleet.worker_details.get(&worker.id);
+            let since_ms = details.map_or(0, |details| details.changed_ms);
+            let seconds = api.handle.log_time_ms().saturating_sub(since_ms) / 1_000;
+            (Kind::WorkerDown, format!("is down, for {}", rough(seconds)))
+        } else if let Some(silence) = silent.get(&worker.id) {
+            let state = format!("is not responding, for {}", rough(silence.as_secs()));
+            (Kind::WorkerSilent, state)
+        } else {
+            continue;
+        };
+        found.push(kind.of(name, format!("worker {name} {state}")));
+    }
+    found
+}
+
+/// The tasks of a service.
+struct Standing {
+    counts: TaskCounts,
+    /// It should always run, and has no task on a worker that responds.
+    is_without_tasks: bool,
+}
+
+impl Standing {
+    fn of(fleet: &Fleet, service: &Service, is_silent: &dyn Fn(WorkerId) -> bool) -> Standing {
+        let (counts, mut tasks) = (
+            count_tasks(fleet, service),
+            fleet.view.tasks.of_service(service.id),
+        );
+        let serves = counts.running > 0
+            && tasks.any(|task| task.is_available() && !task.worker.is_some_and(is_silent));
+        let is_wanted = !service.removing
+            && !fleet.view.is_suspended
+            && service.current.spec.schedule.is_none()
+            && counts.completed < counts.desired;
+        let is_without_tasks = is_wanted && !serves;
+        Standing {
+            counts,
+            is_without_tasks,
+        }
+    }
+
+    /// `waited`: the time since the service has had a running task.
+    fn condition(&self, service: &Service, waited: Duration) -> Option<HealthCondition> {
+        let (name, counts) = (&service.current.spec.name, &self.counts);
+        let tasks = || format!("{} of {} tasks", counts.running, counts.desired);
+        if self.is_without_tasks && (waited >= DOWN_AFTER || counts.running > 0) {
+            let message = match counts.running {
+                0 => format!("service {name} is down: it has {}", tasks()),
+                _ => format!("service {name} is down: the workers of its tasks do not respond"),
+            };
+            return Some(Kind::ServiceDown.of(name, message));
+        }
+        let lacks = !service.removing && counts.running + counts.completed < counts.desired;
+        lacks.then(|| Kind::TasksMissing.of(name, format!("service {name} has {}", tasks())))
+    }
+}
+
+fn of_topics(api: &Api) -> Vec<HealthCondition> {
+    let (mut found, fleet) = (Vec::new(), api.handle.fleet());
+    for topic in api.streams.iter().flat_map(|broker| broker.topics(None)) {
+        let topic = topic_info(&fleet, &topic);
+        let (kind, count, what) = if topic.without_leader > 0 {
+            let what = "cannot be used: they have no leader";
+            (Kind::TopicUnavailable, topic.without_leader, what)
+        } else if topic.full > 0 {
+            let what = "refuse records: their managers are full";
+            (Kind::RecordsRefused, topic.full, what)
+        } else if topic.under_replicated > 0 {
+            (
+                Kind::UnderReplicated,
+                topic.under_replicated,
+                "lack a replica",
+            )
+        } else {
+            continue;
+        };
+        let (name, all) = (&topic.name, topic.partitions);
+        found.push(kind.of(
+            name,
+            format!("topic {name}: {count} of {all} partitions {what}"),
+        ));
+    }
+    found
+}
+
+/// A duration in its largest unit.
+fn rough(seconds: u64) -> String {
+    match seconds {
+        ..120 => format!("{seconds} s"),
+        120..7_200 => format!("{} min", seconds / 60),
+        7_200..172_800 => format!("{} h", seconds / 3_600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_requests_are_a_condition_only_while_they_go_on() {
+        let kinds = |failed: [u64; SAMPLES]| {
+            let sample = |(at, failed): (u64, u64)| {
+                let keys = Outcomes {
+                    all: 10 * at,
+                    failed,
+                    last_error: "timeout".to_owned(),
+                };
+                let requests = [keys, Outcomes::default()];
+                Sample {
+                    requests,
+                    shortages: 0,
+                }
+            };
+            of_samples(&(0..).zip(failed).map(sample).collect())
+        };
+        assert_eq!(kinds([0, 9, 9, 9, 9, 9, 9]), []);
+        assert_eq!(kinds([0, 0, 0, 0, 9, 18, 27]), []);
+        let message = "6 of its last 60 requests for keys failed: timeout".to_owned();
+        assert_eq!(
+            kinds([0, 1, 2, 3, 4, 5, 6]),
+            [(Kind::RequestsFail, message)]
+        );
+    }
+}

@@ -1,0 +1,301 @@
+//! Cluster routes: members, membership changes, snapshots, and aliases for older runbooks
+//! (docs/reference/runbooks.md).
+
+pub(crate) mod conditions;
+pub(crate) mod diagnostics;
+pub(crate) mod disk_forecast;
+pub(crate) mod health;
+pub(crate) mod managers;
+pub(crate) mod read_only;
+pub(crate) mod repair;
+pub(crate) mod slow_requests;
+pub(crate) mod upgrade;
+
+use crate::access::handle_for;
+use crate::keys::responses::cluster_answer;
+use crate::server::reply::{Reply, reply};
+use crate::server::request::{ApiRequest, invalid};
+use api_types::cluster::{
+    ClusterAnswer, MemberAnswer, MemberRequest, RaftState, RunbookLeader, RunbookLeave,
+    RunbookNode, RunbookNodes, SnapshotAnswer, Suffrage, TransferRequest,
+};
+use api_types::params::{LINEARIZABLE, LOSE_RECORDS, MEMBER};
+use base::error::{Code, Error};
+use base::types::{NodeId, Role};
+use fleet::Command;
+use fleet::streams::Streams;
+use handle::Consistency;
+use state::MemberChange;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A manager that was not connected for this time is taken for lost.
+const UNREACHABLE_MAX: Duration = Duration::from_secs(5);
+/// Pause between looks at replicas that move.
+const MOVE_CHECK_PAUSE: Duration = Duration::from_millis(100);
+/// Pause between two attempts to demote a leader that transfers its leadership.
+const TRANSFER_PAUSE: Duration = Duration::from_millis(100);
+
+pub(crate) async fn show(call: ApiRequest) -> Result<Reply<ClusterAnswer>, Error> {
+    let handle = &call.api.handle;
+    if call.flag(&LINEARIZABLE) {
+        handle.read_fleet(Consistency::Linearizable, None).await?;
+    }
+    reply(cluster_answer(&handle.status()))
+}
+
+pub(crate) async fn add(
+    call: ApiRequest,
+    body: MemberRequest,
+) -> Result<Reply<MemberAnswer>, Error> {
+    let MemberRequest { name, peer, http } = body;
+    for (field, text) in [("name", &name), ("peer", &peer), ("http", &http)] {
+        if text.is_empty() {
+            return Err(invalid(format!("`{field}` is empty")));
+        }
+    }
+    change(&call, MemberChange::Add { name, peer, http }).await
+}
+
+pub(crate) async fn remove(call: ApiRequest) -> Result<Reply<MemberAnswer>, Error> {
+    let (id, may_lose_records) = (member_id(&call)?, call.flag(&LOSE_RECORDS));
+    remove_member(call, id, may_lose_records).await
+}
+
+pub(crate) async fn leave(
+    call: ApiRequest,
+    body: RunbookLeave,
+) -> Result<Reply<MemberAnswer>, Error> {
+    remove_member(call, checked_id(body.broker_id)?, false).await
+}
+
+async fn remove_member(
+    call: ApiRequest,
+    id: NodeId,
+    may_lose_records: bool,
+) -> Result<Reply<MemberAnswer>, Error> {
+    if !may_lose_records {
+        move_replicas_away(&call, id).await?;
+    }
+    let removed = change(&call, MemberChange::Remove { id }).await;
+    if removed.as_ref().is_err_and(|error| !error.outcome_unknown) {
+        // It stays, so it may have replicas again. If this fails, its next start does it.
+        let stays = Command::BrokerLeave {
+            node: id,
+            is_leaving: false,
+        };
+        drop(handle_for(&call).command(&stays, None).await);
+    }
+    removed
+}
+
+/// Moves the replicas of topics away from a manager. A removed one no longer answers, so the last
+/// replicas of a partition would be lost with it. Also waits until it has stopped its replicas of
+/// deleted topics: its removal frees their names, also if it still acknowledges records for them.
+async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> {
+    let handle = handle_for(call);
+    let deadline = handle.deadline(call.timeout());
+    let (mut fleet, _) = handle
+        .read_fleet(Consistency::Linearizable, call.timeout())
+        .await?;
+    if !fleet.streams.brokers.contains_key(&id) {
+        return Ok(());
+    }
+    if handle.status().leader == id {
+        // Before anything moves.
+        let error = Error::new(Code::Conflict, format!("member {id} is the leader"));
+        return Err(error.hint("transfer leadership first: seaworthy cluster transfer"));
+    }
+    let topics = |streams: &Streams, is_lost: bool| -> String {
+        let status = handle.status();
+        let is_gone = |node: NodeId| node == id || !status.is_connected(node);
+        let concerned = streams.with_replica(id);
+        let concerned = concerned.filter(|one| !is_lost || !one.survives(is_gone));
+        let names: BTreeSet<&str> = concerned.map(|one| one.topic.as_str()).collect();
+        names.into_iter().collect::<Vec<_>>().join(", ")
+    };
+    let mut unreachable_since = handle.clock().now();
+    // When it last had no replica of a deleted topic.
+    let mut confirmed_at = None;
+    let mut is_leaving = false;
+    loop {
+        let now = handle.clock().now();
+        let responds = handle.status().is_connected(id);
+        if responds {
+            unreachable_since = now;
+        }
+        let lost = topics(&fleet.streams, true);
+        let deleted = deleted_topics(&fleet.streams, id);
+        if deleted.is_empty() {
+            confirmed_at = Some(now);
+        }
+        // No replica moves while the removal would be refused.
+        if !is_leaving && (responds || lost.is_empty() && deleted.is_empty()) {
+            let leave = Command::BrokerLeave {
+                node: id,
+                is_leaving: true,
+            };
+            handle.command(&leave, call.timeout()).await?;
+            is_leaving = true;
+        }
+        fleet = handle.fleet();
+        // A manager cancels its leaving when it starts, and then gets new partitions again.
+        let broker = fleet.streams.brokers.get(&id);
+        let stays = broker.is_some_and(|broker| !broker.is_leaving);
+        let is_empty = fleet.streams.with_replica(id).next().is_none();
+        if !stays && is_empty && deleted_topics(&fleet.streams, id).is_empty() {
+            return Ok(());
+        }
+        is_leaving &= !stays;
+        let is_late = !is_leaving && now.plus(MOVE_CHECK_PAUSE) >= deadline;
+        let is_lost = is_late || now.since(unreachable_since) >= UNREACHABLE_MAX;
+        if !lost.is_empty() && is_lost {
+            let message = format!(
+                "manager {id} does not respond, and records of {lost} would be lost with it"
+            );
+            let hint = "start it again; `--lose-records` discards the records";
+            return Err(Error::new(Code::Conflict, message).hint(hint));
+        }
+        let is_over = now.plus(MOVE_CHECK_PAUSE) >= deadline;
+        // After each deletion, the other replicas need a moment to confirm it.
+        let is_final = is_lost && confirmed_at.is_none_or(|at| now.since(at) >= UNREACHABLE_MAX);
+        if !deleted.is_empty() && (is_final || is_over && is_empty) {
+            let message = format!(
+                "manager {id} has not confirmed the removal of {deleted}: if it still runs, it can acknowledge records that a new topic of that name never gets"
+            );
+            let hint = "bring it back; or make sure that it is stopped, and add `--lose-records`";
+            return Err(Error {
+                retryable: !is_final,
+                ..Error::new(Code::Conflict, message).hint(hint)
+            });
+        }
+        if is_over {
+            break;
+        }
+        handle.clock().sleep(MOVE_CHECK_PAUSE).await;
+    }
+    let message = format!(
+        "replicas of {} are still moving away from manager {id}",
+        topics(&fleet.streams, false)
+    );
+    let error = Error::new(Code::Conflict, message)
+        .hint("repeat the command; if nothing moves, `seaworthy broker ls` may show no other active broker");
+    Err(Error {
+        retryable: true,
+        ..error
+    })
+}
+
+/// The deleted topics for which a manager could still acknowledge records.
+fn deleted_topics(streams: &Streams, id: NodeId) -> String {
+    let broker = streams.brokers.get(&id);
+    let replicas = broker.into_iter().flat_map(|broker| &broker.removing);
+    let names: BTreeSet<&str> = replicas.map(|one| one.topic.as_str()).collect();
+    names.into_iter().collect::<Vec<_>>().join(", ")
+}
+
+pub(crate) async fn promote(call: ApiRequest) -> Result<Reply<MemberAnswer>, Error> {
+    let id = member_id(&call)?;
+    change(&call, MemberChange::Promote { id }).await
+}
+
+pub(crate) async fn demote(call: ApiRequest) -> Result<Reply<MemberAnswer>, Error> {
+    let (id, handle) = (member_id(&call)?, &call.api.handle);
+    let (clock, deadline) = (handle.clock(), handle.deadline(call.timeout()));
+    // A new leader needs a moment to hear from all voters, so its first refusal is not final.
+    let mut was_retryable = false;
+    loop {
+        let left = Some(deadline.since(clock.now()));
+        let demoted = handle.change_members(MemberChange::Demote { id }, left);
+        let error = match demoted.await {
+            Ok(id) => return reply(MemberAnswer { id }),
+            Err(error) => error,
+        };
+        let may_pass = error.code == Code::Conflict && (error.retryable || was_retryable);
+        // The next attempt needs time, too.
+        if !may_pass || clock.now().plus(TRANSFER_PAUSE * 2) >= deadline {
+            return Err(error);
+        }
+        was_retryable = error.retryable;
+        clock.sleep(TRANSFER_PAUSE).await;
+    }
+}
+
+pub(crate) async fn transfer(
+    call: ApiRequest,
+    body: TransferRequest,
+) -> Result<Reply<MemberAnswer>, Error> {
+    change(&call, MemberChange::Transfer { to: body.to }).await
+}
+
+fn member_id(call: &ApiRequest) -> Result<NodeId, Error> {
+    checked_id(call.required(&MEMBER))
+}
+
+fn checked_id(id: NodeId) -> Result<NodeId, Error> {
+    match id {
+        NodeId(0) => Err(invalid("member ids start at 1".to_owned())),
+        id => Ok(id),
+    }
+}
+
+async fn change(call: &ApiRequest, change: MemberChange) -> Result<Reply<MemberAnswer>, Error> {
+    let timeout = call.timeout();
+    let id = call.api.handle.change_members(change, timeout).await?;
+    reply(MemberAnswer { id })
+}
+
+/// Responds when the snapshot is durable.
+pub(crate) async fn snapshot(call: ApiRequest) -> Result<Reply<SnapshotAnswer>, Error> {
+    let done = call.api.handle.snapshot().await?;
+    reply(SnapshotAnswer {
+        message: format!(
+            "snapshot of {} bytes at index {} is durable",
+            done.bytes, done.index
+        ),
+        snapshot: done.file,
+        index: done.index,
+        term: done.term,
+        revision: done.revision,
+        bytes: done.bytes,
+        checksum: done.checksum,
+    })
+}
+
+pub(crate) async fn nodes(call: ApiRequest) -> Result<Reply<RunbookNodes>, Error> {
+    let status = call.api.handle.status();
+    let nodes = status.members.iter().map(|one| RunbookNode {
+        id: one.member.id,
+        address: one.member.peer.clone(),
+        suffrage: match one.role {
+            Role::Learner => Suffrage::Nonvoter,
+            Role::Leader | Role::Follower | Role::Candidate => Suffrage::Voter,
+        },
+    });
+    let nodes = nodes.collect();
+    reply(RunbookNodes { nodes })
+}
+
+pub(crate) async fn leader(call: ApiRequest) -> Result<Reply<RunbookLeader>, Error> {
+    let status = call.api.handle.status();
+    let http = status.leader_info().map(|leader| leader.http);
+    reply(RunbookLeader {
+        leader: http.unwrap_or_default(),
+        state: status.role,
+    })
+}
+
+pub(crate) async fn raft_state(call: ApiRequest) -> Result<Reply<RaftState>, Error> {
+    let status = call.api.handle.status();
+    reply(RaftState {
+        state: status.role,
+        term: status.term,
+        leader: status.leader,
+        first_index: status.first_index,
+        last_index: status.last_index,
+        commit_index: status.commit_index,
+        applied_index: status.applied_index,
+        elections: status.elections,
+        state_hash: status.state_hash,
+    })
+}

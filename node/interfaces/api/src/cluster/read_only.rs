@@ -1,0 +1,47 @@
+//! Routes for the read-only mode that an operator sets.
+
+use crate::server::reply::{Reply, reply};
+use crate::server::request::{ApiRequest, invalid};
+use crate::services::read;
+use crate::workers::nodes::commit_command;
+use api_types::access::{ReadOnlyAnswer, ReadOnlyRequest};
+use api_types::header::WriteHeader;
+use base::error::Error;
+use fleet::Command;
+
+pub(crate) async fn show(call: ApiRequest) -> Result<Reply<ReadOnlyAnswer>, Error> {
+    let (fleet, fresh) = read(&call).await?;
+    let now_ms = call.api.handle.log_time_ms();
+    let mode = fleet.access.read_only.filter(|mode| mode.is_on(now_ms));
+    reply(ReadOnlyAnswer {
+        read_only: mode.is_some(),
+        since_ms: mode.map(|mode| mode.since_ms),
+        until_ms: mode.and_then(|mode| mode.until_ms),
+        fresh,
+    })
+}
+
+pub(crate) async fn set(
+    call: ApiRequest,
+    body: ReadOnlyRequest,
+) -> Result<Reply<WriteHeader>, Error> {
+    let ReadOnlyRequest { read_only, ttl_ms } = body;
+    if ttl_ms == Some(0) || ttl_ms.is_some() && !read_only {
+        let message = "`ttl_ms` must be at least 1, and needs `read_only: true`";
+        return Err(invalid(message.to_owned()));
+    }
+    commit_command(&call, Command::ReadOnlySet { read_only, ttl_ms }).await
+}
+
+pub(crate) async fn turn_on(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+    // It may ask for the opposite, or for a time limit.
+    if call.has_body() {
+        let error = invalid("this path takes no body".to_owned());
+        return Err(error.hint("send it to PUT /v1/cluster/read-only"));
+    }
+    let body = ReadOnlyRequest {
+        read_only: true,
+        ttl_ms: None,
+    };
+    set(call, body).await
+}

@@ -1,0 +1,159 @@
+//! Routes of `cluster partitions`, `cluster verify` and `cluster repair`. A manager answers only
+//! about itself; the command line compares the answers.
+
+use crate::server::reply::{Reply, reply};
+use crate::server::request::ApiRequest;
+use crate::services::read;
+use crate::workers::nodes::commit_command;
+use api_types::header::WriteHeader;
+use api_types::repair::{
+    LinksAnswer, MemberLink, RepairAnswer, RepairRequest, ReplicaAnswer, ReplicaRequest,
+    ReplicaState, StateHash, VerifyAnswer, VerifyPartition, VerifyRequest, WorkerLink,
+};
+use base::error::{Code, Error};
+use base::types::{Index, NodeId, Role, WorkerId};
+use fleet::Command;
+use futures::future::join_all;
+use handle::{Consistency, Status};
+use kafka::verify::RecordsDigest;
+use std::collections::BTreeMap;
+
+pub(crate) async fn links(call: ApiRequest) -> Result<Reply<LinksAnswer>, Error> {
+    let handle = &call.api.handle;
+    let (status, fleet) = (handle.status(), handle.fleet());
+    let workers: Vec<WorkerId> = fleet.view.workers.keys().copied().collect();
+    let ids: Vec<NodeId> = (status.members.iter())
+        .map(|one| NodeId(one.member.id))
+        .collect();
+    let probes = join_all(ids.iter().map(|id| handle.probe(*id, &workers))).await;
+    let mut last_calls: BTreeMap<WorkerId, (u64, NodeId)> = BTreeMap::new();
+    for (id, probe) in ids.iter().zip(&probes) {
+        for (worker, ago_ms) in probe.iter().flatten() {
+            let known = last_calls.entry(*worker).or_insert((*ago_ms, *id));
+            *known = (*known).min((*ago_ms, *id));
+        }
+    }
+    let members = status.members.iter().zip(probes);
+    let members = members.map(|(one, probe)| MemberLink {
+        id: NodeId(one.member.id),
+        name: one.member.name.clone(),
+        http: one.member.http.clone(),
+        is_voter: one.role != Role::Learner,
+        error: (probe.err()).map(|error| one.refusal.clone().unwrap_or(error.message)),
+    });
+    let workers = fleet.view.workers.iter().map(|(id, worker)| WorkerLink {
+        name: worker.name.clone(),
+        manager: last_calls.get(id).map(|last| last.1),
+        silent_ms: last_calls.get(id).map(|last| last.0),
+    });
+    reply(LinksAnswer {
+        cluster_id: status.cluster_id,
+        id: status.id,
+        role: status.role,
+        term: status.term,
+        applied_index: status.applied_index,
+        members: members.collect(),
+        workers: workers.collect(),
+    })
+}
+
+pub(crate) async fn verify(
+    call: ApiRequest,
+    body: VerifyRequest,
+) -> Result<Reply<VerifyAnswer>, Error> {
+    let handle = &call.api.handle;
+    // The hashes cover everything that was acknowledged before the request.
+    let reading = handle.read_fleet(Consistency::Linearizable, None);
+    let (fleet, _) = reading.await?;
+    let damage = match body.scan {
+        true => handle.scan_store().await?,
+        false => None,
+    };
+    let hashes = handle.state_hashes().await?.into_iter();
+    let partitions = fleet.streams.partitions.iter().filter(|_| body.partitions);
+    let partitions = partitions.map(|(group, one)| VerifyPartition {
+        topic: one.topic.clone(),
+        partition: one.number,
+        group: group.0,
+        voters: one.voters.clone(),
+    });
+    let status = handle.status();
+    reply(VerifyAnswer {
+        cluster_id: status.cluster_id,
+        id: status.id,
+        hashes: hashes.map(|(index, hash)| hex(index.0, hash)).collect(),
+        damage,
+        partitions: partitions.collect(),
+    })
+}
+
+pub(crate) async fn verify_replica(
+    call: ApiRequest,
+    body: ReplicaRequest,
+) -> Result<Reply<ReplicaAnswer>, Error> {
+    let Some(broker) = call.api.streams.clone() else {
+        return reply(ReplicaAnswer { replica: None });
+    };
+    let found = broker.digest_replica(body.group, body.start_offset..body.end_offset);
+    let replica = found.await.map(|found| {
+        let (records_hash, next_offset, damage) = match found.records {
+            RecordsDigest::Read { sum, next } => (Some(format!("{sum:016x}")), next, None),
+            RecordsDigest::Gone => (None, body.start_offset, None),
+            RecordsDigest::Damaged(why) => (None, body.start_offset, Some(why)),
+        };
+        let hashes = found.hashes.into_iter();
+        ReplicaState {
+            hashes: hashes.map(|(index, hash)| hex(index, hash)).collect(),
+            start_offset: found.offsets.start,
+            end_offset: found.offsets.end,
+            records_hash,
+            next_offset,
+            damage,
+        }
+    });
+    reply(ReplicaAnswer { replica })
+}
+
+fn hex(index: u64, hash: u64) -> StateHash {
+    StateHash {
+        index: Index(index),
+        hash: format!("{hash:016x}"),
+    }
+}
+
+pub(crate) async fn show(call: ApiRequest) -> Result<Reply<RepairAnswer>, Error> {
+    let (fleet, fresh) = read(&call).await?;
+    let state = (*fleet.repair).clone();
+    reply(RepairAnswer { state, fresh })
+}
+
+pub(crate) async fn set(
+    call: ApiRequest,
+    body: RepairRequest,
+) -> Result<Reply<WriteHeader>, Error> {
+    let (handle, settings) = (&call.api.handle, body.settings);
+    // A spare may have been demoted a moment ago.
+    let reading = handle.read_fleet(Consistency::Linearizable, call.timeout());
+    reading.await?;
+    let status = handle.status();
+    for spare in settings.iter().flat_map(|settings| &settings.spares) {
+        check_spare(&status, *spare)?;
+    }
+    commit_command(&call, Command::RepairSet { settings }).await
+}
+
+fn check_spare(status: &Status, id: NodeId) -> Result<(), Error> {
+    let Some(one) = status.members.iter().find(|one| one.member.id == id.0) else {
+        let error = Error::new(Code::NotFound, format!("there is no member {id}"));
+        return Err(error.hint("run `seaworthy cluster members`"));
+    };
+    let name = &one.member.name;
+    let problem = match one.role {
+        Role::Learner if one.member.token == 0 && one.member.replaces == 0 => return Ok(()),
+        Role::Learner => "is about to become a voter",
+        _ => "is a voter",
+    };
+    let message = format!("manager {name} {problem}, so it cannot be a spare");
+    let hint = format!("when it is a voter, run: seaworthy cluster members demote {name}");
+    Err(Error::new(Code::Conflict, message).hint(hint))
+}

@@ -1,0 +1,282 @@
+//! `GET /v1/watch`: changes of keys as server-sent events, from any revision that is not compacted.
+//!
+//! A watch reads the next batch of history only after the connection has taken the last one, so a
+//! slow client holds at most one batch in memory. If it is too slow, the history that it needs is
+//! compacted, and the stream ends with an error event. Only the last event of a revision carries an
+//! `id`: a client that disconnects within a revision resumes (`Last-Event-ID`) with the whole
+//! revision and misses nothing. While the watched keys do not change, `progress` events are sent,
+//! which advance the `id` too. Only a write finds out that a client has gone.
+
+use crate::Api;
+use crate::keys::key_range;
+use crate::keys::responses::{key_of, record};
+use crate::server::reply::content_response;
+use crate::server::request::{ApiRequest, invalid};
+use api_types::kv::{WatchChange, WatchProgress};
+use api_types::params::{FROM, LAST_EVENT_ID, WATCHED_KEY};
+use axum::body::Body;
+use axum::response::Response;
+use base::error::{Code, Error};
+use base::types::Revision;
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use handle::{Condition, Status};
+use http::header::CACHE_CONTROL;
+use http::{HeaderValue, StatusCode};
+use rt::Instant;
+use serde::Serialize;
+use state::command::KeyEvent;
+use state::{HistoryQuery, WatchBatch};
+use std::convert::Infallible;
+use std::fmt::Write as _;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+struct Watch {
+    api: Arc<Api>,
+    /// Covers the last batch, until the connection has taken its events.
+    memory: rt::budget::Reservation,
+    /// Start of the key range.
+    key: Bytes,
+    /// End of the key range; empty for one key.
+    range_end: Bytes,
+    /// First revision that was not read yet.
+    next: Revision,
+    /// Signals new revisions, and that the node stops.
+    status: watch::Receiver<Status>,
+    /// First chunk of the stream.
+    first: Option<String>,
+    /// True after the last event.
+    ended: bool,
+}
+
+pub(crate) async fn watch(call: ApiRequest) -> Result<Response, Error> {
+    let (key, range_end) = keys(&call)?;
+    let next = match start(&call) {
+        Some(next) => next,
+        None => next_revision(&call, &key, &range_end).await?,
+    };
+    let mut watch = Watch {
+        key,
+        range_end,
+        next,
+        status: call.api.handle.subscribe_status(),
+        first: None,
+        ended: false,
+        memory: call.memory,
+        api: call.api,
+    };
+    // Read before the response head is sent, so that a compacted start revision is an ordinary
+    // error.
+    let batch = watch.history().await?;
+    watch.first = Some(watch.format_events(batch, true));
+    let stream = futures::stream::unfold(watch, async |mut watch| {
+        let chunk = watch.chunk().await?;
+        Some((chunk, watch))
+    });
+    Ok(event_stream(stream))
+}
+
+/// A response of server-sent events; the connection pulls the chunks.
+pub(crate) fn event_stream(chunks: impl Stream<Item = String> + Send + 'static) -> Response {
+    let chunks = chunks.map(|chunk| Ok::<_, Infallible>(Bytes::from(chunk)));
+    let mut response = content_response(StatusCode::OK, "text/event-stream", Bytes::new());
+    *response.body_mut() = Body::from_stream(chunks);
+    response
+        .headers_mut()
+        .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+/// The key range to watch; all keys by default.
+fn keys(call: &ApiRequest) -> Result<(Bytes, Bytes), Error> {
+    match (call.get(&WATCHED_KEY), key_range(call)?) {
+        (Some(_), Some(_)) => Err(invalid(
+            "use only one of `key`, `prefix`, or `start` and `end`".to_owned(),
+        )),
+        (Some(key), None) => {
+            crate::keys::txn::check_key(&key, &call.api.options.limits)?;
+            Ok((key, Bytes::new()))
+        }
+        (None, Some(range)) => Ok(range),
+        (None, None) => Ok((Bytes::from_static(&[0]), Bytes::from_static(&[0]))),
+    }
+}
+
+/// The first revision to return: after the last event that the client received, or `from`. `None`
+/// means the next new revision.
+fn start(call: &ApiRequest) -> Option<Revision> {
+    let seen = call.get(&LAST_EVENT_ID);
+    let from = call.get(&FROM).map(|from| from.0.max(1));
+    let next = seen.map(|seen| seen.saturating_add(1)).or(from);
+    next.map(Revision)
+}
+
+/// The next new revision. The replica is asked for it, because the status of a node that has just
+/// started has no revision yet.
+async fn next_revision(
+    call: &ApiRequest,
+    key: &Bytes,
+    range_end: &Bytes,
+) -> Result<Revision, Error> {
+    let query = HistoryQuery::new(Revision(u64::MAX), key.clone(), range_end.clone());
+    let history = call.api.handle.history(query);
+    Ok(Revision(history.await?.through.0.saturating_add(1)))
+}
+
+impl Watch {
+    /// The next chunk; `None` at the end of the stream.
+    async fn chunk(&mut self) -> Option<String> {
+        if let Some(first) = self.first.take() {
+            return Some(first);
+        }
+        // Changes of other keys do not postpone the progress event.
+        let due = self.api.clock.now().plus(self.api.options.watch_progress);
+        loop {
+            if self.ended {
+                return None;
+            }
+            let has_changed = self.wait_for_change(due).await;
+            if let Some(error) = self.shutdown_error() {
+                return Some(self.end(&error));
+            }
+            match self.history().await {
+                Err(error) => return Some(self.end(&error)),
+                Ok(batch) => {
+                    let is_due = !has_changed || self.api.clock.now() >= due;
+                    let text = self.format_events(batch, is_due);
+                    if !text.is_empty() {
+                        return Some(text);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Waits for a new revision (true) or until a progress event is due (false).
+    async fn wait_for_change(&mut self, due: Instant) -> bool {
+        let mut tick = self.api.clock.sleep_until(due);
+        loop {
+            {
+                let status = self.status.borrow_and_update();
+                if status.revision >= self.next || is_stopping(&status) {
+                    return true;
+                }
+            }
+            tokio::select! {
+                biased; // Changes first: their events make a progress event unnecessary.
+                changed = self.status.changed() => {
+                    if changed.is_err() {
+                        return true; // The replica has ended; the next request to it returns the error.
+                    }
+                }
+                () = &mut tick => return false,
+            }
+        }
+    }
+
+    /// The reason why the watch must end, if any.
+    fn shutdown_error(&self) -> Option<Error> {
+        let status = self.status.borrow();
+        is_stopping(&status).then(|| end_error(&status))
+    }
+
+    /// Reads the next batch of history and advances the watch.
+    async fn history(&mut self) -> Result<WatchBatch, Error> {
+        let query = HistoryQuery::new(self.next, self.key.clone(), self.range_end.clone());
+        let batch = self.api.handle.history_within(&self.memory, query).await?;
+        let after = Revision(batch.through.0.saturating_add(1));
+        self.next = self.next.max(after);
+        Ok(batch)
+    }
+
+    /// The events of a batch as text. With `greet`, a batch without events becomes a progress
+    /// event.
+    fn format_events(&self, batch: WatchBatch, greet: bool) -> String {
+        let mut text = String::new();
+        for (position, event) in batch.events.iter().enumerate() {
+            let revision = event.kv.mod_revision;
+            let next = batch.events.get(position + 1);
+            let last = next.is_none_or(|next| next.kv.mod_revision != revision);
+            let kind = if event.deleted { "delete" } else { "put" };
+            write_event(&mut text, last.then_some(revision), kind, &change(event));
+        }
+        if text.is_empty() && greet {
+            return self.progress();
+        }
+        text
+    }
+
+    fn progress(&self) -> String {
+        let mut text = String::new();
+        let seen = self.next.0.saturating_sub(1);
+        let revision = Revision(seen);
+        write_event(
+            &mut text,
+            Some(seen),
+            "progress",
+            &WatchProgress { revision },
+        );
+        text
+    }
+
+    /// The last event of the stream.
+    fn end(&mut self, error: &Error) -> String {
+        self.ended = true;
+        last_event(error)
+    }
+}
+
+/// The event that ends a stream.
+pub(crate) fn last_event(error: &Error) -> String {
+    let kind = match error.code {
+        Code::Compacted => "compacted",
+        _ => "error",
+    };
+    let mut text = String::new();
+    write_event(&mut text, None, kind, error);
+    text
+}
+
+/// True when the node will publish no more changes.
+pub(crate) fn is_stopping(status: &Status) -> bool {
+    matches!(
+        status.condition,
+        Condition::Stopping | Condition::Removed | Condition::Poisoned { .. }
+    )
+}
+
+/// The error that ends the streams of a node that will publish no more changes.
+pub(crate) fn end_error(status: &Status) -> Error {
+    let (code, message) = match &status.condition {
+        Condition::Removed => (
+            Code::NoLeader,
+            "this node was removed from the cluster".to_owned(),
+        ),
+        Condition::Poisoned { reason } => {
+            (Code::Poisoned, format!("this node has failed: {reason}"))
+        }
+        _ => (Code::ShuttingDown, "this node is shutting down".to_owned()),
+    };
+    Error::new(code, message)
+        .hint("reconnect to another node, with the last `id` in `Last-Event-ID`")
+}
+
+fn change(event: &KeyEvent) -> WatchChange {
+    let record = match event.deleted {
+        true => key_of(&event.kv),
+        false => record(&event.kv),
+    };
+    WatchChange {
+        record,
+        prev_revision: Revision(event.prev_revision),
+        time_ms: event.time_ms,
+    }
+}
+
+/// Appends one server-sent event. JSON has no line breaks, so the data is one line.
+pub(crate) fn write_event<T: Serialize>(text: &mut String, id: Option<u64>, kind: &str, data: &T) {
+    let data = serde_json::to_string(data).expect("events are text and numbers");
+    let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
+    write!(text, "{id}event: {kind}\ndata: {data}\n\n").expect("writing into a string");
+}

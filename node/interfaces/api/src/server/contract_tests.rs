@@ -1,0 +1,273 @@
+//! Holds the OpenAPI document against the server: sends each documented request, and checks each
+//! response against its schema.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "each test builds the runtime it runs on"
+)]
+
+use crate::test_server::TestServer;
+use api_types::operation::{Content, RequestKind};
+use api_types::operations::{Id, ROUTES};
+use api_types::params::ParamLocation;
+use api_types::{Role, Route};
+use serde_json::{Map, Value, json};
+
+/// A schema with its reference resolved. Keywords beside a reference are added to its target.
+fn resolved(document: &Value, schema: &Value) -> Value {
+    let Some(reference) = schema["$ref"].as_str() else {
+        return schema.clone();
+    };
+    let found = document.pointer(reference.trim_start_matches('#'));
+    let found = found.unwrap_or_else(|| panic!("{reference} leads nowhere"));
+    let mut whole = resolved(document, found);
+    for (key, value) in schema.as_object().unwrap() {
+        match (whole.get_mut(key), value) {
+            _ if key == "$ref" => {}
+            (Some(Value::Object(known)), Value::Object(more)) => known.extend(more.clone()),
+            (Some(Value::Array(known)), Value::Array(more)) => known.extend(more.clone()),
+            _ => whole[key] = value.clone(),
+        }
+    }
+    whole
+}
+
+/// The first difference between `value` and `schema`, if any. A field that the schema does not have
+/// is a difference too.
+fn mismatch(document: &Value, schema: &Value, value: &Value) -> Option<String> {
+    let schema = &resolved(document, schema);
+    if schema.as_bool() == Some(true) {
+        return None;
+    }
+    let fits = |choice: &&Value| mismatch(document, choice, value).is_none();
+    if let Some(choices) = schema["oneOf"].as_array()
+        && choices.iter().filter(fits).count() != 1
+    {
+        return Some(format!("{value} is not exactly one of the choices"));
+    }
+    if let Some(choices) = schema["anyOf"].as_array()
+        && !choices.iter().any(|choice| fits(&choice))
+    {
+        return Some(format!("{value} is none of the choices"));
+    }
+    if let Some(words) = schema["enum"].as_array()
+        && !words.contains(value)
+    {
+        return Some(format!("{value} is not one of {words:?}"));
+    }
+    if schema.get("const").is_some_and(|only| only != value) {
+        return Some(format!("{value} is not {}", schema["const"]));
+    }
+    let types = match &schema["type"] {
+        Value::Array(types) => types.clone(),
+        Value::Null => Vec::new(),
+        one => vec![one.clone()],
+    };
+    let is = |name: &Value| match name.as_str().unwrap() {
+        "object" => value.is_object(),
+        "array" => value.is_array(),
+        "string" => value.is_string(),
+        "integer" => value.is_u64() || value.is_i64(),
+        "number" => value.is_number(),
+        "boolean" => value.is_boolean(),
+        "null" => value.is_null(),
+        other => panic!("unknown type {other}"),
+    };
+    if !types.is_empty() && !types.iter().any(is) {
+        return Some(format!("{value} is not of type {}", schema["type"]));
+    }
+    match value {
+        Value::Array(items) if schema.get("items").is_some() => items
+            .iter()
+            .find_map(|item| mismatch(document, &schema["items"], item)),
+        Value::Object(fields) => mismatch_of_fields(document, schema, fields),
+        _ => None,
+    }
+}
+
+fn mismatch_of_fields(
+    document: &Value,
+    schema: &Value,
+    fields: &Map<String, Value>,
+) -> Option<String> {
+    for name in schema["required"].as_array().into_iter().flatten() {
+        if !fields.contains_key(name.as_str().unwrap()) {
+            return Some(format!("{name} is missing in {fields:?}"));
+        }
+    }
+    for (name, field) in fields {
+        let known = schema["properties"].get(name);
+        let wrong = match known.or_else(|| schema.get("additionalProperties")) {
+            Some(Value::Bool(false)) => Some("not in the schema".to_owned()),
+            Some(schema) => mismatch(document, schema, field),
+            None if schema.get("properties").is_some() => Some("not in the schema".to_owned()),
+            None => None,
+        };
+        if let Some(wrong) = wrong {
+            return Some(format!("{name}: {wrong}"));
+        }
+    }
+    None
+}
+
+/// Asserts that `value` matches `schema` of the OpenAPI document.
+pub(crate) fn assert_matches_schema(schema: &str, value: &Value) {
+    let document = crate::openapi();
+    let reference = json!({ "$ref": format!("#/components/schemas/{schema}") });
+    if let Some(wrong) = mismatch(&document, &reference, value) {
+        panic!("{schema}: {wrong}");
+    }
+}
+
+/// A valid request of an operation: target and body. It is made from the examples in the document,
+/// so a new operation usually needs nothing here.
+pub(crate) fn sample(id: Id) -> (String, String) {
+    let route = id.route();
+    let removes = route.method == "DELETE";
+    let mut target = route.path.replace("{*", "{");
+    for param in route.params().filter(|param| param.required) {
+        let value = match (param.name, id) {
+            // A worker that is down.
+            ("name", Id::RemoveNode) => "w2",
+            // What the operations that create something have created.
+            ("name", _) if removes => "new",
+            _ => param.example,
+        };
+        assert!(!value.is_empty(), "{} has no example", param.name);
+        match param.place {
+            ParamLocation::Path => target = target.replace(&format!("{{{}}}", param.name), value),
+            _ => {
+                let joint = if target.contains('?') { '&' } else { '?' };
+                target += &format!("{joint}{}={value}", param.name);
+            }
+        }
+    }
+    if id == Id::DeleteRange {
+        target += "?prefix=zz";
+    }
+    (target, sample_body(route))
+}
+
+/// Adds to the sample fleet what only this operation needs.
+pub(crate) fn prepare_sample(world: &TestServer, id: Id) {
+    if id == Id::AdmitCalls {
+        world.fleet(|fleet| {
+            let id = fleet.service("web").unwrap().id;
+            let web = &mut fleet.view.services.get_mut(&id).unwrap().current;
+            std::sync::Arc::make_mut(&mut web.spec).expose = vec![80];
+        });
+    }
+}
+
+fn sample_body(route: &Route) -> String {
+    if let RequestKind::Bytes = route.request {
+        return "one".to_owned();
+    }
+    if !route.request.is_json() {
+        return String::new();
+    }
+    // Building it for each request would take most of the time of the tests over all routes.
+    #[expect(clippy::disallowed_types, reason = "a constant of tests")]
+    static DOCUMENT: std::sync::LazyLock<Value> = std::sync::LazyLock::new(crate::openapi);
+    let document = &*DOCUMENT;
+    let path = &document["paths"][route.path.replace("{*", "{")];
+    let operation = &path[route.method.as_str().to_lowercase()];
+    let schema = &operation["requestBody"]["content"]["application/json"]["schema"];
+    let examples = &resolved(document, schema)["examples"];
+    let mut body = examples[0].clone();
+    assert!(body.is_object(), "{} has no example", route.name);
+    let wrong = mismatch(document, schema, &body);
+    assert_eq!(wrong, None, "the example of {}", route.name);
+    if route.response.statuses == [201] && body.get("name").is_some() {
+        body["name"] = json!("new");
+    }
+    body.to_string()
+}
+
+#[tokio::test]
+async fn every_documented_request_gets_a_documented_response() {
+    let world = TestServer::with_streams().await;
+    crate::topics::tests::create_sample_streams(&world).await;
+    crate::services::tests::load_sample_fleet(&world).await;
+    crate::services::tests::create_sample_secret(&world).await;
+    world.fleet(|fleet| fleet.is_sole_site = true);
+    world.add_brokers();
+    let document = crate::openapi();
+    for route in ROUTES {
+        // Only the program has a profiler.
+        if let Content::Events | Content::Pprof = route.response.content {
+            continue;
+        }
+        if matches!(route.id, Id::IssueSignedToken | Id::IssueCertificate) {
+            continue; // They need an API key: see `credential_tests`.
+        }
+        prepare_sample(&world, route.id);
+        if route.id == Id::RemoveMember {
+            // It would wait for replicas that no leader moves here.
+            world.fleet(|fleet| fleet.streams.partitions = Default::default());
+        }
+        let (target, body) = sample(route.id);
+        let method = route.method.as_str();
+        let (status, text) = world.request(method, &target, body.as_bytes()).await;
+        assert!(
+            route.response.statuses.contains(&status),
+            "{method} {target}: {status} {text}"
+        );
+        if let Content::Metrics = route.response.content {
+            assert!(text.contains("# TYPE seaworthy_raft_term gauge"), "{text}");
+            continue;
+        }
+        let operation = &document["paths"][route.path.replace("{*", "{")][method.to_lowercase()];
+        let content = &operation["responses"][status.to_string()]["content"];
+        let schema = &content["application/json"]["schema"];
+        let value: Value = serde_json::from_str(&text).unwrap();
+        let wrong = mismatch(&document, schema, &value);
+        assert_eq!(wrong, None, "{method} {target}: {text}");
+    }
+    world.stop().await;
+}
+
+#[test]
+fn document_has_common_errors_and_required_parameters() {
+    let document = crate::openapi();
+    let mut count = 0;
+    for (path, operations) in document["paths"].as_object().unwrap() {
+        for operation in operations.as_object().unwrap().values() {
+            count += 1;
+            for status in ["400", "403", "429", "500"] {
+                let response = operation["responses"].get(status);
+                assert!(response.is_some(), "{path}: {status}");
+            }
+        }
+    }
+    assert_eq!(count, ROUTES.len());
+    let of_removed_manager = &document["paths"]["/v1/requests/slow"]["get"]["responses"]["503"];
+    assert_eq!(of_removed_manager["description"], json!("no_leader"));
+    let responses = &document["paths"]["/v1/compact"]["post"]["responses"];
+    assert_eq!(responses["413"]["description"], json!("too_large"));
+    let route = &document["paths"]["/v1/workers/{id}/assignments"]["get"];
+    let parameters = route["parameters"].as_array().unwrap().iter();
+    let required = parameters.filter(|one| one["required"] == json!(true));
+    let names: Vec<&Value> = required.map(|one| &one["name"]).collect();
+    assert_eq!(names, ["id", "cluster", "epoch", "assignments_version"]);
+}
+
+/// Two types with one name would get `Name` and `Name2` in the document.
+#[test]
+fn names_of_schemas_are_unique() {
+    let document = crate::openapi();
+    let schemas = document["components"]["schemas"].as_object().unwrap();
+    let numbered = schemas
+        .keys()
+        .filter(|name| name.ends_with(char::is_numeric));
+    assert_eq!(numbered.collect::<Vec<_>>(), Vec::<&String>::new());
+}
+
+#[test]
+fn roles_follow_what_an_operation_does() {
+    for route in ROUTES {
+        let only_answers = [Id::PlanService, Id::IssueSignedToken, Id::IssueCertificate];
+        let changes = route.method != "GET" && !only_answers.contains(&route.id);
+        let may_change = matches!(route.role, Role::Operate | Role::Admin | Role::Worker);
+        assert!(!changes || may_change, "{} needs a role", route.name);
+    }
+}

@@ -1,0 +1,576 @@
+//! Parses one HTTP request: path, query, headers and body.
+//!
+//! The list of operations has the parameters. All of them are checked before a handler runs, so
+//! that handlers only read them. An unknown parameter is an error that names the known ones.
+
+use crate::Api;
+use crate::access;
+use crate::access::audit;
+use crate::server::memory;
+use crate::workers::access::Connected;
+use api_types::Route;
+use api_types::header::ConsistencyName;
+use api_types::operation::{RequestKind, Role};
+use api_types::params::{
+    CONSISTENCY, MAX_AGE_MS, Param, ParamInfo, ParamLocation, ParamValue, SEQ, SESSION, TIMEOUT_MS,
+};
+use base::error::{Code, Error};
+use base::json_text::{ITEM_BYTES, count_items};
+use bytes::Bytes;
+use handle::Consistency;
+use http::header::{
+    ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, IF_MATCH, IF_NONE_MATCH,
+    IF_UNMODIFIED_SINCE,
+};
+use http::{HeaderMap, HeaderValue, Method};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use rt::budget::{Account, Purpose, Reservation, SMALL_BYTES};
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use zeroize::Zeroizing;
+
+/// Longest timeout that a request may set, milliseconds.
+const TIMEOUT_MS_MAX: u64 = 600_000;
+/// `max_age_ms` of `consistency=bounded` if the request sets none.
+const AGE_MS_DEFAULT: u64 = 1_000;
+/// Most items in the JSON of a client.
+const ITEMS_MAX: usize = 100_000;
+/// The limits for a worker, unless `limits.body_bytes_max` is higher: a registration lists all its
+/// tasks, each with a message.
+const WORKER_BODY: BodyLimits = BodyLimits {
+    bytes_max: 16 << 20,
+    items_max: 500_000,
+};
+/// The limits for a worker without a certificate. Anybody can send its registration.
+const STRANGER_BODY: BodyLimits = BodyLimits {
+    bytes_max: 256 << 10,
+    items_max: 10_000,
+};
+/// Maximum bytes of an oversized body that are read and discarded, so that the client can read the
+/// response.
+const DRAIN_BYTES_MAX: usize = 16 << 20;
+
+struct BodyLimits {
+    bytes_max: usize,
+    items_max: usize,
+}
+
+pub(crate) struct ApiRequest {
+    pub(crate) api: Arc<Api>,
+    pub(crate) route: &'static Route,
+    /// Decoded path parameters.
+    path: BTreeMap<&'static str, Bytes>,
+    /// Decoded query parameters.
+    query: BTreeMap<String, Bytes>,
+    headers: HeaderMap,
+    pub(crate) connected: Arc<Connected>,
+    /// Empty when the route has no body.
+    pub(crate) body: Bytes,
+    /// Memory reserved for the body until the request is answered.
+    _body_memory: Option<Reservation>,
+    /// Covers the result, and then the response.
+    pub(crate) memory: Reservation,
+}
+
+impl ApiRequest {
+    /// Parses `request`.
+    pub(crate) async fn read(
+        api: Arc<Api>,
+        route: &'static Route,
+        connected: Arc<Connected>,
+        request: axum::extract::Request,
+    ) -> Result<ApiRequest, Error> {
+        let (head, mut body) = request.into_parts();
+        let (uri, headers) = (head.uri, head.headers);
+        let mut call =
+            match ApiRequest::read_head(Arc::clone(&api), route, connected, &uri, headers) {
+                Ok(call) => call,
+                Err(error) => {
+                    drain_body(&api, &mut body).await;
+                    return Err(error);
+                }
+            };
+        let owner = access::check_caller(&call).await;
+        let owner = owner.inspect_err(|error| audit::record_refusal(&call, &uri, error));
+        let is_known = matches!(owner, Ok(Some(_)));
+        let account = match owner.and_then(|owner| call.account_of(owner)) {
+            Ok(account) => account,
+            Err(error) => {
+                drain_body(&api, &mut body).await;
+                return Err(error);
+            }
+        };
+        call.memory = account.reservation(Purpose::Answers);
+        if let RequestKind::Empty = route.request {
+            return Ok(call);
+        }
+        let bytes_max = api.options.limits.body_bytes_max;
+        let limits = match route.role {
+            _ if !is_known => STRANGER_BODY,
+            Role::Worker => BodyLimits {
+                bytes_max: bytes_max.max(WORKER_BODY.bytes_max),
+                ..WORKER_BODY
+            },
+            _ => BodyLimits {
+                bytes_max,
+                items_max: ITEMS_MAX,
+            },
+        };
+        let room = account.reservation(Purpose::Requests);
+        let body = read_body(&call, body, &limits, &room).await?;
+        if route.request.is_json() && !body.is_empty() {
+            check_json(&call.headers)?;
+        }
+        Ok(ApiRequest {
+            body,
+            _body_memory: Some(room),
+            ..call
+        })
+    }
+
+    /// Counts the connection for the owner of this request, if it has one.
+    fn account_of(&self, owner: Option<String>) -> Result<Account, Error> {
+        let connection = &self.connected.connection;
+        let account = owner.map_or(Ok(connection.account()), |one| connection.identify(&one));
+        account.map_err(|refused| {
+            let hint =
+                "close idle connections, use another node, or raise `limits.connections_max`";
+            Error::new(Code::Overloaded, refused.to_string()).hint(hint)
+        })
+    }
+
+    /// Waits until the response may take `bytes`.
+    pub(crate) async fn reserve(&self, bytes: usize) -> Result<(), Error> {
+        let deadline = self.api.handle.deadline(self.timeout());
+        Ok(self.memory.resize(bytes, deadline).await?)
+    }
+
+    /// Whether the caller has sent a body, also if the route reads none.
+    pub(crate) fn has_body(&self) -> bool {
+        let length = self.headers.get(http::header::CONTENT_LENGTH);
+        length.is_some_and(|length| length != "0")
+            || self.headers.contains_key(http::header::TRANSFER_ENCODING)
+    }
+
+    /// Parses everything but the body.
+    fn read_head(
+        api: Arc<Api>,
+        route: &'static Route,
+        connected: Arc<Connected>,
+        uri: &http::Uri,
+        headers: HeaderMap,
+    ) -> Result<ApiRequest, Error> {
+        let path = path_params(route.path, uri.path())?;
+        let query = query_params(uri.query().unwrap_or_default())?;
+        check_query(route, &query)?;
+        let call = ApiRequest {
+            api,
+            route,
+            path,
+            query,
+            memory: connected.connection.account().reservation(Purpose::Answers),
+            connected,
+            headers,
+            body: Bytes::new(),
+            _body_memory: None,
+        };
+        call.check_params()?;
+        check_conditions(route, &call.headers)?;
+        Ok(call)
+    }
+
+    /// The request without its body.
+    pub(crate) fn without_body(&self) -> ApiRequest {
+        ApiRequest {
+            api: Arc::clone(&self.api),
+            route: self.route,
+            path: self.path.clone(),
+            query: self.query.clone(),
+            headers: self.headers.clone(),
+            connected: Arc::clone(&self.connected),
+            memory: self.memory.clone(),
+            body: Bytes::new(),
+            _body_memory: None,
+        }
+    }
+
+    /// Refuses missing and invalid parameters.
+    fn check_params(&self) -> Result<(), Error> {
+        for info in self.route.params() {
+            let (name, must_be) = (info.name, info.must_be);
+            match self.value(info) {
+                None if info.required => return Err(invalid(format!("`{name}` is missing"))),
+                Some(value) if !(info.is_valid)(&value) => {
+                    let given = String::from_utf8_lossy(&value);
+                    return Err(invalid(format!(
+                        "`{name}` must be {must_be}, not `{given}`"
+                    )));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The decoded value of a parameter, if the request has it.
+    fn value(&self, info: &ParamInfo) -> Option<Bytes> {
+        match info.place {
+            ParamLocation::Path => self.path.get(info.name).cloned(),
+            ParamLocation::Query => self.query.get(info.name).cloned(),
+            ParamLocation::Header => {
+                let value = self.headers.get(info.name)?;
+                Some(Bytes::copy_from_slice(value.as_bytes()))
+            }
+            ParamLocation::ResponseHeader => None,
+        }
+    }
+
+    pub(crate) fn get<T: ParamValue>(&self, param: &Param<T>) -> Option<T> {
+        let info = &param.info;
+        debug_assert!(self.route.has(info), "{} is not in the list", info.name);
+        T::parse(&self.value(info)?)
+    }
+
+    /// The value of a parameter without which the request would have been refused.
+    pub(crate) fn required<T: ParamValue>(&self, param: &Param<T>) -> T {
+        debug_assert!(param.info.required);
+        self.get(param).expect("required parameters are checked")
+    }
+
+    /// A switch; off if the request does not have it.
+    pub(crate) fn flag(&self, param: &Param<bool>) -> bool {
+        self.get(param).unwrap_or(false)
+    }
+
+    /// The requested timeout, at most [`TIMEOUT_MS_MAX`]. `None`: the default, as for all watches.
+    pub(crate) fn timeout(&self) -> Option<Duration> {
+        if !self.route.has(&TIMEOUT_MS.info) {
+            return None;
+        }
+        let asked = self.get(&TIMEOUT_MS)?;
+        Some(Duration::from_millis(asked.get().min(TIMEOUT_MS_MAX)))
+    }
+
+    /// The requested consistency; linearizable by default.
+    pub(crate) fn consistency(&self) -> Result<Consistency, Error> {
+        let age_ms = self.get(&MAX_AGE_MS);
+        match self.get(&CONSISTENCY).unwrap_or_default() {
+            ConsistencyName::Bounded => Ok(Consistency::Bounded {
+                max_age: Duration::from_millis(age_ms.unwrap_or(AGE_MS_DEFAULT)),
+            }),
+            _ if age_ms.is_some() => Err(invalid(
+                "`max_age_ms` requires `consistency=bounded`".to_owned(),
+            )),
+            ConsistencyName::Linearizable => Ok(Consistency::Linearizable),
+            ConsistencyName::Local => Ok(Consistency::Local),
+        }
+    }
+
+    /// Session and sequence number of a write; zeros if the request has none.
+    pub(crate) fn session(&self) -> Result<(u64, u64), Error> {
+        if !self.route.has(&SESSION.info) {
+            return Ok((0, 0));
+        }
+        match (self.get(&SESSION), self.get(&SEQ)) {
+            (None, None) => Ok((0, 0)),
+            (Some(session), Some(seq)) if session.0 > 0 && seq > 0 => Ok((session.0, seq)),
+            _ => Err(invalid(
+                "`Seaworthy-Session` and `Seaworthy-Seq` must be set together, and both must be at least 1"
+                    .to_owned(),
+            )),
+        }
+    }
+
+    /// The token in the header `Authorization`, if it has one.
+    pub(crate) fn bearer(&self) -> Option<Zeroizing<String>> {
+        let text = self.headers.get(AUTHORIZATION)?.to_str().ok()?;
+        let (scheme, token) = text.split_once(' ')?;
+        let is_bearer = scheme.eq_ignore_ascii_case("bearer");
+        is_bearer.then(|| Zeroizing::new(token.trim().to_owned()))
+    }
+
+    /// True when the client accepts the raw value instead of JSON.
+    pub(crate) fn wants_bytes(&self) -> bool {
+        let accept = self.headers.get(ACCEPT).map(HeaderValue::as_bytes);
+        accept.is_some_and(|accept| accept.starts_with(b"application/octet-stream"))
+    }
+
+    /// Parses the body, which must be a JSON object. The error may quote the body.
+    pub(crate) fn parse_object<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
+        // serde would read the items of an array as the fields of an object.
+        match self.body.trim_ascii_start().starts_with(b"[") {
+            true => Err(serde::de::Error::custom("expected an object, not an array")),
+            false => serde_json::from_slice(&self.body),
+        }
+    }
+
+    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        self.parse_object().map_err(|error| {
+            invalid(format!(
+                "the request body is not the JSON that this route expects: {error}"
+            ))
+            .hint("GET /openapi.json has the schema of every route")
+        })
+    }
+}
+
+/// Refuses a body without the JSON content type: a web page can make a browser send any text, but
+/// not with this type.
+fn check_json(headers: &HeaderMap) -> Result<(), Error> {
+    let given = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+    let given = String::from_utf8_lossy(given.unwrap_or_default());
+    let kind = given.split(';').next().unwrap_or_default().trim();
+    if kind.eq_ignore_ascii_case("application/json") {
+        return Ok(());
+    }
+    let message = match kind {
+        "" => "no `Content-Type`".to_owned(),
+        kind => format!("`Content-Type: {kind}`"),
+    };
+    Err(invalid(format!("this route needs a JSON body, but the request has {message}"))
+        .hint("send the header `Content-Type: application/json` (curl: -H 'Content-Type: application/json')"))
+}
+
+/// Refuses the condition of a write that does not support it. Ignoring it would lose updates.
+fn check_conditions(route: &'static Route, headers: &HeaderMap) -> Result<(), Error> {
+    let is_read = route.method == Method::GET;
+    for name in [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE] {
+        let mut known = route
+            .params()
+            .filter(|param| param.place == ParamLocation::Header);
+        let is_known = known.any(|param| name.as_str().eq_ignore_ascii_case(param.name));
+        if !is_read && !is_known && headers.contains_key(&name) {
+            let (method, path) = (&route.method, route.path);
+            return Err(invalid(format!(
+                "{method} {path} does not support `{name}`"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses query parameters that the route does not have.
+fn check_query(route: &'static Route, query: &BTreeMap<String, Bytes>) -> Result<(), Error> {
+    let Some(unknown) = query
+        .keys()
+        .find(|name| !in_query(route).any(|param| param.name == *name))
+    else {
+        return Ok(());
+    };
+    let names: Vec<&str> = in_query(route).map(|param| param.name).collect();
+    let hint = match names.is_empty() {
+        true => "this route has no query parameters".to_owned(),
+        false => format!("parameters of this route: {}", names.join(", ")),
+    };
+    Err(invalid(format!("unknown query parameter `{unknown}`")).hint(hint))
+}
+
+fn in_query(route: &'static Route) -> impl Iterator<Item = &'static ParamInfo> {
+    route
+        .params()
+        .filter(|param| param.place == ParamLocation::Query)
+}
+
+/// Reads a body within the limits of size, items and time. `room` then covers it.
+async fn read_body(
+    call: &ApiRequest,
+    mut body: axum::body::Body,
+    limits: &BodyLimits,
+    room: &Reservation,
+) -> Result<Bytes, Error> {
+    let (api, headers, most) = (&*call.api, &call.headers, limits.bytes_max);
+    let timeout = Duration::from_millis(api.options.limits.slow_client_ms);
+    let declared = headers
+        .get(CONTENT_LENGTH)
+        .and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+    if declared.is_some_and(|bytes| bytes > most as u64) {
+        if !headers.contains_key(EXPECT) {
+            drain_body(api, &mut body).await;
+        }
+        return Err(body_too_large(most));
+    }
+    let bytes = declared.and_then(|bytes| usize::try_from(bytes).ok());
+    let bytes = if call.has_body() {
+        bytes.unwrap_or(most)
+    } else {
+        0
+    };
+    let (is_json, deadline) = (call.route.request.is_json(), api.clock.now().plus(timeout));
+    // All that it may need at once, so that half-read bodies never wait for each other.
+    if bytes > SMALL_BYTES {
+        let items = if is_json {
+            limits.items_max.min(bytes)
+        } else {
+            0
+        };
+        if let Err(exhausted) = room.resize(memory::of_body(bytes, items), deadline).await {
+            if !headers.contains_key(EXPECT) {
+                drain_body(api, &mut body).await;
+            }
+            return Err(exhausted.into());
+        }
+    }
+    let reading = Limited::new(&mut body, most).collect();
+    let whole = match api.clock.timeout(timeout, reading).await {
+        Ok(Ok(whole)) => whole.to_bytes(),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => {
+            drain_body(api, &mut body).await;
+            return Err(body_too_large(most));
+        }
+        Ok(Err(error)) => return Err(invalid(format!("cannot read the request body: {error}"))),
+        Err(late) => {
+            let message = format!("the request body did not arrive within {:?}", late.after);
+            return Err(Error::new(Code::Timeout, message));
+        }
+    };
+    let items = if is_json { count_items(&whole) } else { 0 };
+    if items > limits.items_max {
+        let most = limits.items_max;
+        let message = format!("the request body has {items} values, more than {most}");
+        return Err(Error::new(Code::TooLarge, message).hint("split it into several requests"));
+    }
+    // The copies of a small value count as little as its connection.
+    if whole.len() > SMALL_BYTES || items * ITEM_BYTES > SMALL_BYTES {
+        let needed = memory::of_body(whole.len(), items);
+        room.resize(needed, deadline).await?;
+    }
+    Ok(whole)
+}
+
+/// Reads and discards the rest of a body, up to a limit. Closing a connection with unread bytes
+/// resets it, and the client would lose the response.
+async fn drain_body(api: &Api, body: &mut axum::body::Body) {
+    let timeout = Duration::from_millis(api.options.limits.slow_client_ms);
+    let reading = async {
+        let mut seen = 0;
+        while let Some(Ok(frame)) = body.frame().await {
+            seen += frame.data_ref().map_or(0, Bytes::len);
+            if seen > DRAIN_BYTES_MAX {
+                return;
+            }
+        }
+    };
+    // The response is the same whether the body ended, failed or took too long.
+    api.clock.timeout(timeout, reading).await.ok();
+}
+
+/// Reads and discards the body of a request that is refused because of its head.
+pub(crate) async fn discard_body(api: &Api, request: axum::extract::Request) {
+    let (head, mut body) = request.into_parts();
+    if !head.headers.contains_key(EXPECT) {
+        drain_body(api, &mut body).await;
+    }
+}
+
+fn body_too_large(most: usize) -> Error {
+    Error::new(
+        Code::TooLarge,
+        format!("the request body is larger than {most} bytes"),
+    )
+    .hint("the limit is `limits.body_bytes_max` in the configuration of the nodes")
+}
+
+pub(crate) fn invalid(message: String) -> Error {
+    Error::new(Code::InvalidArgument, message)
+}
+
+/// Path parameters of `path`, which matches `template`. `{*name}` takes the whole rest of the path.
+fn path_params(template: &'static str, path: &str) -> Result<BTreeMap<&'static str, Bytes>, Error> {
+    let mut found = BTreeMap::new();
+    let mut rest = path.strip_prefix('/').unwrap_or(path);
+    for part in template.split('/').skip(1) {
+        let (segment, after) = rest.split_once('/').unwrap_or((rest, ""));
+        if let Some(name) = part
+            .strip_prefix("{*")
+            .and_then(|part| part.strip_suffix('}'))
+        {
+            found.insert(name, percent_decode(rest, false)?);
+            return Ok(found);
+        }
+        if let Some(name) = part
+            .strip_prefix('{')
+            .and_then(|part| part.strip_suffix('}'))
+        {
+            found.insert(name, percent_decode(segment, false)?);
+        }
+        rest = after;
+    }
+    Ok(found)
+}
+
+fn query_params(query: &str) -> Result<BTreeMap<String, Bytes>, Error> {
+    let mut found = BTreeMap::new();
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let name = String::from_utf8(percent_decode(name, true)?.to_vec())
+            .map_err(|_| invalid("a query parameter's name is not UTF-8".to_owned()))?;
+        let value = percent_decode(value, true)?;
+        if found.insert(name.clone(), value).is_some() {
+            return Err(invalid(format!("query parameter `{name}` is given twice")));
+        }
+    }
+    Ok(found)
+}
+
+/// Decodes percent-encoded text. With `form`, `+` means a space.
+fn percent_decode(text: &str, form: bool) -> Result<Bytes, Error> {
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut rest = text.as_bytes();
+    while let Some((first, after)) = rest.split_first() {
+        rest = after;
+        match first {
+            b'%' => {
+                let pair = rest.get(..2).and_then(hex_byte).ok_or_else(|| {
+                    invalid(format!(
+                        "`{text}` has a `%` without two hex digits after it"
+                    ))
+                    .hint("encode a percent sign as %25")
+                })?;
+                bytes.push(pair);
+                rest = &rest[2..];
+            }
+            b'+' if form => bytes.push(b' '),
+            other => bytes.push(*other),
+        }
+    }
+    Ok(Bytes::from(bytes))
+}
+
+fn hex_byte(pair: &[u8]) -> Option<u8> {
+    let digit = |byte: u8| (byte as char).to_digit(16);
+    let value = digit(*pair.first()?)? * 16 + digit(*pair.get(1)?)?;
+    u8::try_from(value).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wildcard_keys_keep_slashes_and_bytes() {
+        let found = path_params("/v1/kv/{*key}", "/v1/kv/a/b%2Fc//%FF%00+").unwrap();
+        assert_eq!(found["key"], &b"a/b/c//\xff\0+"[..]);
+        let found = path_params("/v1/leases/{id}/keepalive", "/v1/leases/17/keepalive").unwrap();
+        assert_eq!(found["id"], &b"17"[..]);
+    }
+
+    #[test]
+    fn bad_percent_encoding_is_refused() {
+        for text in ["%", "%4", "%zz", "a%+1"] {
+            let error = percent_decode(text, false).unwrap_err();
+            assert_eq!(error.code, Code::InvalidArgument, "{text}");
+        }
+        assert_eq!(percent_decode("%41%42", false).unwrap(), &b"AB"[..]);
+    }
+
+    #[test]
+    fn query_is_form_encoded_and_not_repeated() {
+        let found = query_params("prefix=a+b%2B&&prev").unwrap();
+        assert_eq!(found["prefix"], &b"a b+"[..]);
+        assert_eq!(found["prev"], &b""[..]);
+        assert!(query_params("a=1&a=2").is_err());
+        assert!(query_params("%ff=1").is_err());
+    }
+}

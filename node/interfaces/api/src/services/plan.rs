@@ -1,0 +1,318 @@
+//! Dry run of a service change. Applies the change to a copy of the fleet and runs the scheduler
+//! repeatedly, as if each task ran as soon as it is assigned and ended as soon as it is stopped.
+
+use crate::server::reply::{Reply, reply};
+use crate::server::request::ApiRequest;
+use crate::services::explain::leader_clock;
+use crate::services::read;
+use crate::services::responses::worker_name;
+use api_types::explain::{NodePlan, PendingTask, PlanAnswer};
+use api_types::header::ReadHeader;
+use base::error::{Code, Error};
+use base::types::{ServiceId, Term, WorkerId};
+use fleet::apply::EntryContext;
+use fleet::{Command, Fleet, PutCondition};
+use handle::refusal;
+use scheduler::Change;
+use scheduler::model::{ClusterView, LeaderContext, Service, Status, Task};
+use scheduler::ramp::RampKind;
+use service::{Desired, Spec, State};
+use state::command::Refused;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Maximum number of passes of the scheduler.
+const PASSES_MAX: u64 = 2_000;
+/// Maximum number of tasks visited in all passes together: one or two seconds of work.
+const VISITED_TASKS_MAX: u64 = 4_000_000;
+/// Maximum number of pending tasks that are listed.
+const LISTED_TASKS_MAX: usize = 100;
+/// Longest wait for a permit while other plans are computed.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Simulated time after which the dry run ends, milliseconds: one week. Every rollout that ends by
+/// itself takes less.
+const HORIZON_MS: u64 = 7 * 24 * 3_600_000;
+
+pub(crate) async fn plan(call: ApiRequest, spec: Spec) -> Result<Reply<PlanAnswer>, Error> {
+    let wait = call.timeout().unwrap_or(PERMIT_TIMEOUT).min(PERMIT_TIMEOUT);
+    let place = call
+        .api
+        .clock
+        .timeout(wait, call.api.plan_permits.acquire());
+    // The semaphore is never closed, so an error is a timeout.
+    let Ok(Ok(_place)) = place.await else {
+        return Err(
+            Error::new(Code::Overloaded, "this node is busy with another plan")
+                .hint("retry later, or use another node"),
+        );
+    };
+    let (fleet, fresh) = read(&call).await?;
+    let now_ms = call.api.clock.wall_ms().max(fleet.newest_ms());
+    let mut forecast = DryRun::new(&fleet, spec, now_ms)?;
+    drop(fleet);
+    while forecast.step() {
+        // A long rollout takes many passes: let other requests run in between.
+        tokio::task::yield_now().await;
+    }
+    reply(forecast.answer(fresh))
+}
+
+/// The state of a dry run.
+struct DryRun {
+    /// A copy of the fleet that the dry run changes.
+    fleet: Fleet,
+    service: ServiceId,
+    /// The response; its counters are updated with each pass.
+    answer: PlanAnswer,
+    nodes: BTreeMap<WorkerId, NodePlan>,
+    /// Simulated time.
+    leader_context: LeaderContext,
+    /// Simulated time at the start, milliseconds.
+    began_ms: u64,
+    passes: u64,
+    /// Tasks visited in all passes.
+    visited_tasks: u64,
+}
+
+impl DryRun {
+    fn new(fleet: &Fleet, spec: Spec, now_ms: u64) -> Result<Self, Error> {
+        let mut copy = fleet.clone();
+        let name = spec.name.clone();
+        let before = fleet.service(&name).map(|service| &service.current.spec);
+        let spec = before
+            .into_iter()
+            .fold(spec, |spec, before| spec.replacing(before));
+        let action = match before {
+            None => "create",
+            Some(before) if **before == spec => "none",
+            Some(_) => "update",
+        };
+        let rollout = before.is_some_and(|before| before.needs_rollout(&spec));
+        let command = Command::ServicePut {
+            spec,
+            condition: PutCondition::None,
+        };
+        if action != "none" {
+            let at = EntryContext {
+                index: fleet.index.saturating_add(1),
+                term: Term(0),
+                time_ms: now_ms,
+            };
+            copy.apply(&command, at).map_err(|refused| {
+                refusal(Refused {
+                    reason: refused.why as i32,
+                    message: refused.message,
+                    current: None,
+                })
+            })?;
+        }
+        // Future runs of scheduled jobs are no effect of this change.
+        let scheduled = copy
+            .view
+            .services
+            .values()
+            .filter(|one| one.current.spec.schedule.is_some());
+        for id in Vec::from_iter(scheduled.map(|one| one.id)) {
+            if let Some(service) = copy.view.services.get_mut(&id) {
+                service.reset_schedule(u64::MAX);
+            }
+        }
+        let service = copy.service(&name);
+        let (service, version) =
+            service.map_or_else(Default::default, |one| (one.id, one.current.version));
+        let mut nodes: BTreeMap<WorkerId, NodePlan> = BTreeMap::new();
+        for worker in live_nodes(&fleet.view, service) {
+            nodes.entry(worker).or_default().before += 1;
+        }
+        Ok(DryRun {
+            fleet: copy,
+            service,
+            answer: PlanAnswer {
+                service: name,
+                action: action.to_owned(),
+                version,
+                rollout,
+                starts: 0,
+                stops: 0,
+                others: 0,
+                nodes: Vec::new(),
+                pending: Vec::new(),
+                pending_count: 0,
+                duration_ms_min: 0,
+                complete: false,
+                fresh: ReadHeader::default(),
+            },
+            nodes,
+            leader_context: leader_clock(now_ms),
+            began_ms: now_ms,
+            passes: 0,
+            visited_tasks: 0,
+        })
+    }
+
+    /// Runs one pass of the scheduler and applies its changes. Returns false at the end of the dry
+    /// run.
+    fn step(&mut self) -> bool {
+        let tasks = u64::try_from(self.fleet.view.tasks.len()).unwrap_or(u64::MAX);
+        self.passes += 1;
+        self.visited_tasks = self.visited_tasks.saturating_add(tasks);
+        if self.passes > PASSES_MAX || self.visited_tasks > VISITED_TASKS_MAX {
+            return false;
+        }
+        let plan = scheduler::reconcile(&self.fleet.view, &self.leader_context);
+        for change in &plan.changes {
+            self.count(change);
+            self.fleet.view.apply(change, self.leader_context.now_ms);
+        }
+        let moved = simulate_workers(&mut self.fleet.view, self.leader_context.now_ms);
+        if moved || !plan.changes.is_empty() || self.pass_ramp_step() {
+            return true;
+        }
+        let horizon_ms = self.began_ms.saturating_add(HORIZON_MS);
+        match plan.wake_ms {
+            Some(wake_ms) if wake_ms > self.leader_context.now_ms && wake_ms <= horizon_ms => {
+                self.leader_context.now_ms = wake_ms;
+                true
+            }
+            _ => {
+                self.answer.complete = true;
+                false
+            }
+        }
+    }
+
+    /// Lets the step of the service's ramp pass after its hold. False if none is held.
+    fn pass_ramp_step(&mut self) -> bool {
+        let is_held = |one: &&mut Service| one.holds().any(|hold| hold.kind == RampKind::Rollout);
+        let services = &mut self.fleet.view.services;
+        let Some(service) = services.get_mut(&self.service).filter(is_held) else {
+            return false;
+        };
+        self.leader_context.now_ms += service.ramp_settings().hold_ms;
+        service.pass_rollout_step();
+        true
+    }
+
+    /// Counts a change that starts or stops a task on a node.
+    fn count(&mut self, change: &Change) {
+        let tasks = &self.fleet.view.tasks;
+        match *change {
+            Change::Assign { task, worker, .. } => {
+                let ours = tasks
+                    .get(&task)
+                    .is_some_and(|task| task.service == self.service);
+                if ours {
+                    self.answer.starts += 1;
+                    self.nodes.entry(worker).or_default().starts += 1;
+                } else {
+                    self.answer.others += 1;
+                }
+            }
+            Change::SetDesired { task, .. } => {
+                let Some(task) = tasks.get(&task).filter(|task| would_stop(task)) else {
+                    return;
+                };
+                match task.worker {
+                    Some(worker) if task.service == self.service => {
+                        self.answer.stops += 1;
+                        self.nodes.entry(worker).or_default().stops += 1;
+                    }
+                    _ => self.answer.others += 1,
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn answer(mut self, fresh: ReadHeader) -> PlanAnswer {
+        for worker in live_nodes(&self.fleet.view, self.service) {
+            self.nodes.entry(worker).or_default().after += 1;
+        }
+        let snapshot = &self.fleet.view;
+        let mut explainer = scheduler::Explainer::new(snapshot, &self.leader_context);
+        let tasks = snapshot.tasks.of_service(self.service);
+        for task in
+            tasks.filter(|task| task.state == State::Pending && task.desired == Desired::Run)
+        {
+            self.answer.pending_count += 1;
+            if self.answer.pending.len() < LISTED_TASKS_MAX {
+                self.answer.pending.push(PendingTask {
+                    slot: task.slot,
+                    reason: explainer.explain(task).summary.clone(),
+                });
+            }
+        }
+        let nodes = self.nodes.into_iter().map(|(worker, node)| NodePlan {
+            node: worker_name(&self.fleet, worker),
+            ..node
+        });
+        self.answer.nodes = nodes.collect();
+        self.answer.duration_ms_min = self.leader_context.now_ms.saturating_sub(self.began_ms);
+        self.answer.fresh = fresh;
+        self.answer
+    }
+}
+
+/// True if the task runs on a node and would begin to stop now.
+fn would_stop(task: &Task) -> bool {
+    task.desired == Desired::Run && task.state.is_on_worker()
+}
+
+/// The nodes of the service's tasks that should run.
+fn live_nodes(snapshot: &ClusterView, service: ServiceId) -> impl Iterator<Item = WorkerId> {
+    let tasks = snapshot.tasks.of_service(service);
+    tasks
+        .filter(|task| task.is_live())
+        .filter_map(|task| task.worker)
+}
+
+/// Simulates the workers: starts assigned tasks and ends stopped ones. Returns true if anything
+/// changed.
+fn simulate_workers(snapshot: &mut ClusterView, now_ms: u64) -> bool {
+    let workers = &snapshot.workers;
+    let mut moved = false;
+    for task in snapshot.tasks.values_mut() {
+        let worker = task.worker.and_then(|worker| workers.get(&worker));
+        let there = worker.is_some_and(|worker| worker.status == Status::Ready);
+        if !there || !task.state.is_on_worker() || task.lost_ms.is_some() {
+            continue;
+        }
+        let next = match (task.desired, task.state) {
+            (Desired::Run, State::Running) if !task.restarting => continue,
+            (Desired::Run, State::Running) => {
+                task.record_process(false, true, 0, now_ms);
+                moved = true;
+                continue;
+            }
+            (Desired::Run, State::Assigned | State::Preparing | State::Starting) => State::Running,
+            _ => State::Stopped,
+        };
+        task.state = next;
+        task.changed_ms = now_ms;
+        if next == State::Running {
+            task.running_since_ms.get_or_insert(now_ms);
+        }
+        moved = true;
+    }
+    moved
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_plan_of_a_ramp_includes_all_its_holds() {
+        let mut spec = Spec::new("web", &["sleep", "2"]);
+        (spec.expose, spec.update.ramp) = (vec![80], Some(Default::default()));
+        let mut fleet = crate::services::tests::sample_fleet();
+        let id = fleet.service("web").unwrap().id;
+        let old = &mut fleet.view.services.get_mut(&id).unwrap().current.spec;
+        std::sync::Arc::make_mut(old).expose = vec![80];
+        let mut run = DryRun::new(&fleet, spec, 1_000).unwrap();
+        while run.step() {}
+        let answer = &run.answer;
+        assert_eq!((answer.complete, answer.starts, answer.stops), (true, 1, 1));
+        assert!(run.leader_context.now_ms - run.began_ms >= 5 * 60_000);
+    }
+}

@@ -1,0 +1,340 @@
+//! Builds the JSON types of services, tasks, nodes, volumes, events and secrets from a [`Fleet`].
+
+use api_types::events::EventInfo;
+use api_types::nodes::{NodeInfo, NodeRole, WorkerInfo};
+use api_types::secrets::{SecretInfo, SecretUse};
+use api_types::services::{RolloutInfo, ServiceInfo, TaskInfo};
+use api_types::volumes::VolumeInfo;
+use base::types::{ServiceId, TaskId, WorkerId};
+use fleet::secret::Secret;
+use fleet::{Event, Fleet};
+use handle::MemberStatus;
+use scheduler::count_done;
+use scheduler::filter::Requirements;
+use scheduler::model::{Availability, ClusterView, Phase, Service, Status, Task, Worker};
+use service::spec::{Amounts, Mode, Spec};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The numbers of a service's tasks.
+pub(crate) struct TaskCounts {
+    pub(crate) desired: u64,
+    pub(crate) running: u64,
+    pub(crate) completed: u64,
+}
+
+pub(crate) fn count_tasks(fleet: &Fleet, service: &Service) -> TaskCounts {
+    let tasks: Vec<&Task> = fleet.view.tasks.of_service(service.id).collect();
+    let count = |holds: fn(&Task) -> bool| tasks.iter().filter(|task| holds(task)).count() as u64;
+    TaskCounts {
+        desired: match service.current.spec.schedule {
+            Some(_) => count(Task::is_live),
+            None => count_desired(&fleet.view, service),
+        },
+        running: count(Task::is_available),
+        // Sorting the tasks into their slots takes far longer than this.
+        completed: match count(|task| task.state.is_end()) {
+            0 => 0,
+            _ => count_done(service, &tasks) as u64,
+        },
+    }
+}
+
+/// A service and its status.
+pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
+    let note = fleet
+        .service_details
+        .get(&service.id)
+        .copied()
+        .unwrap_or_default();
+    let current = &service.current;
+    let tasks: Vec<&Task> = fleet.view.tasks.of_service(service.id).collect();
+    let count = |holds: &dyn Fn(&Task) -> bool| {
+        let found = tasks.iter().filter(|task| holds(task)).count();
+        u64::try_from(found).unwrap_or(u64::MAX)
+    };
+    let right = |task: &Task| task.version == current.template_version;
+    let is_scheduled = current.spec.schedule.is_some();
+    let TaskCounts {
+        desired: desired_tasks,
+        running,
+        completed,
+    } = count_tasks(fleet, service);
+    let updated = count(&|task| task.is_available() && right(task));
+    let unfinished = count(&|task| !task.state.is_end());
+    let rollout = service.rollout;
+    ServiceInfo {
+        id: service.id,
+        name: current.spec.name.clone(),
+        version: current.version,
+        template_version: current.template_version,
+        mode: current.spec.mode,
+        desired_tasks,
+        running_tasks: running,
+        updated_tasks: updated,
+        completed_tasks: completed,
+        tasks_by_state: by_state(&tasks),
+        converged: !service.removing
+            && !service.rebalancing
+            && !rollout.is_moving()
+            && rollout.phase != Phase::Paused
+            && (is_scheduled || updated == unfinished && updated + completed == desired_tasks),
+        removing: service.removing,
+        rebalancing: service.rebalancing,
+        rollout: RolloutInfo {
+            phase: rollout.phase,
+            started_ms: rollout.started_ms,
+            failures: rollout.failures,
+            canary: rollout.canary,
+            current_percent: service.current_percent(),
+        },
+        admitted: service.admitted,
+        previous_version: service.rollback_target().map(|target| target.version),
+        versions: fleet.versions(service.id).collect(),
+        created_ms: note.created_ms,
+        updated_ms: note.updated_ms,
+        spec: Spec::clone(&current.spec),
+    }
+}
+
+/// Number of tasks that `service` should have. A global service has one on each active worker that
+/// matches its constraints. A worker that is down counts only if it has a task already.
+fn count_desired(snapshot: &ClusterView, service: &Service) -> u64 {
+    let spec = &service.current.spec;
+    match spec.mode {
+        _ if !snapshot.runs(service) => 0,
+        Mode::Replicated => u64::from(spec.replicas),
+        Mode::Global => {
+            let need = Requirements::new(service.id, spec);
+            let tasks = snapshot.tasks.of_service(service.id);
+            let slots: BTreeSet<u64> = tasks.map(|task| task.slot).collect();
+            let has = |worker: &Worker| slots.contains(&worker.id.0);
+            let suits = |worker: &&Worker| {
+                worker.availability == Availability::Active
+                    && need.matches_constraints(worker).is_ok()
+                    && (worker.status == Status::Ready || has(worker))
+            };
+            let count = snapshot.workers.values().filter(suits).count();
+            u64::try_from(count).unwrap_or(u64::MAX)
+        }
+    }
+}
+
+fn by_state(tasks: &[&Task]) -> BTreeMap<String, u64> {
+    let mut counts = BTreeMap::new();
+    for task in tasks.iter().filter(|task| !task.state.is_end()) {
+        let word = match task.is_lost() {
+            true => "lost".to_owned(),
+            false if task.restarting => "restarting".to_owned(),
+            false => task.state.to_string(),
+        };
+        *counts.entry(word).or_default() += 1;
+    }
+    counts
+}
+
+pub(crate) fn task_info(fleet: &Fleet, task: &Task) -> TaskInfo {
+    let note = fleet
+        .task_details
+        .get(&task.id)
+        .cloned()
+        .unwrap_or_default();
+    TaskInfo {
+        id: task.id,
+        service: service_name(fleet, task.service),
+        service_id: task.service,
+        slot: task.slot,
+        version: task.version,
+        node: task.worker.map(|worker| worker_name(fleet, worker)),
+        node_id: task.worker,
+        state: task.state,
+        restarting: task.restarting,
+        desired: task.desired,
+        node_last_seen_ms_ago: None,
+        lost_ms: task.lost_ms.filter(|_| task.is_lost()),
+        created_ms: task.created_ms,
+        assigned_ms: task.assigned_ms,
+        changed_ms: task.changed_ms,
+        running_since_ms: task.running_since_ms,
+        attempts: note.attempts,
+        exit: note.exit,
+        message: note.message,
+    }
+}
+
+/// The name of a service, or its id if it was removed.
+pub(crate) fn service_name(fleet: &Fleet, id: ServiceId) -> String {
+    let service = fleet.view.services.get(&id);
+    service.map_or_else(|| id.to_string(), |one| one.current.spec.name.clone())
+}
+
+/// The name of a worker, even if it was removed.
+pub(crate) fn worker_name(fleet: &Fleet, id: WorkerId) -> String {
+    fleet.view.worker_name(id)
+}
+
+pub(crate) fn worker_info(fleet: &Fleet, worker: &Worker) -> NodeInfo {
+    let note = fleet
+        .worker_details
+        .get(&worker.id)
+        .cloned()
+        .unwrap_or_default();
+    let mut info = WorkerInfo {
+        availability: worker.availability,
+        platform: worker.platform.clone(),
+        containers: worker.containers,
+        labels: worker.labels.clone(),
+        capacity: worker.capacity,
+        reserved: Amounts::default(),
+        tasks: 0,
+        epoch: worker.epoch,
+        joined_ms: note.joined_ms,
+        changed_ms: note.changed_ms,
+        last_seen_ms_ago: None,
+        suspected: false,
+    };
+    let tasks = fleet.view.tasks.of_worker(worker.id);
+    for task in tasks.filter(|task| task.state.is_on_worker()) {
+        info.tasks += 1;
+        info.reserved.cpu_milli += task.reservations.cpu_milli;
+        info.reserved.memory_bytes += task.reservations.memory_bytes;
+    }
+    let status = match worker.status {
+        Status::Joining => "joining",
+        Status::Ready => "ready",
+        Status::Down => "down",
+    };
+    NodeInfo {
+        name: worker.name.clone(),
+        role: NodeRole::Worker,
+        id: worker.id.0,
+        status: status.to_owned(),
+        address: note.address,
+        release: Some(note.release),
+        worker: Some(info),
+    }
+}
+
+pub(crate) fn manager_info(status: &MemberStatus) -> NodeInfo {
+    NodeInfo {
+        name: status.member.name.clone(),
+        role: NodeRole::Manager,
+        id: status.member.id,
+        status: status.role.to_string(),
+        address: status.member.http.clone(),
+        release: status.release.clone(),
+        worker: None,
+    }
+}
+
+/// Services and tasks that use each volume.
+#[derive(Default)]
+pub(crate) struct VolumeUsers<'a> {
+    /// Names of services, by volume.
+    services: BTreeMap<&'a str, BTreeSet<&'a str>>,
+    /// Tasks on workers, by volume.
+    tasks: BTreeMap<&'a str, BTreeSet<TaskId>>,
+}
+
+impl<'a> VolumeUsers<'a> {
+    pub(crate) fn of(fleet: &'a Fleet) -> Self {
+        let mut users = VolumeUsers::default();
+        for service in fleet.view.services.values() {
+            let spec = &service.current.spec;
+            for mount in &spec.volumes {
+                let services = users.services.entry(&mount.volume).or_default();
+                services.insert(&spec.name);
+            }
+        }
+        let tasks = fleet.view.tasks.values();
+        for task in tasks.filter(|task| task.state.is_on_worker()) {
+            for mount in &task.volumes {
+                if let Some(service) = fleet
+                    .view
+                    .services
+                    .get(&task.service)
+                    .filter(|_| mount.per_replica)
+                {
+                    let services = users.services.entry(&mount.volume).or_default();
+                    services.insert(&service.current.spec.name);
+                }
+                users
+                    .tasks
+                    .entry(&mount.volume)
+                    .or_default()
+                    .insert(task.id);
+            }
+        }
+        users
+    }
+}
+
+pub(crate) fn volume_info(
+    fleet: &Fleet,
+    users: &VolumeUsers,
+    name: &str,
+    node: Option<WorkerId>,
+) -> VolumeInfo {
+    let services = users.services.get(name).into_iter().flatten();
+    let tasks = users.tasks.get(name).into_iter().flatten();
+    let volume = fleet.view.volumes.get(name);
+    VolumeInfo {
+        name: name.to_owned(),
+        node: node.map(|id| worker_name(fleet, id)),
+        node_id: node,
+        first_task: volume.and_then(|volume| volume.first_task),
+        node_removed: node.is_some_and(|id| !fleet.view.workers.contains_key(&id)),
+        services: services.map(|&name| name.to_owned()).collect(),
+        tasks: tasks.copied().collect(),
+    }
+}
+
+/// Converts `event`; the names come from `fleet`.
+pub(crate) fn event_info(fleet: &Fleet, (index, number): (u64, u32), event: &Event) -> EventInfo {
+    EventInfo {
+        index,
+        number,
+        time_ms: event.time_ms,
+        kind: event.kind.clone(),
+        service: event_service(fleet, event),
+        service_id: event.service,
+        task: event.task,
+        node: event.worker.map(|id| worker_name(fleet, id)),
+        node_id: event.worker,
+        user: event.user.clone(),
+        message: event.message.clone(),
+    }
+}
+
+/// The name of an event's service, even if the service was removed.
+pub(crate) fn event_service(fleet: &Fleet, event: &Event) -> Option<String> {
+    let id = event.service?;
+    let name = event.service_name.clone();
+    Some(name.unwrap_or_else(|| service_name(fleet, id)))
+}
+
+pub(crate) fn secret_info(fleet: &Fleet, name: &str, secret: &Secret) -> SecretInfo {
+    let tasks = fleet.view.tasks.values();
+    let living = tasks.filter(|task| !task.state.is_end());
+    let users = living.filter_map(|task| {
+        let version = *task.secrets.get(name)?;
+        let task = task.id;
+        Some(SecretUse { task, version })
+    });
+    let newest = secret.versions.last_key_value().map(|(_, one)| one);
+    let keyring = &fleet.keyring;
+    let readable = |key: u64| keyring.can_open(key);
+    SecretInfo {
+        name: name.to_owned(),
+        version: secret.newest(),
+        bytes: newest.map_or(0, |one| one.bytes),
+        created_ms: secret.created_ms,
+        updated_ms: secret.updated_ms,
+        readable: newest.is_some_and(|one| readable(one.key)),
+        services: fleet
+            .secret_users(name)
+            .into_iter()
+            .map(str::to_owned)
+            .collect(),
+        tasks: users.collect(),
+    }
+}

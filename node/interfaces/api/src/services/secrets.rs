@@ -1,0 +1,118 @@
+//! Secret routes. Values are only accepted, never returned, and no error message contains a part of
+//! one.
+
+use crate::access::handle_for;
+use crate::keys::responses::write_header;
+use crate::server::lists::page;
+use crate::server::reply::{Reply, reply};
+use crate::server::request::{ApiRequest, invalid};
+use crate::services::responses::secret_info;
+use crate::services::{not_found, read};
+use crate::workers::nodes::commit_command;
+use api_types::header::WriteHeader;
+use api_types::params::{NAME_PREFIX, SECRET};
+use api_types::secrets::{
+    SecretAnswer, SecretCompared, SecretRequest, SecretValue, SecretWritten, SecretsAnswer,
+};
+use base::error::Error;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use fleet::Command;
+use serde::de::DeserializeOwned;
+use zeroize::Zeroizing;
+
+pub(crate) async fn create(call: ApiRequest) -> Result<Reply<SecretWritten>, Error> {
+    let SecretRequest { name, value } = body(&call)?;
+    put(&call, name, value, true).await
+}
+
+pub(crate) async fn update(call: ApiRequest) -> Result<Reply<SecretWritten>, Error> {
+    let name = call.required(&SECRET);
+    let SecretValue { value } = body(&call)?;
+    put(&call, name, value, false).await
+}
+
+async fn put(
+    call: &ApiRequest,
+    name: String,
+    value: String,
+    is_new: bool,
+) -> Result<Reply<SecretWritten>, Error> {
+    let (clear, timeout) = (decode(&name, value)?, call.timeout());
+    let handle = handle_for(call);
+    let (version, outcome) = handle.put_secret(&name, &clear, is_new, timeout).await?;
+    reply(SecretWritten {
+        place: write_header(&outcome),
+        name,
+        version,
+    })
+}
+
+pub(crate) async fn compare(call: ApiRequest) -> Result<Reply<SecretCompared>, Error> {
+    let name = call.required(&SECRET);
+    let value = decode(&name, body::<SecretValue>(&call)?.value)?;
+    let (fleet, _) = read(&call).await?;
+    let names = || fleet.secrets.keys().map(|key| &**key);
+    let secret = fleet
+        .secrets
+        .get(&name)
+        .ok_or_else(|| not_found("secret", &name, names()))?;
+    let newest = (name.as_str(), secret.newest());
+    let equal = call
+        .api
+        .handle
+        .secret_equals(&fleet, newest, &value)
+        .await?;
+    reply(SecretCompared { equal })
+}
+
+fn decode(name: &str, value: String) -> Result<Zeroizing<Vec<u8>>, Error> {
+    let clear = STANDARD
+        .decode(Zeroizing::new(value).as_bytes())
+        .map(Zeroizing::new);
+    clear.map_err(|_| invalid(format!("the value of secret {name} is not valid base64")))
+}
+
+/// Parses the JSON body. The error has only the position: a parser's message could contain a part
+/// of the value.
+pub(crate) fn body<T: DeserializeOwned>(call: &ApiRequest) -> Result<T, Error> {
+    call.parse_object().map_err(|error| {
+        let (line, column) = (error.line(), error.column());
+        let message =
+            format!("the request body is not the JSON that this route expects (line {line}, column {column})");
+        invalid(message).hint("GET /openapi.json has the schema of every route; values are base64")
+    })
+}
+
+pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SecretsAnswer>, Error> {
+    let (fleet, fresh) = read(&call).await?;
+    let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
+    let secrets = fleet
+        .secrets
+        .iter()
+        .filter(|(name, _)| *name != fleet::site::PEER_KEY_SECRET);
+    let secrets = secrets.filter(|(name, _)| name.starts_with(&prefix));
+    let (secrets, next_page) = page(&call, secrets.map(|one| (one.0.clone(), one)))?;
+    let secrets = secrets.into_iter();
+    let secrets = secrets.map(|(name, secret)| secret_info(&fleet, name, secret));
+    reply(SecretsAnswer {
+        secrets: secrets.collect(),
+        next_page,
+        fresh,
+    })
+}
+
+pub(crate) async fn show(call: ApiRequest) -> Result<Reply<SecretAnswer>, Error> {
+    let name = call.required(&SECRET);
+    let (fleet, fresh) = read(&call).await?;
+    let secret = fleet.secrets.get(&name);
+    let names = || fleet.secrets.keys().map(|key| &**key);
+    let secret = secret.ok_or_else(|| not_found("secret", &name, names()))?;
+    let secret = secret_info(&fleet, &name, secret);
+    reply(SecretAnswer { secret, fresh })
+}
+
+pub(crate) async fn remove(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+    let name = call.required(&SECRET);
+    commit_command(&call, Command::SecretRemove { name }).await
+}

@@ -1,0 +1,59 @@
+//! Volume routes: create, list and remove volumes. A volume never moves to another node.
+
+use crate::server::lists::{is_called, page};
+use crate::server::reply::{Reply, reply};
+use crate::server::request::ApiRequest;
+use crate::services::responses::{VolumeUsers, volume_info};
+use crate::services::{not_found, read};
+use crate::workers::nodes::commit_command;
+use api_types::header::WriteHeader;
+use api_types::params::{NAME_PREFIX, ON_NODE, VOLUME};
+use api_types::volumes::{VolumeAnswer, VolumeInfo, VolumeRequest, VolumesAnswer};
+use base::error::Error;
+use fleet::Command;
+
+pub(crate) async fn list(call: ApiRequest) -> Result<Reply<VolumesAnswer>, Error> {
+    let (fleet, fresh) = read(&call).await?;
+    let users = VolumeUsers::of(&fleet);
+    let volumes = fleet.view.volumes.values();
+    let volumes = volumes.map(|one| volume_info(&fleet, &users, &one.name, one.worker));
+    let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
+    let node = call.get(&ON_NODE);
+    let is_on = |volume: &VolumeInfo, wanted: &String| match (volume.node_id, &volume.node) {
+        (Some(id), Some(name)) => is_called(wanted, id.0, name),
+        _ => false,
+    };
+    let volumes = volumes.filter(|one| {
+        one.name.starts_with(&prefix) && node.as_ref().is_none_or(|node| is_on(one, node))
+    });
+    let (volumes, next_page) = page(&call, volumes.map(|one| (one.name.clone(), one)))?;
+    reply(VolumesAnswer {
+        volumes,
+        next_page,
+        fresh,
+    })
+}
+
+pub(crate) async fn show(call: ApiRequest) -> Result<Reply<VolumeAnswer>, Error> {
+    let name = call.required(&VOLUME);
+    let (fleet, fresh) = read(&call).await?;
+    let volumes = &fleet.view.volumes;
+    let volume = volumes.get(&name);
+    let volume =
+        volume.ok_or_else(|| not_found("volume", &name, volumes.keys().map(|key| &**key)))?;
+    let volume = volume_info(&fleet, &VolumeUsers::of(&fleet), &name, volume.worker);
+    reply(VolumeAnswer { volume, fresh })
+}
+
+pub(crate) async fn create(
+    call: ApiRequest,
+    body: VolumeRequest,
+) -> Result<Reply<WriteHeader>, Error> {
+    let VolumeRequest { name, node } = body;
+    commit_command(&call, Command::VolumeCreate { name, worker: node }).await
+}
+
+pub(crate) async fn remove(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+    let name = call.required(&VOLUME);
+    commit_command(&call, Command::VolumeRemove { name }).await
+}

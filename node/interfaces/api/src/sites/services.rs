@@ -1,0 +1,121 @@
+//! How ready the services of a standby are. Only the workers know which images they have.
+
+use crate::server::reply::{Reply, reply};
+use crate::server::request::ApiRequest;
+use crate::services::logs::ask_json;
+use crate::services::read;
+use crate::services::responses::service_info;
+use api_types::site::{SiteServicesAnswer, StandbyService};
+use base::error::Error;
+use base::types::WorkerId;
+use fleet::Fleet;
+use fleet::pulls::{PullResults, may_run_on};
+use futures::{StreamExt, stream};
+use scheduler::model::{Service, Status, Worker};
+use service::spec::Standby;
+use std::collections::BTreeMap;
+
+/// Workers that are asked at the same time.
+const ASKED_MAX: usize = 32;
+
+type Reports = BTreeMap<WorkerId, Result<PullResults, Error>>;
+
+pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SiteServicesAnswer>, Error> {
+    let (fleet, _) = read(&call).await?;
+    if !fleet.view.is_standby {
+        return reply(SiteServicesAnswer::default());
+    }
+    let services = || fleet.view.services.values().filter(|one| !one.removing);
+    let has_images = services().any(|one| one.current.spec.image.is_some());
+    let mut asking = Vec::new();
+    for worker in fleet.view.workers.values() {
+        if has_images && worker.containers && worker.status != Status::Down {
+            asking.push(report(&call, &fleet, worker));
+        }
+    }
+    let reports: Reports = stream::iter(asking).buffered(ASKED_MAX).collect().await;
+    let described = services().map(|service| StandbyService {
+        name: service.current.spec.name.clone(),
+        standby: service.current.spec.standby,
+        problem: problem(&fleet, service, &reports),
+    });
+    reply(SiteServicesAnswer {
+        services: described.collect(),
+    })
+}
+
+async fn report(
+    call: &ApiRequest,
+    fleet: &Fleet,
+    worker: &Worker,
+) -> (WorkerId, Result<PullResults, Error>) {
+    let details = fleet.worker_details.get(&worker.id);
+    let address = details.map_or("", |details| details.address.as_str());
+    let to = (worker.id, worker.name.as_str(), address);
+    (worker.id, ask_json(call, to, "/v1/images".to_owned()).await)
+}
+
+fn problem(fleet: &Fleet, service: &Service, reports: &Reports) -> Option<String> {
+    let spec = &service.current.spec;
+    if spec.standby == Standby::Cold {
+        return None;
+    }
+    let (matches, workers) = (may_run_on(service), fleet.view.workers.values());
+    let workers: Vec<&Worker> = workers
+        .filter(|worker| worker.status != Status::Down && matches(worker))
+        .collect();
+    if workers.is_empty() {
+        return Some("no worker can run it".to_owned());
+    }
+    if spec.standby == Standby::Warm {
+        let info = service_info(fleet, service);
+        let (running, desired) = (info.updated_tasks, info.desired_tasks);
+        return (running < desired).then(|| format!("{running} of {desired} tasks run"));
+    }
+    let image = spec.image.as_ref()?;
+    let mut lacking = workers.iter().filter_map(|worker| {
+        let report = reports.get(&worker.id).map(Result::as_ref);
+        let why = match report.map(|report| report.map(|results| results.get(image))) {
+            Some(Ok(Some(Ok(())))) => return None,
+            Some(Ok(Some(Err(why)))) => why.as_str(),
+            Some(Err(error)) => error.message.as_str(),
+            Some(Ok(None)) | None => "not pulled yet",
+        };
+        Some((&worker.name, why))
+    });
+    let (name, why) = lacking.next()?;
+    let (count, all) = (1 + lacking.count(), workers.len());
+    Some(format!(
+        "{count} of {all} workers lack the image; {name}: {why}"
+    ))
+}
+
+#[test]
+fn prepared_service_is_ready_when_each_matching_worker_has_its_image() {
+    let mut spec = service::Spec::new("web", &[]);
+    spec.image = Some("web:1".to_owned());
+    let (service, mut fleet) = (
+        Service::new(base::types::ServiceId(1), spec),
+        Fleet::default(),
+    );
+    let mut reports = Reports::new();
+    assert_eq!(
+        problem(&fleet, &service, &reports).unwrap(),
+        "no worker can run it"
+    );
+    for (id, containers) in [(1, true), (2, true), (3, false)] {
+        let worker = Worker {
+            id: WorkerId(id),
+            name: format!("w{id}"),
+            containers,
+            ..Worker::default()
+        };
+        fleet.view.workers.insert(WorkerId(id), worker);
+    }
+    let problems = [(1, Ok(())), (2, Err("denied".to_owned())), (2, Ok(()))].map(|(id, result)| {
+        reports.insert(WorkerId(id), Ok([("web:1".to_owned(), result)].into()));
+        problem(&fleet, &service, &reports)
+    });
+    let lacks = |why| Some(format!("1 of 2 workers lack the image; w2: {why}"));
+    assert_eq!(problems, [lacks("not pulled yet"), lacks("denied"), None]);
+}

@@ -1,0 +1,156 @@
+//! Routes for brokers: their list, drains and rebalances.
+
+use crate::access::handle_for;
+use crate::server::reply::{Reply, reply};
+use crate::server::request::ApiRequest;
+use crate::services::{commit, read};
+use crate::workers::nodes::commit_command;
+use api_types::brokers::{
+    BrokerInfo, BrokerState, BrokersAnswer, MAX_MOVES_DEFAULT, PartitionMove, RebalanceAnswer,
+    RebalanceRequest,
+};
+use api_types::header::WriteHeader;
+use api_types::params::MEMBER;
+use base::error::{Code, Error};
+use base::types::NodeId;
+use fleet::Command;
+use fleet::placement::Assignments;
+use fleet::streams::Streams;
+use handle::{Consistency, Status};
+
+pub(crate) async fn list(call: ApiRequest) -> Result<Reply<BrokersAnswer>, Error> {
+    let (fleet, fresh) = read(&call).await?;
+    let (streams, status) = (&fleet.streams, call.api.handle.status());
+    let partitions = || streams.partitions.values();
+    let brokers = streams.brokers.iter().map(|(&id, broker)| {
+        let replicas = partitions().filter(|one| one.has_replica(id));
+        let (replicas, leaders) = replicas.fold((0, 0), |(replicas, leaders), one| {
+            (replicas + 1, leaders + usize::from(one.leader == id))
+        });
+        BrokerInfo {
+            id,
+            name: name_of(&status, id),
+            address: broker.address.clone(),
+            zone: broker.zone.clone(),
+            state: match (broker.is_leaving, broker.is_drained, replicas) {
+                (true, ..) => BrokerState::Leaving,
+                (_, true, 0) => BrokerState::Drained,
+                (_, true, _) => BrokerState::Draining,
+                _ => BrokerState::Active,
+            },
+            replicas,
+            leaders,
+        }
+    });
+    reply(BrokersAnswer {
+        brokers: brokers.collect(),
+        moving: partitions().filter(|one| one.is_moving()).count(),
+        unbalanced: plan(streams).len(),
+        fresh,
+    })
+}
+
+pub(crate) async fn drain(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+    let (node, is_drained) = (call.required(&MEMBER), true);
+    commit_command(&call, Command::BrokerDrain { node, is_drained }).await
+}
+
+pub(crate) async fn activate(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+    let (node, is_drained) = (call.required(&MEMBER), false);
+    commit_command(&call, Command::BrokerDrain { node, is_drained }).await
+}
+
+pub(crate) async fn show_rebalance(call: ApiRequest) -> Result<Reply<RebalanceAnswer>, Error> {
+    let (fleet, _) = read(&call).await?;
+    reply(describe(&call, &fleet.streams, remaining(&fleet.streams)))
+}
+
+/// Responds with what the rebalance has to do when the request arrives.
+pub(crate) async fn rebalance(
+    call: ApiRequest,
+    body: RebalanceRequest,
+) -> Result<Reply<RebalanceAnswer>, Error> {
+    let handle = handle_for(&call);
+    let reading = handle.read_fleet(Consistency::Linearizable, call.timeout());
+    let (fleet, _) = reading.await?;
+    let streams = &fleet.streams;
+    let plan = plan(streams);
+    let is_new = streams.counters.rebalance.is_none();
+    if is_new && !body.dry_run {
+        check_targets(&handle.status(), streams, &plan)?;
+    }
+    let mut answer = describe(&call, streams, plan);
+    if !body.dry_run && !answer.moves.is_empty() {
+        let asked = body.max_moves.map(u32::from);
+        let max_moves = asked.or(answer.max_moves).unwrap_or(MAX_MOVES_DEFAULT);
+        commit(&call, &Command::BrokersRebalance { max_moves }).await?;
+        (answer.in_progress, answer.max_moves) = (true, Some(max_moves));
+    }
+    reply(answer)
+}
+
+pub(crate) async fn cancel_rebalance(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+    commit_command(&call, Command::BrokersRebalanceCancel).await
+}
+
+/// Refuses moves to a broker that is down: they would wait for it.
+fn check_targets(status: &Status, streams: &Streams, plan: &Assignments) -> Result<(), Error> {
+    for (group, replicas) in plan {
+        let partition = streams.partitions.get(group);
+        let is_new = |node: &&NodeId| partition.is_some_and(|one| !one.replicas.contains(node));
+        if let Some(node) = replicas
+            .iter()
+            .filter(is_new)
+            .find(|node| !status.is_connected(**node))
+        {
+            let name = name_of(status, *node);
+            let message = format!("broker {name} would get replicas, but does not respond");
+            let hint = format!("start it, or leave it out: seaworthy broker drain {name}");
+            return Err(Error::new(Code::Conflict, message).hint(hint));
+        }
+    }
+    Ok(())
+}
+
+/// What the rebalance in progress has yet to do, or else what a new one would do.
+fn plan(streams: &Streams) -> Assignments {
+    match streams.counters.rebalance {
+        Some(_) => remaining(streams),
+        None => streams.plan_rebalance(),
+    }
+}
+
+fn remaining(streams: &Streams) -> Assignments {
+    let partitions = streams.partitions.iter();
+    let planned = partitions.filter(|(_, one)| !one.planned.is_empty());
+    let planned = planned.map(|(group, one)| (*group, one.planned.clone()));
+    planned.collect()
+}
+
+fn describe(call: &ApiRequest, streams: &Streams, plan: Assignments) -> RebalanceAnswer {
+    let status = call.api.handle.status();
+    let names = |nodes: &[NodeId]| nodes.iter().map(|id| name_of(&status, *id)).collect();
+    let moves = plan.iter().filter_map(|(group, replicas)| {
+        let one = streams.partitions.get(group)?;
+        Some(PartitionMove {
+            topic: one.topic.clone(),
+            partition: one.number,
+            from: names(&one.current_replicas(|_| true)),
+            to: names(replicas),
+            started: one.is_rebalancing(),
+        })
+    });
+    let rebalance = streams.counters.rebalance;
+    RebalanceAnswer {
+        in_progress: rebalance.is_some(),
+        max_moves: rebalance.map(|one| one.max_moves),
+        completed: rebalance.map_or(0, |one| one.partitions.saturating_sub(plan.len())),
+        moves: moves.collect(),
+    }
+}
+
+/// The name of a manager; its id if it is no member any more.
+fn name_of(status: &Status, id: NodeId) -> String {
+    let member = status.members.iter().find(|one| one.member.id == id.0);
+    member.map_or_else(|| id.to_string(), |one| one.member.name.clone())
+}

@@ -1,0 +1,23 @@
+//! Routes for the quotas of Kafka clients.
+
+use crate::server::reply::{Reply, reply};
+use crate::server::request::{ApiRequest, invalid};
+use crate::services::read;
+use crate::workers::nodes::commit_command;
+use api_types::header::WriteHeader;
+use api_types::quotas::{QuotaRequest, QuotasAnswer};
+use base::error::Error;
+use fleet::Command;
+use fleet::quota::Quota;
+
+pub(crate) async fn show(call: ApiRequest) -> Result<Reply<QuotasAnswer>, Error> {
+    let (fleet, fresh) = read(&call).await?;
+    let quotas = fleet.access.quotas.clone();
+    reply(QuotasAnswer { quotas, fresh })
+}
+
+pub(crate) async fn set(call: ApiRequest, body: QuotaRequest) -> Result<Reply<WriteHeader>, Error> {
+    let quota = Quota::from(body);
+    quota.check().map_err(invalid)?;
+    commit_command(&call, Command::QuotaSet { quota }).await
+}

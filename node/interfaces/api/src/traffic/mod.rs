@@ -1,0 +1,366 @@
+//! The connections to services and their callers, as the proxies of all workers have counted them.
+
+pub(crate) mod breakers;
+mod budgets;
+mod cascade;
+mod ramp_trial;
+pub(crate) mod ramps;
+pub(crate) mod switches;
+
+use crate::Api;
+use crate::access::caller_grants;
+use crate::server::reply::{Reply, reply};
+use crate::server::request::ApiRequest;
+use crate::services::logs::read_json;
+use crate::services::{find, read};
+use crate::traffic::budgets::Budgets;
+use crate::traffic::cascade::{CallMap, has_errors};
+use api_types::conditions::{ConditionKind, HealthCondition};
+use api_types::params::SERVICE;
+use api_types::slo::{CascadeRoot, Percentiles};
+use api_types::traffic::{CallsAnswer, NodeTraffic, ServiceCalls, TrafficAnswer, WorkerTraffic};
+use base::error::Error;
+use base::types::ServiceId;
+use fleet::Fleet;
+use futures::{Stream, StreamExt, stream};
+use identity::rights::{Kind, Needed, Object, Role};
+use scheduler::model::{Service, Status, Worker};
+use serde::de::DeserializeOwned;
+use service::latency::Histogram;
+use service::slo::Tally;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Workers that are asked at the same time.
+const ASKED_MAX: usize = 32;
+/// How long an explanation waits for workers: it is needed most when some of them are silent.
+const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a check of health waits for workers, and between its two looks.
+const HEALTH_STEP: Duration = Duration::from_secs(1);
+/// Fewer failed calls in a minute are no condition of health.
+const FAILED_CALLS_MIN: u64 = 3;
+/// Longest text of a worker in a condition, characters.
+const PROBLEM_CHARS_MAX: usize = 300;
+/// Services that fit into the head of a request to a worker.
+const NAMED_MAX: usize = 300;
+/// Path of the worker's own API.
+const TARGET: &str = "/v1/traffic";
+
+/// The name of a worker, and what it has counted.
+type Report<T = WorkerTraffic> = (String, Result<T, Error>);
+
+pub(crate) async fn traffic(call: ApiRequest) -> Result<Reply<TrafficAnswer>, Error> {
+    let (fleet, _) = read(&call).await?;
+    let found = find(&fleet, &call.required(&SERVICE))?;
+    let (service, mut budgets) = (found.id, Budgets::default());
+    let (mut nodes, mut sums) = (Vec::new(), Sums::default());
+    let mut reports = reports(&call.api, &fleet);
+    while let Some((node, response)) = reports.next().await {
+        let error = response.as_ref().err().map(|error| error.message.clone());
+        let response = response.unwrap_or_default();
+        sums.add(&response);
+        budgets.add(&response);
+        let traffic = response
+            .services
+            .into_iter()
+            .find(|one| one.service == service);
+        nodes.push(NodeTraffic {
+            node,
+            traffic,
+            error,
+        });
+    }
+    sums.keep_those_of(service);
+    let may_read = readable_services(&call)?;
+    let calls = sums.named(|id| name_of(&fleet, id).filter(|name| may_read(name)));
+    let mut latency = Histogram::default();
+    for one in nodes.iter().flat_map(|node| &node.traffic) {
+        latency += one.outcomes.recent_latency;
+    }
+    reply(TrafficAnswer {
+        nodes,
+        calls,
+        latency: Percentiles::of(&latency),
+        budget: budgets.of(found),
+        controls: ramps::controls(&fleet, found),
+    })
+}
+
+/// Tells by its name whether the caller may read a service.
+fn readable_services(call: &ApiRequest) -> Result<impl Fn(&str) -> bool + use<>, Error> {
+    let grants = caller_grants(call)?;
+    Ok(move |name: &str| {
+        let object = Object::Named(Kind::Service, name.as_bytes());
+        grants.check(&Needed::Role(Role::Read, object)).is_ok()
+    })
+}
+
+/// The roots of failing calls at or below a service, and the number of workers that were not read.
+pub(crate) async fn roots(
+    call: &ApiRequest,
+    fleet: &Fleet,
+    service: &Service,
+) -> Result<(Vec<CascadeRoot>, usize), Error> {
+    let spec = &service.current.spec;
+    if !spec.is_reachable() && spec.upstreams.is_empty() {
+        return Ok((Vec::new(), 0));
+    }
+    let asking = requests::<WorkerTraffic>(&call.api, fleet, TARGET.to_owned());
+    let (mut map, mut unread) = (CallMap::default(), asking.len());
+    let reports = stream::iter(asking).buffer_unordered(ASKED_MAX);
+    let mut reports = reports.take_until(call.api.clock.sleep(EXPLAIN_TIMEOUT));
+    while let Some((_, report)) = reports.next().await {
+        if let Ok(report) = report {
+            map.add(&report);
+            unread -= 1;
+        }
+    }
+    let roots = map.roots(fleet, Some(&spec.name), readable_services(call)?);
+    Ok((roots, unread))
+}
+
+pub(crate) async fn calls(call: ApiRequest) -> Result<Reply<CallsAnswer>, Error> {
+    let (fleet, _) = read(&call).await?;
+    let (mut problems, mut sums) = (Vec::new(), Sums::default());
+    let (mut budgets, mut map) = (Budgets::default(), CallMap::default());
+    let mut reports = reports(&call.api, &fleet);
+    while let Some((_, response)) = reports.next().await {
+        match response {
+            Ok(response) => {
+                sums.add(&response);
+                budgets.add(&response);
+                map.add(&response);
+            }
+            Err(error) => problems.push(error.message),
+        }
+    }
+    let calls = sums.named(|id| name_of(&fleet, id));
+    let services = fleet.view.services.values();
+    reply(CallsAnswer {
+        calls,
+        problems,
+        budgets: services.filter_map(|one| budgets.of(one)).collect(),
+        roots: map.roots(&fleet, None, |_| true),
+    })
+}
+
+/// What only the workers themselves know: their disks, and their ports.
+pub(crate) async fn worker_conditions(api: &Api, fleet: &Fleet) -> Vec<HealthCondition> {
+    #[derive(Default, serde::Deserialize)]
+    struct Health {
+        disk: Option<String>,
+        unpublished: Vec<String>,
+    }
+    let asking = requests::<Health>(api, fleet, "/health".to_owned());
+    let answers = stream::iter(asking).buffer_unordered(ASKED_MAX);
+    let (mut answers, mut found) = (answers.take_until(api.clock.sleep(HEALTH_STEP)), Vec::new());
+    while let Some((name, health)) = answers.next().await {
+        let Health { disk, unpublished } = health.unwrap_or_default();
+        let disk = disk.map(|why| (ConditionKind::WorkerDiskFull, why));
+        let port = unpublished.into_iter().next();
+        for (kind, why) in disk
+            .into_iter()
+            .chain(port.map(|why| (ConditionKind::WorkerDegraded, why)))
+        {
+            let why = why.chars().filter(|one| !one.is_control());
+            let why: String = why.take(PROBLEM_CHARS_MAX).collect();
+            found.push(kind.of(&name, format!("worker {name}: {why}")));
+        }
+    }
+    found.sort_by(|a, b| a.object.cmp(&b.object));
+    found
+}
+
+/// The services whose calls fail now. Workers count by the minute, so a second look tells whether
+/// the failures go on.
+pub(crate) async fn failing_services(api: &Api, fleet: &Fleet) -> Vec<HealthCondition> {
+    let mut specs = fleet.view.services.values().map(|one| &one.current.spec);
+    if !specs.any(|spec| spec.is_reachable()) {
+        return Vec::new();
+    }
+    let first = count_calls(api, fleet).await;
+    if first.values().all(|(_, recent, _)| recent.bad == 0) {
+        return Vec::new();
+    }
+    api.clock.sleep(HEALTH_STEP).await;
+    let mut sums: BTreeMap<ServiceId, [Tally; 2]> = BTreeMap::new();
+    let mut hanging = BTreeSet::new();
+    for (key, (all, recent, hangs)) in count_calls(api, fleet).await {
+        let before = first.get(&key).map_or(all, |(before, ..)| *before);
+        hanging.extend(hangs.then_some(key.1));
+        let [now, minute] = sums.entry(key.1).or_default();
+        *now += Tally {
+            calls: all.calls.saturating_sub(before.calls),
+            bad: all.bad.saturating_sub(before.bad),
+        };
+        *minute += recent;
+    }
+    let condition = |(id, [now, minute]): (ServiceId, [Tally; 2])| {
+        // Without new calls, a service that has only failed still does.
+        let goes_on = has_errors(now) || now.calls == 0 && minute.bad == minute.calls;
+        let fails = (goes_on || hanging.contains(&id)) && minute.bad >= FAILED_CALLS_MIN;
+        let (name, Tally { calls, bad }) = (name_of(fleet, id).filter(|_| fails)?, minute);
+        let message = format!("calls to service {name} fail: {bad} of {calls} in the last minute");
+        Some(ConditionKind::CallsFail.of(name, message))
+    };
+    sums.into_iter().filter_map(condition).collect()
+}
+
+/// By worker and service: all calls, those of the last minute, and whether it seems to hang. Then
+/// the last calls have failed, but slowly, so a second may pass without a failure.
+async fn count_calls(
+    api: &Api,
+    fleet: &Fleet,
+) -> BTreeMap<(String, ServiceId), (Tally, Tally, bool)> {
+    let mut counts: BTreeMap<_, (Tally, Tally, bool)> = BTreeMap::new();
+    let reports = unordered_reports(api, fleet, &BTreeSet::new());
+    let mut reports = reports.take_until(api.clock.sleep(HEALTH_STEP));
+    while let Some((worker, report)) = reports.next().await {
+        for called in report.unwrap_or_default().services {
+            let (all, recent, hangs) = counts.entry((worker.clone(), called.service)).or_default();
+            for one in &called.callers {
+                let (calls, bad) = (one.calls, one.errors);
+                *all += Tally { calls, bad };
+                *recent += one.recent;
+                *hangs |= one.errors_in_row >= FAILED_CALLS_MIN;
+            }
+        }
+    }
+    counts
+}
+
+/// Asks each worker that is not down.
+pub(crate) fn reports(api: &Api, fleet: &Fleet) -> impl Stream<Item = Report> + Unpin {
+    stream::iter(requests(api, fleet, TARGET.to_owned())).buffered(ASKED_MAX)
+}
+
+/// As [`reports`], in any order: a silent worker does not delay those after it. If `services` names
+/// some, the others may be left out.
+pub(crate) fn unordered_reports<'a>(
+    api: &'a Api,
+    fleet: &'a Fleet,
+    services: &BTreeSet<ServiceId>,
+) -> impl Stream<Item = Report> + Unpin + use<'a> {
+    let ids: Vec<String> = services.iter().map(|id| id.0.to_string()).collect();
+    let target = match (1..=NAMED_MAX).contains(&ids.len()) {
+        true => format!("{TARGET}?services={}", ids.join(",")),
+        false => TARGET.to_owned(),
+    };
+    stream::iter(requests(api, fleet, target)).buffer_unordered(ASKED_MAX)
+}
+
+fn requests<T: DeserializeOwned>(
+    api: &Api,
+    fleet: &Fleet,
+    target: String,
+) -> Vec<impl Future<Output = Report<T>>> {
+    let workers = fleet.view.workers.values();
+    let mut asking = Vec::new();
+    for worker in workers.filter(|worker| worker.status != Status::Down) {
+        asking.push(report(api, fleet, worker, target.clone()));
+    }
+    asking
+}
+
+async fn report<T: DeserializeOwned>(
+    api: &Api,
+    fleet: &Fleet,
+    worker: &Worker,
+    target: String,
+) -> Report<T> {
+    let details = fleet.worker_details.get(&worker.id);
+    let address = details.map_or("", |details| details.address.as_str());
+    let to = (worker.id, worker.name.as_str(), address);
+    let response = read_json(api, to, target).await;
+    (worker.name.clone(), response)
+}
+
+fn name_of(fleet: &Fleet, id: ServiceId) -> Option<&str> {
+    Some(&fleet.view.services.get(&id)?.current.spec.name)
+}
+
+/// Calls and errors of all workers, by caller and service.
+#[derive(Default)]
+struct Sums(BTreeMap<(Option<ServiceId>, ServiceId), (u64, u64)>);
+
+impl Sums {
+    fn add(&mut self, response: &WorkerTraffic) {
+        for called in &response.services {
+            for one in &called.callers {
+                let (calls, errors) = self.0.entry((one.caller, called.service)).or_default();
+                *calls = calls.saturating_add(one.calls);
+                *errors = errors.saturating_add(one.errors);
+            }
+        }
+    }
+
+    /// Keeps the calls from and to one service.
+    fn keep_those_of(&mut self, id: ServiceId) {
+        self.0
+            .retain(|(caller, service), _| *caller == Some(id) || *service == id);
+    }
+
+    /// Leaves out the calls from and to services without a name.
+    fn named<'a>(self, name: impl Fn(ServiceId) -> Option<&'a str>) -> Vec<ServiceCalls> {
+        let named = self
+            .0
+            .into_iter()
+            .filter_map(|((caller, service), (calls, errors))| {
+                let caller = match caller {
+                    Some(id) => Some(name(id)?.to_owned()),
+                    None => None,
+                };
+                let service = name(service)?.to_owned();
+                Some(ServiceCalls {
+                    caller,
+                    service,
+                    calls,
+                    errors,
+                })
+            });
+        let mut named: Vec<ServiceCalls> = named.collect();
+        named.sort_by(|a, b| (&a.caller, &a.service).cmp(&(&b.caller, &b.service)));
+        named
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    /// The report of a worker about one service, with these additional fields.
+    fn test_report(service: u64, mut fields: Value) -> WorkerTraffic {
+        let old = json!({ "service": service, "name": "", "waiting": 0, "refused": 0, "unserved": 0, "tasks": [] });
+        fields
+            .as_object_mut()
+            .unwrap()
+            .extend(old.as_object().unwrap().clone());
+        serde_json::from_value(json!({ "services": [fields] })).unwrap()
+    }
+
+    #[test]
+    fn calls_of_all_workers_are_added_and_removed_services_are_left_out() {
+        let of = |id: Option<u64>| json!({ "caller": id, "calls": 5, "errors": 1 });
+        let mut sums = Sums::default();
+        sums.add(&test_report(
+            0,
+            json!({ "callers": [of(None), of(Some(2))] }),
+        ));
+        sums.add(&test_report(
+            1,
+            json!({ "callers": [of(Some(0)), of(Some(9))] }),
+        ));
+        sums.add(&test_report(1, json!({ "callers": [of(Some(0))] })));
+        sums.add(&test_report(2, json!({ "callers": [of(Some(1))] })));
+        // A worker of an earlier version.
+        sums.add(&test_report(1, json!({})));
+        sums.keep_those_of(ServiceId(1));
+        let calls = sums.named(|id| ["web", "api", "db"].get(id.0 as usize).copied());
+        let wanted = json!([
+            { "caller": "api", "service": "db", "calls": 5, "errors": 1 },
+            { "caller": "web", "service": "api", "calls": 10, "errors": 2 },
+        ]);
+        assert_eq!(json!(calls), wanted);
+    }
+}

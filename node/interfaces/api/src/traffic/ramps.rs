@@ -1,0 +1,146 @@
+//! Watches the steps of ramps on the leader, and proposes a verdict on each.
+//!
+//! The step is replicated ([`scheduler::ramp`]); what was counted for it is not. So a new leader
+//! holds the current step again. Workers are asked only while a step is held.
+
+use crate::Api;
+use crate::traffic::ramp_trial::{Subject, Trial};
+use crate::traffic::unordered_reports;
+use base::types::{Role, ServiceId, Term};
+use fleet::{Command, Fleet};
+use futures::StreamExt;
+use scheduler::model::{Service, Task};
+use scheduler::ramp::{Hold, RampKind};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Shortest pause between two looks at the fleet.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// With the term, because what was counted before an interruption of the leadership has a gap.
+type Trials = BTreeMap<(Term, ServiceId, Hold), Trial>;
+
+/// Runs as long as the API server.
+pub(crate) async fn run(api: Arc<Api>) {
+    let (mut fleets, mut trials) = (api.handle.subscribe_fleet(), Trials::new());
+    loop {
+        let fleet = Arc::clone(&fleets.borrow_and_update());
+        let services = fleet.view.services.values();
+        let holds = services.flat_map(|one| one.holds().map(|hold| (one.id, hold)));
+        let holds: Vec<(ServiceId, Hold)> = holds.collect();
+        let (status, mut before) = (api.handle.status(), std::mem::take(&mut trials));
+        for (service, hold) in holds.iter().filter(|_| status.role == Role::Leader) {
+            let key = (status.term, *service, *hold);
+            trials.insert(key, before.remove(&key).unwrap_or_default());
+        }
+        if trials.values().any(|trial| trial.due <= api.clock.now()) {
+            sample(&api, &fleet, &mut trials).await;
+        }
+        drop(fleet);
+        if holds.is_empty() && fleets.changed().await.is_err() {
+            return;
+        }
+        api.clock.sleep(PAUSE).await;
+    }
+}
+
+/// Asks all workers once, for all trials.
+async fn sample(api: &Api, fleet: &Fleet, trials: &mut Trials) {
+    let mut subjects = Vec::new();
+    for ((_, id, hold), trial) in trials {
+        let service = &fleet.view.services[id];
+        subjects.push((service, *hold, subject(fleet, service, *hold), trial));
+    }
+    let services = subjects.iter().map(|(service, ..)| service.id).collect();
+    let mut reports = unordered_reports(api, fleet, &services);
+    let (mut asked, mut read, mut last_error) = (0, BTreeSet::new(), None);
+    while let Some((worker, report)) = reports.next().await {
+        asked += 1;
+        let Ok(report) = report.map_err(|error| last_error = Some(error)) else {
+            continue;
+        };
+        for (service, _, of, trial) in &mut subjects {
+            let own = report.services.iter().find(|one| one.service == service.id);
+            trial.add(&worker, own, of);
+        }
+        read.insert(worker);
+    }
+    let has_most_workers = 2 * read.len() > asked;
+    if let Some(error) = last_error.filter(|_| !has_most_workers) {
+        let read = read.len();
+        tracing::warn!(asked, read, %error, "ramps wait: too few workers report their calls");
+    }
+    // Tasks may have failed while the workers were asked.
+    let newest = api.handle.fleet();
+    for (service, hold, _, trial) in subjects {
+        let of = subject(&newest, service, hold);
+        let is_read = |task: &Task| {
+            let worker = task.worker.and_then(|id| newest.view.workers.get(&id));
+            worker.is_some_and(|worker| read.contains(&worker.name))
+        };
+        trial.count(&of, is_read);
+        let Some(verdict) = trial.judge(&of, has_most_workers, api.clock.now()) else {
+            continue;
+        };
+        let command = Command::RampVerdict {
+            service: service.id,
+            version: service.current.version,
+            hold,
+            has_passed: verdict.has_passed,
+            reason: verdict.reason,
+        };
+        // The next sample repeats it.
+        if let Err(error) = api.handle.command(&command, None).await {
+            let service = &service.current.spec.name;
+            tracing::warn!(service, %error, "cannot end the step of a ramp");
+        }
+    }
+}
+
+fn subject<'a>(fleet: &'a Fleet, service: &'a Service, hold: Hold) -> Subject<'a> {
+    let tasks = fleet.view.tasks.of_service(service.id).filter(|task| {
+        hold.kind == RampKind::Resume || task.version == service.current.template_version
+    });
+    Subject {
+        update: &service.current.spec.update,
+        since_ms: hold.since_ms,
+        tasks: tasks.map(|task| (task.id, task)).collect(),
+    }
+}
+
+/// What limits or divides the calls to a service now, one sentence each.
+pub(crate) fn controls(fleet: &Fleet, service: &Service) -> Vec<String> {
+    let restrictions = fleet.switches.restrictions(service).into_iter();
+    let mut lines: Vec<String> = restrictions
+        .map(|one| format!("{} % of the calls are let in: {}", one.percent, one.reason))
+        .collect();
+    for route in &service.current.spec.routes {
+        if let Some(off) = route
+            .feature
+            .as_ref()
+            .filter(|one| fleet.switches.is_off(one))
+        {
+            let name = &off.name;
+            lines.push(format!(
+                "the route {route} is refused: the feature {name} is off"
+            ));
+        }
+    }
+    if let Some((ramp, percent)) = service.ramp().zip(service.current_percent()) {
+        let (step, steps) = (service.rollout.canary + 1, ramp.steps_percent.len());
+        lines.push(format!(
+            "the new version gets {percent} % of the calls: step {step} of {steps}; `service update --ramp off` skips the steps"
+        ));
+    }
+    if service.holds().next().is_some() {
+        let ramp = service.ramp_settings();
+        lines.push(format!(
+            "the step passes after {} s and {} calls, if its tasks stay healthy and at most {} % of the calls fail",
+            ramp.hold_ms / 1_000,
+            ramp.calls_min,
+            ramp.errors_max_percent
+        ));
+    }
+    lines
+}

@@ -1,0 +1,153 @@
+//! Routes for the degradation level, feature switches, and the admitted share of a service.
+
+use crate::keys::watch::write_event;
+use crate::server::reply::{Reply, reply};
+use crate::server::request::ApiRequest;
+use crate::services::fleet_stream::{Source, respond};
+use crate::services::{read, write_service};
+use crate::workers::nodes::commit_command;
+use api_types::header::WriteHeader;
+use api_types::params::SERVICE;
+use api_types::services::{FleetProgress, ServiceWritten};
+use api_types::switches::{
+    AdmitRequest, DegradationRequest, DegradedService, FeatureInfo, FeatureRequest, SwitchesAnswer,
+    SwitchesInfo,
+};
+use axum::response::Response;
+use base::error::Error;
+use base::types::Index;
+use fleet::{Command, Fleet};
+use service::policy::Feature;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) async fn admit(
+    call: ApiRequest,
+    AdmitRequest { percent }: AdmitRequest,
+) -> Result<Reply<ServiceWritten>, Error> {
+    let name = call.required(&SERVICE);
+    write_service(&call, name.clone(), Command::ServiceAdmit { name, percent }).await
+}
+
+pub(crate) async fn resume(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
+    let name = call.required(&SERVICE);
+    write_service(&call, name.clone(), Command::ServiceResumeCalls { name }).await
+}
+
+pub(crate) async fn set_level(
+    call: ApiRequest,
+    DegradationRequest { level }: DegradationRequest,
+) -> Result<Reply<WriteHeader>, Error> {
+    commit_command(&call, Command::DegradationSet { level }).await
+}
+
+pub(crate) async fn set_feature(
+    call: ApiRequest,
+    body: FeatureRequest,
+) -> Result<Reply<WriteHeader>, Error> {
+    let command = Command::FeatureSet {
+        name: body.name,
+        is_category: body.is_category,
+        is_enabled: body.enabled,
+    };
+    commit_command(&call, command).await
+}
+
+pub(crate) async fn show(call: ApiRequest) -> Result<Reply<SwitchesAnswer>, Error> {
+    let (fleet, fresh) = read(&call).await?;
+    let switches = info(&fleet);
+    reply(SwitchesAnswer { switches, fresh })
+}
+
+pub(crate) async fn watch(call: ApiRequest) -> Result<Response, Error> {
+    let is_local = matches!(call.consistency()?, handle::Consistency::Local);
+    read(&call).await?;
+    Ok(respond(call.api, Watch::default(), is_local))
+}
+
+/// Sends all switches at the beginning, and after each change.
+#[derive(Default)]
+struct Watch {
+    index: Index,
+    sent: Option<SwitchesInfo>,
+}
+
+impl Source for Watch {
+    const PAUSE: Duration = Duration::from_millis(250);
+
+    fn new_events(&mut self, fleet: &Arc<Fleet>) -> Result<String, Error> {
+        let mut text = String::new();
+        // A stream also looks after each change of the node's status.
+        if self.sent.is_none() || self.index.0 != fleet.index {
+            let now = Some(info(fleet));
+            if self.sent != now {
+                write_event(&mut text, None, "put", &now);
+            }
+            (self.index, self.sent) = (Index(fleet.index), now);
+        }
+        Ok(text)
+    }
+
+    fn progress(&self) -> String {
+        let (mut text, index) = (String::new(), self.index);
+        write_event(&mut text, None, "progress", &FleetProgress { index });
+        text
+    }
+}
+
+fn info(fleet: &Fleet) -> SwitchesInfo {
+    let switches = &fleet.switches;
+    let mut users: BTreeMap<Feature, BTreeSet<String>> = BTreeMap::new();
+    let mut degraded = Vec::new();
+    for spec in fleet.view.services.values().map(|one| &one.current.spec) {
+        for feature in spec.features() {
+            let services = users.entry(feature.clone()).or_default();
+            services.insert(spec.name.clone());
+        }
+        let admitted_percent = switches.level.admitted_percent(spec.class);
+        if admitted_percent < 100 && spec.is_reachable() {
+            degraded.push(DegradedService {
+                service: spec.name.clone(),
+                admitted_percent,
+            });
+        }
+    }
+    let named = users.keys().map(|one| one.name.clone()).collect();
+    for name in switches.features_off.difference(&named).cloned() {
+        let category = None;
+        users.insert(Feature { name, category }, BTreeSet::new());
+    }
+    let features = users.into_iter().map(|(feature, services)| FeatureInfo {
+        enabled: !switches.is_off(&feature),
+        name: feature.name,
+        category: feature.category,
+        services: services.into_iter().collect(),
+    });
+    SwitchesInfo {
+        level: switches.level,
+        degraded,
+        features: features.collect(),
+        categories_off: switches.categories_off.iter().cloned().collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// N-F13.
+    #[test]
+    fn a_watch_sends_the_switches_first_and_then_only_after_a_change() {
+        let (mut watch, mut fleet) = (Watch::default(), Fleet::default());
+        let mut next = |fleet: &mut Fleet| {
+            fleet.index += 1;
+            watch.new_events(&Arc::new(fleet.clone())).unwrap()
+        };
+        assert!(next(&mut fleet).starts_with("event: put\ndata: {\"level\":\"normal\""));
+        assert_eq!(next(&mut fleet), "");
+        let off = &mut Arc::make_mut(&mut fleet.switches).features_off;
+        off.insert("search".to_owned());
+        assert!(next(&mut fleet).contains(r#"{"name":"search","enabled":false"#));
+    }
+}

@@ -1,0 +1,145 @@
+//! Refuses loopback addresses of workers on other machines: managers would request the logs of
+//! their tasks from programs on their own loopback. The log cannot decide this, because it does not
+//! know where a registration came from.
+
+use crate::Api;
+use crate::services::logs::exchange;
+use base::error::{Code, Error};
+use bytes::Bytes;
+use fleet::Fleet;
+use fleet::command::MachineInfo;
+use fleet::worker_protocol::RegisterCall;
+use http::Request;
+use http::header::HOST;
+use proxy::allowed_ips;
+use rt::connection::{Connection, Outgoing};
+use serde_json::Value;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// How long a worker may take to answer at its address.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest accepted answer there, bytes.
+const HEALTH_BYTES_MAX: usize = 256 << 10;
+
+/// Checks the address in a registration that comes from `caller`. `caller` and `managers` are
+/// `host:port`. Returns true if the address is new, and may be that of another machine.
+pub(crate) fn check_address(
+    call: &RegisterCall,
+    caller: &str,
+    managers: &[String],
+    fleet: &Fleet,
+) -> Result<bool, Error> {
+    let (machine, identity) = (&call.machine, call.worker_state.identity);
+    let is_manager = |from| managers.iter().any(|one| ip(one) == Some(from));
+    let is_remote = ip(caller).is_some_and(|from| !from.is_loopback() && !is_manager(from));
+    // A worker that has joined over loopback learns the other addresses of the managers.
+    let details = fleet.worker_details.get(&identity.worker);
+    let is_known = details.is_some_and(|one| {
+        one.incarnation == identity.incarnation && one.address == machine.address
+    });
+    if !is_remote || is_known {
+        return Ok(false);
+    }
+    if !reaches_loopback(&machine.address) {
+        return Ok(ip(&machine.address) != ip(caller));
+    }
+    let (name, address) = (machine.name.escape_debug(), machine.address.escape_debug());
+    let message = format!(
+        "worker {name} connects from {caller}, but its address {address} is valid only on its own machine"
+    );
+    Err(Error::new(Code::InvalidArgument, message).hint(
+        "start it with an address that managers can reach (--listen, --advertise); \
+         on the machine of a manager, it can also join through 127.0.0.1",
+    ))
+}
+
+/// Checks that the worker itself answers at its address. Other workers forward calls to that host,
+/// so a worker could otherwise lead them to any machine of the network.
+pub(crate) async fn confirm_address(api: &Api, machine: &MachineInfo) -> Result<(), Error> {
+    let (name, address, env) = (&machine.name, &machine.address, &api.dialer);
+    let asking = async {
+        let request = Request::get("/health").header(HOST, address);
+        let request = request.body(Outgoing::new(Bytes::new()));
+        let request = request.map_err(|error| error.to_string())?;
+        let stream = env.net.connect_if(address, allowed_ips(false, false)).await;
+        let stream = stream.map_err(|error| error.to_string())?;
+        let connection = Connection::over(stream, &env.tasks).await?;
+        let response = exchange(connection, request, HEALTH_BYTES_MAX).await?;
+        Ok::<Value, String>(serde_json::from_slice(&response.body).unwrap_or_default())
+    };
+    match api.clock.timeout(CONFIRM_TIMEOUT, asking).await {
+        Ok(Ok(health)) if health["worker"] == name.as_str() => Ok(()),
+        // Without the reason, which would tell the caller what runs there.
+        _ => {
+            let (name, address) = (name.escape_debug(), address.escape_debug());
+            let message = format!("worker {name} does not answer at its address {address}");
+            let hint = "start it with an address that managers can reach (--listen, --advertise)";
+            Err(Error::new(Code::InvalidArgument, message).hint(hint))
+        }
+    }
+}
+
+/// Whether a connection to `address` stays on the machine that opens it, as far as its text shows.
+fn reaches_loopback(address: &str) -> bool {
+    let name = host(address).trim_end_matches('.').rsplit('.').next();
+    name.is_some_and(|name| name.eq_ignore_ascii_case("localhost"))
+        || ip(address).is_some_and(|ip| ip.is_loopback() || ip.is_unspecified())
+}
+
+fn ip(address: &str) -> Option<IpAddr> {
+    host(address)
+        .parse()
+        .ok()
+        .map(|ip: IpAddr| ip.to_canonical())
+}
+
+/// The host of `host:port`, without brackets and zone.
+fn host(address: &str) -> &str {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    host.split_once('%').map_or(host, |(host, _)| host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_types::operations::Id;
+
+    #[test]
+    fn a_worker_on_another_machine_cannot_advertise_loopback() {
+        let (_, body) = crate::server::contract_tests::sample(Id::RegisterWorker);
+        let call: RegisterCall = serde_json::from_str(&body).unwrap();
+        let is_accepted = |address: &str, caller: &str, fleet: &Fleet| {
+            let mut call = call.clone();
+            call.machine.address = address.to_owned();
+            check_address(&call, caller, &["10.0.0.1:8001".to_owned()], fleet).is_ok()
+        };
+        let (mut fleet, remote) = (Fleet::default(), "10.0.0.9:40000");
+        for host in [
+            "127.0.0.2",
+            "[::1]",
+            "[::ffff:127.0.0.1]",
+            "0.0.0.0",
+            "a.LocalHost.",
+        ] {
+            let address = format!("{host}:8200");
+            assert!(!is_accepted(&address, remote, &fleet), "{host}");
+            for local in ["127.0.0.1:5", "[::ffff:127.0.0.1]:5", "10.0.0.1:5"] {
+                assert!(is_accepted(&address, local, &fleet), "{host}, {local}");
+            }
+        }
+        assert!(is_accepted("10.0.0.9:8200", remote, &fleet));
+        assert!(is_accepted("w1:8200", remote, &fleet));
+
+        let identity = call.worker_state.identity;
+        let details = fleet::WorkerDetails {
+            address: "127.0.0.1:8200".to_owned(),
+            incarnation: identity.incarnation,
+            ..fleet::WorkerDetails::default()
+        };
+        fleet.worker_details.insert(identity.worker, details);
+        assert!(is_accepted("127.0.0.1:8200", remote, &fleet));
+        assert!(!is_accepted("127.0.0.1:22", remote, &fleet));
+    }
+}

@@ -1,0 +1,276 @@
+//! Worker routes. Registrations, heartbeats and reports go to the leader; every manager serves
+//! assignments.
+
+pub(crate) mod access;
+mod address;
+pub(crate) mod nodes;
+
+use crate::server::reply::{Reply, reply};
+use crate::server::request::ApiRequest;
+use crate::workers::access::{check_incarnation, proven_authority};
+use crate::workers::address::{check_address, confirm_address};
+use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, ENDPOINTS_INDEX, EPOCH, WAIT_MS, WORKER};
+use base::error::{Code, Error};
+use base::types::WorkerId;
+use fleet::access::AuthMode;
+use fleet::command::WorkerReports;
+use fleet::report::Observation;
+use fleet::worker_protocol::{AssignmentsAnswer, EndpointsAnswer, HeartbeatCall, RegisterCall};
+use fleet::{Fleet, worker_protocol};
+use handle::certificates::Issuer;
+use handle::{Handle, manager_addresses};
+use identity::Subject;
+use manager::assignments;
+use std::time::Duration;
+
+const WAIT_MS_MAX: u64 = 60_000;
+
+/// Pause before the response to a worker that polls without pause, for each of its tasks: a hundred
+/// times the cost of one task in a response.
+const BATCH_DELAY_PER_TASK: Duration = Duration::from_micros(400);
+/// Upper limit of this pause.
+const BATCH_DELAY_MAX: Duration = Duration::from_millis(100);
+/// Pause between a change of the fleet and the look at its published tasks.
+const ENDPOINTS_DELAY: Duration = Duration::from_millis(20);
+
+pub(crate) async fn register(
+    call: ApiRequest,
+    body: RegisterCall,
+) -> Result<Reply<worker_protocol::Reply>, Error> {
+    check_limits(body.worker_state.tasks.values())?;
+    let request = body.signing_request.clone();
+    let handle = call.api.handle.clone();
+    let managers = manager_addresses(&handle.status());
+    let is_unproven = check_address(
+        &body,
+        call.connected.connection.address(),
+        &managers,
+        &handle.fleet(),
+    )?;
+    // Otherwise anybody can run anything on the workers.
+    if is_unproven && handle.auth_mode() == AuthMode::Required {
+        confirm_address(&call.api, &body.machine).await?;
+    }
+    let registration = worker_protocol::Call::Register(Box::new(body));
+    let mut answer = handle.dispatch(None, registration, call.timeout()).await?;
+    if let worker_protocol::Reply::Registered {
+        worker,
+        certificate,
+        ..
+    } = &mut answer
+        && let Some(request) = request
+    {
+        *certificate = issue_certificate(&handle, *worker, &request).await;
+    }
+    reply(answer)
+}
+
+/// The certificate of a worker that has just registered. None if this manager cannot issue one now:
+/// the worker asks again.
+async fn issue_certificate(handle: &Handle, worker: WorkerId, request: &str) -> Option<String> {
+    let der = identity::request::from_pem(request).unwrap_or_default();
+    let issuer = Issuer::new(handle, handle.vault().ok()?.clone());
+    let issued = issuer.issue(Subject::Worker(worker), &der).await;
+    issued
+        .inspect_err(|error| tracing::warn!(%worker, %error, "no certificate issued"))
+        .ok()
+}
+
+pub(crate) async fn heartbeat(
+    call: ApiRequest,
+    body: HeartbeatCall,
+) -> Result<Reply<worker_protocol::Reply>, Error> {
+    check_cluster(&call)?;
+    let body = HeartbeatCall {
+        authority: proven_authority(&call, body.worker),
+        ..body
+    };
+    forward_to_leader(call, worker_protocol::Call::Heartbeat(body)).await
+}
+
+pub(crate) async fn report(
+    call: ApiRequest,
+    body: WorkerReports,
+) -> Result<Reply<worker_protocol::Reply>, Error> {
+    check_cluster(&call)?;
+    check_limits(body.reports.iter().map(|report| &report.observation))?;
+    forward_to_leader(call, worker_protocol::Call::Report(body)).await
+}
+
+/// Refuses what would grow the replicated state without a bound.
+fn check_limits<'o>(mut tasks: impl Iterator<Item = &'o Observation>) -> Result<(), Error> {
+    if tasks.all(Observation::is_within_limits) {
+        return Ok(());
+    }
+    let message = format!("a task has more than {} ports", Observation::PORTS_MAX);
+    Err(Error::new(Code::InvalidArgument, message))
+}
+
+/// Refuses a worker whose session is with another cluster. A restored cluster knows the workers of
+/// the old one and may have its addresses, but must not take them over until they register. The
+/// worker tries the next manager, because the old cluster may still run.
+fn check_cluster(call: &ApiRequest) -> Result<(), Error> {
+    let own = call.api.handle.subscribe_status().borrow().cluster_id;
+    let theirs = call.required(&CLUSTER);
+    if theirs == own {
+        return Ok(());
+    }
+    let message =
+        format!("the worker is registered with cluster {theirs}, but this is cluster {own}");
+    let hint = "the worker registers again if no manager of its cluster responds";
+    let mut error = Error::new(Code::Conflict, message).hint(hint);
+    error.retryable = true;
+    Err(error)
+}
+
+async fn forward_to_leader(
+    call: ApiRequest,
+    worker_call: worker_protocol::Call,
+) -> Result<Reply<worker_protocol::Reply>, Error> {
+    let handle = &call.api.handle;
+    reply(handle.dispatch(None, worker_call, call.timeout()).await?)
+}
+
+/// Responds when there are newer assignments than the worker
+/// has, or after `wait_ms`. If the session has ended, the response is a conflict error and the
+/// worker registers again.
+pub(crate) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAnswer>, Error> {
+    check_cluster(&call)?;
+    let (worker, epoch) = (call.required(&WORKER), call.required(&EPOCH));
+    let assignments_version = call.required(&ASSIGNMENTS_VERSION);
+    let wait = call.get(&WAIT_MS).unwrap_or(0).min(WAIT_MS_MAX);
+    let handle = &call.api.handle;
+    let mut workers = handle.subscribe_workers();
+    let status = handle.subscribe_status();
+    let mut waited = call.api.clock.sleep(Duration::from_millis(wait));
+    let at_once = {
+        let (fleet, applied) = (handle.fleet(), status.borrow().applied_index);
+        let has_changes =
+            assignments::newer_record(&fleet, applied, (worker, epoch), assignments_version)?;
+        let has_changes = has_changes.filter(|_| assignments_version > 0);
+        has_changes.map(|_| fleet.view.tasks.of_worker(worker).count())
+    };
+    if let Some(tasks) = at_once {
+        wait_for_more(&call, tasks).await?;
+    }
+    let found = loop {
+        workers.mark_unchanged();
+        let fleet = handle.fleet();
+        let applied = status.borrow().applied_index;
+        let newer = assignments::newer(&fleet, applied, (worker, epoch), assignments_version)?;
+        if let Some(newer) = newer {
+            break Some((fleet, newer));
+        }
+        tokio::select! {
+            biased; // Shutdown first, and new assignments before the timeout.
+            () = call.api.closing.cancelled() => return Err(stopping()),
+            changed = workers.changed() => changed.map_err(|_| stopping())?,
+            () = &mut waited => break None,
+        }
+    };
+    let found = match found {
+        None => None,
+        Some((fleet, mut given)) => {
+            check_incarnation(&call, &fleet, worker)?;
+            let node = status.borrow().id;
+            if given
+                .tasks
+                .iter()
+                .any(|task| task.spec.secret_names().next().is_some())
+            {
+                let vault = handle.vault()?;
+                vault
+                    .add_secrets(&fleet, (node, worker), &mut given)
+                    .await?;
+            }
+            Some(given)
+        }
+    };
+    let managers = manager_addresses(&status.borrow());
+    let trust = handle.trust();
+    reply(AssignmentsAnswer {
+        assignments: found,
+        pulls: pulls(&call, worker).await?,
+        managers,
+        auth: handle.auth_mode(),
+        authority: trust.map(|trust| trust.version()),
+    })
+}
+
+/// The images that a worker of a standby must have.
+async fn pulls(call: &ApiRequest, worker: WorkerId) -> Result<Vec<fleet::pulls::Pull>, Error> {
+    let (handle, fleet) = (&call.api.handle, call.api.handle.fleet());
+    let mut pulls = fleet.pulls(worker);
+    if !pulls.is_empty() {
+        check_incarnation(call, &fleet, worker)?;
+        if let Ok(vault) = handle.vault() {
+            let to = (handle.status().id, worker);
+            vault.add_credentials(&fleet, to, &mut pulls).await;
+        }
+    }
+    Ok(pulls)
+}
+
+/// Responds when healthy tasks behind published ports have changed, or after `wait_ms`.
+pub(crate) async fn endpoints(call: ApiRequest) -> Result<Reply<EndpointsAnswer>, Error> {
+    check_cluster(&call)?;
+    let (worker, after) = (call.required(&WORKER), call.required(&ENDPOINTS_INDEX));
+    let wait = call.get(&WAIT_MS).unwrap_or(0).min(WAIT_MS_MAX);
+    let handle = &call.api.handle;
+    handle.wait_until_loaded(call.timeout()).await?;
+    let mut fleets = handle.subscribe_fleet();
+    let mut waited = call.api.clock.sleep(Duration::from_millis(wait));
+    loop {
+        let fleet = fleets.borrow_and_update().clone();
+        if let Some(mut answer) = newer_endpoints(&call, &fleet, worker, after) {
+            if let Ok(vault) = handle.vault() {
+                let node = handle.status().id;
+                vault
+                    .add_certificates(&fleet, (node, worker), &mut answer)
+                    .await;
+            }
+            return reply(answer);
+        }
+        tokio::select! {
+            biased; // Shutdown first, and changes before the timeout.
+            () = call.api.closing.cancelled() => return Err(stopping()),
+            changed = fleets.changed() => changed.map_err(|_| stopping())?,
+            () = &mut waited => {
+                let unchanged = EndpointsAnswer { index: after, ..EndpointsAnswer::default() };
+                return reply(unchanged);
+            }
+        }
+        // One answer for all changes that follow each other.
+        call.api.clock.sleep(ENDPOINTS_DELAY).await;
+    }
+}
+
+fn newer_endpoints(
+    call: &ApiRequest,
+    fleet: &Fleet,
+    worker: WorkerId,
+    after: u64,
+) -> Option<EndpointsAnswer> {
+    let endpoints = call.api.endpoints.lock();
+    let mut endpoints = endpoints.expect("no code panics while it holds this lock");
+    endpoints.update(fleet);
+    endpoints.newer(worker, after)
+}
+
+/// Waits for further changes. A worker for which changes are available immediately is polling
+/// without pause, and each response contains all of its `tasks`. First requests, and requests that
+/// wait for changes, do not take this pause.
+async fn wait_for_more(call: &ApiRequest, tasks: usize) -> Result<(), Error> {
+    let tasks = u32::try_from(tasks).unwrap_or(u32::MAX);
+    let pause = BATCH_DELAY_PER_TASK.saturating_mul(tasks);
+    let mut pause = call.api.clock.sleep(pause.min(BATCH_DELAY_MAX));
+    tokio::select! {
+        biased; // Shutdown first.
+        () = call.api.closing.cancelled() => Err(stopping()),
+        () = &mut pause => Ok(()),
+    }
+}
+
+fn stopping() -> Error {
+    Error::new(Code::ShuttingDown, "this node is stopping").hint("use another manager")
+}

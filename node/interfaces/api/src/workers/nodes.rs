@@ -1,0 +1,218 @@
+//! Node routes: list managers and workers; drain, label and remove workers.
+
+use crate::server::lists::{has_label, page};
+use crate::server::reply::{Reply, reply};
+use crate::server::request::ApiRequest;
+use crate::services::responses::{manager_info, task_info, worker_info};
+use crate::services::{commit, not_found, read};
+use api_types::header::{ReadHeader, WriteHeader};
+use api_types::nodes::{LabelsRequest, NodeAnswer, NodeInfo, NodeRole, NodesAnswer};
+use api_types::params::{FORCE, NAME_PREFIX, NODE, OF_ROLE, WITH_LABEL};
+use api_types::services::TaskInfo;
+use base::error::{Code, Error};
+use base::types::WorkerId;
+use fleet::worker_protocol;
+use fleet::worker_protocol::LastContact;
+use fleet::{Command, Fleet};
+use handle::{Consistency, Status};
+use scheduler::model::{Availability, Worker};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) async fn list(call: ApiRequest) -> Result<Reply<NodesAnswer>, Error> {
+    let (fleet, fresh, silences) = read_with_last_contacts(&call).await?;
+    let status = call.api.handle.status();
+    let managers = status.members.iter().map(manager_info);
+    let workers = fleet.view.workers.values();
+    let workers = workers.map(|worker| silences.of_node(worker_info(&fleet, worker)));
+    let (role, label) = (call.get(&OF_ROLE), call.get(&WITH_LABEL));
+    let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
+    let has = |node: &NodeInfo, label: &String| {
+        let worker = node.worker.as_ref();
+        worker.is_some_and(|worker| has_label(&worker.labels, label))
+    };
+    let matches = |node: &NodeInfo| {
+        role.is_none_or(|role| node.role == role)
+            && node.name.starts_with(&prefix)
+            && label.as_ref().is_none_or(|label| has(node, label))
+    };
+    let nodes = managers.chain(workers).filter(matches);
+    let key = |node: &NodeInfo| [u64::from(node.role == NodeRole::Worker), node.id];
+    let (nodes, next_page) = page(&call, nodes.map(|node| (key(&node), node)))?;
+    reply(NodesAnswer {
+        nodes,
+        next_page,
+        fresh,
+    })
+}
+
+/// The worker with this name, or else the manager.
+pub(crate) async fn show(call: ApiRequest) -> Result<Reply<NodeAnswer>, Error> {
+    let name = call.required(&NODE);
+    let (fleet, fresh, silences) = read_with_last_contacts(&call).await?;
+    let status = call.api.handle.status();
+    let (node, tasks) = match fleet.worker(&name) {
+        Some(worker) => {
+            let here = fleet.view.tasks.of_worker(worker.id);
+            let here = here.filter(|task| !task.state.is_end());
+            let tasks = here.map(|task| silences.of_task(task_info(&fleet, task)));
+            let node = silences.of_node(worker_info(&fleet, worker));
+            (node, tasks.collect())
+        }
+        None => (manager(&fleet, &status, &name)?, Vec::new()),
+    };
+    reply(NodeAnswer { node, tasks, fresh })
+}
+
+/// Timeout for the leader's last contact times. The response is sent without them if they do not
+/// arrive.
+const LAST_CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Time since the leader's last contact with each worker. Only the leader knows it, in memory, so
+/// this is the leader's answer to this request. Empty if there is no leader.
+#[derive(Default)]
+pub(crate) struct LastContacts(BTreeMap<WorkerId, LastContact>);
+
+/// The fleet with the requested consistency, and the leader's last contact with each worker.
+pub(crate) async fn read_with_last_contacts(
+    call: &ApiRequest,
+) -> Result<(Arc<Fleet>, ReadHeader, LastContacts), Error> {
+    if let Consistency::Local = call.consistency()? {
+        // A local read sends no request to other nodes.
+        let (fleet, fresh) = read(call).await?;
+        return Ok((fleet, fresh, LastContacts::default()));
+    }
+    let (read, silences) = futures::future::join(read(call), LastContacts::ask(call)).await;
+    let (fleet, fresh) = read?;
+    Ok((fleet, fresh, silences))
+}
+
+impl LastContacts {
+    /// Requests the current values from the leader.
+    pub(crate) async fn ask(call: &ApiRequest) -> Self {
+        let handle = &call.api.handle;
+        if handle.status().leader_info().is_none() {
+            return LastContacts::default();
+        }
+        let asked = handle.dispatch(
+            None,
+            worker_protocol::Call::LastContacts,
+            Some(LAST_CONTACT_TIMEOUT),
+        );
+        match asked.await {
+            Ok(worker_protocol::Reply::LastContacts { workers }) => {
+                LastContacts(workers.into_iter().map(|one| (one.worker, one)).collect())
+            }
+            _ => LastContacts::default(),
+        }
+    }
+
+    /// The workers that are suspected, each with the time since its last contact.
+    pub(crate) fn silent(&self) -> BTreeMap<WorkerId, Duration> {
+        let silent = self.0.values().filter(|one| one.suspected);
+        silent
+            .map(|one| (one.worker, Duration::from_millis(one.ago_ms)))
+            .collect()
+    }
+
+    /// Adds the last contact to a worker.
+    fn of_node(&self, mut node: NodeInfo) -> NodeInfo {
+        if let (Some(worker), Some(silence)) = (&mut node.worker, self.0.get(&WorkerId(node.id))) {
+            worker.last_seen_ms_ago = Some(silence.ago_ms);
+            worker.suspected = silence.suspected;
+        }
+        node
+    }
+
+    /// Adds the time without contact to a task whose node is suspected.
+    pub(crate) fn of_task(&self, mut task: TaskInfo) -> TaskInfo {
+        let silence = task.node_id.and_then(|node| self.0.get(&node));
+        let silence = silence.filter(|one| one.suspected && !task.state.is_end());
+        task.node_last_seen_ms_ago = silence.map(|one| one.ago_ms);
+        task
+    }
+}
+
+/// The manager with this name.
+fn manager(fleet: &Fleet, status: &Status, name: &str) -> Result<NodeInfo, Error> {
+    let mut members = status.members.iter();
+    let found = members.find(|one| one.member.name == name);
+    found.map(manager_info).ok_or_else(|| {
+        let members = status.members.iter().map(|one| one.member.name.as_str());
+        let workers = fleet.view.workers.values();
+        not_found("node", name, members.chain(workers.map(|one| &*one.name)))
+    })
+}
+
+/// The worker with this name. If a manager has the name, the error says so.
+pub(crate) fn worker<'a>(
+    fleet: &'a Fleet,
+    status: &Status,
+    name: &str,
+) -> Result<&'a Worker, Error> {
+    fleet.worker(name).ok_or_else(|| {
+        let mut members = status.members.iter();
+        if members.any(|one| one.member.name == name) {
+            return Error::new(Code::Conflict, format!("{name} is a manager, not a worker"))
+                .hint("use `seaworthy cluster members` for managers");
+        }
+        let workers = fleet.view.workers.values();
+        not_found("worker", name, workers.map(|one| one.name.as_str()))
+    })
+}
+
+pub(crate) async fn remove(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+    let name = worker_from_path(&call).await?;
+    let force = call.flag(&FORCE);
+    commit_command(&call, Command::WorkerRemove { name, force }).await
+}
+
+pub(crate) async fn drain(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+    set(call, Some(Availability::Drain), BTreeMap::new()).await
+}
+
+pub(crate) async fn activate(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+    set(call, Some(Availability::Active), BTreeMap::new()).await
+}
+
+pub(crate) async fn label(
+    call: ApiRequest,
+    body: LabelsRequest,
+) -> Result<Reply<WriteHeader>, Error> {
+    set(call, None, body.labels).await
+}
+
+async fn set(
+    call: ApiRequest,
+    availability: Option<Availability>,
+    labels: BTreeMap<String, Option<String>>,
+) -> Result<Reply<WriteHeader>, Error> {
+    let name = worker_from_path(&call).await?;
+    let command = Command::WorkerSet {
+        name,
+        availability,
+        labels,
+    };
+    commit_command(&call, command).await
+}
+
+/// The worker's name from the path, unless it names a manager. This node may not have applied the
+/// worker's registration yet, so an unknown name is no error here.
+async fn worker_from_path(call: &ApiRequest) -> Result<String, Error> {
+    let name = call.required(&NODE);
+    let (fleet, status) = (call.api.handle.fleet(), call.api.handle.status());
+    match worker(&fleet, &status, &name) {
+        Err(error) if error.code == Code::Conflict => Err(error),
+        _ => Ok(name),
+    }
+}
+
+/// Commits a command without a result of its own.
+pub(crate) async fn commit_command(
+    call: &ApiRequest,
+    command: Command,
+) -> Result<Reply<WriteHeader>, Error> {
+    let (_, place) = commit(call, &command).await?;
+    reply(place)
+}

@@ -1,0 +1,229 @@
+//! `context`: names for clusters, with their endpoints and credentials, as `kubectl` has them. Also
+//! selects the cluster of every other command.
+//!
+//! The contexts are in one file, which only the user can read because it has API keys.
+
+use crate::access::args::Contexts as Verb;
+use crate::args::{ENDPOINTS, Global, Output};
+use crate::context::{CommandOutput, Context, HostCommand};
+use crate::exit::{Error, Exit};
+use crate::table;
+use base::config::TokenText;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::collections::BTreeMap;
+
+/// The file with the contexts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Contexts {
+    /// The context of commands that name none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    current: Option<String>,
+    #[serde(default)]
+    clusters: BTreeMap<String, Cluster>,
+}
+
+/// Where a cluster is, and how a caller proves who it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Cluster {
+    pub(crate) endpoints: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) api_key: Option<TokenText>,
+    /// Path of a file from `key certificate`. It is used if there is no API key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) certificate: Option<String>,
+    /// Fingerprint of the cluster's certificate authority; TLS is used with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) authority: Option<String>,
+}
+
+/// The cluster of a command: of `--context`, of the endpoints in flags or variables, or of the
+/// current context. The credentials of a context are never sent to other endpoints, and those in
+/// variables never to the cluster of `--context`.
+pub(crate) fn select(global: &Global, context: &Context) -> Result<Cluster, Error> {
+    let variable = |name: &str| variable(context, name);
+    let api_key = variable("SEAWORTHY_API_KEY").map(|key| TokenText(key.to_owned()));
+    // A context is also used in other directories.
+    let absolute = |path: &str| {
+        std::path::absolute(path)
+            .map_or_else(|_| path.to_owned(), |path| path.display().to_string())
+    };
+    let certificate = variable("SEAWORTHY_CERTIFICATE").map(absolute);
+    let given = Cluster {
+        endpoints: match global.endpoints.is_empty() {
+            true => split(variable("SEAWORTHY_ENDPOINTS").unwrap_or_default()),
+            false => global.endpoints.clone(),
+        },
+        api_key,
+        certificate,
+        authority: variable("SEAWORTHY_AUTHORITY").map(str::to_owned),
+    };
+    if global.context.is_none() && !given.endpoints.is_empty() {
+        return Ok(given);
+    }
+    if global.context.is_some() && !global.endpoints.is_empty() {
+        let message = "--context and --endpoints both select a cluster";
+        return Err(Error::usage(message, "use only one of them"));
+    }
+    let contexts = load(context)?;
+    let Some(name) = global.context.as_ref().or(contexts.current.as_ref()) else {
+        let endpoints = split(ENDPOINTS);
+        return Ok(Cluster { endpoints, ..given });
+    };
+    let named = contexts.find(name)?.clone();
+    if global.context.is_some() {
+        return Ok(named);
+    }
+    Ok(Cluster {
+        endpoints: named.endpoints,
+        api_key: given
+            .api_key
+            .or(named.api_key.filter(|_| given.certificate.is_none())),
+        certificate: given.certificate.or(named.certificate),
+        authority: given.authority.or(named.authority),
+    })
+}
+
+pub(crate) async fn run(
+    verb: Verb,
+    global: &Global,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let mut contexts = load(context)?;
+    let text = match verb {
+        Verb::Set { name } => {
+            let cluster = select(global, context)?;
+            let text = format!("context {name} saved and selected\n");
+            contexts.clusters.insert(name.clone(), cluster);
+            contexts.current = Some(name);
+            text
+        }
+        Verb::Use { name } => {
+            contexts.find(&name)?;
+            let text = format!("context {name} selected\n");
+            contexts.current = Some(name);
+            text
+        }
+        Verb::Rm { name } => {
+            contexts.find(&name)?;
+            contexts.clusters.remove(&name);
+            contexts.current = contexts.current.filter(|current| *current != name);
+            format!("context {name} removed\n")
+        }
+        Verb::Ls => {
+            context.print(output, &contexts.list())?;
+            return Ok(Exit::Ok);
+        }
+    };
+    save(&contexts, context).await?;
+    let json = json!({ "current": contexts.current });
+    context.print(output, &CommandOutput { json, text })?;
+    Ok(Exit::Ok)
+}
+
+impl Contexts {
+    fn find(&self, name: &str) -> Result<&Cluster, Error> {
+        self.clusters.get(name).ok_or_else(|| {
+            let message = format!("there is no context {name}");
+            Error::usage(message, "list them with `seaworthy context ls`")
+        })
+    }
+
+    /// All contexts, without their API keys.
+    fn list(&self) -> CommandOutput {
+        let is_current = |name: &String| self.current.as_ref() == Some(name);
+        let rows = self.clusters.iter().map(|(name, cluster)| {
+            let mark = if is_current(name) { "*" } else { "" };
+            let tls = if cluster.authority.is_some() || cluster.certificate.is_some() {
+                "yes"
+            } else {
+                "no"
+            };
+            let endpoints = cluster.endpoints.join(",");
+            vec![mark.to_owned(), name.clone(), endpoints, tls.to_owned()]
+        });
+        let text = table::table(&["current", "name", "endpoints", "tls"], rows);
+        let clusters = self.clusters.iter().map(|(name, cluster)| {
+            json!({
+                "name": name,
+                "current": is_current(name),
+                "endpoints": cluster.endpoints,
+                "authority": cluster.authority,
+                "certificate": cluster.certificate,
+            })
+        });
+        let json = json!({ "contexts": clusters.collect::<Vec<_>>() });
+        CommandOutput { json, text }
+    }
+}
+
+/// A variable that is set and not empty.
+fn variable<'a>(context: &'a Context, name: &str) -> Option<&'a str> {
+    let text = context.variables.get(name)?.trim();
+    (!text.is_empty()).then_some(text)
+}
+
+fn split(urls: &str) -> Vec<String> {
+    let urls = urls.split(',').filter(|url| !url.is_empty());
+    urls.map(str::to_owned).collect()
+}
+
+/// Where the contexts are; none without a home directory.
+fn path(context: &Context) -> Option<String> {
+    let directory = match variable(context, "XDG_CONFIG_HOME") {
+        Some(directory) => directory.to_owned(),
+        None => format!("{}/.config", variable(context, "HOME")?),
+    };
+    Some(format!("{directory}/seaworthy/contexts.toml"))
+}
+
+fn load(context: &Context) -> Result<Contexts, Error> {
+    let Some(path) = path(context) else {
+        return Ok(Contexts::default());
+    };
+    let Some(bytes) = context.read_if_exists(&path)? else {
+        return Ok(Contexts::default());
+    };
+    // The whole error would show a line of the file, perhaps the one with an API key.
+    toml::from_slice(&bytes).map_err(|error| {
+        let message = format!("cannot read {path}: {}", error.message());
+        Error::local(message, "correct the file, or remove it")
+    })
+}
+
+async fn save(contexts: &Contexts, context: &Context) -> Result<(), Error> {
+    let path = path(context);
+    let path = path.ok_or_else(|| Error::local("there is no home directory", "set HOME"))?;
+    let text = toml::to_string(contexts)
+        .map_err(|error| Error::local(format!("cannot write {path}: {error}"), ""))?;
+    let text = TokenText(text);
+    let saving = context.host(HostCommand::SavePrivate { path, text });
+    saving.await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_has_one_table_per_cluster() {
+        let cluster = Cluster {
+            endpoints: vec!["http://a:1".to_owned()],
+            api_key: Some(TokenText("swk-1-2".to_owned())),
+            certificate: Some("/certificates/ann.pem".to_owned()),
+            authority: None,
+        };
+        let contexts = Contexts {
+            current: Some("prod".to_owned()),
+            clusters: [("prod".to_owned(), cluster)].into(),
+        };
+        let text = toml::to_string(&contexts).unwrap();
+        assert!(text.contains("[clusters.prod]"), "{text}");
+        assert_eq!(toml::from_str::<Contexts>(&text).unwrap(), contexts);
+        let shown = contexts.list();
+        assert!(!format!("{}{}", shown.text, shown.json).contains("swk-"));
+    }
+}

@@ -1,0 +1,110 @@
+//! `cluster token`: creates, lists and revokes join tokens for workers and managers.
+
+use crate::access::args::Token;
+use crate::context::{CommandOutput, Context};
+use crate::exit::Error;
+use crate::remote::Remote;
+use crate::services::spec_flags::to_millis;
+use crate::table;
+use api_types::Call;
+use api_types::operations::{CreateToken, ListTokens, RevokeToken};
+use api_types::params::TOKEN;
+use api_types::tokens::TokenRequest;
+use fleet::TokenRole;
+use serde_json::Value;
+
+/// Default time to live of a token, milliseconds: 24 hours.
+const TTL_MS: u64 = 24 * 3_600_000;
+
+/// Runs a subcommand of `cluster token`; without one, creates a token for workers.
+pub(crate) async fn run(
+    verb: Option<Token>,
+    remote: &Remote,
+    context: &Context,
+) -> Result<CommandOutput, Error> {
+    match verb {
+        None => create(TokenRole::Worker, TTL_MS, remote).await,
+        Some(Token::Create { role, ttl }) => {
+            let role = match role.as_str() {
+                "manager" => TokenRole::Manager,
+                _ => TokenRole::Worker,
+            };
+            create(role, to_millis(ttl), remote).await
+        }
+        Some(Token::Ls) => list(remote, context).await,
+        Some(Token::Rm { id }) => {
+            let json = remote
+                .send(Call::<RevokeToken>::new().with(&TOKEN, id))
+                .await?;
+            let text = format!("token {id} revoked; nodes that joined with it stay\n");
+            Ok(CommandOutput { json, text })
+        }
+    }
+}
+
+async fn create(role: TokenRole, ttl_ms: u64, remote: &Remote) -> Result<CommandOutput, Error> {
+    let ttl_ms = Some(ttl_ms);
+    let call = Call::<CreateToken>::new().body(&TokenRequest { role, ttl_ms });
+    let (made, json) = remote.call(call).await?;
+    let how = match role {
+        TokenRole::Worker => format!(
+            "seaworthy worker start --name NAME --data-dir DIR --listen HOST:PORT \\\n    \
+             --join {} \\\n    --token {}",
+            remote.endpoints.join(","),
+            made.token
+        ),
+        TokenRole::Manager => manager_start_command(&made.token, remote).await,
+    };
+    let text = format!(
+        "{}\n\ntoken {} is valid until {} and is not shown again. To start a {} with it:\n  {how}\n",
+        made.token,
+        made.id,
+        table::time(made.expires_ms),
+        role.word(),
+    );
+    Ok(CommandOutput { json, text })
+}
+
+/// The command that starts a manager with `token`. Unknown values are left as placeholders: the
+/// token exists already, so this must not fail.
+async fn manager_start_command(token: &str, remote: &Remote) -> String {
+    let (_, members) = remote.members().await.unwrap_or_default();
+    let member = |one: &Value| {
+        let field = |key| table::field(one, key);
+        let (name, peer, http) = (field("name"), field("peer"), field("http"));
+        format!("--member {name}={peer}/{http}")
+    };
+    let mut known: Vec<String> = members.iter().map(member).collect();
+    if known.is_empty() {
+        known.push("--member NAME=PEER/HTTP".to_owned());
+    }
+    format!(
+        "seaworthy server --name NAME --data-dir DIR --http HOST:PORT --peer HOST:PORT \\\n    \
+         --join {} \\\n    --token {token}\n\
+         Use the same profile as the other managers, such as --set profile=lan (default: edge). The new\n\
+         manager becomes a voter when it has caught up; to check, run: seaworthy cluster members",
+        known.join(" ")
+    )
+}
+
+async fn list(remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
+    let (answer, json) = remote.list(Call::<ListTokens>::new()).await?;
+    let now_ms = context.env.clock.wall_ms();
+    let rows = answer.tokens.iter().map(|one| {
+        let state = if one.expires_ms <= now_ms {
+            "expired"
+        } else {
+            "valid"
+        };
+        vec![
+            one.id.to_string(),
+            one.role.word().to_owned(),
+            state.to_owned(),
+            table::time(one.expires_ms),
+            one.used.to_string(),
+            table::time(one.created_ms),
+        ]
+    });
+    let text = table::table(&["id", "role", "state", "expires", "used", "created"], rows);
+    Ok(CommandOutput { json, text })
+}

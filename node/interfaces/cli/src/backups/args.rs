@@ -1,0 +1,200 @@
+//! The command line of backups.
+
+use crate::args::nonzero_duration;
+use crate::services::spec_flags::to_millis;
+use base::types::ClusterId;
+use clap::{Args, Subcommand};
+use std::time::Duration;
+
+const CREATE_HELP: &str = "\
+Examples:
+  seaworthy backup create --storage /mnt/backups
+  seaworthy backup create --storage s3://my-bucket/seaworthy --keep 28 --tag before-upgrade
+  seaworthy backup create --storage /mnt/backups --exclude-topic logs
+
+The backup is taken while the cluster works, with all topics, and verified after it was stored. For
+S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, for other providers,
+AWS_ENDPOINT_URL. For a schedule, run this command from a systemd timer or cron.";
+
+const RESTORE_HELP: &str = "\
+Example:
+  seaworthy backup restore --storage /mnt/backups --config node.toml --recovery-key-file key.txt
+
+This creates a new cluster with one voter, this machine, in the empty data directory of node.toml.
+Start it, then start the other managers in its configuration with empty data directories: they copy
+the state and become voters. Managers of the old cluster are refused. Its workers keep their tasks,
+and are refused until `seaworthy backup adopt --yes`. This machine needs space for all topics.";
+
+const ARCHIVE_HELP: &str = "\
+Examples:
+  seaworthy backup archive --storage /mnt/backups
+  seaworthy backup restore --storage /mnt/backups --config node.toml --to-time 2026-12-24T18:30:00Z
+
+This runs until it is stopped, for example as a systemd service. It continues where the archived
+log ends. It creates a backup if there is none, or if the managers have already removed the next
+entries. A restore applies the archived log after the backup. The log has no records of topics.";
+
+const ADOPT_HELP: &str = "\
+After a restore, the workers of the old cluster keep their tasks but are refused. This command asks
+them for their tasks and shows which ones continue. With --yes it lets them register. Tasks that
+were created after the backup are unknown to this cluster, and stop. Until then, no old worker is
+marked down, and the tasks of lost machines are not replaced.";
+
+/// A time in UTC, in milliseconds since the Unix epoch.
+fn utc(text: &str) -> Result<u64, String> {
+    let parsed = humantime::parse_rfc3339_weak(text);
+    let parsed =
+        parsed.map_err(|_| "use a time in UTC, such as 2026-12-24T18:30:00Z".to_owned())?;
+    let since = parsed.duration_since(std::time::UNIX_EPOCH);
+    let since = since.map_err(|_| "use a time after 1970".to_owned())?;
+    Ok(to_millis(since))
+}
+
+fn cluster_id(text: &str) -> Result<ClusterId, String> {
+    let parsed = u64::from_str_radix(text, 16).map(ClusterId);
+    parsed.map_err(|_| "use the id of a cluster, up to 16 hex digits".to_owned())
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum Backup {
+    /// Create a backup of the cluster
+    #[command(after_help = CREATE_HELP)]
+    Create {
+        #[command(flatten)]
+        place: StorageArgs,
+        /// Afterwards remove the oldest backups of this cluster, except this many
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+        keep: Option<u32>,
+        /// Take the snapshot on this manager [default: the most up-to-date follower]
+        #[arg(long, value_name = "NAME")]
+        node: Option<String>,
+        /// A word to recognize the backup by
+        #[arg(long, value_name = "TAG")]
+        tag: Option<String>,
+        /// Create the backup although it cannot contain the values of secrets
+        #[arg(long)]
+        without_secrets: bool,
+        #[command(flatten)]
+        topics: TopicChoice,
+    },
+    /// Store the log next to the backups, so that a restore loses only seconds
+    #[command(after_help = ARCHIVE_HELP)]
+    Archive {
+        #[command(flatten)]
+        place: StorageArgs,
+        /// Upload interval; a restore loses at most this much
+        #[arg(long, value_name = "TIME", default_value = "2s", value_parser = nonzero_duration)]
+        interval: Duration,
+        /// Store what is new, then end
+        #[arg(long)]
+        once: bool,
+        /// Create backups although they cannot contain the values of secrets
+        #[arg(long)]
+        without_secrets: bool,
+        #[command(flatten)]
+        topics: TopicChoice,
+    },
+    /// List backups
+    #[command(visible_alias = "list")]
+    Ls {
+        #[command(flatten)]
+        place: StorageArgs,
+    },
+    /// Download a backup and the archived log after it, and verify every byte; exit code 7 for
+    /// damage or a gap
+    Verify {
+        /// Name of the backup [default: the newest one]
+        name: Option<String>,
+        #[command(flatten)]
+        place: StorageArgs,
+    },
+    /// Create a new cluster from a backup
+    #[command(after_help = RESTORE_HELP)]
+    Restore {
+        /// Name of the backup [default: the newest one]
+        name: Option<String>,
+        #[command(flatten)]
+        place: StorageArgs,
+        /// Configuration file of the first manager [env: SEAWORTHY_CONFIG]
+        #[arg(long, short, value_name = "FILE")]
+        config: Option<String>,
+        #[command(flatten)]
+        key: KeySource,
+        /// Accept the workers of the old cluster at once, as `backup adopt` does
+        #[arg(long)]
+        adopt_workers: bool,
+        /// End with this entry of the log [default: the last archived one]
+        #[arg(long, value_name = "INDEX")]
+        to_entry: Option<u64>,
+        /// End with the last entry before this time, such as 2026-12-24T18:30:00Z
+        #[arg(long, value_name = "TIME", value_parser = utc)]
+        to_time: Option<u64>,
+        #[command(flatten)]
+        topics: TopicChoice,
+    },
+    /// Restore a backup to a temporary cluster on this machine, check it, and report how long that
+    /// took and how much would be lost; exit code 7 if the check fails
+    Drill {
+        /// Name of the backup [default: the newest one]
+        name: Option<String>,
+        #[command(flatten)]
+        place: StorageArgs,
+        #[command(flatten)]
+        key: KeySource,
+        #[command(flatten)]
+        topics: TopicChoice,
+    },
+    /// Create the recovery key, which opens the secrets in backups, and show it once
+    Key {
+        /// Replace the existing key; older backups still need it
+        #[arg(long)]
+        replace: bool,
+    },
+    /// Accept the workers of the clusters from which this one was restored
+    #[command(after_help = ADOPT_HELP)]
+    Adopt {
+        /// Also accept the workers of this cluster, which was restored from the same backup before
+        #[arg(long, value_name = "CLUSTER", value_parser = cluster_id)]
+        from: Option<ClusterId>,
+        /// Accept them; without this, only show what happens to their tasks
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// Where backups are.
+#[derive(Clone, Debug, Args)]
+pub struct StorageArgs {
+    /// Directory, or s3://BUCKET/PREFIX [env: SEAWORTHY_BACKUP_STORAGE]
+    #[arg(long, value_name = "DIR|URL")]
+    pub storage: Option<String>,
+    /// Directory for a temporary copy of the backup [env: TMPDIR] [default: /tmp]
+    #[arg(long, value_name = "DIR")]
+    pub temp_dir: Option<String>,
+}
+
+/// The topics whose records are copied. Others are empty after a restore.
+#[derive(Clone, Debug, Args)]
+pub struct TopicChoice {
+    /// Only the records of this topic; repeat for several [default: all topics]
+    #[arg(long = "topic", value_name = "NAME")]
+    pub topics: Vec<String>,
+    /// Leave out the records of this topic; repeat for several
+    #[arg(long = "exclude-topic", value_name = "NAME")]
+    pub excluded: Vec<String>,
+    /// Leave out the records of all topics, and the offsets of consumer groups
+    #[arg(long, conflicts_with_all = ["topics", "excluded"])]
+    pub without_topics: bool,
+}
+
+/// Where the recovery key comes from.
+#[derive(Clone, Debug, Args)]
+pub struct KeySource {
+    /// File with the recovery key; - for standard input [env: SEAWORTHY_RECOVERY_KEY, the key
+    /// itself]
+    #[arg(long, value_name = "FILE", conflicts_with = "without_secrets")]
+    pub recovery_key_file: Option<String>,
+    /// Continue without the recovery key: the values of all secrets are lost
+    #[arg(long)]
+    pub without_secrets: bool,
+}

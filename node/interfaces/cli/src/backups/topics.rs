@@ -1,0 +1,386 @@
+//! The topics of `backup`: copies partitions from their leaders to the storage, and verifies them.
+//! `docs/internals/decisions/topics-in-backups.md` has the reasons.
+
+use crate::backups::args::TopicChoice;
+use crate::backups::local;
+use crate::exit::Error;
+use crate::remote::Remote;
+use crate::table;
+use api_types::Call;
+use api_types::backup::{BackupPartition, BackupRecords};
+use api_types::operations::{ReadBackupCheckpoint, ReadBackupRecords};
+use api_types::params::{BACKUP_OFFSET, PARTITION, TOPIC};
+use backup::topics::{
+    OBJECT_BYTES, PartitionWriter, StoredPartition, StoredTopics, Topics, remove_unused,
+};
+use backup::{Manifest, Storage};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use fleet::streams::OFFSETS;
+use futures::{StreamExt, TryStreamExt};
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use stream::backup::{Checkpoint, CompactionBounds};
+use stream::compaction::Compaction;
+
+/// Checkpoints that are requested at the same time.
+const CHECKPOINTS_MAX: usize = 32;
+/// How often all checkpoints are taken if transactions commit between them.
+const ROUNDS_MAX: u32 = 3;
+/// Partitions that are copied at the same time. Each has an object in memory.
+const COPIES_MAX: usize = 3;
+/// How often a partition is read while it waits for its copy. Its leader then begins no compaction
+/// for a minute.
+const RENEW_INTERVAL: Duration = Duration::from_secs(20);
+/// Timeout of a request, at least: long enough for the election of another leader.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// A partition is given up after so many responses that could not be used, with this pause.
+const RETRIES_MAX: u32 = 30;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+impl TopicChoice {
+    pub(crate) fn includes(&self, topic: &str) -> bool {
+        let is_in = |names: &[String]| names.iter().any(|name| name == topic);
+        let is_chosen = self.topics.is_empty() || is_in(&self.topics) || topic == OFFSETS;
+        !self.without_topics && is_chosen && !is_in(&self.excluded)
+    }
+
+    /// Refuses a chosen topic that is not among `known`, which are those of `owner`.
+    pub(crate) fn check(&self, known: &BTreeSet<&str>, owner: &str) -> Result<(), Error> {
+        match self.topics.iter().find(|name| !known.contains(&***name)) {
+            Some(name) => Err(Error::usage(
+                format!("{owner} has no topic {name}"),
+                "check the value of --topic",
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Stores the chosen `partitions`, and adds them to the manifest.
+pub(crate) async fn store(
+    remote: &Remote,
+    storage: &Storage,
+    manifest: &mut Manifest,
+    partitions: &[BackupPartition],
+    choice: &TopicChoice,
+) -> Result<(), Error> {
+    let names: BTreeSet<&str> = partitions.iter().map(|one| &*one.topic).collect();
+    choice.check(&names, "the cluster")?;
+    if partitions.is_empty() {
+        return Ok(());
+    }
+    // It changes the name.
+    manifest.topics = Some(Topics::default());
+    let name = manifest.object_name();
+    let chosen = partitions.iter().filter(|one| choice.includes(&one.topic));
+    let sources = chosen.map(|partition| {
+        let mut remote = remote.starting_with(partition.leader_http.as_deref());
+        remote.timeout = remote.timeout.max(REQUEST_TIMEOUT);
+        Source { remote, partition }
+    });
+    let sources: Vec<Source<'_>> = sources.collect();
+    let mut stored = match copy_all(&sources, (storage, &name)).await {
+        Ok(stored) => stored,
+        Err(error) => {
+            // If that fails too, `--keep` removes them later.
+            drop(remove_unused(storage, |of| of == manifest.position()).await);
+            return Err(error);
+        }
+    };
+    stored.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
+    let is_left_out = |name: &&str| !stored.iter().any(|one| one.topic == **name);
+    let left_out = names.into_iter().filter(is_left_out).map(str::to_owned);
+    manifest.topics = Some(Topics {
+        left_out: left_out.collect(),
+        partitions: stored,
+    });
+    // Another command with `--keep` takes them for leftovers if its backup is newer.
+    let stored = StoredTopics::list(storage, manifest).await.map_err(local)?;
+    stored.check_complete().map_err(local)
+}
+
+async fn copy_all(
+    sources: &[Source<'_>],
+    backup: (&Storage, &str),
+) -> Result<Vec<StoredPartition>, Error> {
+    // The coordinator delays markers for a moment. That can be too short, or it can change.
+    let mut rounds = 1;
+    let (mut taken, coordinator) = loop {
+        let taken = take_checkpoints(sources).await?;
+        let first = taken
+            .first()
+            .filter(|(one, _)| one.partition.topic == OFFSETS);
+        let coordinator = first.map(|(_, one)| one.clone()).unwrap_or_default();
+        let mut checkpoints = taken.iter().map(|(_, one)| one);
+        if rounds == ROUNDS_MAX || !checkpoints.any(|one| one.has_later_commits(&coordinator)) {
+            break (taken, coordinator);
+        }
+        rounds += 1;
+    };
+    // Compacted partitions first: their checkpoints expire.
+    taken.sort_by_key(|(_, checkpoint)| checkpoint.partition.compaction.end == 0);
+    let begun = &AtomicUsize::new(0);
+    let (mut copying, mut queue) = (Vec::new(), Vec::new());
+    for (source, checkpoint) in taken {
+        queue.push(source);
+        let coordinator = &coordinator;
+        copying.push(async move {
+            begun.fetch_add(1, Ordering::Relaxed);
+            source.copy(checkpoint, coordinator, backup).await
+        });
+    }
+    let copying = futures::stream::iter(copying).buffer_unordered(COPIES_MAX);
+    let stored: Vec<Option<StoredPartition>> = tokio::select! {
+        biased; // The same order in each simulation.
+        stored = copying.try_collect() => stored?,
+        never = delay_compaction(&queue, begun) => match never {},
+    };
+    Ok(stored.into_iter().flatten().collect())
+}
+
+/// Keeps the checkpoints of the partitions valid that wait for their copy: all but the first
+/// `begun` of `queue`. A later checkpoint could have commits that the other partitions lack.
+async fn delay_compaction(queue: &[&Source<'_>], begun: &AtomicUsize) -> Infallible {
+    while let Some(next) = queue.get(begun.load(Ordering::Relaxed)) {
+        next.remote.clock.sleep(RENEW_INTERVAL).await;
+        let mut reading = Vec::new();
+        for source in &queue[begun.load(Ordering::Relaxed)..] {
+            if source.partition.topic != OFFSETS {
+                // No records are there. Errors are left to the copy.
+                reading.push(source.read(i64::MAX));
+            }
+        }
+        let mut reading = futures::stream::iter(reading).buffer_unordered(CHECKPOINTS_MAX);
+        while reading.next().await.is_some() {}
+    }
+    std::future::pending().await
+}
+
+async fn take_checkpoints<'s, 'a>(
+    sources: &'s [Source<'a>],
+) -> Result<Vec<(&'s Source<'a>, Checkpoint)>, Error> {
+    // First the committed offsets and transactions: the partitions then have all their records.
+    let mut taken = Vec::new();
+    for is_offsets in [true, false] {
+        let mut taking = Vec::new();
+        for source in sources {
+            if (source.partition.topic == OFFSETS) == is_offsets {
+                taking.push(async move { Ok::<_, Error>((source, source.checkpoint().await?)) });
+            }
+        }
+        let mut taking = futures::stream::iter(taking).buffer_unordered(CHECKPOINTS_MAX);
+        while let Some((source, checkpoint)) = taking.try_next().await? {
+            taken.extend(checkpoint.map(|checkpoint| (source, checkpoint)));
+        }
+    }
+    Ok(taken)
+}
+
+/// A partition in the cluster. Its methods return none if its topic was removed.
+struct Source<'a> {
+    /// Tries its leader first.
+    remote: Remote,
+    partition: &'a BackupPartition,
+}
+
+impl Source<'_> {
+    async fn checkpoint(&self) -> Result<Option<Checkpoint>, Error> {
+        let call = Call::<ReadBackupCheckpoint>::new()
+            .with(&TOPIC, self.partition.topic.clone())
+            .with(&PARTITION, u64::from(self.partition.partition));
+        let answer = self.remote.call(call).await;
+        let Some(data) = answer.map_err(|error| self.failed(error))?.0.data else {
+            return Ok(None);
+        };
+        let data = STANDARD.decode(data).map_err(|error| self.failed(error))?;
+        let checkpoint = Checkpoint::from_bytes(&data).map_err(|error| self.failed(error))?;
+        Ok((checkpoint.group == self.partition.group).then_some(checkpoint))
+    }
+
+    async fn read(&self, offset: i64) -> Result<Option<BackupRecords>, Error> {
+        let call = Call::<ReadBackupRecords>::new()
+            .with(&TOPIC, self.partition.topic.clone())
+            .with(&PARTITION, u64::from(self.partition.partition))
+            .with(&BACKUP_OFFSET, offset.unsigned_abs());
+        let answer = self.remote.call(call).await;
+        let (read, _) = answer.map_err(|error| self.failed(error))?;
+        Ok((read.group == Some(self.partition.group)).then_some(read))
+    }
+
+    /// Stores the records before `checkpoint`. Begins again if retention or compaction has changed
+    /// them meanwhile.
+    async fn copy(
+        &self,
+        mut checkpoint: Checkpoint,
+        coordinator: &Checkpoint,
+        backup: (&Storage, &str),
+    ) -> Result<Option<StoredPartition>, Error> {
+        let place = (&*self.partition.topic, self.partition.partition);
+        let begin = |checkpoint: &Checkpoint| {
+            PartitionWriter::new(backup, place, checkpoint.clone(), OBJECT_BYTES)
+        };
+        let (mut writer, mut retries) = (begin(&checkpoint), 0);
+        while let Some(offset) = writer.wanted() {
+            let Some(read) = self.read(offset).await? else {
+                return Ok(None);
+            };
+            let is_overtaken = read.start_offset >= checkpoint.partition.end;
+            if is_overtaken || !checkpoint.fits(bounds(&read)) {
+                let why = match is_overtaken {
+                    true => "retention removes its records faster than they are copied",
+                    false => "compaction changes it while it is copied",
+                };
+                self.pause(&mut retries, why).await?;
+                let Some(newer) = self.checkpoint().await? else {
+                    return Ok(None);
+                };
+                checkpoint = newer;
+                writer = begin(&checkpoint);
+            } else if !read.data.is_empty() {
+                let batches = STANDARD.decode(read.data);
+                let batches = batches.map_err(|error| self.failed(error))?;
+                writer.add(&batches).await.map_err(local)?;
+            } else if read.start_offset > offset {
+                checkpoint.advance_start(read.start_offset);
+                writer = begin(&checkpoint);
+            } else {
+                // The leader has applied a batch, but has no space to write it.
+                let why = format!("its leader returns no records at offset {offset}");
+                self.pause(&mut retries, &why).await?;
+            }
+        }
+        let mut stored = writer.finish().await.map_err(local)?;
+        stored.has_later_commits = checkpoint.has_later_commits(coordinator);
+        Ok(Some(stored))
+    }
+
+    async fn pause(&self, retries: &mut u32, why: &str) -> Result<(), Error> {
+        *retries += 1;
+        if *retries > RETRIES_MAX {
+            return Err(self.failed(why));
+        }
+        self.remote.clock.sleep(RETRY_PAUSE).await;
+        Ok(())
+    }
+
+    fn failed(&self, why: impl std::fmt::Display) -> Error {
+        let (topic, number) = (&self.partition.topic, self.partition.partition);
+        Error::Partition {
+            message: format!("no backup was created: partition {number} of topic {topic}: {why}"),
+            hint: format!(
+                "for a backup without it, use --exclude-topic {topic} or --without-topics"
+            ),
+        }
+    }
+}
+
+fn bounds(read: &BackupRecords) -> CompactionBounds {
+    CompactionBounds {
+        done_end: read.compacted_offset_min,
+        wanted: Compaction {
+            end: read.compacted_offset_max,
+            tombstones_end: read.tombstones_offset_max,
+        },
+    }
+}
+
+/// The chosen partitions of a backup, for a restore. They are not downloaded yet.
+pub(crate) async fn find(
+    storage: &Storage,
+    manifest: &Manifest,
+    choice: &TopicChoice,
+) -> Result<StoredTopics, Error> {
+    let mut topics = StoredTopics::list(storage, manifest).await.map_err(local)?;
+    choice.check(&names(&topics.partitions), "the backup")?;
+    topics.partitions.retain(|one| choice.includes(&one.topic));
+    let hint = "name an older backup, or leave the topic out with --exclude-topic";
+    let checked = topics.check_complete();
+    checked.map_err(|error| Error::local(error.to_string(), hint))?;
+    Ok(topics)
+}
+
+/// Downloads and verifies all partitions of a backup. Returns an error for each damaged one.
+pub(crate) async fn verify(storage: &Storage, manifest: &Manifest) -> Result<Vec<String>, Error> {
+    let topics = StoredTopics::list(storage, manifest).await.map_err(local)?;
+    let mut damaged = Vec::new();
+    for partition in &topics.partitions {
+        let mut reader = topics.reader(partition);
+        loop {
+            match reader.next_part().await {
+                Ok(Some(_)) => continue,
+                Ok(None) => {}
+                Err(error @ backup::Error::Damaged { .. }) => damaged.push(error.to_string()),
+                Err(error) => return Err(local(error)),
+            }
+            break;
+        }
+    }
+    Ok(damaged)
+}
+
+fn names(partitions: &[StoredPartition]) -> BTreeSet<&str> {
+    let names = partitions.iter().map(|one| &*one.topic);
+    names.filter(|name| *name != OFFSETS).collect()
+}
+
+/// A line that names the topics whose transactions a restore may have in part; empty if none.
+pub(crate) fn transactions_warning(manifest: &Manifest) -> String {
+    let all = manifest.topics.iter().flat_map(|topics| &topics.partitions);
+    let later = all.filter(|one| one.has_later_commits);
+    let names: BTreeSet<&str> = later.map(|one| &*one.topic).collect();
+    if names.is_empty() {
+        return String::new();
+    }
+    format!(
+        "WARNING: transactions that wrote to {} during the backup may be in it only in part; \
+         to avoid that, stop their producers and create another one\n",
+        Vec::from_iter(names).join(", ")
+    )
+}
+
+/// The number of topics in a backup, and their size.
+pub(crate) fn summary(manifest: &Manifest) -> String {
+    let Some(topics) = &manifest.topics else {
+        return "none".to_owned();
+    };
+    let bytes = topics.partitions.iter().map(|one| one.bytes).sum();
+    let text = format!(
+        "{} ({})",
+        names(&topics.partitions).len(),
+        table::size(bytes)
+    );
+    match topics
+        .left_out
+        .iter()
+        .filter(|name| *name != OFFSETS)
+        .count()
+    {
+        0 => text,
+        count => format!("{text}, {count} left out"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offsets_of_groups_come_with_any_topic() {
+        let chosen = |topics: &[&str], excluded: &[&str], without_topics| {
+            let owned = |names: &[&str]| names.iter().map(ToString::to_string).collect();
+            let choice = TopicChoice {
+                topics: owned(topics),
+                excluded: owned(excluded),
+                without_topics,
+            };
+            ["a", "b", OFFSETS].map(|name| choice.includes(name))
+        };
+        assert_eq!(chosen(&[], &[], false), [true, true, true]);
+        assert_eq!(chosen(&["a"], &[], false), [true, false, true]);
+        assert_eq!(chosen(&[], &["a"], false), [false, true, true]);
+        assert_eq!(chosen(&[], &[], true), [false, false, false]);
+    }
+}

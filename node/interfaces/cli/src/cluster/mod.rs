@@ -1,0 +1,328 @@
+//! `cluster`: shows and changes the leader, the members and their health.
+
+pub mod args;
+mod diagnose;
+mod health;
+mod partitions;
+mod repair;
+mod restart_lock;
+mod restart_workers;
+mod upgrade;
+mod verify;
+
+use crate::args::Output;
+use crate::cluster::args::Cluster;
+use crate::cluster::args::Members;
+use crate::context::{CommandOutput, Context, HostCommand};
+use crate::exit::{Error, Exit};
+use crate::remote::{Remote, is_of_leader, members_of};
+use crate::table;
+use api_types::Call;
+use api_types::cluster::{MemberRequest, TransferRequest};
+use api_types::operations::{
+    AddMember, DemoteMember, PromoteMember, RemoveMember, ShowCluster, TakeSnapshot,
+    TransferLeadership,
+};
+use api_types::params::{LINEARIZABLE, LOSE_RECORDS, MEMBER};
+use base::error;
+use base::types::NodeId;
+use http_client::{Attempts, Retry};
+use rand_chacha::ChaCha8Rng;
+use serde_json::Value;
+use std::time::Duration;
+
+/// Timeout of a removal.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(600);
+/// Timeout of one attempt. A manager needs 5 s to decide that a member does not respond.
+const REMOVAL_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Shortest and longest pause between two attempts.
+const REMOVAL_PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+
+pub async fn run(
+    verb: Cluster,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let answer = match verb {
+        Cluster::Info => info(remote).await?,
+        Cluster::Health => return crate::cluster::health::run(remote, output, context).await,
+        Cluster::Partitions => {
+            return crate::cluster::partitions::run(remote, output, context).await;
+        }
+        Cluster::Verify(options) => {
+            return Box::pin(crate::cluster::verify::run(
+                &options, remote, output, context,
+            ))
+            .await;
+        }
+        Cluster::Repair { verb } => crate::cluster::repair::run(verb, remote).await?,
+        Cluster::Diagnose { dir, profile } => {
+            return crate::cluster::diagnose::run(dir, profile, remote, context).await;
+        }
+        Cluster::Members { verb } => {
+            members(verb.unwrap_or(Members::List), remote, context).await?
+        }
+        Cluster::Transfer { to } => transfer(to.as_deref(), remote).await?,
+        Cluster::Upgrade(command) => {
+            crate::cluster::restart_workers::upgrade(command, remote, context).await?
+        }
+        Cluster::Restart(command) => {
+            let (answer, exit) =
+                crate::cluster::restart_workers::restart(command, remote, context).await?;
+            context.print(output, &answer)?;
+            return Ok(exit);
+        }
+        Cluster::Snapshot => snapshot(remote).await?,
+        Cluster::Token { verb } => crate::access::token::run(verb, remote, context).await?,
+        Cluster::Auth { mode } => crate::access::auth(mode, remote).await?,
+        Cluster::Ca => crate::access::authority(remote).await?,
+        Cluster::ReadOnly { mode, ttl } => crate::access::read_only(mode, ttl, remote).await?,
+        Cluster::Degradation(options) => {
+            crate::traffic::switches::degradation(options, remote).await?
+        }
+        Cluster::RotateKeys { finish } => crate::access::rotate_keys(finish, remote).await?,
+        Cluster::Recover(options) => {
+            let config = Box::new(crate::daemons::config::of_file(
+                options.config.clone(),
+                context,
+            )?);
+            let command = HostCommand::Recover {
+                config,
+                options,
+                output,
+            };
+            return context.host(command).await;
+        }
+    };
+    context.print(output, &answer)?;
+    Ok(Exit::Ok)
+}
+
+async fn info(remote: &Remote) -> Result<CommandOutput, Error> {
+    let (json, members) = remote.members().await?;
+    let leader = match leader_of(&json, &members) {
+        Some(leader) => format!(
+            "{} ({}) at {}",
+            table::field(&leader, "name"),
+            table::field(&leader, "id"),
+            table::field(&leader, "http")
+        ),
+        None => "none".to_owned(),
+    };
+    let mut rows = vec![("cluster", table::field(&json, "cluster_id"))];
+    if let Some(created) = json.get("created") {
+        rows.push(("created", creation_text(created)));
+    }
+    rows.push(("leader", leader));
+    for name in [
+        "term",
+        "commit_index",
+        "applied_index",
+        "revision",
+        "feature_level",
+        "read_only",
+    ] {
+        if json.get(name).is_some() {
+            rows.push((name, table::field(&json, name)));
+        }
+    }
+    let text = format!("{}\n{}", table::pairs(&rows), listing(&members));
+    Ok(CommandOutput { json, text })
+}
+
+/// When and by which members the cluster was created.
+fn creation_text(created: &Value) -> String {
+    let at = created.get("at_ms").and_then(Value::as_u64);
+    let by = created.get("by").and_then(Value::as_array);
+    let by = by.into_iter().flatten().filter_map(Value::as_str);
+    let by: Vec<&str> = by.collect();
+    format!("{} by {}", table::time(at.unwrap_or(0)), by.join(", "))
+}
+
+/// The member that leads. In `cluster`, the field `leader` is an id or a whole member.
+pub(crate) fn leader_of(cluster: &Value, members: &[Value]) -> Option<Value> {
+    match cluster.get("leader") {
+        Some(leader @ Value::Object(_)) => Some(leader.clone()),
+        Some(Value::Number(id)) if id.as_u64() != Some(0) => members
+            .iter()
+            .find(|one| one.get("id") == Some(&Value::Number(id.clone())))
+            .cloned(),
+        _ => None,
+    }
+}
+
+fn listing(members: &[Value]) -> String {
+    let row = |one: &Value| {
+        let active = match one.get("active").and_then(Value::as_bool) {
+            Some(true) => "yes",
+            Some(false) => "no",
+            None => "-",
+        };
+        vec![
+            table::field(one, "id"),
+            table::field(one, "name"),
+            table::field(one, "role"),
+            table::field(one, "replication_lag"),
+            active.to_owned(),
+            crate::table::release(one.get("release")),
+            table::field(one, "http"),
+            table::field(one, "peer"),
+        ]
+    };
+    table::table(
+        &[
+            "id", "name", "role", "lag", "active", "version", "http", "peer",
+        ],
+        members.iter().map(row),
+    )
+}
+
+async fn members(
+    verb: Members,
+    remote: &Remote,
+    context: &Context,
+) -> Result<CommandOutput, Error> {
+    match verb {
+        Members::List => {
+            let (json, members) = remote.members().await?;
+            let text = listing(&members);
+            Ok(CommandOutput { json, text })
+        }
+        Members::Add { name, peer, http } => {
+            let member = MemberRequest { name, peer, http };
+            let json = remote.send(Call::<AddMember>::new().body(&member)).await?;
+            let name = member.name;
+            let id = table::field(&json, "id");
+            let text = format!(
+                "member {name} added as a learner with id {id}\nStart it. When it has caught up, run: seaworthy cluster members promote {id}\n"
+            );
+            Ok(CommandOutput { json, text })
+        }
+        Members::Remove {
+            member,
+            lose_records,
+        } => {
+            let id = resolve_member(&member, remote).await?;
+            let rng = context.env.rngs.stream("member removal");
+            let json = remove_member(id, lose_records, remote, rng).await?;
+            let text = format!("member {id} removed; you can now stop its process\n");
+            Ok(CommandOutput { json, text })
+        }
+        Members::Promote { member } => {
+            let id = resolve_member(&member, remote).await?;
+            let json = remote
+                .send(Call::<PromoteMember>::new().with(&MEMBER, id))
+                .await?;
+            let text = format!("member {id} is now a voter\n");
+            Ok(CommandOutput { json, text })
+        }
+        Members::Demote { member } => {
+            let id = resolve_member(&member, remote).await?;
+            let call = Call::<DemoteMember>::new().with(&MEMBER, id);
+            let json = remote.send(call).await?;
+            let text = format!(
+                "member {id} is now a learner; to undo this, run: seaworthy cluster members promote {id}\n"
+            );
+            Ok(CommandOutput { json, text })
+        }
+    }
+}
+
+/// Removes a member. Replicas of topics may have to be copied first. One long request would not
+/// notice that its manager has lost power, so this repeats short ones.
+async fn remove_member(
+    id: NodeId,
+    lose_records: bool,
+    remote: &Remote,
+    mut rng: ChaCha8Rng,
+) -> Result<Value, Error> {
+    let end = remote.clock.now().plus(remote.timeout.max(REMOVAL_TIMEOUT));
+    let mut remote = remote.clone();
+    remote.timeout = REMOVAL_ATTEMPT_TIMEOUT;
+    let (pause_min, pause_max) = REMOVAL_PAUSES;
+    let mut attempts = Attempts::idempotent(&Retry::unlimited(pause_min, pause_max));
+    let mut may_be_done = false;
+    loop {
+        let mut call = Call::<RemoveMember>::new().with(&MEMBER, id);
+        if lose_records {
+            call = call.with(&LOSE_RECORDS, true);
+        }
+        let mut error = match remote.send(call).await {
+            Ok(json) => return Ok(json),
+            Err(error) => error,
+        };
+        let can_repeat = match error.code {
+            // The leader says so only when the removal is confirmed.
+            error::Code::NotFound if may_be_done => return Ok(serde_json::json!({ "id": id })),
+            error::Code::Conflict => error.retryable,
+            code => code == error::Code::Timeout || error.outcome_unknown,
+        };
+        may_be_done |= error.outcome_unknown;
+        if !can_repeat || remote.clock.now() >= end {
+            error.outcome_unknown = may_be_done;
+            return Err(error.into());
+        }
+        remote
+            .clock
+            .sleep(attempts.pause(pause_max, &mut rng))
+            .await;
+    }
+}
+
+/// Resolves a member's id or name to its id.
+pub(crate) async fn resolve_member(member: &str, remote: &Remote) -> Result<NodeId, Error> {
+    if let Ok(id) = member.parse() {
+        return Ok(NodeId(id));
+    }
+    let find = |members: &[Value]| {
+        let mut members = members.iter();
+        let found = members.find(|one| table::field(one, "name") == member)?;
+        found.get("id")?.as_u64().map(NodeId)
+    };
+    let (cluster, members) = remote.members().await?;
+    if let Some(id) = find(&members) {
+        return Ok(id);
+    }
+    // A manager that has just started, or is behind, does not know all members.
+    if members.is_empty() || !is_of_leader(&cluster) {
+        let message = format!("cannot look up the member {member}: no leader responds");
+        let error = error::Error::new(error::Code::NoLeader, message);
+        return Err(error.hint("try again, or use the member's id").into());
+    }
+    // So may a leader: one with a slow disk, or one that has just been replaced.
+    let call = Call::<ShowCluster>::new().with(&LINEARIZABLE, true);
+    let cluster = remote.send(call).await?;
+    let members = members_of(&cluster);
+    find(members).ok_or_else(|| {
+        let names = Vec::from_iter(members.iter().map(|one| table::field(one, "name")));
+        error::Error::new(error::Code::NotFound, format!("no member named {member}"))
+            .hint(format!("members: {}", names.join(", ")))
+            .into()
+    })
+}
+
+async fn transfer(to: Option<&str>, remote: &Remote) -> Result<CommandOutput, Error> {
+    let to = match to {
+        Some(member) => resolve_member(member, remote).await?,
+        None => NodeId::default(),
+    };
+    let call = Call::<TransferLeadership>::new().body(&TransferRequest { to });
+    let json = remote.send(call).await?;
+    let text = format!("member {} is now the leader\n", table::field(&json, "id"));
+    Ok(CommandOutput { json, text })
+}
+
+async fn snapshot(remote: &Remote) -> Result<CommandOutput, Error> {
+    let json = remote.send(Call::<TakeSnapshot>::new()).await?;
+    let bytes = json.get("bytes").and_then(Value::as_u64);
+    let rows = [
+        ("index", table::field(&json, "index")),
+        ("revision", table::field(&json, "revision")),
+        ("size", bytes.map_or("-".to_owned(), table::size)),
+        ("checksum", table::field(&json, "checksum")),
+        ("file", table::field(&json, "snapshot")),
+    ];
+    let text = table::pairs(&rows);
+    Ok(CommandOutput { json, text })
+}

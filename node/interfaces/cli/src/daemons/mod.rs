@@ -1,0 +1,8 @@
+//! The commands that start a manager or a worker: their settings are read here, and the program
+//! runs them.
+
+pub mod args;
+
+pub mod config;
+pub(crate) mod parser;
+pub mod worker;

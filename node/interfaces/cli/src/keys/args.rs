@@ -1,0 +1,191 @@
+//! The command line of keys and leases.
+
+use crate::args::duration;
+use crate::keys::lease::parse_id;
+use clap::{Args, Subcommand};
+use std::time::Duration;
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum Kv {
+    /// Write a key
+    #[command(after_help = "\
+Examples:
+  seaworthy kv put config/mode fast
+  seaworthy kv put config/mode slow --if-version 1
+  seaworthy kv put lock/a me --if-absent --lease 17
+  seaworthy kv put image - < picture.png")]
+    Put(Put),
+    /// Read a key
+    #[command(
+        after_help = "Examples:\n  seaworthy kv get config/mode\n  seaworthy kv get image --raw > picture.png"
+    )]
+    Get(Get),
+    /// Delete a key, or all keys with a prefix
+    #[command(
+        after_help = "Examples:\n  seaworthy kv delete config/mode\n  seaworthy kv delete config/ --prefix"
+    )]
+    #[command(visible_aliases = ["rm", "remove"])]
+    Delete(Delete),
+    /// List keys
+    #[command(after_help = "\
+Examples:
+  seaworthy kv range config/
+  seaworthy kv range --start a --end m --keys-only --limit 100
+  seaworthy kv range --count-only")]
+    Range(Range),
+    /// Watch keys and print every change
+    #[command(after_help = "\
+Examples:
+  seaworthy kv watch --prefix config/
+  seaworthy kv watch config/mode --from 120 --count 1")]
+    Watch(Watch),
+    /// Run a transaction: compare, then read and write atomically
+    #[command(after_help = crate::keys::txn::HELP)]
+    Txn {
+        /// Transaction as text or JSON; - for standard input
+        #[arg(value_name = "FILE", default_value = "-")]
+        file: String,
+    },
+    /// Discard the history up to and including a revision
+    Compact {
+        /// Last revision to discard
+        revision: u64,
+    },
+}
+
+#[derive(Clone, Debug, Default, Args)]
+pub struct Conditions {
+    /// Only if the key has this version
+    #[arg(long, value_name = "N")]
+    pub if_version: Option<u64>,
+    /// Only if the key was last modified at this revision
+    #[arg(long, value_name = "REV")]
+    pub if_mod_revision: Option<u64>,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Put {
+    /// The key
+    pub key: String,
+    /// The value; - for standard input
+    #[arg(allow_hyphen_values = true)]
+    pub value: String,
+    /// Attach the key to this lease
+    #[arg(long, value_parser = parse_id, value_name = "ID")]
+    pub lease: Option<u64>,
+    /// Only if the key does not exist
+    #[arg(long)]
+    pub if_absent: bool,
+    #[command(flatten)]
+    pub conditions: Conditions,
+    /// Show the previous value
+    #[arg(long)]
+    pub prev: bool,
+}
+
+#[derive(Clone, Debug, Default, Args)]
+pub struct Freshness {
+    /// Read consistency: linearizable (default), bounded or local
+    #[arg(long, value_name = "LEVEL", value_parser = ["linearizable", "bounded", "local"])]
+    #[arg(hide_possible_values = true)]
+    pub consistency: Option<String>,
+    /// Maximum age of the data with --consistency bounded
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub max_age: Option<Duration>,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Get {
+    /// The key
+    pub key: String,
+    /// Print only the value, without a trailing newline
+    #[arg(long)]
+    pub raw: bool,
+    /// Also show version, revisions and lease
+    #[arg(long, short)]
+    pub long: bool,
+    #[command(flatten)]
+    pub freshness: Freshness,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Delete {
+    /// The key or prefix
+    pub key: String,
+    /// Delete all keys that start with this prefix
+    #[arg(long)]
+    pub prefix: bool,
+    #[command(flatten)]
+    pub conditions: Conditions,
+    /// Show the previous value
+    #[arg(long)]
+    pub prev: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Range {
+    /// List only keys that start with this prefix
+    #[arg(conflicts_with_all = ["start", "end"])]
+    pub prefix: Option<String>,
+    /// First key of the range
+    #[arg(long, value_name = "KEY")]
+    pub start: Option<String>,
+    /// End of the range (exclusive)
+    #[arg(long, value_name = "KEY")]
+    pub end: Option<String>,
+    /// Continue after this key
+    #[arg(long, value_name = "KEY")]
+    pub after: Option<String>,
+    /// Maximum number of keys
+    #[arg(long, value_name = "N")]
+    pub limit: Option<u64>,
+    /// Read the keys as of this revision
+    #[arg(long, value_name = "REV")]
+    pub revision: Option<u64>,
+    /// Print only the keys
+    #[arg(long)]
+    pub keys_only: bool,
+    /// Print only the number of keys
+    #[arg(long, conflicts_with = "keys_only")]
+    pub count_only: bool,
+    #[command(flatten)]
+    pub freshness: Freshness,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Watch {
+    /// Key or, with --prefix, key prefix [default: all keys]
+    pub key: Option<String>,
+    /// Watch all keys that start with KEY
+    #[arg(long)]
+    pub prefix: bool,
+    /// First revision to print [default: the next one]
+    #[arg(long, value_name = "REV")]
+    pub from: Option<u64>,
+    /// Exit after this many events
+    #[arg(long, value_name = "N")]
+    pub count: Option<u64>,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum Lease {
+    /// Create a lease
+    #[command(after_help = "Example:\n  seaworthy lease grant 30s")]
+    Grant {
+        /// Time to live, such as 30s
+        #[arg(value_parser = duration)]
+        ttl: Duration,
+    },
+    /// Renew a lease
+    Keepalive {
+        /// Lease id
+        #[arg(value_parser = parse_id)]
+        id: u64,
+    },
+    /// Revoke a lease and delete its keys
+    Revoke {
+        /// Lease id
+        #[arg(value_parser = parse_id)]
+        id: u64,
+    },
+}

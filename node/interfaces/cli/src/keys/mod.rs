@@ -1,0 +1,281 @@
+//! `kv`: reads and writes keys.
+
+pub mod args;
+
+pub mod lease;
+pub mod txn;
+pub mod watch;
+
+#[cfg(test)]
+mod http_tests;
+
+use crate::args::Output;
+use crate::context::{CommandOutput, Context};
+use crate::exit::{Error, Exit};
+use crate::keys::args::{Conditions, Delete, Freshness, Get, Kv, Put, Range};
+use crate::remote::Remote;
+use crate::services::spec_flags::to_millis;
+use crate::table;
+use api_types::header::ConsistencyName;
+use api_types::kv::CompactRequest;
+use api_types::operations::{Compact, DeleteKey, DeleteRange, GetKey, GetRange, PutKey};
+use api_types::params::{
+    AFTER_KEY, CONSISTENCY, COUNT_ONLY, DELETE_LIMIT, END, IF_ABSENT, IF_MOD_REVISION, IF_VERSION,
+    KEY, KEYS_ONLY, LEASE, MAX_AGE_MS, PREFIX, PREV, ParamValue, RANGE_LIMIT, REVISION, START,
+};
+use api_types::{Call, Operation};
+use base::error::Code;
+use base::types::{LeaseId, Revision};
+use bytes::Bytes;
+use serde_json::Value;
+
+/// Keys per request when a range is too large to be deleted with one log entry.
+const KEYS_PER_REQUEST: u64 = state::CHANGES_MAX as u64;
+
+pub async fn run(
+    verb: Kv,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let answer = match verb {
+        Kv::Put(options) => put(&options, remote, context).await?,
+        Kv::Get(options) => return get(&options, remote, output, context).await,
+        Kv::Delete(options) => delete(&options, remote).await?,
+        Kv::Range(options) => range(&options, remote).await?,
+        Kv::Watch(options) => return watch::run(&options, remote, output, context).await,
+        Kv::Txn { file } => return txn::run(&file, remote, output, context).await,
+        Kv::Compact { revision } => compact(revision, remote).await?,
+    };
+    context.print(output, &answer)?;
+    Ok(Exit::Ok)
+}
+
+async fn put(options: &Put, remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
+    let value = match options.value.as_str() {
+        "-" => context.read("-")?,
+        text => text.as_bytes().to_vec(),
+    };
+    let call = Call::<PutKey>::new().with(&KEY, options.key.clone());
+    let call = conditions(call, &options.conditions)
+        .with(&IF_ABSENT, options.if_absent)
+        .with_some(&LEASE, options.lease.map(LeaseId))
+        .with(&PREV, options.prev);
+    // An empty value is valid and makes an empty body.
+    let json = remote.send(call.body(&Bytes::from(value))).await?;
+    let mut text = format!(
+        "revision {}, version {}\n",
+        table::field(&json, "revision"),
+        table::field(&json, "version")
+    );
+    text += &previous_records(&json);
+    Ok(CommandOutput { json, text })
+}
+
+fn conditions<O: Operation>(call: Call<O>, conditions: &Conditions) -> Call<O> {
+    let revision = conditions.if_mod_revision.map(Revision);
+    call.with_some(&IF_VERSION, conditions.if_version)
+        .with_some(&IF_MOD_REVISION, revision)
+}
+
+fn freshness<O: Operation>(call: Call<O>, freshness: &Freshness) -> Call<O> {
+    let word = freshness.consistency.clone();
+    let consistency = word.and_then(|word| ConsistencyName::parse(&Bytes::from(word)));
+    let max_age_ms = freshness.max_age.map(to_millis);
+    call.with_some(&CONSISTENCY, consistency)
+        .with_some(&MAX_AGE_MS, max_age_ms)
+}
+
+/// The previous records, if the response has them.
+fn previous_records(json: &Value) -> String {
+    let prev = match json.get("prev") {
+        None | Some(Value::Null) => return String::new(),
+        Some(Value::Array(records)) => records.clone(),
+        Some(record) => vec![record.clone()],
+    };
+    match prev.is_empty() {
+        true => String::new(),
+        false => format!("previous:\n{}", records(&prev)),
+    }
+}
+
+async fn get(
+    options: &Get,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let call = Call::<GetKey>::new().with(&KEY, options.key.clone());
+    let json = remote.send(freshness(call, &options.freshness)).await?;
+    let value = table::bytes(&json, "value").unwrap_or_default();
+    if options.raw {
+        context.out_bytes(&value)?;
+    } else if options.long || output == Output::Json {
+        let text = all_fields(&json);
+        context.print(output, &CommandOutput { json, text })?;
+    } else {
+        // Raw bytes: scripts need them unchanged, and text reads as text.
+        context.out_bytes(&[&value[..], b"\n"].concat())?;
+    }
+    Ok(Exit::Ok)
+}
+
+/// All fields of one key.
+fn all_fields(json: &Value) -> String {
+    let mut rows = vec![
+        ("key", table::cell(table::bytes(json, "key"))),
+        ("value", table::cell(table::bytes(json, "value"))),
+    ];
+    for name in [
+        "version",
+        "create_revision",
+        "mod_revision",
+        "lease",
+        "revision",
+        "applied_index",
+        "age_ms",
+    ] {
+        if json.get(name).is_some_and(|value| !value.is_null()) {
+            rows.push((name, table::field(json, name)));
+        }
+    }
+    table::pairs(&rows)
+}
+
+async fn delete(options: &Delete, remote: &Remote) -> Result<CommandOutput, Error> {
+    let json = if options.prefix {
+        let call = Call::<DeleteRange>::new().with(&PREFIX, options.key.clone());
+        let call = call.with(&PREV, options.prev);
+        match remote.send(call.clone()).await {
+            Err(error) if error.code == Code::TooLarge => delete_in_parts(call, remote).await?,
+            answer => answer?,
+        }
+    } else {
+        let call = Call::<DeleteKey>::new().with(&KEY, options.key.clone());
+        let call = conditions(call, &options.conditions).with(&PREV, options.prev);
+        remote.send(call).await?
+    };
+    let deleted = json.get("deleted").and_then(Value::as_u64).unwrap_or(1);
+    let keys = if deleted == 1 { "key" } else { "keys" };
+    let text = format!("{deleted} {keys} deleted\n{}", previous_records(&json));
+    Ok(CommandOutput { json, text })
+}
+
+/// Deletes a range that is too large for one log entry, in several requests.
+async fn delete_in_parts(call: Call<DeleteRange>, remote: &Remote) -> Result<Value, Error> {
+    let part = call.with(&DELETE_LIMIT, KEYS_PER_REQUEST);
+    let (mut deleted, mut prev) = (0, Vec::new());
+    loop {
+        let mut json = remote.send(part.clone()).await.map_err(|mut error| {
+            error.message = format!(
+                "{deleted} keys were deleted before this error: {}",
+                error.message
+            );
+            error.outcome_unknown |= deleted > 0;
+            error
+        })?;
+        deleted += json.get("deleted").and_then(Value::as_u64).unwrap_or(0);
+        if let Some(Value::Array(records)) = json.get_mut("prev") {
+            prev.append(records);
+        }
+        if json.get("more").and_then(Value::as_bool) != Some(true) {
+            json["deleted"] = deleted.into();
+            if !prev.is_empty() {
+                json["prev"] = prev.into();
+            }
+            return Ok(json);
+        }
+    }
+}
+
+async fn range(options: &Range, remote: &Remote) -> Result<CommandOutput, Error> {
+    let mut after = options.after.clone();
+    let mut json = page(options, after.as_deref(), remote).await?;
+    // A count of very many keys is returned in parts.
+    while options.count_only && json.get("more").and_then(Value::as_bool) == Some(true) {
+        let last = json
+            .pointer("/kvs/0")
+            .and_then(|kv| table::bytes(kv, "key"));
+        let last = last.and_then(|key| String::from_utf8(key).ok());
+        if last.is_none() || last <= after {
+            break; // No progress: stop instead of looping.
+        }
+        after = last;
+        let counted = json.get("count").and_then(Value::as_u64).unwrap_or(0);
+        json = page(options, after.as_deref(), remote).await?;
+        let count = json.get("count").and_then(Value::as_u64).unwrap_or(0);
+        json["count"] = (counted + count).into();
+    }
+    let text = listing(&json, options);
+    Ok(CommandOutput { json, text })
+}
+
+/// One page of a range, starting after the key `after`.
+async fn page(options: &Range, after: Option<&str>, remote: &Remote) -> Result<Value, Error> {
+    let call = Call::<GetRange>::new()
+        .with_some(&PREFIX, options.prefix.clone())
+        .with_some(&START, options.start.clone())
+        .with_some(&END, options.end.clone())
+        .with_some(&AFTER_KEY, after.map(str::to_owned))
+        .with_some(&RANGE_LIMIT, options.limit)
+        .with_some(&REVISION, options.revision.map(Revision))
+        .with(&KEYS_ONLY, options.keys_only)
+        .with(&COUNT_ONLY, options.count_only);
+    Ok(remote.send(freshness(call, &options.freshness)).await?)
+}
+
+fn listing(json: &Value, options: &Range) -> String {
+    if options.count_only {
+        return table::field(json, "count") + "\n";
+    }
+    let kvs = json.get("kvs").and_then(Value::as_array);
+    let kvs = kvs.cloned().unwrap_or_default();
+    if options.keys_only {
+        return kvs
+            .iter()
+            .map(|kv| table::cell(table::bytes(kv, "key")) + "\n")
+            .collect();
+    }
+    let mut text = records(&kvs);
+    if json.get("more").and_then(Value::as_bool) == Some(true) {
+        let last = kvs.last().map(|kv| table::cell(table::bytes(kv, "key")));
+        let last = last.unwrap_or_default();
+        text += &format!("more keys are available: use --after {last}\n");
+    }
+    text
+}
+
+/// A table of records.
+pub(crate) fn records(kvs: &[Value]) -> String {
+    if kvs.is_empty() {
+        return "no keys\n".to_owned();
+    }
+    let row = |kv: &Value| {
+        vec![
+            table::cell(table::bytes(kv, "key")),
+            table::cell(table::bytes(kv, "value")),
+            table::field(kv, "version"),
+            table::field(kv, "mod_revision"),
+            lease(kv),
+        ]
+    };
+    table::table(
+        &["key", "value", "version", "revision", "lease"],
+        kvs.iter().map(row),
+    )
+}
+
+fn lease(kv: &Value) -> String {
+    match kv.get("lease").and_then(Value::as_u64) {
+        None | Some(0) => "-".to_owned(),
+        Some(id) => id.to_string(),
+    }
+}
+
+async fn compact(revision: u64, remote: &Remote) -> Result<CommandOutput, Error> {
+    let call = Call::<Compact>::new().body(&CompactRequest { revision });
+    Ok(CommandOutput {
+        json: remote.send(call).await?,
+        text: format!("compacted revision {revision}\n"),
+    })
+}

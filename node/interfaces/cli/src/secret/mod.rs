@@ -1,0 +1,132 @@
+//! `secret`: creates, updates, lists and removes secrets. A value is read from a file, standard
+//! input or the command line, and never printed.
+
+pub mod args;
+
+use crate::args::Output;
+use crate::context::{CommandOutput, Context};
+use crate::exit::{Error, Exit};
+use crate::remote::Remote;
+use crate::secret::args::{Secret, Source};
+use crate::table;
+use api_types::Call;
+use api_types::operations::{CreateSecret, ListSecrets, RemoveSecret, ShowSecret, UpdateSecret};
+use api_types::params::SECRET;
+use api_types::secrets::{SecretInfo, SecretRequest, SecretValue};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use secrets::{Plaintext, VALUE_BYTES_MAX};
+use zeroize::Zeroizing;
+
+pub async fn run(
+    verb: Secret,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let answer = match verb {
+        Secret::Create { name, source } => {
+            let value = STANDARD.encode(&*value(&source, context)?);
+            let text = format!("secret {name} created\n");
+            let call = Call::<CreateSecret>::new().body(&SecretRequest { name, value });
+            let json = remote.send(call).await?;
+            CommandOutput { json, text }
+        }
+        Secret::Update { name, source } => {
+            let value = STANDARD.encode(&*value(&source, context)?);
+            let call = Call::<UpdateSecret>::new().with(&SECRET, name.clone());
+            let (written, json) = remote.call(call.body(&SecretValue { value })).await?;
+            let version = written.version;
+            let text = format!(
+                "secret {name} updated (version {version}); running tasks keep the old value, new tasks get this one\n"
+            );
+            CommandOutput { json, text }
+        }
+        Secret::Ls => {
+            let (answer, json) = remote.list(Call::<ListSecrets>::new()).await?;
+            let text = listing(&answer.secrets);
+            CommandOutput { json, text }
+        }
+        Secret::Inspect { name } => {
+            let call = Call::<ShowSecret>::new().with(&SECRET, name);
+            let (answer, json) = remote.call(call).await?;
+            let text = details(&answer.secret);
+            CommandOutput { json, text }
+        }
+        Secret::Rm { name } => {
+            let text = format!("secret {name} is removed\n");
+            let call = Call::<RemoveSecret>::new().with(&SECRET, name);
+            let json = remote.send(call).await?;
+            CommandOutput { json, text }
+        }
+    };
+    context.print(output, &answer)?;
+    Ok(Exit::Ok)
+}
+
+/// Reads the value from its source.
+fn value(source: &Source, context: &Context) -> Result<Plaintext, Error> {
+    let bytes = match (&source.from_file, &source.from_literal) {
+        (Some(file), _) => context.read(file)?,
+        (None, Some(text)) => {
+            context.err("warning: the value is now in your shell history; prefer --from-file or --from-stdin\n");
+            text.clone().into_bytes()
+        }
+        (None, None) => context.read("-")?,
+    };
+    let bytes = Zeroizing::new(bytes);
+    match bytes.len() {
+        1..=VALUE_BYTES_MAX => Ok(bytes),
+        length => Err(Error::usage(
+            format!("the value has {length} bytes"),
+            format!("a secret must have 1 to {VALUE_BYTES_MAX} bytes"),
+        )),
+    }
+}
+
+fn listing(secrets: &[SecretInfo]) -> String {
+    let rows = secrets.iter().map(|one| {
+        vec![
+            one.name.clone(),
+            one.version.to_string(),
+            one.bytes.to_string(),
+            table::time(one.updated_ms),
+            or_dash(one.services.join(", ")),
+            state(one).to_owned(),
+        ]
+    });
+    let header = ["name", "version", "bytes", "updated", "services", "state"];
+    table::table(&header, rows)
+}
+
+fn details(one: &SecretInfo) -> String {
+    let tasks = one.tasks.iter();
+    let tasks: Vec<String> = tasks
+        .map(|user| format!("{} (version {})", user.task, user.version))
+        .collect();
+    let rows = [
+        ("name", one.name.clone()),
+        ("version", one.version.to_string()),
+        ("bytes", one.bytes.to_string()),
+        ("created", table::time(one.created_ms)),
+        ("updated", table::time(one.updated_ms)),
+        ("services", or_dash(one.services.join(", "))),
+        ("tasks", or_dash(tasks.join(", "))),
+        ("state", state(one).to_owned()),
+    ];
+    table::pairs(&rows)
+}
+
+fn state(one: &SecretInfo) -> &'static str {
+    match one.readable {
+        true => "ok",
+        false => "unreadable: set it again with `secret update`",
+    }
+}
+
+fn or_dash(text: String) -> String {
+    match text.is_empty() {
+        true => "-".to_owned(),
+        false => text,
+    }
+}

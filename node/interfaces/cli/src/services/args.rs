@@ -1,0 +1,343 @@
+//! The command line of the orchestrator: services, nodes, volumes, tokens, events.
+
+use crate::args::duration;
+use crate::services::pin::PinFlags;
+use crate::services::spec_flags::SpecFlags;
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use std::time::Duration;
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum Service {
+    /// Create a service from a file or from flags
+    #[command(after_help = "\
+Examples:
+  seaworthy service create web.toml --wait
+  seaworthy service create compose.yaml
+  seaworthy service create web --replicas 3 -p 8080 -- sh -c 'exec web --listen :$PORT'
+  seaworthy service create db --volume data:/data -- sh -c 'exec db --dir $SEAWORTHY_VOLUME_DATA'
+  seaworthy service create db --image postgres:17 --volume data:/var/lib/postgresql/data
+
+Without an image, nothing is mounted at the target of a volume. Its path is in a variable: for the
+volume `data` in SEAWORTHY_VOLUME_DATA.
+
+FILE is a specification in TOML, YAML or JSON, or a Compose file; - for standard input. Flags
+override the file.")]
+    Create(Box<Create>),
+    /// Create the services of a file, or update those that exist
+    #[command(after_help = "\
+Examples:
+  seaworthy service apply web.toml --wait
+  seaworthy service apply compose.yaml
+
+Repeating it changes nothing, unless the tag of an image has moved. It overwrites changes that others
+have made since: to notice them, use `service update`.")]
+    Apply(Apply),
+    /// List services
+    #[command(visible_alias = "list")]
+    Ls,
+    /// Show a service and its specification
+    Inspect {
+        /// The service
+        name: String,
+    },
+    /// List the tasks of a service, or of all services
+    Ps {
+        /// The service [default: all services]
+        name: Option<String>,
+        /// Include ended tasks
+        #[arg(long, short)]
+        all: bool,
+    },
+    /// Set the number of replicas
+    #[command(
+        after_help = "Examples:\n  seaworthy service scale web 5\n  seaworthy service scale web=5 api=3 --wait"
+    )]
+    Scale(Scale),
+    /// Update a service from a file or from flags; starts a rollout if its tasks change
+    #[command(after_help = "\
+Examples:
+  seaworthy service update web --image web:2 --wait
+  seaworthy service update web --env MODE=fast --env-rm DEBUG
+  seaworthy service update web web.toml --expect-version 4
+
+A list flag (-p, --route, --upstream, --volume, --secret, --constraint, --spread) replaces the whole
+list. The update fails if somebody else changes the service at the same time.")]
+    Update(Box<Update>),
+    /// Roll back to the previous version, or to an earlier one
+    ///
+    /// The service keeps its replicas, and limits for calls that were set without a rollout.
+    Rollback {
+        /// The service
+        name: String,
+        /// One of the versions that `service inspect` lists
+        #[arg(long, value_name = "VERSION")]
+        to_version: Option<u64>,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Replace all tasks step by step, as a rollout does; run a job again
+    Restart {
+        /// The service
+        name: String,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Run a program in a running task
+    Exec(crate::services::args::Exec),
+    /// Move tasks, one at a time, until they are spread evenly
+    Rebalance {
+        /// The service
+        name: String,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Pause a running rollout
+    Pause {
+        /// The service
+        name: String,
+    },
+    /// Resume a paused rollout
+    #[command(visible_alias = "resume")]
+    Continue {
+        /// The service
+        name: String,
+    },
+    /// Show the logs of a service or a task
+    #[command(after_help = "\
+Examples:
+  seaworthy service logs web --follow
+  seaworthy service logs web.1 --tail 20
+  seaworthy service logs 17 --tail 20 --stream stderr
+  seaworthy service logs web --since 10m
+
+With several tasks, each line starts with service, slot and node.")]
+    Logs(Logs),
+    /// Show calls, latency and error budgets; stop and resume the calls to a service
+    Traffic(crate::traffic::args::Traffic),
+    /// Explain why tasks are pending, were moved or failed
+    Explain(Explain),
+    /// Show what a file would change, without applying it
+    #[command(after_help = "Example:\n  seaworthy service plan web.toml")]
+    Plan(Plan),
+    /// Convert a Compose file to specifications and report its unsupported keys
+    #[command(after_help = "Example:\n  seaworthy service convert compose.yaml > web.toml")]
+    Convert {
+        /// Specification or Compose file
+        file: String,
+        /// Ignore unsupported keys of a Compose file and report them
+        #[arg(long)]
+        ignore_unsupported: bool,
+    },
+    /// Remove services and stop their tasks
+    #[command(visible_aliases = ["remove", "delete"])]
+    Rm {
+        /// The services
+        #[arg(required = true)]
+        names: Vec<String>,
+        #[command(flatten)]
+        wait: Wait,
+    },
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Logs {
+    /// Service, slot of a service (web.1), or task id
+    #[arg(value_name = "NAME|NAME.SLOT|TASK")]
+    pub name: String,
+    /// Keep printing new output
+    #[arg(long, short)]
+    pub follow: bool,
+    /// Number of lines to show from the end of each task's output [default: 100]
+    #[arg(long, value_name = "N", conflicts_with = "since")]
+    pub tail: Option<u64>,
+    /// Show output since this long ago, such as 10m; may include up to 5s more
+    #[arg(long, value_name = "TIME", value_parser = crate::args::duration)]
+    pub since: Option<Duration>,
+    /// Show only stdout or stderr [default: both]
+    #[arg(long, value_name = "STREAM", value_parser = ["stdout", "stderr"])]
+    #[arg(hide_possible_values = true)]
+    pub stream: Option<String>,
+    /// Include ended tasks
+    #[arg(long, short)]
+    pub all: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Explain {
+    /// The service
+    pub name: String,
+    /// Show all tasks and all events
+    #[arg(long, short)]
+    pub all: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Plan {
+    /// Specification or Compose file
+    pub file: String,
+    /// Override the number of replicas
+    #[arg(long, short = 'n', value_name = "N")]
+    pub replicas: Option<u32>,
+    /// Ignore unsupported keys of a Compose file and report them
+    #[arg(long)]
+    pub ignore_unsupported: bool,
+    #[command(flatten)]
+    pub pin: PinFlags,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Events {
+    /// Show the audit log: who changed what, and who was refused; as JSON, one entry per line
+    #[arg(long, conflicts_with = "task")]
+    pub audit: bool,
+    /// Keep printing new events
+    #[arg(long, short)]
+    pub follow: bool,
+    /// Show only events of this service (name or id)
+    #[arg(long, value_name = "NAME")]
+    pub service: Option<String>,
+    /// Show only events of this node (name or id)
+    #[arg(long, value_name = "NAME")]
+    pub node: Option<String>,
+    /// Show only events of this task
+    #[arg(long, value_name = "ID", value_parser = task)]
+    pub task: Option<u64>,
+    /// Show only events after this log index
+    #[arg(long, value_name = "INDEX")]
+    pub after: Option<u64>,
+    /// Maximum number of events [default: 100; with --audit and --after: all]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub limit: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub struct Wait {
+    /// Wait until the change is complete
+    #[arg(long, short)]
+    pub wait: bool,
+    /// Timeout of --wait
+    #[arg(long, value_name = "TIME", value_parser = duration, requires = "wait")]
+    #[arg(default_value = "120s")]
+    pub wait_timeout: Duration,
+}
+
+#[derive(Clone, Debug, Default, Args)]
+pub struct Files {
+    /// Specification or Compose file with any file name
+    #[arg(long, short, value_name = "FILE")]
+    pub file: Option<String>,
+    /// Ignore unsupported keys of a Compose file and report them
+    #[arg(long)]
+    pub ignore_unsupported: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(group = ArgGroup::new("source").args(["what", "file"]).required(true).multiple(true))]
+pub struct Create {
+    /// Specification file (.toml, .yaml, .yml, .json, -) or name of the new service
+    #[arg(value_name = "FILE|NAME")]
+    pub what: Option<String>,
+    #[command(flatten)]
+    pub files: Files,
+    #[command(flatten)]
+    pub pin: PinFlags,
+    #[command(flatten)]
+    pub wait: Wait,
+    #[command(flatten)]
+    pub spec: SpecFlags,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Apply {
+    /// Specification or Compose file; - for standard input
+    pub file: String,
+    /// Ignore unsupported keys of a Compose file and report them
+    #[arg(long)]
+    pub ignore_unsupported: bool,
+    #[command(flatten)]
+    pub pin: PinFlags,
+    #[command(flatten)]
+    pub wait: Wait,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Update {
+    /// The service
+    pub name: String,
+    /// File that replaces the whole specification
+    #[arg(value_name = "FILE", conflicts_with = "file")]
+    pub what: Option<String>,
+    #[command(flatten)]
+    pub files: Files,
+    /// Fail unless the service has this version
+    #[arg(long, value_name = "N")]
+    pub expect_version: Option<u64>,
+    #[command(flatten)]
+    pub pin: PinFlags,
+    #[command(flatten)]
+    pub wait: Wait,
+    #[command(flatten)]
+    pub spec: SpecFlags,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Scale {
+    /// NAME N for one service, or NAME=N for several
+    #[arg(required = true, value_name = "NAME N|NAME=N")]
+    pub what: Vec<String>,
+    #[command(flatten)]
+    pub wait: Wait,
+}
+
+/// Parses a task id.
+fn task(text: &str) -> Result<u64, String> {
+    text.parse().map_err(|_| {
+        format!("\"{text}\" is not a task id: see `seaworthy service ps`, or use --service NAME")
+    })
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "CPU is measured for one second; 100% is one core.")]
+pub struct Top {
+    /// The service [default: all services]
+    pub service: Option<String>,
+    /// Show only the tasks on this node
+    #[arg(long, value_name = "NAME")]
+    pub node: Option<String>,
+    /// What each line shows
+    #[arg(long, value_enum, default_value = "task")]
+    pub by: Grouping,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Grouping {
+    Task,
+    Service,
+    Node,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  seaworthy service exec shop-db -- psql -U postgres -c 'select 1'
+  seaworthy service exec web.2 -- sh -c 'ls /data | wc -l'
+  seaworthy service exec shop-db -i -- psql -U postgres < dump.sql
+  seaworthy service exec web --all -- nginx -s reload
+
+The program has the user, variables and files of the task, but no terminal. The exit code is that of
+the program; with --all, that of the first task in which it failed. It is killed 30s after this
+command is interrupted.")]
+pub struct Exec {
+    /// Service (its first running task), slot of a service (web.1), or task id
+    #[arg(value_name = "NAME|NAME.SLOT|TASK")]
+    pub name: String,
+    /// Pass standard input to the program
+    #[arg(long, short = 'i')]
+    pub stdin: bool,
+    /// Run in all running tasks of the service; each line starts with service, slot and node
+    #[arg(long, short)]
+    pub all: bool,
+    /// Program and arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub command: Vec<String>,
+}

@@ -1,0 +1,203 @@
+//! `service explain`, `plan` and `convert`.
+
+use crate::args::Output;
+use crate::context::{CommandOutput, Context};
+use crate::exit::{Error, Exit};
+use crate::remote::Remote;
+use crate::services::args::{Explain, Plan};
+use crate::services::read_specs;
+use crate::table;
+use api_types::Call;
+use api_types::events::EventInfo;
+use api_types::explain::PlanAnswer;
+use api_types::operations::{ExplainService, PlanService, ShowService};
+use api_types::params::SERVICE;
+use base::error::Code;
+use serde_json::{Value, json};
+use service::Spec;
+
+pub(crate) async fn explain(options: &Explain, remote: &Remote) -> Result<CommandOutput, Error> {
+    let call = Call::<ExplainService>::new().with(&SERVICE, options.name.clone());
+    let (answer, json) = remote.call(call).await?;
+    let mut text = format!("{}\n", answer.summary.join("\n"));
+    if !answer.roots.is_empty() {
+        text += crate::traffic::ROOTS_CAVEAT;
+    }
+    for one in &answer.tasks {
+        let task = &one.task;
+        if task.state.is_end() && !options.all && !one.is_latest(&answer) {
+            continue;
+        }
+        text += &format!(
+            "\n{}.{} (task {}): {}\n",
+            task.service, task.slot, task.id, one.reason
+        );
+        for node in &one.nodes {
+            text += &format!("  {}: {}\n", node.node, node.reason);
+        }
+        text += &event_lines(&one.events, options.all);
+    }
+    if answer.left_out > 0 {
+        text += &format!("\n{} more tasks not shown\n", answer.left_out);
+    }
+    if !answer.events.is_empty() {
+        text += "\nevents of the service\n";
+        text += &event_lines(&answer.events, options.all);
+    }
+    Ok(CommandOutput { json, text })
+}
+
+/// Maximum number of events per task and service without `--all`.
+const EVENTS_SHOWN_MAX: usize = 6;
+
+fn event_lines(events: &[EventInfo], all: bool) -> String {
+    let skip = match all {
+        true => 0,
+        false => events.len().saturating_sub(EVENTS_SHOWN_MAX),
+    };
+    let lines = events[skip..].iter().map(|event| {
+        let time = table::time(event.time_ms);
+        format!("  {time}  {}\n", event.message)
+    });
+    lines.collect()
+}
+
+pub(crate) async fn plan(
+    options: &Plan,
+    remote: &Remote,
+    context: &Context,
+) -> Result<CommandOutput, Error> {
+    let mut specs = read_specs(&options.file, options.ignore_unsupported, context)?;
+    if let Some(replicas) = options.replicas {
+        specs.iter_mut().for_each(|spec| spec.replicas = replicas);
+    }
+    options.pin.pin(&mut specs, remote, context).await?;
+    let mut answers = Vec::new();
+    let mut text = String::new();
+    for spec in &specs {
+        let (plan, json) = remote.call(Call::<PlanService>::new().body(spec)).await?;
+        if !text.is_empty() {
+            text.push('\n');
+        }
+        text += &spec_diff(spec, remote).await?;
+        text += &plan_text(&plan);
+        answers.push(json);
+    }
+    let json = crate::services::one_or_all(answers);
+    Ok(CommandOutput { json, text })
+}
+
+/// Changes of the specification, as diff lines.
+async fn spec_diff(spec: &Spec, remote: &Remote) -> Result<String, Error> {
+    let call = Call::<ShowService>::new().with(&SERVICE, spec.name.clone());
+    let now = match remote.call(call).await {
+        Ok((answer, _)) => answer.service.spec,
+        Err(Error::Remote(error)) if error.code == Code::NotFound => return Ok(String::new()),
+        Err(error) => return Err(error),
+    };
+    Ok(diff(&now, &spec.clone().replacing(&now)))
+}
+
+pub(crate) fn diff(now: &Spec, spec: &Spec) -> String {
+    let (mut before, mut after) = (Vec::new(), Vec::new());
+    flatten(String::new(), &json!(now), &mut before);
+    flatten(String::new(), &json!(spec), &mut after);
+    let gone = before.iter().filter(|line| !after.contains(line));
+    let new = after.iter().filter(|line| !before.contains(line));
+    let gone = gone.map(|line| format!("- {line}\n"));
+    gone.chain(new.map(|line| format!("+ {line}\n"))).collect()
+}
+
+/// The leaves of `value`, each as `path = value`.
+fn flatten(path: String, value: &Value, lines: &mut Vec<String>) {
+    match value {
+        Value::Object(fields) => {
+            for (key, field) in fields {
+                let dot = if path.is_empty() { "" } else { "." };
+                flatten(format!("{path}{dot}{key}"), field, lines);
+            }
+        }
+        other => lines.push(format!("{path} = {other}")),
+    }
+}
+
+fn plan_text(plan: &PlanAnswer) -> String {
+    let name = &plan.service;
+    let mut text = match plan.action.as_str() {
+        "create" => format!("{name} would be created\n"),
+        "none" => format!("{name} unchanged (version {})\n", plan.version),
+        _ if plan.rollout => format!(
+            "{name} would be updated to version {}, with a rollout\n",
+            plan.version
+        ),
+        _ => format!(
+            "{name} would be updated to version {}, without a rollout\n",
+            plan.version
+        ),
+    };
+    text += &format!(
+        "{} tasks would start, {} would stop",
+        plan.starts, plan.stops
+    );
+    if plan.others > 0 {
+        text += &format!(
+            "; {} tasks of other services would start or stop",
+            plan.others
+        );
+    }
+    let seconds = plan.duration_ms_min as f64 / 1000.0;
+    text += &match plan.complete {
+        true => format!("; takes at least {seconds:.0}s\n"),
+        false => format!("; incomplete after {seconds:.0}s, where the plan ends\n"),
+    };
+    let signed = |count: u64, sign: &str| match count {
+        0 => "-".to_owned(),
+        count => format!("{sign}{count}"),
+    };
+    let rows = plan.nodes.iter().map(|node| {
+        vec![
+            node.node.clone(),
+            node.before.to_string(),
+            node.after.to_string(),
+            signed(node.starts, "+"),
+            signed(node.stops, "-"),
+        ]
+    });
+    if !plan.nodes.is_empty() {
+        text += &table::table(&["node", "before", "after", "starts", "stops"], rows);
+    }
+    for task in &plan.pending {
+        text += &format!("{name}.{} would stay pending: {}\n", task.slot, task.reason);
+    }
+    let listed = u64::try_from(plan.pending.len()).unwrap_or(u64::MAX);
+    if plan.pending_count > listed {
+        text += &format!(
+            "{} more tasks would stay pending\n",
+            plan.pending_count - listed
+        );
+    }
+    text
+}
+
+pub(crate) fn convert(
+    file: &str,
+    ignore_unsupported: bool,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let specs = read_specs(file, ignore_unsupported, context)?;
+    for (position, spec) in specs.iter().enumerate() {
+        crate::services::check(spec, Some(file))?;
+        let text = match output {
+            Output::Json => format!("{:#}\n", json!(spec)),
+            Output::Table => {
+                let text = toml::to_string(spec);
+                let text = text.map_err(|error| Error::local(error.to_string(), ""))?;
+                let rule = if position > 0 { "\n" } else { "" };
+                format!("{rule}# {}.toml\n{text}", spec.name)
+            }
+        };
+        context.out(&text)?;
+    }
+    Ok(Exit::Ok)
+}

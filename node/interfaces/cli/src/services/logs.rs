@@ -1,0 +1,261 @@
+//! `service logs`: prints the output of the tasks of a service, of one slot, or of one task.
+
+use crate::args::Output;
+use crate::context::Context;
+use crate::exit::{Error, Exit};
+use crate::remote::Remote;
+use crate::services::args::Logs;
+use crate::services::spec_flags::to_millis;
+use crate::table;
+use api_types::Call;
+use api_types::logs::OutputStream;
+use api_types::operations::{ListServiceTasks, ShowTask, ShowTaskLogs};
+use api_types::params::{SERVICE, SINCE_MS_AGO, SINCE_OFFSET, STREAM, TAIL, TASK};
+use api_types::services::TaskInfo;
+use base::error;
+use base::error::Code;
+use base::types::TaskId;
+use service::name_and_slot;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use worker::logs::PAGE_BYTES_MAX;
+
+/// Poll interval of `--follow`.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Default of `--tail`.
+const TAIL_LINES: u64 = 100;
+
+/// Prints the output, and keeps polling with `--follow`.
+pub(crate) async fn run(
+    options: &Logs,
+    remote: &Remote,
+    output: Output,
+    world: &Context,
+) -> Result<Exit, Error> {
+    let mut reading = LogReader {
+        options,
+        remote,
+        output,
+        world,
+        next: BTreeMap::new(),
+        errors: BTreeMap::new(),
+    };
+    loop {
+        let tasks = reading.tasks().await?;
+        let many = tasks.len() > 1;
+        let (mut has_changes, mut any_read) = (false, false);
+        let mut failed = Vec::new();
+        for task in &tasks {
+            let mut failure = None; // The streams of a task fail for the same reason.
+            for stream in streams(options) {
+                match reading.read_stream(task, stream, many).await {
+                    Ok(more) => {
+                        has_changes |= more;
+                        any_read = true;
+                    }
+                    Err(Error::Remote(error)) if !options.follow => failure = Some(error),
+                    Err(error) => return Err(error),
+                }
+            }
+            failed.extend(failure.map(|error| (task, error)));
+        }
+        if !options.follow {
+            return reading.report_failed(failed, any_read);
+        }
+        if !has_changes {
+            remote.clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// The selected streams.
+fn streams(options: &Logs) -> &'static [&'static str] {
+    match options.stream.as_deref() {
+        Some("stdout") => &["stdout"],
+        Some("stderr") => &["stderr"],
+        _ => &["stdout", "stderr"],
+    }
+}
+
+/// The error for a slot that the service does not have.
+fn no_slot(service: &str, slot: u64, tasks: &[TaskInfo]) -> Error {
+    let mut slots: Vec<u64> = tasks.iter().map(|task| task.slot).collect();
+    slots.sort_unstable();
+    slots.dedup();
+    let listed: Vec<String> = slots.iter().take(10).map(u64::to_string).collect();
+    let hint = match slots.len() {
+        0 => "it has no tasks; for the reason run: seaworthy service explain NAME".to_owned(),
+        1..=10 => format!("its slots are {}", listed.join(", ")),
+        more => format!("it has {more} slots, the first are {}", listed.join(", ")),
+    };
+    let message = format!("service {service} has no slot {slot}");
+    Error::Remote(error::Error::new(Code::NotFound, message).hint(hint))
+}
+
+/// The position in each stream.
+struct LogReader<'a> {
+    options: &'a Logs,
+    remote: &'a Remote,
+    output: Output,
+    world: &'a Context,
+    /// Next offset of each stream, and its last line if that is still incomplete.
+    next: BTreeMap<(TaskId, &'static str), (u64, Vec<u8>)>,
+    /// Tasks whose output could not be read, and why; each error is printed once.
+    errors: BTreeMap<TaskId, String>,
+}
+
+impl LogReader<'_> {
+    /// The selected tasks: one task, or those of a service or slot that have a node.
+    async fn tasks(&self) -> Result<Vec<TaskInfo>, Error> {
+        let name = &self.options.name;
+        if let Ok(id) = name.parse::<u64>() {
+            let call = Call::<ShowTask>::new().with(&TASK, TaskId(id));
+            let (answer, _) = self.remote.call(call).await?;
+            return Ok(vec![answer.task]);
+        }
+        let parts = name_and_slot(name);
+        let (service, slot) = parts.map_or((name.as_str(), None), |(service, slot)| {
+            (service, Some(slot))
+        });
+        let call = Call::<ListServiceTasks>::new().with(&SERVICE, service);
+        let (answer, _) = self.remote.list(call).await?;
+        let mut tasks = answer.tasks;
+        if let Some(slot) = slot {
+            // A slot that disappears while it is followed was scaled down; one that never existed
+            // is an error.
+            if self.next.is_empty() && !tasks.iter().any(|task| task.slot == slot) {
+                return Err(no_slot(service, slot, &tasks));
+            }
+            tasks.retain(|task| task.slot == slot);
+        }
+        tasks.retain(|task| task.node.is_some() && (self.options.all || !task.state.is_end()));
+        tasks.sort_by_key(|task| task.id);
+        if tasks.is_empty() && !self.options.follow {
+            let message = format!("{name} has no running tasks");
+            return Err(Error::local(message, "use --all to include ended tasks"));
+        }
+        Ok(tasks)
+    }
+
+    /// Reads and prints a stream: all of it with `--since`, otherwise one page. Returns whether
+    /// there was new output.
+    async fn read_stream(
+        &mut self,
+        task: &TaskInfo,
+        stream: &'static str,
+        many: bool,
+    ) -> Result<bool, Error> {
+        let mut length = self.read_page(task, stream, many).await?;
+        let has_changes = length > 0;
+        if self.options.follow {
+            return Ok(has_changes);
+        }
+        // A page that is not full is the last one. So a task that writes without end cannot keep
+        // this loop busy.
+        while self.options.since.is_some() && length >= PAGE_BYTES_MAX {
+            length = self.read_page(task, stream, many).await?;
+        }
+        // No more output follows: also print a last line without a newline.
+        if let Some((_, rest)) = self.next.remove(&(task.id, stream)) {
+            self.print(task, stream, many, &rest)?;
+        }
+        Ok(has_changes)
+    }
+
+    /// Reads the next page of a stream and prints its complete lines. Returns its size in bytes.
+    async fn read_page(
+        &mut self,
+        task: &TaskInfo,
+        stream: &'static str,
+        many: bool,
+    ) -> Result<u64, Error> {
+        let key = (task.id, stream);
+        let name = match stream {
+            "stderr" => OutputStream::Stderr,
+            _ => OutputStream::Stdout,
+        };
+        let call = Call::<ShowTaskLogs>::new().with(&TASK, task.id);
+        let call = call.with(&STREAM, name);
+        let call = match self.next.get(&key) {
+            Some((offset, _)) => call.with(&SINCE_OFFSET, *offset),
+            None => match self.options.since {
+                Some(since) => call.with(&SINCE_MS_AGO, to_millis(since)),
+                None => call.with(&TAIL, self.options.tail.unwrap_or(TAIL_LINES)),
+            },
+        };
+        let (page, json) = match self.remote.call(call).await {
+            Ok(answer) => answer,
+            Err(Error::Remote(error)) => {
+                let previous = self.errors.insert(task.id, error.message.clone());
+                if self.options.follow && previous.as_ref() != Some(&error.message) {
+                    self.world.err(&format!("{error}\n"));
+                }
+                // A task without output or with an unreachable node must not stop the others.
+                let passes = error.retryable || error.code == Code::NotFound;
+                return match self.options.follow && passes {
+                    true => Ok(0),
+                    false => Err(error.into()),
+                };
+            }
+            Err(error) => return Err(error),
+        };
+        self.errors.remove(&task.id);
+        let bytes = table::bytes(&json, "text").unwrap_or_default();
+        let (_, mut rest) = self.next.remove(&key).unwrap_or_default();
+        let length = bytes.len() as u64;
+        rest.extend_from_slice(&bytes);
+        let whole = match rest.iter().rposition(|byte| *byte == b'\n') {
+            Some(end) => rest.drain(..=end).collect(),
+            None => Vec::new(),
+        };
+        self.next.insert(key, (page.next_offset, rest));
+        self.print(task, stream, many, &whole)?;
+        Ok(length)
+    }
+
+    /// Prints an error for each task that could not be read, except for the last one: that error is
+    /// returned. If other tasks have logs, a task without logs is only a warning.
+    fn report_failed(
+        &self,
+        failed: Vec<(&TaskInfo, error::Error)>,
+        any_read: bool,
+    ) -> Result<Exit, Error> {
+        let mut last: Option<error::Error> = None;
+        for (task, mut error) in failed {
+            error.message = format!("{}.{}: {}", task.service, task.slot, error.message);
+            if any_read && error.code == Code::NotFound {
+                self.world.err(&format!("warning: {}\n", error.message));
+            } else if let Some(earlier) = last.replace(error) {
+                self.world.err(&format!("error: {}\n", earlier.message));
+            }
+        }
+        last.map_or(Ok(Exit::Ok), |error| Err(error.into()))
+    }
+
+    fn print(&self, task: &TaskInfo, stream: &str, many: bool, bytes: &[u8]) -> Result<(), Error> {
+        let mut lines: Vec<&[u8]> = bytes.split(|byte| *byte == b'\n').collect();
+        if lines.last().is_some_and(|line| line.is_empty()) {
+            lines.pop();
+        }
+        for line in lines {
+            if self.output == Output::Json {
+                let text = String::from_utf8_lossy(line);
+                let json = serde_json::json!({
+                    "service": task.service, "slot": task.slot, "task": task.id,
+                    "node": task.node, "stream": stream, "line": text,
+                });
+                self.world.out(&format!("{json}\n"))?;
+                continue;
+            }
+            let node = task.node.as_deref().unwrap_or("-");
+            let head = match many {
+                true => format!("{}.{} {node} | ", task.service, task.slot),
+                false => String::new(),
+            };
+            self.world
+                .out_bytes(&[head.as_bytes(), line, b"\n"].concat())?;
+        }
+        Ok(())
+    }
+}

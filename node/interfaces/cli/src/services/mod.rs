@@ -1,0 +1,743 @@
+//! `service`: creates, updates, shows and removes services.
+
+pub mod args;
+mod container_flags;
+pub mod events;
+mod exec;
+pub(crate) mod explain;
+mod logs;
+pub mod pin;
+mod slo_flags;
+pub(crate) mod spec_flags;
+pub(crate) mod top;
+
+#[cfg(test)]
+mod pin_tests;
+#[cfg(test)]
+mod tests;
+
+use crate::args::Output;
+use crate::context::{CommandOutput, Context};
+use crate::exit::{Error, Exit};
+use crate::remote::Remote;
+use crate::services::args::{Apply, Create, Files, Scale, Service, Update, Wait};
+use crate::table::{self, ago, field};
+use crate::traffic::switches;
+use api_types::etag::{ETag, IfMatch};
+use api_types::operations::{
+    ContinueService, CreateService, ListServiceTasks, ListServices, ListTasks, PauseService,
+    PutService, RebalanceService, RemoveService, RestartService, RollBackService, ScaleService,
+    ShowService,
+};
+use api_types::params::{IF_MATCH, SERVICE, TO_VERSION};
+use api_types::services::{ScaleRequest, ServiceInfo, TaskInfo};
+use api_types::{Call, Operation};
+use base::error;
+use fleet::report::exit_reason;
+use rt::Instant;
+use scheduler::model::Phase;
+use serde_json::{Value, json};
+use service::spec::Mode;
+use service::{Spec, file};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Poll interval of `--wait`.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// `--wait` asks why tasks do not run at one of this many polls.
+const POLLS_PER_REASON: u32 = 8;
+/// Most different reasons that one wait prints.
+const REASONS_MAX: usize = 5;
+
+pub async fn run(
+    verb: Service,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let answer = match verb {
+        Service::Create(options) => return create(*options, remote, output, context).await,
+        Service::Apply(options) => return apply(&options, remote, output, context).await,
+        Service::Update(options) => return update(*options, remote, output, context).await,
+        Service::Scale(options) => return scale(&options, remote, output, context).await,
+        Service::Rm { names, wait } => return remove(&names, wait, remote, output, context).await,
+        Service::Rollback {
+            name,
+            to_version,
+            wait,
+        } => {
+            let call = of::<RollBackService>(&name).with_some(&TO_VERSION, to_version);
+            let json = remote.send(call).await?;
+            let text = format!("{name} rolled back (version {})\n", field(&json, "version"));
+            let written = vec![(name, json)];
+            return print_and_wait(written, text, wait, remote, output, context).await;
+        }
+        Service::Rebalance { name, wait } => {
+            let json = remote.send(of::<RebalanceService>(&name)).await?;
+            let text = format!("rebalancing {name}\n");
+            let written = vec![(name, json)];
+            return print_and_wait(written, text, wait, remote, output, context).await;
+        }
+        Service::Restart { name, wait } => {
+            let json = remote.send(of::<RestartService>(&name)).await?;
+            let text = format!("restarting {name} (version {})\n", field(&json, "version"));
+            return print_and_wait(vec![(name, json)], text, wait, remote, output, context).await;
+        }
+        Service::Exec(options) => {
+            return crate::services::exec::run(options, remote, output, context).await;
+        }
+        Service::Logs(options) => return logs::run(&options, remote, output, context).await,
+        Service::Traffic(options) => switches::traffic(options, remote).await?,
+        Service::Explain(options) => explain::explain(&options, remote).await?,
+        Service::Plan(options) => explain::plan(&options, remote, context).await?,
+        Service::Convert {
+            file,
+            ignore_unsupported,
+        } => return explain::convert(&file, ignore_unsupported, output, context),
+        Service::Ls => list(remote).await?,
+        Service::Inspect { name } => inspect(&name, remote).await?,
+        Service::Ps { name, all } => tasks(name.as_deref(), all, remote, context).await?,
+        Service::Pause { name } => {
+            let json = remote.send(of::<PauseService>(&name)).await?;
+            let text = format!(
+                "rollout of {name} paused; to resume it run: seaworthy service continue {name}\n"
+            );
+            CommandOutput { json, text }
+        }
+        Service::Continue { name } => {
+            let json = remote.send(of::<ContinueService>(&name)).await?;
+            let text = format!("rollout of {name} resumed\n");
+            CommandOutput { json, text }
+        }
+    };
+    context.print(output, &answer)?;
+    Ok(Exit::Ok)
+}
+
+/// A request for the service `name`.
+pub(crate) fn of<O: Operation>(name: &str) -> Call<O> {
+    Call::new().with(&SERVICE, name)
+}
+
+/// Reads the specifications in a file, and prints notes about ignored keys on standard error.
+pub(crate) fn read_specs(
+    name: &str,
+    ignore_unsupported: bool,
+    context: &Context,
+) -> Result<Vec<Spec>, Error> {
+    Ok(read_file(name, &context.project(ignore_unsupported), context)?.specs)
+}
+
+pub(crate) fn read_file(
+    name: &str,
+    project: &service::project::Project<'_>,
+    context: &Context,
+) -> Result<file::ParsedFile, Error> {
+    let bytes = context.read(name)?;
+    let text = String::from_utf8(bytes)
+        .map_err(|_| Error::usage(format!("{name} is not text"), "use a file in UTF-8"))?;
+    let read = file::read_in(name, &text, project)
+        .map_err(|faults| Error::usage(faults.join("\n       "), "nothing was changed"))?;
+    for note in &read.notes {
+        context.err(&format!("note: {note}\n"));
+    }
+    Ok(read)
+}
+
+/// The specification file on the command line, if any.
+fn file_of<'a>(what: Option<&'a str>, files: &'a Files) -> Option<&'a str> {
+    let named = what.filter(|what| file::is_file_name(what));
+    files.file.as_deref().or(named)
+}
+
+async fn create(
+    options: Create,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let what = options.what.as_deref();
+    let named = what.filter(|what| !file::is_file_name(what));
+    let mut specs = match file_of(what, &options.files) {
+        Some(file) => read_specs(file, options.files.ignore_unsupported, context)?,
+        None => vec![Spec::new(named.unwrap_or_default(), &[])],
+    };
+    if let Some(name) = named.filter(|_| options.files.file.is_some()) {
+        select_service(&mut specs, name)?;
+    }
+    for spec in &mut specs {
+        spec_flags::apply(&options.spec, spec)?;
+        check(spec, file_of(what, &options.files))?;
+    }
+    options.pin.pin(&mut specs, remote, context).await?;
+    let mut written = Vec::new();
+    let mut text = String::new();
+    for spec in specs {
+        let json = remote
+            .send(Call::<CreateService>::new().body(&spec))
+            .await?;
+        text += &format!(
+            "{} created (version {})\n",
+            spec.name,
+            field(&json, "version")
+        );
+        written.push((spec.name, json));
+    }
+    print_and_wait(written, text, options.wait, remote, output, context).await
+}
+
+/// Creates the services of a file, or updates those that exist.
+async fn apply(
+    options: &Apply,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let mut specs = read_specs(&options.file, options.ignore_unsupported, context)?;
+    for spec in &specs {
+        check(spec, Some(&options.file))?;
+    }
+    options.pin.pin(&mut specs, remote, context).await?;
+    let mut written = Vec::new();
+    let mut text = String::new();
+    for spec in specs {
+        let call = of::<PutService>(&spec.name).body(&spec);
+        let (service, json) = remote.call(call).await?;
+        let verb = match service.is_new() {
+            true => "created",
+            false => "applied",
+        };
+        text += &format!("{} {verb} (version {})\n", spec.name, service.version);
+        written.push((spec.name, json));
+    }
+    print_and_wait(written, text, options.wait, remote, output, context).await
+}
+
+/// Reports all errors of a specification before any request is sent.
+pub(crate) fn check(spec: &Spec, file: Option<&str>) -> Result<(), Error> {
+    spec.check().map_err(|faults| {
+        let place = match (file, spec.name.as_str()) {
+            (Some(file), "") => file.to_owned(),
+            (Some(file), name) => format!("{file}, service {name}"),
+            (None, "") => "the service".to_owned(),
+            (None, name) => format!("service {name}"),
+        };
+        let lines = faults.iter().map(|fault| format!("{place}: {fault}"));
+        let message = lines.collect::<Vec<_>>().join("\n       ");
+        Error::usage(message, "nothing was changed")
+    })
+}
+
+/// Selects the service called `name` in a file. A file with a single service matches any name.
+fn select_service(specs: &mut Vec<Spec>, name: &str) -> Result<(), Error> {
+    if let [only] = &mut specs[..] {
+        only.name = name.to_owned();
+        return Ok(());
+    }
+    let names: Vec<String> = specs.iter().map(|spec| spec.name.clone()).collect();
+    specs.retain(|spec| spec.name == name);
+    match specs.is_empty() {
+        true => Err(Error::usage(
+            format!("the file has no service named {name}"),
+            format!("its services are {}", names.join(", ")),
+        )),
+        false => Ok(()),
+    }
+}
+
+async fn update(
+    options: Update,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let name = &options.name;
+    let now = show(name, remote).await?;
+    let file = options.files.file.as_deref().or(options.what.as_deref());
+    let mut spec = match file {
+        Some(file) => {
+            let mut specs = read_specs(file, options.files.ignore_unsupported, context)?;
+            select_service(&mut specs, name)?;
+            specs.swap_remove(0).replacing(&now.spec)
+        }
+        None => now.spec.clone(),
+    };
+    spec_flags::apply(&options.spec, &mut spec)?;
+    check(&spec, file)?;
+    if file.is_some() || options.spec.image.is_some() {
+        let specs = std::slice::from_mut(&mut spec);
+        options.pin.pin(specs, remote, context).await?;
+    }
+    let (json, text) = if spec == now.spec
+        && options
+            .expect_version
+            .is_none_or(|version| version == now.version)
+    {
+        let text = format!("{name} unchanged (version {})\n", now.version);
+        let json = json!({ "id": now.id, "name": name, "version": now.version });
+        (json, text)
+    } else {
+        // Neither a later version nor a successor of the same name is overwritten.
+        let seen = ETag {
+            id: now.id,
+            version: options.expect_version.unwrap_or(now.version),
+        };
+        let call = of::<PutService>(name).with(&IF_MATCH, IfMatch::Version(seen));
+        let json = remote.send(call.body(&spec)).await?;
+        let text = format!("{name} updated (version {})\n", field(&json, "version"));
+        (json, text)
+    };
+    let written = vec![(name.clone(), json)];
+    print_and_wait(written, text, options.wait, remote, output, context).await
+}
+
+async fn scale(
+    options: &Scale,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let mut written = Vec::new();
+    let mut text = String::new();
+    for (name, replicas) in parse_scales(&options.what)? {
+        let call = of::<ScaleService>(&name).body(&ScaleRequest { replicas });
+        let json = remote.send(call).await?;
+        text += &format!("{name} scaled to {replicas}\n");
+        written.push((name, json));
+    }
+    print_and_wait(written, text, options.wait, remote, output, context).await
+}
+
+/// Parses names and replica counts of `NAME N` or `NAME=N ...`.
+fn parse_scales(args: &[String]) -> Result<Vec<(String, u32)>, Error> {
+    let wrong = |word: &str| {
+        Error::usage(
+            format!("invalid replica count in \"{word}\""),
+            "use: seaworthy service scale web 3, or: seaworthy service scale web=3 api=2",
+        )
+    };
+    let copies = |word: &str| word.parse().map_err(|_| wrong(word));
+    if let [name, count] = args
+        && !name.contains('=')
+    {
+        return Ok(vec![(name.clone(), copies(count)?)]);
+    }
+    let each = args.iter().map(|word| {
+        let (name, count) = word.split_once('=').ok_or_else(|| wrong(word))?;
+        Ok((name.to_owned(), copies(count)?))
+    });
+    each.collect()
+}
+
+async fn remove(
+    names: &[String],
+    wait: Wait,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let mut answers = Vec::new();
+    let mut text = String::new();
+    for name in names {
+        answers.push(remote.send(of::<RemoveService>(name)).await?);
+        text += &format!("{name} removed; its tasks are being stopped\n");
+    }
+    let deadline = remote.clock.now().plus(wait.wait_timeout);
+    for name in names.iter().filter(|_| wait.wait) {
+        let waited = wait_until_removed(name, deadline, remote).await;
+        waited.map_err(|error| failed_wait(name, error))?;
+    }
+    let json = one_or_all(answers);
+    context.print(output, &CommandOutput { json, text })?;
+    Ok(Exit::Ok)
+}
+
+/// Waits until the last task of a removed service has ended.
+pub(crate) async fn wait_until_removed(
+    name: &str,
+    deadline: Instant,
+    remote: &Remote,
+) -> Result<(), Error> {
+    loop {
+        match remote.send(of::<ShowService>(name)).await {
+            Err(error) if error.code == error::Code::NotFound => return Ok(()),
+            Err(error) => return Err(error.into()),
+            Ok(_) if remote.clock.now() >= deadline => {
+                let message = format!("timeout: tasks of {name} are still running");
+                let hint = format!("to list them run: seaworthy service ps {name}");
+                return Err(Error::local(message, hint));
+            }
+            Ok(_) => remote.clock.sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// The error of a wait after a write. The exit code of an unavailable cluster would say that
+/// nothing has changed, and a repeated restart or rollback is not harmless.
+fn failed_wait(name: &str, error: Error) -> Error {
+    match &error {
+        Error::Remote(cause) if error.exit() == Exit::Unavailable => Error::local(
+            format!(
+                "{name} was changed, but its state cannot be read: {}",
+                cause.message
+            ),
+            format!(
+                "do not repeat the change; to see its progress run: seaworthy service ps {name}"
+            ),
+        ),
+        _ => error,
+    }
+}
+
+/// A single response as it is, several as an array.
+pub(crate) fn one_or_all(mut answers: Vec<Value>) -> Value {
+    match answers.len() {
+        1 => answers.swap_remove(0),
+        _ => Value::Array(answers),
+    }
+}
+
+/// Prints the result of a write and, with `--wait`, waits until it has taken effect.
+async fn print_and_wait(
+    written: Vec<(String, Value)>,
+    text: String,
+    wait: Wait,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let (names, answers): (Vec<String>, Vec<Value>) = written.into_iter().unzip();
+    let versions: Vec<u64> = answers
+        .iter()
+        .map(|json| json.get("version").and_then(Value::as_u64).unwrap_or(0))
+        .collect();
+    let json = one_or_all(answers);
+    context.print(output, &CommandOutput { json, text })?;
+    let deadline = remote.clock.now().plus(wait.wait_timeout);
+    for (name, version) in names.iter().zip(versions).filter(|_| wait.wait) {
+        let waited = wait_until_converged(name, version, deadline, remote, context).await;
+        waited.map_err(|error| failed_wait(name, error))?;
+    }
+    Ok(Exit::Ok)
+}
+
+/// Waits until `name` has converged to `version`, and prints each change of its progress on
+/// standard error. No rollout has watched the tasks of a new service, so they must also run for its
+/// monitor time.
+pub(crate) async fn wait_until_converged(
+    name: &str,
+    version: u64,
+    deadline: Instant,
+    remote: &Remote,
+    context: &Context,
+) -> Result<(), Error> {
+    let mut last_printed = String::new();
+    let mut converged_since = None;
+    let (mut polls, mut reasons) = (0_u32, BTreeSet::new());
+    loop {
+        polls += 1;
+        let now = show(name, remote).await?;
+        let line = progress(&now);
+        if line != last_printed {
+            context.err(&format!("{line}\n"));
+            last_printed = line;
+        }
+        let monitor_ms = match now.rollout.phase {
+            Phase::None if now.completed_tasks < now.desired_tasks => now.spec.update.monitor_ms,
+            _ => 0,
+        };
+        if now.converged {
+            let since = *converged_since.get_or_insert(remote.clock.now());
+            if remote.clock.now() >= since.plus(Duration::from_millis(monitor_ms)) {
+                check_rolled_back(&now, version)?;
+                return check_job(&now, remote).await;
+            }
+        } else {
+            converged_since = None;
+            if polls.is_multiple_of(POLLS_PER_REASON) {
+                print_new_reasons(name, &mut reasons, remote, context).await;
+            }
+        }
+        if now.rollout.phase == Phase::Paused {
+            let message = format!("the rollout of {name} is paused");
+            let hint = format!("for the reason run: seaworthy service explain {name}");
+            return Err(Error::local(message, hint));
+        }
+        if remote.clock.now() >= deadline {
+            let message = format!("timeout: {name} has not converged: {last_printed}");
+            let hint = format!(
+                "the cluster keeps trying; for the reason run: seaworthy service explain {name}"
+            );
+            return Err(Error::local(message, hint));
+        }
+        remote.clock.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Prints why tasks of `name` do not run, unless that reason is in `printed`.
+async fn print_new_reasons(
+    name: &str,
+    printed: &mut BTreeSet<String>,
+    remote: &Remote,
+    context: &Context,
+) {
+    // The wait does not depend on this answer.
+    let Ok((answer, _)) = remote.list(of::<ListServiceTasks>(name)).await else {
+        return;
+    };
+    for task in visible_tasks(answer.tasks, false) {
+        let is_fine = matches!(
+            task.state,
+            service::State::Running | service::State::Complete
+        );
+        let is_missing = task.desired == service::Desired::Run && (task.restarting || !is_fine);
+        let reason = exit_reason(task.exit, &task.message);
+        if is_missing && !reason.is_empty() && printed.len() < REASONS_MAX && printed.insert(reason)
+        {
+            context.err(&format!("{name}.{}: {}\n", task.slot, exit_text(&task)));
+        }
+    }
+}
+
+/// A task of a job that has failed and is not tried again.
+pub(crate) async fn failed_task(
+    job: &ServiceInfo,
+    remote: &Remote,
+) -> Result<Option<TaskInfo>, Error> {
+    if job.completed_tasks == 0 && job.rollout.phase != Phase::Paused || job.spec.schedule.is_some()
+    {
+        return Ok(None);
+    }
+    let (answer, _) = remote.list(of::<ListServiceTasks>(&job.name)).await?;
+    let mut tasks = visible_tasks(answer.tasks, false).into_iter();
+    Ok(tasks.find(|task| task.state == service::State::Failed))
+}
+
+/// A job that is never restarted has also converged if it has failed.
+pub(crate) async fn check_job(now: &ServiceInfo, remote: &Remote) -> Result<(), Error> {
+    let name = &now.name;
+    match failed_task(now, remote).await? {
+        Some(task) => Err(Error::local(
+            format!("{name} has failed: {}", exit_text(&task)),
+            format!(
+                "see `seaworthy service logs {name} --all`; to run it again: seaworthy service restart {name}"
+            ),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// A rollout that was rolled back is a failure of the command that started it.
+fn check_rolled_back(now: &ServiceInfo, version: u64) -> Result<(), Error> {
+    if now.version > version && now.rollout.phase == Phase::RolledBack {
+        let message = format!("the rollout of {} failed and was rolled back", now.name);
+        let hint = format!("for the reason run: seaworthy service explain {}", now.name);
+        return Err(Error::local(message, hint));
+    }
+    Ok(())
+}
+
+fn progress(now: &ServiceInfo) -> String {
+    let mut line = format!(
+        "{}: {}/{} running",
+        now.name, now.running_tasks, now.desired_tasks
+    );
+    if now.updated_tasks != now.running_tasks {
+        line += &format!(", {} at version {}", now.updated_tasks, now.version);
+    }
+    let states = now
+        .tasks_by_state
+        .iter()
+        .filter(|(state, _)| *state != "running");
+    for (state, count) in states {
+        line += &format!(", {count} {state}");
+    }
+    if let Some(phase) = phase(now.rollout.phase).filter(|_| now.rollout.phase != Phase::Completed)
+    {
+        line += &format!(" ({phase})");
+    }
+    line
+}
+
+/// The phase of a rollout; none if there was no rollout.
+fn phase(phase: Phase) -> Option<&'static str> {
+    match phase {
+        Phase::None => None,
+        Phase::Running => Some("rolling out"),
+        Phase::Paused => Some("paused"),
+        Phase::Completed => Some("rolled out"),
+        Phase::RollingBack => Some("rolling back"),
+        Phase::RolledBack => Some("rolled back"),
+    }
+}
+
+pub(crate) async fn show(name: &str, remote: &Remote) -> Result<ServiceInfo, Error> {
+    let (answer, _) = remote.call(of::<ShowService>(name)).await?;
+    Ok(answer.service)
+}
+
+async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
+    let (answer, json) = remote.list(Call::<ListServices>::new()).await?;
+    let rows = answer.services.iter().map(|one| {
+        vec![
+            one.name.clone(),
+            mode(one.spec.mode).to_owned(),
+            format!("{}/{}", one.running_tasks, one.desired_tasks),
+            one.version.to_string(),
+            state_text(one).to_owned(),
+            image_and_command(&one.spec),
+        ]
+    });
+    let heading = [
+        "name",
+        "mode",
+        "running",
+        "version",
+        "state",
+        "image/command",
+    ];
+    let text = table::table(&heading, rows);
+    Ok(CommandOutput { json, text })
+}
+
+fn mode(mode: Mode) -> &'static str {
+    match mode {
+        Mode::Replicated => "replicated",
+        Mode::Global => "global",
+    }
+}
+
+fn state_text(one: &ServiceInfo) -> &'static str {
+    match one.rollout.phase {
+        _ if one.removing => "removing",
+        _ if one.rebalancing => "rebalancing",
+        _ if one.spec.schedule.is_some() => "scheduled",
+        _ if one.converged => "converged",
+        Phase::Running | Phase::Paused | Phase::RollingBack => {
+            phase(one.rollout.phase).unwrap_or("converging")
+        }
+        _ => "converging",
+    }
+}
+
+/// Image and command, for a table cell.
+fn image_and_command(spec: &Spec) -> String {
+    let image = spec
+        .image
+        .as_deref()
+        .map(crate::services::pin::short)
+        .into_iter();
+    let words: Vec<String> = image
+        .chain(spec.command.iter().chain(&spec.container.args).cloned())
+        .collect();
+    table::cell(Some(words.join(" ").into_bytes()))
+}
+
+async fn inspect(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {
+    let (answer, json) = remote.call(of::<ShowService>(name)).await?;
+    let one = answer.service;
+    let states: Vec<String> = one
+        .tasks_by_state
+        .iter()
+        .map(|(state, n)| format!("{n} {state}"))
+        .collect();
+    let mut rows = vec![
+        ("name", one.name.clone()),
+        ("id", one.id.to_string()),
+        ("version", one.version.to_string()),
+        ("state", state_text(&one).to_owned()),
+        (
+            "running",
+            format!("{} of {}", one.running_tasks, one.desired_tasks),
+        ),
+        ("tasks", states.join(", ")),
+        (
+            "rollout",
+            phase(one.rollout.phase).unwrap_or("-").to_owned(),
+        ),
+        ("failures", one.rollout.failures.to_string()),
+        ("created", table::time(one.created_ms)),
+        ("updated", table::time(one.updated_ms)),
+    ];
+    if let Some(schedule) = &one.spec.schedule {
+        let schedule = service::schedule::Schedule::parse(schedule).ok();
+        let next_ms = schedule.and_then(|schedule| schedule.next_ms(remote.clock.wall_ms()));
+        rows.extend(next_ms.map(|at_ms| ("next run", table::time(at_ms))));
+    }
+    if let Some(share) = one.admitted {
+        rows.push(("calls let in", format!("{} %", share.percent)));
+    }
+    if one.versions.len() > 1 {
+        let versions: Vec<String> = one.versions.iter().map(u64::to_string).collect();
+        rows.push(("kept versions", versions.join(", ")));
+    }
+    if let Some(version) = one.previous_version {
+        rows.push(("rollback to", format!("version {version}")));
+    }
+    let spec = toml::to_string(&one.spec).map_err(|error| Error::local(error.to_string(), ""))?;
+    let text = format!("{}\n{spec}", table::pairs(&rows));
+    Ok(CommandOutput { json, text })
+}
+
+async fn tasks(
+    name: Option<&str>,
+    all: bool,
+    remote: &Remote,
+    context: &Context,
+) -> Result<CommandOutput, Error> {
+    let (answer, json) = match name {
+        Some(name) => remote.list(of::<ListServiceTasks>(name)).await?,
+        None => remote.list(Call::<ListTasks>::new()).await?,
+    };
+    let text = task_table(&visible_tasks(answer.tasks, all), context);
+    Ok(CommandOutput { json, text })
+}
+
+/// Tasks that have not ended; for slots where all have ended, the newest one.
+pub(crate) fn visible_tasks(tasks: Vec<TaskInfo>, all: bool) -> Vec<TaskInfo> {
+    let slot = |task: &TaskInfo| (task.service_id, task.slot);
+    let alive = tasks.iter().filter(|task| !task.state.is_end());
+    let mut seen: BTreeSet<_> = alive.map(slot).collect();
+    let keep = |task: &TaskInfo| all || !task.state.is_end() || seen.insert(slot(task));
+    let mut keep = keep;
+    tasks.into_iter().filter(|task| keep(task)).collect()
+}
+
+pub(crate) fn task_table(tasks: &[TaskInfo], context: &Context) -> String {
+    let now_ms = context.env.clock.wall_ms();
+    let rows = tasks.iter().map(|task| {
+        let state = match task.restarting {
+            true => "restarting".to_owned(),
+            false => task.state.to_string(),
+        };
+        let state = match (task.lost_ms, task.node_last_seen_ms_ago) {
+            (Some(_), _) => format!("{state} (lost)"),
+            (None, Some(ms)) => format!("{state} (node last seen {}s ago)", ms / 1_000),
+            (None, None) => state,
+        };
+        vec![
+            task.id.to_string(),
+            task.service.clone(),
+            task.slot.to_string(),
+            task.version.to_string(),
+            task.node.clone().unwrap_or_else(|| "-".to_owned()),
+            state,
+            ago(now_ms, task.changed_ms),
+            task.attempts.to_string(),
+            exit_text(task),
+        ]
+    });
+    let heading = [
+        "task", "service", "slot", "version", "node", "state", "since", "attempts", "reason",
+    ];
+    table::table(&heading, rows)
+}
+
+/// The last exit and message of a task.
+fn exit_text(task: &TaskInfo) -> String {
+    let reason = exit_reason(task.exit, &task.message);
+    match reason.is_empty() {
+        true => "-".to_owned(),
+        false => table::cell(Some(reason.into_bytes())),
+    }
+}

@@ -1,0 +1,183 @@
+//! Pins images: `web:1` becomes `web:1@sha256:...` before a specification is submitted.
+//!
+//! All tasks of a version then run the same image, a tag that has moved is a change like any other,
+//! and a rollback returns to the old image. The command line asks the registry, not a manager:
+//! whoever may create a service must not make managers send requests to any address.
+
+use crate::context::Context;
+use crate::exit::{Error, Exit};
+use crate::remote::Remote;
+use crate::services::show;
+use clap::{Args, ValueEnum};
+use futures::{StreamExt, stream};
+use rt::Images;
+use serde_json::{Value, json};
+use service::Spec;
+use service::project::Upload;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use worker::container::{is_tag, pin};
+
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Requests to registries at the same time.
+const REQUESTS_MAX: usize = 8;
+/// Hex digits of a digest in a table.
+const SHORT_DIGEST_LEN: usize = 12;
+
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub struct PinFlags {
+    /// When to ask the registry for the digest of an image's tag
+    #[arg(long, value_name = "WHEN", value_enum, default_value = "always")]
+    pub resolve_image: Resolve,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum Resolve {
+    /// Without an answer, warn and keep the digest that the service has for this tag
+    #[default]
+    Always,
+    /// Without an answer, fail
+    Required,
+    /// Only if the service has no digest for this tag yet
+    Changed,
+    /// Store the tag; each worker resolves it for each task
+    Never,
+}
+
+/// A tag, and the credentials that a Compose file has for it.
+type Question<'a> = (String, Option<&'a [u8]>);
+
+impl PinFlags {
+    /// Adds digests to the tags of `specs`.
+    pub(crate) async fn pin(
+        self,
+        specs: &mut [Spec],
+        remote: &Remote,
+        context: &Context,
+    ) -> Result<(), Error> {
+        self.pin_stack(specs, &BTreeMap::new(), remote, context)
+            .await
+    }
+
+    /// As [`PinFlags::pin`], with the secrets that will be uploaded. Others cannot be read.
+    pub(crate) async fn pin_stack(
+        self,
+        specs: &mut [Spec],
+        uploads: &BTreeMap<String, Upload>,
+        remote: &Remote,
+        context: &Context,
+    ) -> Result<(), Error> {
+        let when = self.resolve_image;
+        let Some(registries) = context.registries().filter(|_| when != Resolve::Never) else {
+            return Ok(());
+        };
+        // Services with the same tag get the same digest, also if the tag moves just now.
+        let mut open: BTreeMap<Question, Vec<&mut Spec>> = BTreeMap::new();
+        for spec in specs {
+            let Some(tag) = spec.image.clone().filter(|image| is_tag(image)) else {
+                continue;
+            };
+            if when != Resolve::Changed || !keep_digest(spec, &tag, remote).await? {
+                let secret = spec.container.registry_secret.as_ref();
+                let upload = secret.and_then(|name| uploads.get(name));
+                let question = (tag, upload.map(|upload| &*upload.value));
+                open.entry(question).or_default().push(spec);
+            }
+        }
+        let mut asks = Vec::new();
+        for (tag, credentials) in open.keys() {
+            asks.push(ask(tag, *credentials, registries, context));
+        }
+        let answers: Vec<_> = stream::iter(asks).buffered(REQUESTS_MAX).collect().await;
+        for (((tag, _), specs), answer) in open.into_iter().zip(answers) {
+            for spec in specs {
+                match &answer {
+                    Ok(pinned) => spec.image = Some(pinned.clone()),
+                    Err(why) if when == Resolve::Required => {
+                        let message = format!("cannot resolve {tag} to a digest: {why}");
+                        let hint = "nothing was changed; check the name, or run `docker login`";
+                        return Err(Error::local(message, hint));
+                    }
+                    Err(why) => {
+                        let outcome = match keep_digest(spec, &tag, remote).await? {
+                            true => "keeps its digest",
+                            false => "is not pinned, so its tasks may get different images",
+                        };
+                        context.err(&format!(
+                            "warning: cannot resolve {tag} to a digest: {why}\n         \
+                             {} {outcome}; to choose, use --resolve-image\n",
+                            spec.name
+                        ));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// `image` with only the beginning of its digest, for tables.
+pub(crate) fn short(image: &str) -> String {
+    match image.split_once("@sha256:") {
+        Some((tag, hex)) => format!("{tag}@{hex:.SHORT_DIGEST_LEN$}"),
+        None => image.to_owned(),
+    }
+}
+
+/// Gives `spec` the digest that its service has for `tag`. False if it has none.
+async fn keep_digest(spec: &mut Spec, tag: &str, remote: &Remote) -> Result<bool, Error> {
+    let current = match show(&spec.name, remote).await {
+        Err(error) if error.exit() == Exit::NotFound => return Ok(false),
+        service => service?.spec.image,
+    };
+    let is_pinned = |image: &String| image.split_once('@').is_some_and(|(own, _)| own == tag);
+    let Some(pinned) = current.filter(is_pinned) else {
+        return Ok(false);
+    };
+    spec.image = Some(pinned);
+    Ok(true)
+}
+
+/// `tag` with its digest, or why the registry has not told it.
+async fn ask(
+    tag: &str,
+    credentials: Option<&[u8]>,
+    registries: &Images,
+    context: &Context,
+) -> Result<String, String> {
+    let credentials = credentials.map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+    let registries = match credentials.or_else(|| logins(context)) {
+        Some(text) => registries.with_credentials(&text)?,
+        None => registries.clone(),
+    };
+    let clock = &context.env.clock;
+    match clock
+        .timeout(REGISTRY_TIMEOUT, registries.manifest(tag))
+        .await
+    {
+        Ok(Ok(document)) => {
+            pin(tag, &document).ok_or_else(|| "the registry's response is no manifest".to_owned())
+        }
+        // What follows the semicolon is advice for workers.
+        Ok(Err(error)) => Err(error.to_string().split("; ").take(1).collect()),
+        Err(_) => Err(format!(
+            "the registry did not respond for {} s",
+            REGISTRY_TIMEOUT.as_secs()
+        )),
+    }
+}
+
+/// The credentials that `docker login` has stored, without those that only a helper program knows.
+/// A file that cannot be read counts as empty: most images need no credentials.
+fn logins(context: &Context) -> Option<String> {
+    let variable = |name: &str| context.variables.get(name);
+    let file = variable("REGISTRY_AUTH_FILE")
+        .cloned()
+        .or_else(|| Some(format!("{}/config.json", variable("DOCKER_CONFIG")?)))
+        .or_else(|| Some(format!("{}/.docker/config.json", variable("HOME")?)))?;
+    let config: Value = serde_json::from_slice(&context.read_if_exists(&file).ok()??).ok()?;
+    let mut auths = config.get("auths")?.as_object()?.clone();
+    let has = |entry: &Value, key: &str| entry[key].as_str().is_some_and(|text| !text.is_empty());
+    auths.retain(|_, entry| has(entry, "auth") || has(entry, "username"));
+    Some(json!({ "auths": auths }).to_string())
+}

@@ -1,0 +1,472 @@
+//! `apply`: makes the services of a stack match its Compose file.
+//!
+//! It is not a transaction. It first checks what it can, writes each service only if nobody has
+//! changed it meanwhile, and removes services last. Repeating it finishes an interrupted run.
+
+use crate::args::Output;
+use crate::context::Context;
+use crate::exit::{Error, Exit};
+use crate::remote::Remote;
+use crate::services::explain;
+use crate::services::{
+    POLL_INTERVAL, check, check_job, failed_task, of, read_file, show, wait_until_converged,
+    wait_until_removed,
+};
+use crate::stacks::args::ApplyStack;
+use crate::stacks::secrets as stack_secrets;
+use crate::stacks::{remove_service, services_with_prefix, unchanged};
+use api_types::Call;
+use api_types::operations::{
+    CreateSecret, CreateService, PlanService, PutService, RestartService, ShowSecret, ShowVolume,
+};
+use api_types::params::{IF_MATCH, SECRET, VOLUME};
+use api_types::services::ServiceInfo;
+use base::error::{self, Code};
+use futures::{StreamExt, TryStreamExt, stream};
+use rt::Instant;
+use scheduler::model::Phase;
+use serde_json::{Value, json};
+use service::Spec;
+use service::project::{Condition, Dependency, Project, Stack};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The label with [`Stack::origin`].
+const ORIGIN_LABEL: &str = "seaworthy.compose-file";
+/// Services that `--wait` watches at the same time.
+const WATCHED_MAX: usize = 16;
+
+/// One run of the command.
+struct Run<'a> {
+    options: &'a ApplyStack,
+    remote: &'a Remote,
+    context: &'a Context,
+    output: Output,
+    deadline: Instant,
+    /// Has no name if the file is the specification of one service.
+    stack: Stack,
+    /// The services of the file that exist.
+    existing: Vec<ServiceInfo>,
+    /// Services of the stack that are not in the file, and have not been removed yet.
+    surplus: Vec<ServiceInfo>,
+    /// The version that each service has got, or kept.
+    versions: BTreeMap<String, u64>,
+    /// For the output as JSON.
+    changes: Vec<Value>,
+}
+
+pub(crate) async fn run(
+    options: &ApplyStack,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let (stack, mut specs) = read(options, context)?;
+    let mut run = Run {
+        options,
+        remote,
+        context,
+        output,
+        deadline: remote.clock.now().plus(options.wait_timeout),
+        stack,
+        existing: Vec::new(),
+        surplus: Vec::new(),
+        versions: BTreeMap::new(),
+        changes: Vec::new(),
+    };
+    let applied = run.apply(&mut specs).await;
+    if output == Output::Json {
+        let json =
+            json!({ "stack": run.stack.name, "dry_run": options.dry_run, "changes": run.changes });
+        context.out(&format!("{json:#}\n"))?;
+    }
+    if applied.is_err() && !options.dry_run && !run.changes.is_empty() {
+        context.err("note: the changes so far stay; run the command again to continue\n");
+    }
+    applied.map(|()| Exit::Ok)
+}
+
+fn read(options: &ApplyStack, context: &Context) -> Result<(Stack, Vec<Spec>), Error> {
+    let project = Project {
+        is_stack: true,
+        name: options.name.as_deref(),
+        env_file: options.env_file.as_deref(),
+        ..context.project(options.ignore_unsupported)
+    };
+    let file = read_file(&options.file, &project, context)?;
+    if file.stack.is_none() && project.name.or(project.env_file).is_some() {
+        let message = format!("{} is not a Compose file", options.file);
+        return Err(Error::usage(message, "remove --name and --env-file"));
+    }
+    for (at, spec) in file.specs.iter().enumerate() {
+        check(spec, Some(&options.file))?;
+        for other in &file.specs[..at] {
+            if let Some(port) = spec.port_conflict(other) {
+                let message = format!("{} and {} both use port {port}", other.name, spec.name);
+                return Err(Error::usage(message, "publish different ports"));
+            }
+        }
+    }
+    let (stack, mut specs) = (file.stack.unwrap_or_default(), file.specs);
+    for spec in &mut specs {
+        spec.labels.extend(
+            stack
+                .origin
+                .clone()
+                .map(|path| (ORIGIN_LABEL.to_owned(), path)),
+        );
+    }
+    Ok((stack, specs))
+}
+
+impl Run<'_> {
+    async fn apply(&mut self, specs: &mut [Spec]) -> Result<(), Error> {
+        self.load(specs).await?;
+        self.check_origin()?;
+        self.check_volumes(specs).await?;
+        self.check_external(specs).await?;
+        let (pin, uploads) = (self.options.pin, &self.stack.uploads);
+        pin.pin_stack(specs, uploads, self.remote, self.context)
+            .await?;
+        let secrets = stack_secrets::resolve(&self.stack, specs, self.remote).await?;
+        for spec in specs.iter() {
+            self.check_change(spec).await?;
+        }
+        for secret in secrets {
+            if !self.options.dry_run {
+                self.remote
+                    .send(Call::<CreateSecret>::new().body(&secret))
+                    .await?;
+            }
+            self.report("secret", &secret.name, "created", "");
+        }
+        let removed = Vec::from_iter(self.surplus.iter().map(|one| one.name.clone()));
+        for spec in specs.iter() {
+            self.remove(|old| is_in_the_way(old, spec)).await?;
+            self.put(spec).await?;
+        }
+        self.remove(|_| true).await?;
+        if self.options.wait {
+            self.wait(&removed).await?;
+        }
+        if !self.options.dry_run && !self.stack.name.is_empty() {
+            for name in stack_secrets::remove_unused(&self.stack.name, self.remote).await? {
+                self.report("secret", &name, "removed", "");
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the services that exist. One of another owner is never replaced.
+    async fn load(&mut self, specs: &mut [Spec]) -> Result<(), Error> {
+        let prefix = match &*specs {
+            [only] if self.stack.name.is_empty() => only.name.clone(),
+            _ => format!("{}-", self.stack.name),
+        };
+        for old in services_with_prefix(prefix, self.remote).await? {
+            match specs.iter_mut().find(|spec| spec.name == old.name) {
+                Some(_) if old.removing => {
+                    wait_until_removed(&old.name, self.deadline, self.remote).await?
+                }
+                Some(spec) if spec.stack != old.spec.stack => {
+                    let owner = old
+                        .spec
+                        .stack
+                        .map_or("no stack".to_owned(), |name| format!("stack {name}"));
+                    let message = format!("service {} exists, and belongs to {owner}", old.name);
+                    let error = error::Error::new(Code::Conflict, message);
+                    return Err(error.hint("remove it, or use another name").into());
+                }
+                Some(spec) => {
+                    *spec = spec.clone().replacing(&old.spec);
+                    if !self.stack.name.is_empty() {
+                        keep_settings_without_keys(spec, &old.spec);
+                    }
+                    self.existing.push(old);
+                }
+                None if old.spec.stack.as_ref() == Some(&self.stack.name) => self.surplus.push(old),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The name of a directory, such as `app`, is too little evidence to replace services.
+    fn check_origin(&self) -> Result<(), Error> {
+        let Stack { name, origin, .. } = &self.stack;
+        let mut own = self.existing.iter().chain(&self.surplus);
+        if origin.is_none()
+            || own.all(|old| old.removing || old.spec.labels.get(ORIGIN_LABEL) == origin.as_ref())
+        {
+            return Ok(());
+        }
+        Err(Error::usage(
+            format!(
+                "stack {name} exists, and may be another project: it was applied from another path, or by name"
+            ),
+            format!(
+                "to change it, use --name {name} or write `name: {name}` in the file; otherwise use another name"
+            ),
+        ))
+    }
+
+    /// Refuses to begin using the volume of other services by chance: `b-data` of the stack `a` has
+    /// the same name as `data` of the stack `a-b`.
+    async fn check_volumes(&self, specs: &[Spec]) -> Result<(), Error> {
+        let mounts = specs
+            .iter()
+            .filter(|spec| spec.stack.is_some())
+            .flat_map(|spec| spec.volumes_of(1));
+        let mut names: BTreeSet<String> = mounts.map(|mount| mount.volume).collect();
+        names.retain(|name| {
+            let mut own = self.existing.iter().chain(&self.surplus);
+            !self.stack.external_volumes.contains(name)
+                && !own.any(|old| old.spec.uses_volume(name, u32::MAX))
+        });
+        for name in names {
+            let users = match self
+                .remote
+                .call(Call::<ShowVolume>::new().with(&VOLUME, name.clone()))
+                .await
+            {
+                Err(error) if error.exit() == Exit::NotFound => continue,
+                answer => answer?.0.volume.services.join(", "),
+            };
+            if !users.is_empty() {
+                let error =
+                    error::Error::new(Code::Conflict, format!("volume {name} is used by {users}"));
+                return Err(error
+                    .hint("rename it, or share it with `external: true`")
+                    .into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the volumes and secrets exist that the file does not define.
+    async fn check_external(&self, specs: &[Spec]) -> Result<(), Error> {
+        for name in &self.stack.external_volumes {
+            self.remote
+                .send(Call::<ShowVolume>::new().with(&VOLUME, name.clone()))
+                .await?;
+        }
+        let mut secrets: BTreeSet<&String> = specs.iter().flat_map(Spec::secret_names).collect();
+        secrets.retain(|name| !self.stack.uploads.contains_key(*name));
+        for name in secrets {
+            match self
+                .remote
+                .send(Call::<ShowSecret>::new().with(&SECRET, name.clone()))
+                .await
+            {
+                // Using a secret needs no right to list it.
+                Err(error) if error.code != Code::Forbidden => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks whether the cluster would accept the service, unless that depends on other changes.
+    async fn check_change(&self, spec: &Spec) -> Result<(), Error> {
+        let mut own = self.existing.iter().chain(&self.surplus);
+        if !own.any(|old| {
+            old.spec == *spec || old.name != spec.name && old.spec.port_conflict(spec).is_some()
+        }) {
+            self.remote
+                .send(Call::<PlanService>::new().body(spec))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn put(&mut self, spec: &Spec) -> Result<(), Error> {
+        let name = &spec.name;
+        let old = self.existing.iter().find(|old| old.name == *name);
+        let (action, version, diff) = match old {
+            Some(old) if old.spec == *spec && self.is_failed_dependency(old).await? => {
+                let mut version = old.version;
+                if !self.options.dry_run {
+                    self.wait_for_dependencies(name).await?;
+                    version = self
+                        .remote
+                        .call(of::<RestartService>(name))
+                        .await?
+                        .0
+                        .version;
+                }
+                ("restarted", version, String::new())
+            }
+            Some(old) if old.spec == *spec => ("unchanged", old.version, String::new()),
+            Some(old) if self.options.dry_run => ("updated", 0, explain::diff(&old.spec, spec)),
+            None if self.options.dry_run => ("created", 0, String::new()),
+            Some(old) => {
+                self.wait_for_dependencies(name).await?;
+                let call = of::<PutService>(name).with(&IF_MATCH, unchanged(old));
+                (
+                    "updated",
+                    self.remote.call(call.body(spec)).await?.0.version,
+                    String::new(),
+                )
+            }
+            None => {
+                self.wait_for_dependencies(name).await?;
+                let call = Call::<CreateService>::new();
+                (
+                    "created",
+                    self.remote.call(call.body(spec)).await?.0.version,
+                    String::new(),
+                )
+            }
+        };
+        self.versions.insert(name.clone(), version);
+        self.report("service", name, action, &diff);
+        Ok(())
+    }
+
+    /// Whether `job` has failed, and another service needs its success.
+    async fn is_failed_dependency(&self, job: &ServiceInfo) -> Result<bool, Error> {
+        let mut all = self.stack.dependencies.iter();
+        let is_needed =
+            all.any(|one| one.needs == job.name && one.condition == Condition::Completed);
+        Ok(is_needed && failed_task(job, self.remote).await?.is_some())
+    }
+
+    async fn remove(&mut self, is_chosen: impl Fn(&Spec) -> bool) -> Result<(), Error> {
+        let chosen = Vec::from_iter(self.surplus.extract_if(.., |old| is_chosen(&old.spec)));
+        for old in chosen {
+            if !self.options.dry_run {
+                remove_service(&old, self.remote).await?;
+            }
+            self.report("service", &old.name, "removed", "");
+        }
+        Ok(())
+    }
+
+    async fn wait_for_dependencies(&self, name: &str) -> Result<(), Error> {
+        for dependency in &self.stack.dependencies {
+            if dependency.service == name {
+                self.wait_for(dependency).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn wait_for(&self, dependency: &Dependency) -> Result<(), Error> {
+        let Dependency {
+            service,
+            needs,
+            condition,
+            ..
+        } = dependency;
+        let mut is_reported = false;
+        loop {
+            let now = show(needs, self.remote).await?;
+            let is_starting =
+                now.rollout.phase == Phase::None && now.tasks_by_state.contains_key("starting");
+            let (goal, is_met) = match condition {
+                Condition::Started => (
+                    "started",
+                    now.converged || now.updated_tasks > 0 || is_starting,
+                ),
+                Condition::Healthy => ("become healthy", now.converged),
+                Condition::Completed => ("completed", now.converged && now.running_tasks == 0),
+            };
+            let why = match now.rollout.phase {
+                Phase::Paused => {
+                    check_job(&now, self.remote).await?;
+                    "its rollout is paused"
+                }
+                Phase::RollingBack | Phase::RolledBack
+                    if self.versions.get(needs) != Some(&now.version) =>
+                {
+                    "it was rolled back"
+                }
+                _ if is_met => return check_job(&now, self.remote).await,
+                _ if self.remote.clock.now() >= self.deadline => "timeout",
+                _ => {
+                    if !std::mem::replace(&mut is_reported, true) {
+                        self.context
+                            .err(&format!("{service} waits until {needs} has {goal}\n"));
+                    }
+                    self.remote.clock.sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+            };
+            let message =
+                format!("{service} was not applied, because {needs} has not {goal}: {why}");
+            let hint = format!("for the reason run: seaworthy service explain {needs}");
+            return Err(Error::local(message, hint));
+        }
+    }
+
+    async fn wait(&self, removed: &[String]) -> Result<(), Error> {
+        let mut waits = Vec::new();
+        for (name, version) in &self.versions {
+            waits.push(wait_until_converged(
+                name,
+                *version,
+                self.deadline,
+                self.remote,
+                self.context,
+            ));
+        }
+        stream::iter(waits)
+            .buffered(WATCHED_MAX)
+            .try_collect::<()>()
+            .await?;
+        for name in removed {
+            wait_until_removed(name, self.deadline, self.remote).await?;
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, kind: &str, name: &str, action: &str, diff: &str) {
+        let lines = Vec::from_iter(diff.lines());
+        self.changes
+            .push(json!({ "kind": kind, "name": name, "action": action, "diff": lines }));
+        let would = if self.options.dry_run {
+            "would be "
+        } else {
+            ""
+        };
+        if self.output == Output::Table {
+            // A closed output (`| head`) must not leave the stack half applied.
+            drop(
+                self.context
+                    .out(&format!("{kind} {name} {would}{action}\n{diff}")),
+            );
+        }
+    }
+}
+
+/// Keeps what operators have set with `service update`, and what a Compose file cannot say.
+fn keep_settings_without_keys(new: &mut Spec, old: &Spec) {
+    new.routes.clone_from(&old.routes);
+    if new.image.is_none() {
+        new.upstreams.clone_from(&old.upstreams);
+        new.cluster_dns = old.cluster_dns;
+    }
+    if new.is_reachable() {
+        new.traffic.clone_from(&old.traffic);
+        (new.feature, new.slo) = (old.feature.clone(), old.slo);
+    }
+    (new.class, new.lease) = (old.class, old.lease);
+    // The file decides on the order of an update, which may not allow a ramp.
+    new.update.ramp.clone_from(&old.update.ramp);
+    if new.update.ramp.is_some() && new.check().is_err() {
+        new.update.ramp = None;
+    }
+}
+
+/// Whether `new` cannot run beside `old`, as after a service was renamed.
+fn is_in_the_way(old: &Spec, new: &Spec) -> bool {
+    let has_volume = |name: &String| old.volumes.iter().any(|mount| mount.volume == *name);
+    old.port_conflict(new).is_some()
+        || new
+            .host_ports()
+            .iter()
+            .any(|port| old.host_ports().contains(port))
+        || new
+            .volumes
+            .iter()
+            .any(|mount| !mount.shared && has_volume(&mount.volume))
+}

@@ -1,0 +1,163 @@
+//! `stack`: lists and removes stacks. A stack is the set of services that name it.
+
+pub(crate) mod apply;
+pub mod args;
+mod secrets;
+
+use crate::args::Output;
+use crate::context::{CommandOutput, Context};
+use crate::exit::{Error, Exit};
+use crate::remote::Remote;
+use crate::services::{of, task_table, visible_tasks, wait_until_removed};
+use crate::stacks::args::Stack;
+use crate::stacks::secrets as stack_secrets;
+use crate::table;
+use api_types::Call;
+use api_types::etag::{ETag, IfMatch};
+use api_types::operations::{ListServiceTasks, ListServices, RemoveService};
+use api_types::params::{IF_MATCH, NAME_PREFIX};
+use api_types::services::ServiceInfo;
+use base::error::{self, Code};
+use serde::Serialize;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+#[derive(Default, Serialize)]
+struct Summary {
+    name: String,
+    services: u64,
+    converged_services: u64,
+    running_tasks: u64,
+    /// Without jobs that have ended.
+    desired_tasks: u64,
+}
+
+pub(crate) async fn run(
+    verb: Stack,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let answer = match verb {
+        Stack::Ls => list(remote).await?,
+        Stack::Ps { name, all } => tasks(&name, all, remote, context).await?,
+        Stack::Rm { name, wait_timeout } => remove(&name, wait_timeout, remote).await?,
+    };
+    context.print(output, &answer)?;
+    Ok(Exit::Ok)
+}
+
+pub(crate) async fn services_with_prefix(
+    prefix: String,
+    remote: &Remote,
+) -> Result<Vec<ServiceInfo>, Error> {
+    let call = Call::<ListServices>::new().with(&NAME_PREFIX, prefix);
+    Ok(remote.list(call).await?.0.services)
+}
+
+/// The condition that nobody has changed the service since it was read.
+pub(crate) fn unchanged(service: &ServiceInfo) -> IfMatch {
+    IfMatch::Version(ETag {
+        id: service.id,
+        version: service.version,
+    })
+}
+
+pub(crate) async fn remove_service(service: &ServiceInfo, remote: &Remote) -> Result<(), Error> {
+    if !service.removing {
+        remote
+            .send(of::<RemoveService>(&service.name).with(&IF_MATCH, unchanged(service)))
+            .await?;
+    }
+    Ok(())
+}
+
+async fn members(stack: &str, remote: &Remote) -> Result<Vec<ServiceInfo>, Error> {
+    let mut services = services_with_prefix(format!("{stack}-"), remote).await?;
+    services.retain(|one| one.spec.stack.as_deref() == Some(stack));
+    Ok(services)
+}
+
+fn not_found(stack: &str) -> Error {
+    let error = error::Error::new(Code::NotFound, format!("stack {stack} not found"));
+    error
+        .hint("to list the stacks run: seaworthy stack ls")
+        .into()
+}
+
+async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
+    let (answer, _) = remote.list(Call::<ListServices>::new()).await?;
+    let mut stacks: BTreeMap<String, Summary> = BTreeMap::new();
+    for one in answer.services {
+        let Some(name) = one.spec.stack else { continue };
+        let stack = stacks.entry(name.clone()).or_default();
+        stack.name = name;
+        stack.services += 1;
+        stack.converged_services += u64::from(one.converged);
+        stack.running_tasks += one.running_tasks;
+        stack.desired_tasks += one.desired_tasks.saturating_sub(one.completed_tasks);
+    }
+    let rows = stacks.values().map(|one| {
+        vec![
+            one.name.clone(),
+            one.services.to_string(),
+            one.converged_services.to_string(),
+            format!("{}/{}", one.running_tasks, one.desired_tasks),
+        ]
+    });
+    let text = table::table(&["name", "services", "converged", "running"], rows);
+    let json = json!({ "stacks": Vec::from_iter(stacks.values()) });
+    Ok(CommandOutput { json, text })
+}
+
+async fn tasks(
+    stack: &str,
+    all: bool,
+    remote: &Remote,
+    context: &Context,
+) -> Result<CommandOutput, Error> {
+    let services = members(stack, remote).await?;
+    if services.is_empty() {
+        return Err(not_found(stack));
+    }
+    let mut tasks = Vec::new();
+    for service in services {
+        match remote.list(of::<ListServiceTasks>(&service.name)).await {
+            Err(error) if error.exit() == Exit::NotFound => {} // It was removed meanwhile.
+            answer => tasks.extend(visible_tasks(answer?.0.tasks, all)),
+        }
+    }
+    Ok(CommandOutput {
+        text: task_table(&tasks, context),
+        json: json!({ "tasks": tasks }),
+    })
+}
+
+async fn remove(stack: &str, timeout: Duration, remote: &Remote) -> Result<CommandOutput, Error> {
+    let services = members(stack, remote).await?;
+    let deadline = remote.clock.now().plus(timeout);
+    for service in services.iter().rev() {
+        remove_service(service, remote).await?;
+    }
+    let mut text = String::new();
+    for service in &services {
+        wait_until_removed(&service.name, deadline, remote).await?;
+        text += &format!("service {} removed\n", service.name);
+    }
+    let secrets = stack_secrets::remove_unused(stack, remote).await?;
+    text.extend(
+        secrets
+            .iter()
+            .map(|name| format!("secret {name} removed\n")),
+    );
+    if text.is_empty() {
+        return Err(not_found(stack));
+    }
+    let mounts = services.iter().flat_map(|one| &one.spec.volumes);
+    let volumes: BTreeSet<&String> = mounts.map(|mount| &mount.volume).collect();
+    text.extend(volumes.iter().map(|name| format!("volume {name} kept\n")));
+    let names = Vec::from_iter(services.iter().map(|one| &one.name));
+    let json = json!({ "services": names, "secrets": secrets, "kept_volumes": volumes });
+    Ok(CommandOutput { json, text })
+}

@@ -1,0 +1,109 @@
+//! The secrets in which `apply` stores the files of a stack: `STACK-apply.LABEL.N`.
+//!
+//! They are never updated. New contents get a new name, so they start a rollout, and a rollback
+//! returns to the old contents. A hash in the name would let readers test guesses of a password.
+
+use crate::exit::Error;
+use crate::remote::Remote;
+use api_types::Call;
+use api_types::operations::{CompareSecret, ListSecrets, RemoveSecret};
+use api_types::params::{NAME_PREFIX, SECRET};
+use api_types::secrets::{SecretInfo, SecretRequest, SecretValue};
+use base::error::Code;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use service::Spec;
+use service::project::Stack;
+
+/// Follows the name of the stack. That has no dot, so no stack has the prefix of another one.
+const MARK: &str = "-apply.";
+
+/// Replaces the provisional names in `specs`. Returns the secrets that must be created.
+pub(crate) async fn resolve(
+    stack: &Stack,
+    specs: &mut [Spec],
+    remote: &Remote,
+) -> Result<Vec<SecretRequest>, Error> {
+    let mut missing = Vec::new();
+    if stack.uploads.is_empty() {
+        return Ok(missing);
+    }
+    let stored = list(&stack.name, remote).await?;
+    let mut number = stored
+        .iter()
+        .filter_map(|one| number(&one.name))
+        .max()
+        .map_or(0, u64::from);
+    for (provisional, upload) in &stack.uploads {
+        let uses = specs.iter_mut().flat_map(|spec| {
+            let files = spec.secrets.iter_mut().map(|mount| &mut mount.secret);
+            files.chain(&mut spec.container.registry_secret)
+        });
+        let uses = Vec::from_iter(uses.filter(|secret| *secret == provisional));
+        if uses.is_empty() {
+            continue;
+        }
+        let prefix = format!("{}{MARK}{}.", stack.name, upload.label);
+        let value = SecretValue {
+            value: STANDARD.encode(&upload.value),
+        };
+        let mut same = None;
+        for one in &stored {
+            if same.is_none()
+                && one.name.starts_with(&prefix)
+                && one.bytes == upload.value.len() as u64
+            {
+                let call = Call::<CompareSecret>::new().with(&SECRET, one.name.clone());
+                same = remote
+                    .call(call.body(&value))
+                    .await?
+                    .0
+                    .equal
+                    .then(|| one.name.clone());
+            }
+        }
+        let name = same.unwrap_or_else(|| {
+            number += 1;
+            let name = format!("{prefix}{number}");
+            missing.push(SecretRequest {
+                name: name.clone(),
+                value: value.value,
+            });
+            name
+        });
+        for secret in uses {
+            secret.clone_from(&name);
+        }
+    }
+    Ok(missing)
+}
+
+/// Removes the secrets that no service needs, not even for a rollback. Returns their names.
+pub(crate) async fn remove_unused(stack: &str, remote: &Remote) -> Result<Vec<String>, Error> {
+    let stored = match list(stack, remote).await {
+        // A stack without files needs no rights for secrets.
+        Err(Error::Remote(error)) if error.code == Code::Forbidden => Vec::new(),
+        stored => stored?,
+    };
+    let mut removed = Vec::new();
+    for one in stored {
+        if one.services.is_empty() && one.tasks.is_empty() {
+            remote
+                .send(Call::<RemoveSecret>::new().with(&SECRET, one.name.clone()))
+                .await?;
+            removed.push(one.name);
+        }
+    }
+    Ok(removed)
+}
+
+async fn list(stack: &str, remote: &Remote) -> Result<Vec<SecretInfo>, Error> {
+    let call = Call::<ListSecrets>::new().with(&NAME_PREFIX, format!("{stack}{MARK}"));
+    let mut secrets = remote.list(call).await?.0.secrets;
+    secrets.retain(|one| number(&one.name).is_some());
+    Ok(secrets)
+}
+
+fn number(name: &str) -> Option<u32> {
+    name.rsplit_once('.')?.1.parse().ok()
+}

@@ -1,0 +1,247 @@
+//! `topic`: creates, shows, changes and deletes topics.
+
+pub mod args;
+pub(crate) mod broker;
+mod consume;
+pub mod group;
+mod produce;
+pub(crate) mod quota;
+
+#[cfg(test)]
+mod tests;
+
+use crate::args::Output;
+use crate::context::{CommandOutput, Context};
+use crate::exit::{Error, Exit};
+use crate::remote::Remote;
+use crate::table;
+use crate::topics::args::Topic;
+use api_types::Call;
+use api_types::operations::{
+    AddPartitions, CreateTopic, DeleteTopic, ListTopics, SetTopic, ShowTopic,
+};
+use api_types::params::TOPIC;
+use api_types::streams::{
+    PartitionInfo, PartitionsRequest, SettingsRequest, TopicAnswer, TopicInfo, TopicRequest,
+};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+pub async fn run(
+    verb: Topic,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let answer = match verb {
+        Topic::Create {
+            name,
+            partitions,
+            replicas,
+            settings,
+        } => {
+            let request = TopicRequest {
+                settings: to_set(&settings)?,
+                name,
+                partitions,
+                replicas,
+            };
+            create(&request, remote).await?
+        }
+        Topic::Ls => {
+            let (answer, json) = remote.list(Call::<ListTopics>::new()).await?;
+            let text = listing(&answer.topics);
+            CommandOutput { json, text }
+        }
+        Topic::Inspect { name } => {
+            let call = Call::<ShowTopic>::new().with(&TOPIC, name);
+            let (answer, json) = remote.call(call).await?;
+            let text = details(&answer);
+            CommandOutput { json, text }
+        }
+        Topic::Set {
+            name,
+            partitions,
+            settings,
+        } => set(&name, partitions, &settings, remote).await?,
+        Topic::Rm { names } => {
+            let (mut json, mut text) = (Vec::new(), String::new());
+            for name in names {
+                let call = Call::<DeleteTopic>::new().with(&TOPIC, name.clone());
+                json.push(remote.send(call).await?);
+                text += &format!("topic {name} deleted\n");
+            }
+            let json = Value::Array(json);
+            CommandOutput { json, text }
+        }
+        Topic::Produce(options) => return produce::run(&options, remote, output, context).await,
+        Topic::Consume(options) => return consume::run(&options, remote, output, context).await,
+    };
+    context.print(output, &answer)?;
+    Ok(Exit::Ok)
+}
+
+async fn create(request: &TopicRequest, remote: &Remote) -> Result<CommandOutput, Error> {
+    let (made, json) = remote
+        .call(Call::<CreateTopic>::new().body(request))
+        .await?;
+    let text = format!(
+        "topic {} created: {}, {}\n",
+        made.name,
+        count(made.partitions, "partition"),
+        count(made.replicas, "replica")
+    );
+    Ok(CommandOutput { json, text })
+}
+
+/// `1 replica`, `3 replicas`.
+pub(crate) fn count(number: u32, noun: &str) -> String {
+    let ending = if number == 1 { "" } else { "s" };
+    format!("{number} {noun}{ending}")
+}
+
+/// Settings of a new topic, `SETTING=VALUE`.
+fn to_set(settings: &[String]) -> Result<BTreeMap<String, String>, Error> {
+    let pairs = settings.iter().map(|text| {
+        let pair = text.split_once('=');
+        let pair = pair.filter(|(name, _)| !name.is_empty());
+        let (name, value) = pair.ok_or_else(|| invalid_setting(text))?;
+        Ok((name.to_owned(), value.to_owned()))
+    });
+    pairs.collect()
+}
+
+fn invalid_setting(text: &str) -> Error {
+    let message = format!("invalid setting \"{text}\"");
+    Error::usage(message, "write SETTING=VALUE, such as retention.ms=3600000")
+}
+
+async fn set(
+    name: &str,
+    partitions: Option<u32>,
+    settings: &[String],
+    remote: &Remote,
+) -> Result<CommandOutput, Error> {
+    let (mut json, mut text) = (Value::Null, String::new());
+    let (removed, changed): (Vec<_>, Vec<_>) = settings
+        .iter()
+        .partition(|text| text.ends_with('-') && !text.contains('='));
+    let changed: Vec<String> = changed.into_iter().cloned().collect();
+    let changed = to_set(&changed)?.into_iter();
+    let changed = changed.map(|(name, value)| (name, Some(value)));
+    let removed = removed.iter().map(|text| text.trim_end_matches('-'));
+    let removed = removed.map(|name| (name.to_owned(), None));
+    let settings: BTreeMap<String, Option<String>> = changed.chain(removed).collect();
+    if !settings.is_empty() {
+        let call = Call::<SetTopic>::new().with(&TOPIC, name);
+        json = remote
+            .send(call.body(&SettingsRequest { settings }))
+            .await?;
+        text += &format!("settings of topic {name} changed\n");
+    }
+    if let Some(partitions) = partitions {
+        let call = Call::<AddPartitions>::new().with(&TOPIC, name);
+        json = remote
+            .send(call.body(&PartitionsRequest { partitions }))
+            .await?;
+        text += &format!("topic {name} has {} now\n", count(partitions, "partition"));
+    }
+    Ok(CommandOutput { json, text })
+}
+
+fn listing(topics: &[TopicInfo]) -> String {
+    let rows = topics.iter().map(|one| {
+        vec![
+            one.name.clone(),
+            one.partitions.to_string(),
+            one.replicas.to_string(),
+            match (one.without_leader, one.full) {
+                (0, full @ 1..) => format!("{full} of {} refuse records", one.partitions),
+                _ => health(one.partitions, one.under_replicated, one.without_leader),
+            },
+        ]
+    });
+    table::table(&["name", "partitions", "replicas", "health"], rows)
+}
+
+fn health(partitions: u32, under_replicated: u32, without_leader: u32) -> String {
+    match (without_leader, under_replicated) {
+        (0, 0) => "ok".to_owned(),
+        (0, behind) => format!("{behind} of {partitions} under-replicated"),
+        (lost, _) => format!("{lost} of {partitions} without leader"),
+    }
+}
+
+fn details(topic: &TopicAnswer) -> String {
+    let partitions = &topic.partitions;
+    let number = |is_so: &dyn Fn(&PartitionInfo) -> bool| {
+        partitions.iter().filter(|one| is_so(one)).count() as u32
+    };
+    let records: Option<i64> = partitions
+        .iter()
+        .map(|one| Some(one.end_offset? - one.start_offset?))
+        .sum();
+    let bytes: Option<u64> = partitions.iter().map(|one| one.bytes).sum();
+    let behind = number(&|one| one.in_sync.len() < one.replicas.len().max(topic.replicas as usize));
+    let lost = number(&|one| one.leader.is_none());
+    let mut pairs = vec![
+        ("name", topic.name.clone()),
+        ("partitions", partitions.len().to_string()),
+        ("replicas", topic.replicas.to_string()),
+        ("records", or_dash(records)),
+        ("size", bytes.map_or_else(|| "-".to_owned(), table::size)),
+        ("health", health(partitions.len() as u32, behind, lost)),
+    ];
+    pairs.extend(remote_storage(partitions).map(|text| ("remote storage", text)));
+    let text = table::pairs(&pairs);
+    let settings = topic.settings.iter().map(|one| {
+        let source = if one.is_default { "default" } else { "topic" };
+        vec![one.name.clone(), one.value.clone(), source.to_owned()]
+    });
+    let rows = partitions.iter().map(|one| {
+        let leader = one.leader.as_ref().map(|leader| leader.name.clone());
+        vec![
+            one.partition.to_string(),
+            or_dash(leader),
+            one.replicas.join(", "),
+            one.in_sync.join(", "),
+            or_dash(one.start_offset),
+            or_dash(one.end_offset),
+            one.bytes.map_or_else(|| "-".to_owned(), table::size),
+        ]
+    });
+    let heading = [
+        "partition",
+        "leader",
+        "replicas",
+        "in sync",
+        "start",
+        "end",
+        "size",
+    ];
+    format!(
+        "{text}\n{}\n{}",
+        table::table(&["setting", "value", "set by"], settings),
+        table::table(&heading, rows)
+    )
+}
+
+/// The size in remote storage, and the first problem with it.
+fn remote_storage(partitions: &[PartitionInfo]) -> Option<String> {
+    let remote = partitions.iter().filter_map(|one| one.remote.as_ref());
+    let size = table::size(remote.map(|one| one.bytes).reduce(|all, one| all + one)?);
+    let mut problems = partitions.iter().filter_map(|one| {
+        let problem = one.remote.as_ref()?.problem.as_ref()?;
+        Some(format!("partition {}: {problem}", one.partition))
+    });
+    Some(match (problems.next(), problems.count()) {
+        (None, _) => format!("{size}, ok"),
+        (Some(first), 0) => format!("{size}; {first}"),
+        (Some(first), more) => format!("{size}; {first}; and {more} more"),
+    })
+}
+
+/// A value; `-` if it is unknown.
+pub(crate) fn or_dash<T: ToString>(value: Option<T>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}

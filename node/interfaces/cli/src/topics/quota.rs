@@ -1,0 +1,74 @@
+//! `quota`: shows and sets the quotas of Kafka clients.
+
+use crate::args::Output;
+use crate::context::{CommandOutput, Context};
+use crate::exit::{Error, Exit};
+use crate::remote::Remote;
+use crate::table;
+use crate::topics::args::{Quota, QuotaSubject};
+use crate::topics::or_dash;
+use api_types::Call;
+use api_types::operations::{SetQuota, ShowQuotas};
+use api_types::quotas::{self, QuotaRequest};
+
+pub(crate) async fn run(
+    verb: Quota,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let without_rates = |QuotaSubject { user, client }| QuotaRequest {
+        user,
+        client,
+        ..QuotaRequest::default()
+    };
+    let answer = match verb {
+        Quota::Ls => list(remote).await?,
+        Quota::Set {
+            subject,
+            produce,
+            fetch,
+            requests,
+        } => {
+            let request = QuotaRequest {
+                produce_bytes_per_s: produce,
+                fetch_bytes_per_s: fetch,
+                requests_per_s: requests,
+                ..without_rates(subject)
+            };
+            set(remote, request, "set").await?
+        }
+        Quota::Rm(subject) => set(remote, without_rates(subject), "removed").await?,
+    };
+    context.print(output, &answer)?;
+    Ok(Exit::Ok)
+}
+
+async fn set(remote: &Remote, request: QuotaRequest, done: &str) -> Result<CommandOutput, Error> {
+    let json = remote.send(Call::<SetQuota>::new().body(&request)).await?;
+    let subject = quotas::Quota::from(request).subject();
+    let text = format!("quota of {subject} {done}\n");
+    Ok(CommandOutput { json, text })
+}
+
+async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
+    let (answer, json) = remote.call(Call::<ShowQuotas>::new()).await?;
+    let rows = answer.quotas.into_iter().map(|one| {
+        vec![
+            one.user.unwrap_or_else(|| "(default)".to_owned()),
+            one.client.unwrap_or_else(|| "(all)".to_owned()),
+            or_dash(one.produce_bytes_per_s),
+            or_dash(one.fetch_bytes_per_s),
+            or_dash(one.requests_per_s),
+        ]
+    });
+    let heads = [
+        "user",
+        "client",
+        "produce bytes/s",
+        "fetch bytes/s",
+        "requests/s",
+    ];
+    let text = table::table(&heads, rows);
+    Ok(CommandOutput { json, text })
+}

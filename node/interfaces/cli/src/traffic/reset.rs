@@ -1,0 +1,34 @@
+//! `service traffic reset`.
+
+use crate::context::CommandOutput;
+use crate::exit::Error;
+use crate::remote::Remote;
+use api_types::Call;
+use api_types::operations::{ResetBreakers, ResetServiceBreakers};
+use api_types::params::SERVICE;
+use clap::Args;
+
+#[derive(Clone, Debug, Args)]
+#[group(id = "services", required = true, multiple = false)]
+pub struct Reset {
+    /// The service
+    pub name: Option<String>,
+    /// All services
+    #[arg(long)]
+    pub all: bool,
+}
+
+pub(crate) async fn run(options: Reset, remote: &Remote) -> Result<CommandOutput, Error> {
+    let json = match &options.name {
+        Some(name) => {
+            let call = Call::<ResetServiceBreakers>::new().with(&SERVICE, name);
+            remote.send(call).await?
+        }
+        None => remote.send(Call::<ResetBreakers>::new()).await?,
+    };
+    let whose = options.name.as_deref().unwrap_or("all services");
+    let text = format!(
+        "breakers of {whose} reset: open ones let a few calls through, and close if these succeed\n"
+    );
+    Ok(CommandOutput { json, text })
+}

@@ -1,0 +1,89 @@
+//! The command line of nodes and volumes.
+
+use crate::services::args::Wait;
+use clap::Subcommand;
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum Node {
+    /// List managers and workers
+    #[command(visible_alias = "list")]
+    #[command(after_help = "\
+LAST SEEN is the time since the last heartbeat of a worker; - if no leader responded. A worker is
+suspect when it misses more than two heartbeats, or is silent for unusually long. After 30 s
+without a heartbeat it is marked down.")]
+    Ls,
+    /// Show a node and its tasks
+    Inspect {
+        /// The node
+        name: String,
+    },
+    /// Move the tasks of a worker elsewhere and assign no new ones
+    Drain {
+        /// The worker
+        name: String,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Let a worker accept tasks again
+    Activate {
+        /// The worker
+        name: String,
+    },
+    /// Set the availability of a worker, like `drain` and `activate`
+    Update {
+        /// The worker
+        name: String,
+        /// active or drain
+        #[arg(long, value_name = "AVAILABILITY", value_parser = ["active", "drain"])]
+        availability: String,
+    },
+    /// Remove a worker that is down or has no tasks; it cannot rejoin without a new token
+    #[command(after_help = "\
+A worker that is removed while it runs stops its tasks and cannot rejoin with an old token. To use
+the machine again, create a new token (seaworthy cluster token) and start the worker with it, or
+start it with an empty data directory.")]
+    #[command(visible_aliases = ["remove", "delete"])]
+    Rm {
+        /// The worker
+        name: String,
+        /// Replace its tasks immediately. Use it only if the machine is dead: otherwise tasks run
+        /// twice, also those with volumes
+        #[arg(long)]
+        force: bool,
+    },
+    /// Set labels (KEY=VALUE) or remove them (KEY-)
+    #[command(after_help = "Example:\n  seaworthy node label w1 zone=north ssd=yes old-")]
+    Label {
+        /// The worker
+        name: String,
+        /// Labels to set or remove
+        #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
+        labels: Vec<String>,
+    },
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum Volume {
+    /// Create a volume
+    Create {
+        /// Name of the volume
+        name: String,
+        /// Worker that stores the volume [default: the worker of its first task]
+        #[arg(long, value_name = "NODE")]
+        node: Option<String>,
+    },
+    /// List volumes
+    #[command(visible_alias = "list")]
+    Ls,
+    /// Show a volume, its node and its users
+    Inspect {
+        /// The volume
+        name: String,
+    },
+    /// Remove an unused volume; its files stay on the node
+    #[command(visible_aliases = ["remove", "delete"])]
+    Rm {
+        /// The volume
+        name: String,
+    },
+}

@@ -1,0 +1,267 @@
+//! `node`: lists managers and workers; drains, labels and removes workers.
+
+pub mod args;
+
+pub mod volume;
+
+use crate::args::Output;
+use crate::context::{CommandOutput, Context};
+use crate::exit::{Error, Exit};
+use crate::remote::Remote;
+use crate::services::args::Wait;
+use crate::services::task_table;
+use crate::table;
+use crate::workers::args::Node;
+use api_types::Call;
+use api_types::nodes::{LabelsRequest, NodeInfo, WorkerInfo};
+use api_types::operations::{
+    ActivateNode, DrainNode, LabelNode, ListNodes, ListVolumes, RemoveNode, ShowNode,
+};
+use api_types::params::{FORCE, NODE};
+use api_types::volumes::VolumeInfo;
+use scheduler::model::Availability;
+use service::spec::Amounts;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Poll interval of `--wait`.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub async fn run(
+    verb: Node,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let answer = match verb {
+        Node::Ls => list(remote).await?,
+        Node::Inspect { name } => inspect(&name, remote, context).await?,
+        Node::Drain { name, wait } => drain(&name, wait, remote, context).await?,
+        Node::Activate { name } => activate(&name, remote).await?,
+        Node::Update { name, availability } if availability == "drain" => {
+            drain(&name, Wait::default(), remote, context).await?
+        }
+        Node::Update { name, .. } => activate(&name, remote).await?,
+        Node::Rm { name, force } => {
+            let call = Call::<RemoveNode>::new().with(&NODE, name.clone());
+            let json = remote.send(call.with(&FORCE, force)).await?;
+            let mut text = format!(
+                "node {name} removed; to let the machine rejoin, create a new token: seaworthy cluster token\n"
+            );
+            if force {
+                text += "warning: its tasks may still run until it reaches a manager\n";
+            }
+            CommandOutput { json, text }
+        }
+        Node::Label { name, labels } => {
+            let labels = label_changes(&labels)?;
+            let call = Call::<LabelNode>::new().with(&NODE, name.clone());
+            let json = remote.send(call.body(&LabelsRequest { labels })).await?;
+            let text = format!("labels of node {name} updated\n");
+            CommandOutput { json, text }
+        }
+    };
+    context.print(output, &answer)?;
+    Ok(Exit::Ok)
+}
+
+async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
+    let (answer, json) = remote.list(Call::<ListNodes>::new()).await?;
+    let rows = answer.nodes.iter().map(|node| {
+        let worker = node.worker.as_ref();
+        let of = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+        vec![
+            node.name.clone(),
+            role(node).to_owned(),
+            node.status.clone(),
+            of(worker.and_then(last_seen)),
+            of(worker.map(|one| availability(one.availability).to_owned())),
+            of(worker.map(|one| one.tasks.to_string())),
+            of(worker.map(|one| cpus(one.reserved, one.capacity))),
+            of(worker.map(|one| memory(one.reserved, one.capacity))),
+            version(node),
+            node.address.clone(),
+        ]
+    });
+    let heading = [
+        "name",
+        "role",
+        "status",
+        "last seen",
+        "availability",
+        "tasks",
+        "cpu reserved",
+        "memory reserved",
+        "version",
+        "address",
+    ];
+    let text = table::table(&heading, rows);
+    Ok(CommandOutput { json, text })
+}
+
+/// Time since the leader's last contact with a worker, and whether the worker is suspect.
+fn last_seen(worker: &WorkerInfo) -> Option<String> {
+    let ms = worker.last_seen_ms_ago?;
+    let mark = if worker.suspected { ", suspect" } else { "" };
+    Some(format!("{}.{}s ago{mark}", ms / 1_000, ms % 1_000 / 100))
+}
+
+fn version(node: &NodeInfo) -> String {
+    let release = serde_json::to_value(&node.release).unwrap_or_default();
+    table::release(Some(&release))
+}
+
+fn role(node: &NodeInfo) -> &'static str {
+    match node.worker {
+        Some(_) => "worker",
+        None => "manager",
+    }
+}
+
+fn availability(availability: Availability) -> &'static str {
+    match availability {
+        Availability::Active => "active",
+        Availability::Drain => "drain",
+    }
+}
+
+fn cpus(reserved: Amounts, capacity: Amounts) -> String {
+    let whole = |milli: u64| milli as f64 / 1000.0;
+    format!(
+        "{} of {}",
+        whole(reserved.cpu_milli),
+        whole(capacity.cpu_milli)
+    )
+}
+
+fn memory(reserved: Amounts, capacity: Amounts) -> String {
+    let (reserved, capacity) = (reserved.memory_bytes, capacity.memory_bytes);
+    format!("{} of {}", table::size(reserved), table::size(capacity))
+}
+
+async fn inspect(name: &str, remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
+    let (answer, json) = remote
+        .call(Call::<ShowNode>::new().with(&NODE, name))
+        .await?;
+    let node = &answer.node;
+    let mut rows = vec![
+        ("name", node.name.clone()),
+        ("role", role(node).to_owned()),
+        ("id", node.id.to_string()),
+        ("status", node.status.clone()),
+        ("version", version(node)),
+        ("address", node.address.clone()),
+    ];
+    if let Some(worker) = &node.worker {
+        let labels = worker.labels.iter();
+        let labels: Vec<String> = labels
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect();
+        rows.extend([
+            ("availability", availability(worker.availability).to_owned()),
+            ("platform", worker.platform.clone()),
+            (
+                "containers",
+                if worker.containers { "yes" } else { "no" }.to_owned(),
+            ),
+            ("cpu reserved", cpus(worker.reserved, worker.capacity)),
+            ("memory reserved", memory(worker.reserved, worker.capacity)),
+            ("labels", labels.join(" ")),
+            (
+                "last seen",
+                last_seen(worker).unwrap_or_else(|| "-".to_owned()),
+            ),
+            ("epoch", worker.epoch.to_string()),
+            ("joined", table::time(worker.joined_ms)),
+            ("status since", table::time(worker.changed_ms)),
+        ]);
+    }
+    let mut text = table::pairs(&rows);
+    if node.worker.is_some() {
+        text += &format!("\n{}", task_table(&answer.tasks, context));
+    }
+    Ok(CommandOutput { json, text })
+}
+
+async fn drain(
+    name: &str,
+    wait: Wait,
+    remote: &Remote,
+    context: &Context,
+) -> Result<CommandOutput, Error> {
+    let json = remote
+        .send(Call::<DrainNode>::new().with(&NODE, name))
+        .await?;
+    let mut text = format!("node {name} set to drain: its tasks move to other nodes\n");
+    // Best effort: the node drains whether or not its volumes can be listed.
+    let volumes = remote.list(Call::<ListVolumes>::new()).await;
+    let volumes = volumes.map_or_else(|_| Vec::new(), |(answer, _)| answer.volumes);
+    let here = |volume: &&VolumeInfo| volume.node.as_deref() == Some(name);
+    for volume in volumes.iter().filter(here) {
+        for service in &volume.services {
+            text += &format!(
+                "service {service} cannot move, because its volume {} is on {name}: its tasks stop, and start again after `seaworthy node activate {name}`\n",
+                volume.name
+            );
+        }
+    }
+    if wait.wait {
+        wait_until_empty(name, wait.wait_timeout, remote, context).await?;
+    }
+    Ok(CommandOutput { json, text })
+}
+
+/// Waits until a worker has no tasks, and prints how many are left.
+pub(crate) async fn wait_until_empty(
+    name: &str,
+    most: Duration,
+    remote: &Remote,
+    context: &Context,
+) -> Result<(), Error> {
+    let deadline = remote.clock.now().plus(most);
+    let mut last_printed = None;
+    loop {
+        let (answer, _) = remote
+            .call(Call::<ShowNode>::new().with(&NODE, name))
+            .await?;
+        let left = answer.tasks.len();
+        if last_printed != Some(left) {
+            context.err(&format!("{name}: {left} tasks left\n"));
+            last_printed = Some(left);
+        }
+        if left == 0 {
+            return Ok(());
+        }
+        if remote.clock.now() >= deadline {
+            let message = format!("timeout: {left} tasks are left on {name}");
+            let hint = format!(
+                "the drain continues; to list the tasks run: seaworthy node inspect {name}"
+            );
+            return Err(Error::local(message, hint));
+        }
+        remote.clock.sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn activate(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {
+    let json = remote
+        .send(Call::<ActivateNode>::new().with(&NODE, name))
+        .await?;
+    let text = format!("node {name} set to active: it accepts new tasks\n");
+    Ok(CommandOutput { json, text })
+}
+
+/// Parses labels: a value to set a label, none to remove it.
+fn label_changes(args: &[String]) -> Result<BTreeMap<String, Option<String>>, Error> {
+    let each = args.iter().map(|word| match word.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), Some(value.to_owned()))),
+        None if word.len() > 1 && word.ends_with('-') => {
+            Ok((word[..word.len() - 1].to_owned(), None))
+        }
+        _ => Err(Error::usage(
+            format!("invalid label \"{word}\""),
+            "use KEY=VALUE to set a label, KEY- to remove it",
+        )),
+    });
+    each.collect()
+}
