@@ -11,6 +11,8 @@ pub mod check;
 pub mod keys;
 mod listeners;
 pub mod load;
+#[cfg(test)]
+mod reference_tests;
 mod requests;
 mod site;
 

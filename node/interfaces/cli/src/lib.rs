@@ -36,6 +36,8 @@ mod mentioned_commands_tests;
 #[cfg(test)]
 mod outcome_tests;
 #[cfg(test)]
+mod reference_tests;
+#[cfg(test)]
 mod runbook_tests;
 #[cfg(test)]
 pub(crate) mod test_terminal;

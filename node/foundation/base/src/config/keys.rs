@@ -90,14 +90,14 @@ keys! {
     "limits.requests_waiting_max" Kind::Number, false, "requests that may wait when one of these limits is reached";
     "limits.requests_wait_ms" Kind::Number, false, "how long they wait, milliseconds";
     "limits.requests_shed_percent" Kind::Number, false, "share of these limits from which lists and watches are refused, percent";
-    "storage.snapshot_entries" Kind::Number, false, "log entries between snapshots";
-    "storage.disk_low_bytes" Kind::Number, false, "free disk space, besides a copy of the data, below which writes are refused, bytes";
+    "storage.snapshot_entries" Kind::Number, false, "log entries between snapshots; 10,000 if unset";
+    "storage.disk_low_bytes" Kind::Number, false, "free disk space, besides a copy of the data, below which writes are refused, bytes; 256 MiB if unset";
     "storage.remote" Kind::Text, false, "remote storage of topics, the same on all managers: s3://BUCKET/PREFIX or a shared directory";
     "storage.stream_bytes_max" Kind::Number, false, "quota for the partitions on this manager, bytes; records are refused from 90 % of it";
-    "workers.down_after_ms" Kind::Number, false, "time without contact until a worker is marked down, milliseconds";
+    "workers.down_after_ms" Kind::Number, false, "time without contact until a worker is marked down, milliseconds; 30,000 if unset";
     "site.hook" Kind::Text, false, "program that the leader runs when the role of this site has changed";
-    "site.hook_timeout_ms" Kind::Number, false, "time after which that program is killed, milliseconds";
-    "site.copy_bytes_per_s" Kind::Number, false, "rate at which a standby reads keys from the primary, bytes per second";
+    "site.hook_timeout_ms" Kind::Number, false, "time after which that program is killed, milliseconds; 30,000 if unset";
+    "site.copy_bytes_per_s" Kind::Number, false, "rate at which a standby reads keys and topics from the primary, bytes per second; no limit if unset";
     "log.format" Kind::Word(&["text", "json"]), false, "format of log lines";
     "log.filter" Kind::Text, false, "log level or filter: info, info,node=debug";
 }
