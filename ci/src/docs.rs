@@ -1,25 +1,63 @@
-//! Rules for documents: links and named documents exist, the glossary is sorted and has no
-//! duplicates.
+//! Rules for documents: links lead to a file and a heading, the book has every page, named
+//! documents exist, and the glossary is sorted and has no duplicates.
 
 use crate::tree::Tree;
 use crate::{Finding, numbered};
+use std::collections::BTreeSet;
 
-/// Finds links in a Markdown file to missing files of this repository.
-pub fn broken_links(path: &str, text: &str, exists: impl Fn(&str) -> bool) -> Vec<Finding> {
+/// The folder from which `ci/book` builds the book.
+const BOOK: &str = "docs/";
+
+/// The book's table of contents. mdBook leaves out a page that is not in it.
+const SUMMARY: &str = "docs/SUMMARY.md";
+
+/// Finds links in a Markdown file to missing files or headings of this repository.
+///
+/// The book and the packages have only the files of `docs`, and no pages for folders. So a page
+/// there names other files without a link.
+pub fn broken_links(
+    path: &str,
+    text: &str,
+    tree: &Tree,
+    is_file: impl Fn(&str) -> bool,
+) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (line, content) in numbered(text) {
+    for (line, content) in prose_lines(text) {
         for target in targets(content).filter(|target| is_local(target)) {
-            let file = resolve(path, target.split('#').next().unwrap_or_default());
-            if !exists(&file) {
-                found.push(Finding::new(
-                    path,
-                    line,
-                    format!("the link target {file} does not exist"),
-                ));
-            }
+            let (file, anchor) = match target.split_once('#') {
+                Some(("", anchor)) => (path.to_owned(), Some(anchor)),
+                Some((file, anchor)) => (resolve(path, file), Some(anchor)),
+                None => (resolve(path, target), None),
+            };
+            let what = if !is_file(&file) {
+                format!("the link target {file} is not a file")
+            } else if path.starts_with(BOOK) && !file.starts_with(BOOK) {
+                format!("{file} is not in the book: name it without a link")
+            } else if let Some(anchor) = anchor
+                && let Some(page) = tree.get(&file)
+                && !anchors(page).contains(anchor)
+            {
+                format!("{file} has no heading for #{anchor}")
+            } else {
+                continue;
+            };
+            found.push(Finding::new(path, line, what));
         }
     }
     found
+}
+
+/// Finds pages in `docs` that the book's table of contents does not list.
+pub fn unlisted_pages(tree: &Tree) -> Vec<Finding> {
+    let summary = tree.get(SUMMARY).map_or("", String::as_str);
+    let listed: BTreeSet<String> = targets(summary)
+        .map(|target| resolve(SUMMARY, target))
+        .collect();
+    tree.keys()
+        .filter(|path| path.starts_with(BOOK) && path.ends_with(".md"))
+        .filter(|path| *path != SUMMARY && !listed.contains(*path))
+        .map(|path| Finding::new(path, 0, format!("add it to {SUMMARY}")))
+        .collect()
 }
 
 /// Finds missing documents that a Rust file names, such as `docs/reference/glossary.md`.
@@ -115,16 +153,44 @@ pub fn missing_evidence(path: &str, text: &str, tree: &Tree) -> Vec<Finding> {
     found
 }
 
-/// The target of each link.
-fn targets(line: &str) -> impl Iterator<Item = &str> {
-    line.split("](")
-        .skip(1)
-        .filter_map(|rest| rest.split(')').next())
+/// The numbered lines of a Markdown file that are not in a code block.
+fn prose_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let mut in_code = false;
+    numbered(text).filter(move |(_, content)| {
+        let is_fence = content.trim_start().starts_with("```");
+        in_code ^= is_fence;
+        !in_code && !is_fence
+    })
 }
 
-/// Whether the target is a file of this repository, not a URL or a heading.
+/// The anchors of a page's headings, as GitHub and mdBook make them.
+fn anchors(text: &str) -> BTreeSet<String> {
+    let mut anchors = BTreeSet::new();
+    for (_, content) in prose_lines(text).filter(|(_, content)| content.starts_with('#')) {
+        let title = content.trim_start_matches('#').trim().to_lowercase();
+        let mut name = title.replace(' ', "-");
+        name.retain(|letter| letter.is_alphanumeric() || "-_".contains(letter));
+        // A repeated title gets a number.
+        let (mut anchor, mut repeats) = (name.clone(), 0);
+        while !anchors.insert(anchor) {
+            repeats += 1;
+            anchor = format!("{name}-{repeats}");
+        }
+    }
+    anchors
+}
+
+/// The target of each link. An entry of the summary that is only a title has none.
+fn targets(text: &str) -> impl Iterator<Item = &str> {
+    text.split("](")
+        .skip(1)
+        .filter_map(|rest| rest.split(')').next())
+        .filter(|target| !target.is_empty())
+}
+
+/// Whether the target is in this repository, not a URL.
 fn is_local(target: &str) -> bool {
-    !(target.contains("://") || target.starts_with('#') || target.starts_with("mailto:"))
+    !(target.contains("://") || target.starts_with("mailto:"))
 }
 
 /// Resolves `target` relative to the file `path`.
@@ -145,16 +211,46 @@ fn resolve(path: &str, target: &str) -> String {
 mod tests {
     use super::*;
 
+    fn tree_of(files: &[(&str, &str)]) -> Tree {
+        files
+            .iter()
+            .map(|(path, text)| ((*path).to_owned(), (*text).to_owned()))
+            .collect()
+    }
+
+    /// The lines of `docs/c.md` that have a broken link.
+    fn broken_lines(text: &str) -> Vec<usize> {
+        let other = "# A\n## 2. The `top` command\n## A\n```sh\n# comment\n```";
+        let tree = tree_of(&[("docs/a.md", other), ("docs/c.md", text), ("README.md", "")]);
+        let found = broken_links("docs/c.md", text, &tree, |path| tree.contains_key(path));
+        found.iter().map(|finding| finding.line).collect()
+    }
+
     #[test]
-    fn broken_link_is_found() {
-        let exists = |path: &str| path == "docs/A.md" || path == "README.md";
-        let text = "[a](A.md#x) [b](../README.md) [c](https://example.org) [d](#here)\n[e](B.md)";
-        let found = broken_links("docs/C.md", text, exists);
+    fn link_to_a_missing_file_is_found() {
+        let text = "[a](a.md) [b](https://example.org)\n[c](b.md)\n```\n[d](b.md)\n```";
+        assert_eq!(broken_lines(text), [2]);
+    }
+
+    #[test]
+    fn link_to_a_missing_heading_is_found() {
+        let right = "# Here\n[a](#here) [b](a.md#2-the-top-command) [c](a.md#a-1)";
+        let text = format!("{right}\n[d](#there)\n[e](a.md#a-2)\n[f](a.md#comment)");
+        assert_eq!(broken_lines(&text), [3, 4, 5]);
+    }
+
+    #[test]
+    fn link_out_of_the_book_is_found() {
+        assert_eq!(broken_lines("[a](../README.md)"), [1]);
+    }
+
+    #[test]
+    fn unlisted_page_is_found() {
+        let summary = "- [Title]()\n  - [A](use/a.md)";
+        let pages = [(SUMMARY, summary), ("docs/use/a.md", ""), ("docs/a.md", "")];
+        let found = unlisted_pages(&tree_of(&pages));
         assert_eq!(found.len(), 1, "{found:?}");
-        assert_eq!(
-            (found[0].line, found[0].what.contains("docs/B.md")),
-            (2, true)
-        );
+        assert_eq!(found[0].path, "docs/a.md");
     }
 
     #[test]

@@ -46,10 +46,15 @@ fn prose_ends_at_column_100() {
 #[test]
 fn link_targets_exist() {
     let tree = tree::read();
-    let exists = |path: &str| tree::root().join(path).exists();
+    let is_file = |path: &str| tree::root().join(path).is_file();
     over(&tree, ".md", |path, text| {
-        docs::broken_links(path, text, exists)
+        docs::broken_links(path, text, &tree, is_file)
     });
+}
+
+#[test]
+fn every_page_is_in_the_book() {
+    assert_none(&docs::unlisted_pages(&tree::read()));
 }
 
 #[test]
