@@ -172,7 +172,7 @@ pub async fn read_final_values(
             key: Bytes::copy_from_slice(key.0.as_bytes()),
             ..state::command::Get::default()
         };
-        let consistency = handle::Consistency::Linearizable;
+        let consistency = base::types::Consistency::Linearizable;
         let (done, _) = handle
             .read(query, consistency, None)
             .await

@@ -1,7 +1,8 @@
 //! The keys and settings of the cluster, for the Kafka server.
 
+use base::types::Consistency;
 use fleet::access::{Access, AuthMode};
-use handle::{Consistency, Handle};
+use handle::Handle;
 use identity::ApiKey;
 use rt::net::BoxFuture;
 use std::sync::Arc;

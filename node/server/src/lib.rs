@@ -11,10 +11,10 @@ mod tests;
 
 use base::config::{Config, Level};
 use base::knobs::Knobs;
+use base::types::Consistency;
 use broker::ClusterBroker;
 use handle::backup::SnapshotReader;
-use handle::metrics::Metrics;
-use handle::{Condition, Consistency, Handle, Status};
+use handle::{Condition, Handle, Status};
 use kafka::server::{Context, Limits};
 pub use replica::Ended;
 use replica::{Groups, Prepared, Setup};
@@ -25,6 +25,7 @@ use rt::{Env, TaskGroup};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use telemetry::Metrics;
 use tokio::sync::oneshot;
 
 /// Pause between attempts to learn the current auth mode.

@@ -6,11 +6,11 @@
 
 use base::config::{Config, MemberConfig, NewClusterAuth, TokenText};
 use base::knobs::Knobs;
+use base::types::Consistency;
 use base::types::{Role, TaskId};
 use fleet::Command;
 use fleet::access::AuthMode;
 use fleet::token_hash;
-use handle::Consistency;
 use identity::Peer;
 use rt::{Env, real};
 use serde_json::{Value, json};

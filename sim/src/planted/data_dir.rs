@@ -11,11 +11,12 @@
 
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, GroupId, Index, NodeId, Term};
+use base::view::{Applied, Writes};
 use base::view::{Scan, View};
 use bytes::Bytes;
 use prost::Message;
+use state::Batch;
 use state::command::{Command, Op, Put};
-use state::{Applied, Batch, Writes};
 use std::path::{Path, PathBuf};
 use store::Store;
 use wal::{GroupLog, Record, Wal};
@@ -144,7 +145,7 @@ impl NodeDataDir {
         drop(log);
         let group = recovered.groups.get(&CONTROL_GROUP)?;
         let store = Store::open(&self.root.join("store"), &self.knobs).ok()?;
-        let position = state::applied(&store).ok()??;
+        let position = base::view::applied(&store).ok()??;
         let entries = last_entries(group, position.index);
         let first = entries.first()?;
         let behind = OldPositionView {
@@ -180,7 +181,7 @@ impl NodeDataDir {
         let group = recovered.groups.get(&CONTROL_GROUP)?;
         let commit = group.hard_state?.commit;
         let store = Store::open(&self.root.join("store"), &self.knobs).ok()?;
-        let position = state::applied(&store).ok()??;
+        let position = base::view::applied(&store).ok()??;
         let missing = group.entries.iter();
         let missing = missing.filter(|one| one.index.0 > position.index && one.index <= commit);
         let last = missing.take(SKIPPED_MAX).last()?;
@@ -202,7 +203,7 @@ impl NodeDataDir {
     /// Gives the store other contents at its position, with a valid hash.
     pub(super) fn change_history(&self) -> Option<String> {
         let store = Store::open(&self.root.join("store"), &self.knobs).ok()?;
-        let position = state::applied(&store).ok()??;
+        let position = base::view::applied(&store).ok()??;
         let (index, term) = (Index(position.index), Term(position.term));
         let behind = OldPositionView {
             store: &store,

@@ -4,7 +4,8 @@
 use super::load::{Load, Write};
 use super::new_cluster::OldCluster;
 use super::{OTHER_CLUSTER_REFUSED, Run};
-use handle::{Consistency, Handle, Status};
+use base::types::Consistency;
+use handle::{Handle, Status};
 use state::command::Get;
 use std::collections::BTreeMap;
 use std::ops::Range;

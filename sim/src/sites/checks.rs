@@ -2,9 +2,10 @@
 
 use super::load::Write;
 use super::{NAMES, Pair, WAIT_MAX};
+use base::types::Consistency;
 use bytes::Bytes;
 use fleet::site::{Failover, PEER_KEY_SECRET};
-use handle::{Consistency, Handle};
+use handle::Handle;
 use scenarios::Incident;
 use serde_json::Value;
 use service::Spec;

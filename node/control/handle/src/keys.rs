@@ -1,7 +1,8 @@
 //! Who the holder of a key is, for all protocols.
 
-use crate::{Consistency, Handle};
+use crate::Handle;
 use base::error::{Code, Error};
+use base::types::Consistency;
 use fleet::Fleet;
 use fleet::access::AuthMode;
 use identity::admin_key::{self, AdminKeyRefused};

@@ -4,7 +4,7 @@
 //! The HTTP server, the command `dev` and the simulator use nothing else. Every call ends: with a
 //! response, or with an [`Error`] that states whether the command may have taken effect.
 //!
-//! Reading order: [`Status`], [`Request`] and [`Handle`], here; [`metrics`]; [`last_seen`],
+//! Reading order: [`Status`], [`Request`] and [`Handle`], here; [`last_seen`],
 //! contacts of workers. For secrets: [`vault`], encryption and decryption; `put_secret`, storing a
 //! value; [`key_distribution`], distribution of the data key to all managers; [`certificates`], the
 //! certificate authority and this manager's certificates. [`backup`]: what a backup needs.
@@ -19,17 +19,16 @@ mod keys;
 pub mod last_seen;
 mod members;
 pub mod memory;
-pub mod metrics;
 mod put_secret;
 pub mod repair;
 mod restart;
 mod rotation;
 pub mod site;
+mod status_metrics;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod vault;
 
-pub use base::types::Consistency;
 pub use keys::Checked;
 
 use crate::backup::SnapshotReader;
@@ -38,6 +37,7 @@ use crate::vault::Vault;
 use base::error::Refusal;
 use base::error::{Code, Error, Leader};
 use base::feature_level::Release;
+use base::types::Consistency;
 use base::types::{
     ClusterId, ClusterOrigin, Incarnation, Index, LeaseId, NodeId, Revision, Role, Term,
 };
@@ -45,6 +45,7 @@ use fleet::access::AuthMode;
 use fleet::publisher::Subscriber;
 use fleet::{Fleet, worker_protocol};
 use identity::{Peer, Subject, TrustBundle};
+use rt::Reply;
 use rt::budget::Reservation;
 use rt::{Clock, Instant};
 use serde::Serialize;
@@ -220,9 +221,6 @@ pub fn manager_addresses(status: &Status) -> Vec<String> {
     let members = status.members.iter();
     members.map(|one| one.member.http.clone()).collect()
 }
-
-/// Channel for the response to a request.
-pub type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
 /// Receives the reply to a call. Called exactly once.
 pub type Answer = Box<dyn FnOnce(Result<worker_protocol::Reply, Error>) + Send>;

@@ -1,7 +1,8 @@
 //! Membership changes.
 
-use crate::{Consistency, Handle, Request};
+use crate::{Handle, Request};
 use base::error::{Code, Error};
+use base::types::Consistency;
 use base::types::NodeId;
 use state::MemberChange;
 use std::time::Duration;

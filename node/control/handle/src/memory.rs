@@ -4,8 +4,9 @@
 //! drops a result for which the client has no room. The client then waits for that much memory,
 //! and reads again. Each thread has only one result that no reservation covers.
 
-use crate::{Consistency, Handle, ReadFreshness};
+use crate::{Handle, ReadFreshness};
 use base::error::{Code, Error};
+use base::types::Consistency;
 use rt::Instant;
 use rt::budget::{Exhausted, Reservation};
 use state::command::{Command, Get, GetDone, Outcome};

@@ -2,8 +2,9 @@
 //! majority of the managers can decrypt it.
 
 use crate::vault::{Vault, no_share, open_value};
-use crate::{Consistency, Handle, Status};
+use crate::{Handle, Status};
 use base::error::{Code, Error};
+use base::types::Consistency;
 use base::types::Role;
 use fleet::secret::Version;
 use fleet::{Command, CommandResult, Fleet};

@@ -1,11 +1,12 @@
 //! What the tools for repairs need of a manager: probes of its peers, the hashes of its recent
 //! states, and membership changes that only the leader of one term may make.
 
-use crate::{Handle, Reply, Request};
+use crate::{Handle, Request};
 use base::error::{Code, Error};
 use base::types::{Index, NodeId, Term, WorkerId};
 use fleet::worker_protocol::{self, Call};
 use rt::Instant;
+use rt::Reply;
 use state::MemberChange;
 use std::time::Duration;
 

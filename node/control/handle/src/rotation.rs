@@ -6,8 +6,9 @@
 //! this earlier. Secrets are encrypted again by the leader ([`crate::key_distribution`]).
 
 use crate::certificates::is_rotating;
-use crate::{Consistency, Handle, Status};
+use crate::{Handle, Status};
 use base::error::{Code, Error};
+use base::types::Consistency;
 use base::types::NodeId;
 use fleet::worker_protocol::{Call, Reply};
 use fleet::{Command, Fleet};

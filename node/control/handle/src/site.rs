@@ -2,8 +2,9 @@
 //! for the other site.
 
 use crate::vault::no_share;
-use crate::{Consistency, Handle, ReadFreshness, Request, refusal};
+use crate::{Handle, ReadFreshness, Request, refusal};
 use base::error::{Code, Error};
+use base::types::Consistency;
 use fleet::Fleet;
 use fleet::secret::Version;
 use fleet::site::{Site, SiteRole};

@@ -12,13 +12,13 @@ use super::leases::Leases;
 use super::liveness::{Liveness, unadopted_contacts};
 use super::registration::{self, Decision};
 use super::{Context, leading_term, not_leader};
+use crate::metrics::{TaskCounts, reset_fleet};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::{NodeId, Term};
 use fleet::Fleet;
 use fleet::command::WorkerReports;
 use fleet::worker_protocol::{Call, HeartbeatCall, RegisterCall, Reply};
-use handle::metrics::TaskCounts;
 use handle::{Answer, QueuedCall};
 use rt::Instant;
 use scheduler::Reconciler;
@@ -182,7 +182,7 @@ impl LeaderState {
         for answer in early.chain(heartbeats).chain(report_answers).chain(hellos) {
             answer(Err(not_leader(&context)));
         }
-        context.metrics.reset_fleet();
+        reset_fleet(&context.metrics);
     }
 
     /// Takes the applied state and the current time.
@@ -307,7 +307,7 @@ impl LeaderState {
 
     fn on_heartbeat(&mut self, heartbeat: Heartbeat) {
         let now = self.now();
-        self.context.metrics.count_heartbeat();
+        self.context.metrics.heartbeats.increment(1);
         let (assignments_version, is_known) =
             match registration::registered_worker(&self.fleet, heartbeat.worker, heartbeat.epoch) {
                 Ok(note) if note.incarnation != heartbeat.incarnation => {
@@ -566,11 +566,11 @@ impl LeaderState {
         if now.since(self.suspicion_published_at) >= self.context.knobs.worker_heartbeat {
             self.suspicion_published_at = now;
             let phi = self.liveness.highest_phi(now).map_or(0.0, |(_, phi)| phi);
-            self.context.metrics.set_suspicion(phi);
+            self.context.metrics.suspicion.set(phi);
             let since_ms = self.pending_since_ms;
             let age_ms = since_ms.map_or(0, |since_ms| self.time_ms(now).saturating_sub(since_ms));
             let age = Duration::from_millis(age_ms);
-            self.context.metrics.set_oldest_pending(age);
+            self.context.metrics.oldest_pending.set(age.as_secs_f64());
         }
     }
 

@@ -59,6 +59,7 @@ mod jobs;
 mod leader;
 mod leases;
 mod liveness;
+mod metrics;
 pub mod registration;
 pub mod repair;
 #[cfg(test)]
@@ -72,13 +73,13 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use handle::QueuedCall;
 use handle::manager_addresses;
-use handle::metrics::Metrics;
 use handle::{Condition, Handle, Status};
 use jobs::Completion;
 use leader::LeaderState;
 use rt::clock::Sleep;
 use rt::{Clock, Env, Instant, IoThread, Journal};
 use std::sync::Arc;
+use telemetry::Metrics;
 use tokio::sync::{mpsc, watch};
 
 /// Everything that the manager and its jobs use. Clones share the same state.
@@ -113,6 +114,7 @@ pub async fn run(
     metrics: Metrics,
     mut calls: mpsc::Receiver<QueuedCall>,
 ) {
+    metrics::reset_fleet(&metrics);
     let context = Context {
         clock: env.clock.clone(),
         knobs: Arc::new(knobs),

@@ -4,6 +4,7 @@
 
 use base::knobs::Knobs;
 use base::types::{ClusterId, Epoch, GroupId, Incarnation, Index, Term};
+use base::view::Memory;
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use fleet::Fleet;
@@ -14,7 +15,7 @@ use scheduler::{LeaderContext, reconcile};
 use service::Spec;
 use service::spec::Amounts;
 use state::command::{Command, FleetCommand, Get, Limits, Op, Put};
-use state::{Batch, Entry, Genesis, Memory};
+use state::{Batch, Entry, Genesis};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -150,7 +151,7 @@ fn snapshots(criterion: &mut Criterion) {
         );
     });
     group.bench_function("full_hash_of_a_store", |bench| {
-        bench.iter(|| state::full_hash(&store).expect("readable"));
+        bench.iter(|| base::view::full_hash(&store).expect("readable"));
     });
     group.finish();
 }

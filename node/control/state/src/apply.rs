@@ -6,13 +6,15 @@
 
 use super::command::{Command, Done, Nothing, Op, Outcome, Refused, WRITER};
 use super::read::{ReadBudget, TXN_READ_BUDGET};
-use super::record::{self, Applied, Meta};
+use super::record;
+use super::record::Meta;
 use super::txn::Access;
-use super::writes::{Overlay, Writes, record_hash};
-use super::{CHANGES_MAX, REMOVED_BYTES_MAX, RESULT_BYTES_MAX, keys};
+use super::{CHANGES_MAX, REMOVED_BYTES_MAX, RESULT_BYTES_MAX};
 use base::error::Refusal;
 use base::types::{Index, Revision, Term};
+use base::view::Applied;
 use base::view::{Error, View};
+use base::view::{Overlay, Writes, record_hash};
 use bytes::Bytes;
 use fleet::Fleet;
 use prost::Message;
@@ -182,7 +184,7 @@ impl<'a> Batch<'a> {
             meta_bytes: meta_before,
             applied_bytes: applied_before,
         } = record::founded(view)?;
-        let meta_hash = record_hash(&keys::META, &meta_before);
+        let meta_hash = record_hash(&base::view::META_KEY, &meta_before);
         Ok(Batch {
             over: Overlay::new(view, applied.state_hash.wrapping_sub(meta_hash)),
             meta,
@@ -252,7 +254,7 @@ impl<'a> Batch<'a> {
 
     /// Hash of the whole state after the last entry.
     pub fn state_hash(&self) -> u64 {
-        let meta = record_hash(&keys::META, &record::encode(&self.meta));
+        let meta = record_hash(&base::view::META_KEY, &record::encode(&self.meta));
         self.over.hash().wrapping_add(meta)
     }
 
@@ -268,9 +270,13 @@ impl<'a> Batch<'a> {
     pub fn finish(mut self) -> Writes {
         let applied = self.position();
         let meta = record::encode(&self.meta);
-        self.replace_special(&keys::META, self.meta_before.clone(), meta);
+        self.replace_special(&base::view::META_KEY, self.meta_before.clone(), meta);
         let applied = record::encode(&applied);
-        self.replace_special(&keys::APPLIED, self.applied_before.clone(), applied);
+        self.replace_special(
+            &base::view::APPLIED_KEY,
+            self.applied_before.clone(),
+            applied,
+        );
         self.over.into_writes()
     }
 
@@ -429,16 +435,4 @@ fn changes_keys(op: &Option<Op>) -> bool {
         Some(Op::Txn(txn)) => txn.ranges().any(|(access, ..)| access == Access::Write),
         _ => false,
     }
-}
-
-/// Computes the state hash from scratch by reading every record.
-pub fn full_hash(view: &dyn View) -> Result<u64, Error> {
-    let mut sum = 0u64;
-    for record in view.scan(&[], &keys::END) {
-        let (key, value) = record?;
-        if key != keys::APPLIED[..] {
-            sum = sum.wrapping_add(record_hash(&key, &value));
-        }
-    }
-    Ok(sum)
 }

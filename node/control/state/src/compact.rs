@@ -9,9 +9,9 @@
 use super::apply::{Abort, Batch, refuse};
 use super::command::{Compact, Done, Nothing};
 use super::record::{StoredEvent, decode};
-use super::writes::record_hash;
 use super::{CHANGES_MAX, keys};
 use base::error::Refusal;
+use base::view::record_hash;
 use base::view::{Error, Record, View};
 
 /// The sweep starts when this many revisions are compacted but not removed, because seeking the

@@ -3,12 +3,13 @@
 use super::apply::{Abort, Batch, refuse};
 use super::command::{Done, Limits, Member, Nothing, Outcome};
 use super::keys;
-use super::record::{Applied, FORMAT, Meta, decode, encode, fetch};
-use super::writes::{Writes, record_hash};
+use super::record::{Meta, decode, encode, fetch};
 use base::error::Refusal;
 use base::feature_level;
 use base::types::{ClusterId, Index, NodeId, Term};
+use base::view::{Applied, FORMAT};
 use base::view::{Error, View};
+use base::view::{Writes, record_hash};
 use bytes::Bytes;
 use raft::eraftpb::ConfState;
 
@@ -87,7 +88,7 @@ pub fn genesis(genesis: &Genesis) -> Writes {
         hash = hash.wrapping_add(record_hash(&key, &value));
         writes.set(key, Some(value));
     };
-    set(Bytes::from_static(&keys::META), encode(&meta));
+    set(Bytes::from_static(&base::view::META_KEY), encode(&meta));
     for member in &genesis.members {
         set(keys::member(member.id), encode(member));
     }
@@ -97,7 +98,10 @@ pub fn genesis(genesis: &Genesis) -> Writes {
         term: term.0,
         state_hash: hash,
     };
-    writes.set(Bytes::from_static(&keys::APPLIED), Some(encode(&applied)));
+    writes.set(
+        Bytes::from_static(&base::view::APPLIED_KEY),
+        Some(encode(&applied)),
+    );
     writes
 }
 

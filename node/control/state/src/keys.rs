@@ -7,13 +7,7 @@
 use base::view::{Bounds, number, record_key as key};
 use bytes::Bytes;
 
-/// The applied position: the only record outside the state hash.
-pub const APPLIED: [u8; 2] = [0x01, 0x01];
-/// The [`super::Meta`] record.
-pub(crate) const META: [u8; 2] = [0x01, 0x02];
-/// First byte above all families.
-pub const END: [u8; 1] = [0xff];
-
+// `base::view::is_data` names the families with the data of users.
 const CURRENT: u8 = 0x10;
 const HISTORY: u8 = 0x20;
 const LEASE: u8 = 0x30;
@@ -48,14 +42,6 @@ pub(super) fn history(revision: u64, sub: u32) -> Bytes {
 /// Whether the record is a history event.
 pub fn is_history(record_key: &[u8]) -> bool {
     record_key.first() == Some(&HISTORY)
-}
-
-/// Whether the record has the data of a user: it is a current record or an event.
-pub fn is_data(record_key: &[u8]) -> bool {
-    matches!(
-        record_key.first(),
-        Some(&(CURRENT | HISTORY | STAGED | HELD_EVENT))
-    )
 }
 
 /// Revision and sub number in an event's key.

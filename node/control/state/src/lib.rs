@@ -11,10 +11,10 @@
 //! ```
 //!
 //! Reading order: [`command`], commands and outcomes; `keys` and `record`, the stored records;
-//! `writes`, changing them; `apply`, applying an entry; `kv`, `txn`, `lease`, `session`, `conf`,
+//! `apply`, applying an entry; `kv`, `txn`, `lease`, `session`, `conf`,
 //! `compact`, [`level`] and `fleet_commands`, one kind of command each; [`read()`] and
 //! [`history()`], queries. [`restart()`] makes the state of one cluster the beginning of another.
-//! [`Memory`] is a state in memory, for tests and tools. [`site`]: a standby follows a primary.
+//! [`site`]: a standby follows a primary.
 //!
 //! Invariants:
 //! - A command that changes a key takes the next revision; other commands take none.
@@ -27,7 +27,7 @@
 //! - For every event in history whose previous record is still readable, that record is in history
 //!   too.
 //! - The state hash is the wrapping sum of a digest of every record except the applied position
-//!   ([`full_hash`]).
+//!   ([`base::view::full_hash`]).
 
 mod apply;
 pub mod command;
@@ -38,7 +38,6 @@ mod keys;
 mod kv;
 mod lease;
 pub mod level;
-mod memory;
 mod read;
 mod record;
 mod restart;
@@ -49,21 +48,17 @@ pub mod site;
 #[cfg(test)]
 mod tests;
 mod txn;
-mod writes;
 
-pub use apply::{Batch, Entry, full_hash};
+pub use apply::{Batch, Entry};
 pub use conf::{ConfEntry, Genesis, MemberChange, genesis, member, members};
 pub use fleet_commands::is_readable;
 pub use lease::{lease, lease_keys, leases};
-pub use memory::Memory;
 pub use read::{HistoryQuery, PREVIOUS_BYTES_MAX, ReadError, WatchBatch, history, read};
-pub use record::{Applied, FORMAT, Lease, Meta, applied, meta};
+pub use record::{Lease, Meta, meta};
 pub use restart::{Gaps, Restart, Restarted, first_member_after, restart};
 pub use txn::{Access, TXN_DEPTH_MAX};
-pub use writes::Writes;
 
-pub use keys::{APPLIED as APPLIED_KEY, END as END_KEY, is_data, is_history};
-pub use writes::record_hash;
+pub use keys::is_history;
 
 /// The key that exists while nodes are being restarted or upgraded.
 pub const RESTART_LOCK: &str = "seaworthy/cluster-restart";

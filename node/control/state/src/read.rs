@@ -8,10 +8,12 @@
 use super::KEY_BYTES_MAX;
 use super::command::{Get, GetDone, KeyValue, Selection};
 use super::keys;
-use super::record::{self, Applied, Meta, StoredEvent, StoredKey, decode, fetch};
+use super::record;
+use super::record::{Meta, StoredEvent, StoredKey, decode, fetch};
 use crate::command::KeyEvent;
 use base::error::Code;
 use base::types::{Index, Revision};
+use base::view::Applied;
 use base::view::{Error, View};
 use bytes::Bytes;
 use prost::Message;

@@ -5,34 +5,15 @@
 //! is stored as raft-rs's own message, whose field numbers are fixed by its public schema.
 
 use super::command::{KeyEvent, KeyValue, Limits, Outcome};
-use super::keys;
-use base::view::{Error, View};
+use base::view::{Applied, Error, View};
 use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::ConfState;
 
-/// Format of the records, including the JSON of the fleet's. Stores and snapshots with another
-/// format are refused. In format 1, fields of the fleet's records had other names. In format 2, the
-/// log had other commands for services.
-pub const FORMAT: u32 = 3;
-
-/// The applied position and the state hash there.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Applied {
-    /// Last applied entry; zero right after the founding.
-    #[prost(uint64, tag = "1")]
-    pub index: u64,
-    #[prost(uint64, tag = "2")]
-    pub term: u64,
-    /// Wrapping sum of a digest of every record except this one.
-    #[prost(fixed64, tag = "3")]
-    pub state_hash: u64,
-}
-
-/// Global data of the state.
+/// Global data of the state. The store reads some of these fields, by their numbers.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Meta {
-    /// [`FORMAT`].
+    /// [`base::view::FORMAT`].
     #[prost(uint32, tag = "1")]
     pub format: u32,
     #[prost(fixed64, tag = "2")]
@@ -169,25 +150,14 @@ pub(super) fn encode(message: &impl Message) -> Bytes {
 
 /// The meta record; `None` in an empty store.
 pub fn meta(view: &dyn View) -> Result<Option<Meta>, Error> {
-    let meta: Option<Meta> = fetch(view, "meta", &keys::META)?;
+    let meta: Option<Meta> = fetch(view, "meta", &base::view::META_KEY)?;
     meta.map(check_format).transpose()
 }
 
 /// Checks that this version can read the state.
 fn check_format(meta: Meta) -> Result<Meta, Error> {
-    match meta.format {
-        FORMAT => Ok(meta),
-        0 => Err(Error::corrupt("the meta record has no format")),
-        format => Err(Error::OtherFormat {
-            format,
-            known: FORMAT,
-        }),
-    }
-}
-
-/// The applied position; `None` in an empty store.
-pub fn applied(view: &dyn View) -> Result<Option<Applied>, Error> {
-    fetch(view, "applied position", &keys::APPLIED)
+    base::view::check_format(meta.format)?;
+    Ok(meta)
 }
 
 /// Meta record and position of a founded state, decoded and as stored.
@@ -201,7 +171,10 @@ pub(super) struct FoundedState {
 /// Meta record and position; [`Error::Unfounded`] if the store is empty.
 pub(super) fn founded(view: &dyn View) -> Result<FoundedState, Error> {
     let read = |key: &[u8]| view.get(key)?.ok_or(Error::Unfounded);
-    let (meta_bytes, applied_bytes) = (read(&keys::META)?, read(&keys::APPLIED)?);
+    let (meta_bytes, applied_bytes) = (
+        read(&base::view::META_KEY)?,
+        read(&base::view::APPLIED_KEY)?,
+    );
     Ok(FoundedState {
         meta: check_format(decode("meta", meta_bytes.clone())?)?,
         applied: decode("applied position", applied_bytes.clone())?,

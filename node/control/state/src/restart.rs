@@ -12,8 +12,8 @@
 use super::apply::Batch;
 use super::command::Member;
 use super::conf::members;
-use super::writes::Writes;
 use base::types::{ClusterId, Index, NodeId, Term};
+use base::view::Writes;
 use base::view::{Error, View};
 use fleet::apply::EntryContext;
 use fleet::backup::RestoredFrom;
@@ -163,10 +163,9 @@ pub fn restart(view: &dyn View, new: Restart) -> Result<Restarted, Error> {
 mod tests {
     use super::*;
     use crate::command::{Command, FleetCommand, Limits, Op, Put};
-    use crate::{
-        Entry, Genesis, HistoryQuery, Memory, ReadError, applied, full_hash, genesis, history, meta,
-    };
+    use crate::{Entry, Genesis, HistoryQuery, ReadError, genesis, history, meta};
     use base::types::Revision;
+    use base::view::{Memory, applied, full_hash};
 
     fn member(name: &str) -> Member {
         Member {

@@ -4,7 +4,7 @@
 //! between replicas, so no budget can count them. Instead, a transaction scans each part of the
 //! store at most once, however many of its ranges contain that part.
 
-use super::writes::Overlay;
+use base::view::Overlay;
 use base::view::{Bounds, Error, Record, Scan, View};
 use bytes::Bytes;
 use std::cell::RefCell;

@@ -48,6 +48,9 @@ pub use processes::Processes;
 pub use recent_log::RecentLog;
 pub use tasks::{Spawner, TaskGroup};
 
+/// Channel for the response to a request that one task sends to another.
+pub type Reply<T> = tokio::sync::oneshot::Sender<Result<T, base::error::Error>>;
+
 /// Everything that a node uses of its environment.
 #[derive(Clone)]
 pub struct Env {

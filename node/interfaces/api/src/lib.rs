@@ -40,7 +40,6 @@ use base::browsers::CrossSiteGuard;
 use base::config::Limits;
 use base::error::Error;
 use handle::Handle;
-use handle::metrics::Metrics;
 use http::HeaderValue;
 use manager::endpoints::Endpoints;
 use rand_chacha::ChaCha8Rng;
@@ -50,6 +49,7 @@ use rt::serve::Port;
 use rt::{Clock, Env, Instant, Net, ResourceUsage, TaskGroup};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use telemetry::Metrics;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 

@@ -16,7 +16,6 @@ use fleet::Fleet;
 use fleet::apply::EntryContext;
 use fleet::publisher::Publisher;
 use fleet::worker_protocol;
-use handle::metrics::Metrics;
 use handle::testing::status;
 use handle::{Handle, LogEntries, ReadFreshness, Request, Status};
 use identity::{Authority, Credentials, Identity, Peer, PrivateKey, SigningRequest, Subject};
@@ -32,6 +31,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::snapshot::SnapshotInfo;
+use telemetry::Metrics;
 use tls::{Expected, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
@@ -338,7 +338,7 @@ async fn run(
         fake.others += u64::from(!is_read);
         if let Some(held) = &mut fake.held_reads
             && let Request::Read { consistency, .. } = &request
-            && matches!(consistency, handle::Consistency::Local)
+            && matches!(consistency, base::types::Consistency::Local)
         {
             held.push(request);
             continue;
@@ -356,7 +356,7 @@ async fn run(
                 status.send_modify(|status| status.revision = revision);
             }
             Request::Read {
-                consistency: handle::Consistency::Linearizable,
+                consistency: base::types::Consistency::Linearizable,
                 reply,
                 ..
             } if fake.has_no_leader => drop(reply.send(Err(Error::new(Code::Timeout, "late")))),

@@ -6,9 +6,10 @@
 
 use crate::status::{Code, INVALID_AUTH_TOKEN, PERMISSION_DENIED, Status, USER_EMPTY};
 use crate::{Call, Node};
+use base::types::Consistency;
 use bytes::Bytes;
 use fleet::access::AuthMode;
-use handle::{Checked, Consistency};
+use handle::Checked;
 use http::HeaderMap;
 use identity::rights::{Kind, Object, Right, Role, prefix_of_keys};
 use identity::{Grants, Needed, admin_key, api_key};

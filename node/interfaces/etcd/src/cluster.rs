@@ -11,11 +11,12 @@ use crate::status::{
     BAD_LEADER_TRANSFEREE, Code, MEMBER_NOT_FOUND, NO_LEADER, REQUEST_TOO_LARGE, Status,
 };
 use base::error;
+use base::types::Consistency;
 use base::types::{NodeId, Role};
 use bytes::Bytes;
 use fleet::access::AuthMode;
 use fleet::audit::AuditEntry;
-use handle::{Condition, Consistency, MemberStatus};
+use handle::{Condition, MemberStatus};
 use state::MemberChange;
 use state::command::Get;
 use std::time::Duration;

@@ -12,9 +12,10 @@ use crate::status::{
 };
 use crate::txn::{txn_command, txn_response};
 use base::config::Limits;
+use base::types::Consistency;
 use base::types::Revision;
 use bytes::Bytes;
-use handle::{Consistency, ReadFreshness};
+use handle::ReadFreshness;
 use state::command::{
     self, Compact, Delete, Done, Get, GetDone, Nothing, Op, Put, Selection, Target,
 };

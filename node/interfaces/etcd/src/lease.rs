@@ -8,8 +8,8 @@ use crate::messages::{
     LeaseResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use crate::status::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, Status, TIMEOUT};
+use base::types::Consistency;
 use base::types::LeaseId;
-use handle::Consistency;
 use state::command::{Done, LeaseGrant, LeaseKeepAlive, LeaseRevoke, Op};
 
 /// Shortest time to live, seconds, as in etcd: a lease must outlive an election.

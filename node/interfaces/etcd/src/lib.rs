@@ -51,7 +51,6 @@ use crate::status::{Code, Status};
 use base::browsers::CrossSiteGuard;
 use base::config::Limits;
 use base::error::{self, Error};
-use handle::metrics::Metrics;
 use handle::{Checked, Handle};
 use identity::Grants;
 use rt::Clock;
@@ -60,6 +59,7 @@ use rt::pool::Pool;
 use state::command::{Command, Done, Op};
 use std::sync::Arc;
 use std::time::Duration;
+use telemetry::Metrics;
 use tokio_util::sync::CancellationToken;
 
 /// Pause before a read is repeated for which the replica had no room.

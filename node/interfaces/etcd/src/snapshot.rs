@@ -5,7 +5,7 @@ use crate::encoding::Answer;
 use crate::messages::SnapshotResponse;
 use crate::status::{Code, Status};
 use backup::Manifest;
-use handle::Consistency;
+use base::types::Consistency;
 use rt::budget::Purpose;
 
 /// etcd's files are whole sectors and a checksum. Its clients refuse every other length.

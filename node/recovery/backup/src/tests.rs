@@ -11,6 +11,7 @@ use super::archive::{fetch_snapshot, list, newest_of_each_cluster, remove_old, s
 use super::storage::{Content, Error as StorageError, Object, Storage, StorageDriver};
 use super::{Error, Manifest};
 use base::types::{CONTROL_GROUP, ClusterId, Index, Revision, Term};
+use base::view::Memory;
 use bytes::Bytes;
 use fleet::backup::DATA_KEY;
 use futures::TryStreamExt;
@@ -18,7 +19,6 @@ use rt::net::BoxFuture;
 use rt::{IoThread, Rngs, real};
 use secrets::recovery::RecoveryKey;
 use secrets::seal::{DataKey, SealContext, seal_for};
-use state::Memory;
 use state::command::{Limits, Member};
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -4,10 +4,11 @@
 //! fails first. Roles that pass while a hook runs are skipped; the last one never is.
 
 use base::config;
+use base::types::Consistency;
 use base::types::Role;
 use fleet::Fleet;
 use fleet::site::{Site, SiteChange};
-use handle::{Consistency, Handle};
+use handle::Handle;
 use rt::Env;
 use rt::processes::{Command, KillWith, Signal};
 use state::site::SiteCommand;

@@ -30,13 +30,13 @@ use fleet::Fleet;
 use fleet::secret::Secret;
 use fleet::site::{PEER_KEY_SECRET, Site, SiteChange, SitePeer, SiteRole, SiteWitness};
 use handle::Handle;
-use handle::metrics::Metrics;
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use rt::{Env, Instant, TaskGroup};
 use state::site::{SiteCommand, SiteStep};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use telemetry::Metrics;
 
 /// Interval at which the task checks its role and updates the metrics.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);

@@ -11,8 +11,8 @@ use crate::{Context, Problems};
 use api_types::Call;
 use api_types::operations::ReadSiteState;
 use base::error::Error;
+use base::types::Consistency;
 use fleet::site::{SiteChange, SiteRole, SiteState};
-use handle::Consistency;
 use handle::site::SiteLease;
 use std::time::Duration;
 

@@ -427,7 +427,7 @@ pub(super) fn find_lost_entries(
     genesis: &wal::Genesis,
     log: &wal::GroupLog,
 ) -> Result<Option<String>, String> {
-    let applied = state::applied(store).map_err(|error| error.to_string())?;
+    let applied = base::view::applied(store).map_err(|error| error.to_string())?;
     let applied = applied.unwrap_or_default();
     let (term, applied, last) = (Term(applied.term), Index(applied.index), last_index(log));
     // The log has lost the batch that replaced this entry.

@@ -4,8 +4,8 @@
 use crate::cluster_tests::{WAIT_TIMEOUT, free, start_with, stop, wait_for_status};
 use crate::testing::Running;
 use base::knobs::Knobs;
+use base::types::Consistency;
 use base::types::Role;
-use handle::Consistency;
 use rt::real;
 use state::command::{Command, Delete, Get, Op, Put};
 use std::collections::BTreeMap;
@@ -168,7 +168,7 @@ async fn the_store_is_flushed_after_entries_that_change_nothing() {
         drop(std::fs::remove_dir_all(&copy));
         let copied = copy_dir(&home.path().join("n1/store"), &copy).ok();
         let store = copied.and_then(|()| store::Store::open(&copy, &knobs()).ok());
-        let position = store.and_then(|store| state::applied(&store).ok()?);
+        let position = store.and_then(|store| base::view::applied(&store).ok()?);
         position.is_some_and(|position| position.index > applied.0 + 300)
     };
     wait_until("the store on disk has most of these entries", is_flushed).await;

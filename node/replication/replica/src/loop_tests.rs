@@ -7,7 +7,6 @@ use base::config::Config;
 use base::error::Code;
 use base::knobs::{Knobs, Profile};
 use base::types::{NodeId, Role};
-use handle::metrics::Metrics;
 use rt::clock::{ClockDriver, Sleep};
 use rt::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
 use rt::net::BoxFuture;
@@ -16,6 +15,7 @@ use state::MemberChange;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
+use telemetry::Metrics;
 use tokio::sync::{RwLock, mpsc, oneshot};
 use transport::Inbound;
 

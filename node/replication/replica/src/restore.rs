@@ -122,7 +122,7 @@ fn replay<R: RngCore>(
         }
     }
     if let Some(last) = end.entry.filter(|_| !replay.done.is_at_end) {
-        let applied = state::applied(store).map_err(|error| error.to_string())?;
+        let applied = base::view::applied(store).map_err(|error| error.to_string())?;
         let applied = applied.map_or(0, |position| position.index);
         if applied < last.0 {
             return Err(format!(

@@ -490,7 +490,9 @@ pub(crate) fn recover(
     };
     let store = open_store(dirs, knobs, &genesis, &founding, &mut log, journal)?;
     let to_text = |error: base::view::Error| error.to_string();
-    let position = state::applied(&store).map_err(to_text)?.unwrap_or_default();
+    let position = base::view::applied(&store)
+        .map_err(to_text)?
+        .unwrap_or_default();
     let meta = state::meta(&store).map_err(to_text)?;
     // The identity file lacks the level if it was damaged.
     let level = meta.as_ref().map_or(1, |meta| meta.level());
@@ -547,7 +549,10 @@ fn open_store(
     );
     let reason = match Store::open(&dirs.store, knobs) {
         Ok(store) => {
-            let applied = state::applied(&store).ok().flatten().unwrap_or_default();
+            let applied = base::view::applied(&store)
+                .ok()
+                .flatten()
+                .unwrap_or_default();
             let lost = log
                 .load_from(Index(applied.index))
                 .and_then(|()| find_lost_entries(dirs, &store, genesis, &log.group));
@@ -686,7 +691,9 @@ fn check_store(
     if meta.cluster_id != genesis.cluster_id.0 {
         return Err("the store belongs to another cluster".to_owned());
     }
-    let applied = state::applied(store).map_err(to_text)?.unwrap_or_default();
+    let applied = base::view::applied(store)
+        .map_err(to_text)?
+        .unwrap_or_default();
     if term_at(group, Index(applied.index)) != Some(Term(applied.term)) {
         return Err(format!(
             "the store is at entry {} of term {}, which is not in the log with entries {mark} to {last}",

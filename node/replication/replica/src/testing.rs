@@ -4,9 +4,9 @@ use super::{Ended, Groups, Prepared, Setup, prepare};
 use base::config::Config;
 use base::knobs::Knobs;
 use handle::Handle;
-use handle::metrics::Metrics;
 use rt::{Env, TaskGroup};
 use state::command::{Command, Op, Put};
+use telemetry::Metrics;
 use tokio::sync::oneshot;
 
 pub(super) struct Running {

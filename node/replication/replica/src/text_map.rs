@@ -121,12 +121,16 @@ impl TextMap {
         let before = match value.is_empty() {
             true => records.remove(&key),
             false => {
-                self.hash = self.hash.wrapping_add(state::record_hash(&key, &value));
+                self.hash = self
+                    .hash
+                    .wrapping_add(base::view::record_hash(&key, &value));
                 records.insert(key.clone(), value)
             }
         };
         if let Some(before) = &before {
-            self.hash = self.hash.wrapping_sub(state::record_hash(&key, before));
+            self.hash = self
+                .hash
+                .wrapping_sub(base::view::record_hash(&key, before));
         }
         before
     }

@@ -157,9 +157,10 @@ impl Layers {
     }
 
     /// Writes a batch to memory. Returns whether the active table now uses more than `bytes_max`.
-    pub(super) fn write(&self, writes: state::Writes, bytes_max: usize) -> bool {
+    pub(super) fn write(&self, writes: base::view::Writes, bytes_max: usize) -> bool {
         let deletions = writes.iter();
-        let deletions = deletions.filter(|(key, value)| value.is_none() && state::is_data(key));
+        let deletions =
+            deletions.filter(|(key, value)| value.is_none() && base::view::is_data(key));
         let deletions = deletions.count() as u64;
         let mut memory = self.memory();
         self.deletions.fetch_add(deletions, Ordering::Relaxed);
@@ -250,7 +251,7 @@ impl Layers {
 
     /// Reads the position of the records in fjall.
     pub(super) fn read_durable(&self) -> Result<(), Error> {
-        let position = state::applied(&Flushed(&self.keyspace))?;
+        let position = base::view::applied(&Flushed(&self.keyspace))?;
         self.memory().durable = position.map(|position| Index(position.index));
         Ok(())
     }

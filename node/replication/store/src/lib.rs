@@ -38,6 +38,7 @@ mod manifest;
 mod marker;
 mod memory_table;
 mod merges;
+mod meta;
 pub mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -49,13 +50,13 @@ pub use view::StoreView;
 use base::disk_error::{is_shortage, is_unreadable};
 use base::knobs::Knobs;
 use base::types::{ClusterId, Index};
+use base::view::Writes;
 use base::view::{Scan, View};
 use bytes::Bytes;
 use fjall::compaction::filter::Factory;
 use fjall::{Database, KeyspaceCreateOptions};
 use layers::{Layers, RecordSink};
 use merges::{Filters, Limit};
-use state::Writes;
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -263,7 +264,7 @@ impl Store {
             // On a disk that is still full, this start does not count.
             drop(store.layers.set_unverified_starts(unverified_starts + 1));
         }
-        if state::meta(&store).map_err(failed)?.is_none() {
+        if crate::meta::read(&store).map_err(failed)?.is_none() {
             return Err(Error::unusable("it is empty"));
         }
         store.layers.read_durable().map_err(|error| match error {
@@ -309,7 +310,7 @@ impl Store {
 
     /// Whether the state belongs to `cluster`; true for an empty store.
     pub fn belongs_to(&self, cluster: ClusterId) -> Result<bool, Error> {
-        let meta = state::meta(self)?;
+        let meta = crate::meta::read(self)?;
         Ok(meta.is_none_or(|meta| meta.cluster_id == cluster.0))
     }
 
@@ -459,9 +460,9 @@ impl Verification {
     /// If the error is damage, the store must not be used: call [`Store::mark_damaged`]. Otherwise
     /// run it again later.
     pub fn run(&self) -> Result<(), base::view::Error> {
-        let applied = state::applied(&self.view)?;
+        let applied = base::view::applied(&self.view)?;
         let applied = applied.ok_or_else(|| base::view::Error::corrupt("there is none"))?;
-        if state::full_hash(&self.view)? != applied.state_hash {
+        if base::view::full_hash(&self.view)? != applied.state_hash {
             let why = "the records do not match the state hash";
             return Err(base::view::Error::corrupt(why));
         }

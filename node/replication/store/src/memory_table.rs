@@ -5,8 +5,8 @@
 //! memory is bounded by the written bytes.
 
 use base::view::Write;
+use base::view::Writes;
 use bytes::Bytes;
-use state::Writes;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Bound;

@@ -63,15 +63,15 @@ fn apply(view: &dyn View, entries: &[Entry]) -> Writes {
 }
 
 fn everything(view: &dyn View) -> Vec<(Bytes, Bytes)> {
-    let records = view.scan(&[], &state::END_KEY);
+    let records = view.scan(&[], &base::view::END_KEY);
     records.map(Result::unwrap).collect()
 }
 
 /// A store with entries up to `to`, and the same state in memory.
-fn filled(dir: &Path, to: u64) -> (Store, state::Memory) {
+fn filled(dir: &Path, to: u64) -> (Store, base::view::Memory) {
     let (store, mut memory) = (
         Store::create(dir, &small()).unwrap(),
-        state::Memory::default(),
+        base::view::Memory::default(),
     );
     store.write(genesis()).unwrap();
     memory.write(&genesis());
@@ -108,8 +108,8 @@ fn a_view_is_unaffected_by_later_writes() {
 }
 
 /// The state in memory after entry `to`.
-fn expected(to: u64) -> state::Memory {
-    let mut memory = state::Memory::default();
+fn expected(to: u64) -> base::view::Memory {
+    let mut memory = base::view::Memory::default();
     memory.write(&genesis());
     memory.write(&apply(&memory, &entries(1, to)));
     memory
@@ -117,7 +117,7 @@ fn expected(to: u64) -> state::Memory {
 
 /// The last entry in a store.
 fn position(store: &Store) -> u64 {
-    state::applied(store).unwrap().unwrap().index
+    base::view::applied(store).unwrap().unwrap().index
 }
 
 fn open(dir: &Path) -> Result<Store, Error> {
@@ -502,7 +502,7 @@ fn tables_without_records_are_dropped_and_the_others_not_written_again() {
     let rest = everything(&store);
     assert_eq!(rest.len(), 102);
     // A reader that is no view, as in a batch that is being applied.
-    let mut reader = store.scan(&key('b', 0), &state::END_KEY);
+    let mut reader = store.scan(&key('b', 0), &base::view::END_KEY);
     assert_eq!(reader.next().unwrap().unwrap().0, key('c', 0));
     assert_eq!(keeper.reclaim().unwrap(), Reclaimed::Some);
     assert_eq!(reader.count(), 0);
@@ -573,7 +573,7 @@ fn unfinished_tables_are_removed_while_others_are_read() {
     store.flush().unwrap();
     let (view, before) = (store.view(), everything(&store));
     // Not a view, but it also reads tables that this merge replaces.
-    let mut reader = store.scan(&[], &state::END_KEY);
+    let mut reader = store.scan(&[], &base::view::END_KEY);
     assert_eq!(reader.next(), Some(Ok(before[0].clone())));
     store.write(apply(&store, &entries(401, 800))).unwrap();
     store.flush().unwrap();
@@ -633,7 +633,7 @@ fn a_store_of_a_newer_format_is_not_changed() {
     let is_meta = |record: &base::view::Record| record.1 == meta.encode_to_vec();
     let key = everything(&store).into_iter().find(is_meta).unwrap().0;
     let newer = state::Meta {
-        format: state::FORMAT + 1,
+        format: base::view::FORMAT + 1,
         ..meta
     };
     let mut writes = Writes::default();

@@ -16,10 +16,10 @@ use crate::shared::{Led, Shared, broker_id, find_group, leader_of, settings_of};
 use crate::topics::info;
 use crate::{remote, retention, space};
 use base::knobs::Knobs;
+use base::types::Consistency;
 use bytes::Bytes;
 use fleet::Command;
-use handle::metrics::Metrics;
-use handle::{Consistency, Handle};
+use handle::Handle;
 use kafka::Broker;
 use kafka::broker::*;
 use kafka::verify::ReplicaDigest;
@@ -40,6 +40,7 @@ use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::partition::{self, AdvanceStart, Append};
 use stream::topics::Refusal;
 use stream_log::batch;
+use telemetry::Metrics;
 use tokio::sync::watch;
 
 /// Ids of idempotent producers that a broker reserves at once.

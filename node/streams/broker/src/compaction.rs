@@ -12,7 +12,6 @@ use crate::local::{Handover, LocalPartition, SavedCompaction, State, lock};
 use crate::shared::{Shared, settings_of};
 use base::knobs::Knobs;
 use base::types::GroupId;
-use handle::metrics::Metrics;
 use rt::{Instant, IoThread};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +23,7 @@ use stream::partition::Op;
 use stream::topics::Settings;
 use stream_log::compaction::{Compacted, Pass, Plan, Step};
 use stream_log::{Error, Replacement, StreamLog};
+use telemetry::Metrics;
 use tokio::sync::oneshot;
 
 /// Replicas look for work so many times between two decisions of a leader.

@@ -7,7 +7,6 @@ use crate::local::lock;
 use crate::remote::{NOT_CONFIGURED, Reader};
 use crate::shared::{Led, Shared};
 use bytes::Bytes;
-use handle::metrics::Metrics;
 use kafka::broker::RemoteInfo;
 use rt::IoThread;
 use std::ops::Range;
@@ -16,6 +15,7 @@ use stream::ErrorCode;
 use stream::offsets::TopicPartition;
 use stream::topics::is_remote;
 use stream_log::StreamLog;
+use telemetry::Metrics;
 
 /// Offset and timestamp of a record, if there is one.
 type Found = Result<Option<(i64, i64)>, ErrorCode>;

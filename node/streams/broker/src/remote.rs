@@ -15,7 +15,6 @@ use crate::local::{LocalPartition, lock};
 use crate::shared::Shared;
 use base::types::GroupId;
 use bytes::Bytes;
-use handle::metrics::Metrics;
 use rt::objects::{Error, Objects, Pending};
 use rt::{Env, TaskGroup};
 use std::ops::Range;
@@ -25,6 +24,7 @@ use stream::partition::Partition;
 use stream::remote::ObjectId;
 use stream::topics::{Settings, is_remote};
 use stream_log::{Retention, StreamLog};
+use telemetry::Metrics;
 
 /// How often leaders look for segments to upload, and for objects to delete.
 const INTERVAL: Duration = Duration::from_secs(3);

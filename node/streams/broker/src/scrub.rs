@@ -6,11 +6,11 @@ use crate::local::{LocalPartition, lock};
 use crate::shared::Shared;
 use base::knobs::Knobs;
 use base::types::GroupId;
-use handle::metrics::Metrics;
 use rt::IoThread;
 use std::sync::Arc;
 use std::time::Duration;
 use stream_log::Error;
+use telemetry::Metrics;
 
 /// Bytes of one read. The partition accepts no records meanwhile.
 const PIECE_BYTES: u64 = 256 << 10;

@@ -7,7 +7,6 @@ use base::error::{Code, Error};
 use base::types::{GroupId, NodeId, Role, Term};
 use fleet::streams::{Partition, Streams};
 use handle::Handle;
-use handle::metrics::Metrics;
 use replica::Groups;
 use replica::groups::GroupRoles;
 use rt::Clock;
@@ -21,6 +20,7 @@ use stream::follow::Fence;
 use stream::offsets::TopicPartition;
 use stream::partition;
 use stream::topics::Settings;
+use telemetry::Metrics;
 use tokio::sync::watch;
 
 /// How long a member of a group waits for earlier commits, and how often it looks.

@@ -6,12 +6,12 @@ use crate::{files, machine};
 use base::knobs::Knobs;
 use base::types::GroupId;
 use fleet::streams::{Partition, Streams};
-use handle::metrics::Metrics;
 use replica::Groups;
 use rt::IoThread;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use telemetry::Metrics;
 
 /// Records need this much free space, as a multiple of `Knobs::disk_low_bytes`. Entries of other
 /// leaders need a little less, so that old records can still be removed.

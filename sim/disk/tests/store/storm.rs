@@ -11,13 +11,14 @@
 use base::knobs::Knobs;
 use base::types::{ClusterId, Index, Term};
 use base::view::View;
+use base::view::{Memory, Writes};
 use madsim::rand::{Rng as _, thread_rng};
 use madsim::runtime::{Handle, Runtime};
 use madsim::time::sleep;
 use prost::Message as _;
 use simdisk::{CrashMode, Fault, NameMode, OpKind, Rule, World, disk};
 use state::command::{Command, Delete, Limits, Op, Put};
-use state::{Batch, Entry, Genesis, Memory, Writes};
+use state::{Batch, Entry, Genesis};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{Read, Write};
@@ -131,15 +132,15 @@ fn apply(view: &dyn View, from: u64, to: u64) -> Result<Writes, base::view::Erro
 
 /// The last entry in a store, if its state is the one after that entry.
 fn check(store: &Store) -> Result<u64, String> {
-    let applied = state::applied(store).map_err(|error| error.to_string())?;
+    let applied = base::view::applied(store).map_err(|error| error.to_string())?;
     let last = applied.ok_or("no state")?.index;
     let mut memory = Memory::default();
     memory.write(&genesis());
     for from in (1..=last).step_by(100) {
         memory.write(&apply(&memory, from, last.min(from + 99)).unwrap());
     }
-    let mut expected = memory.scan(&[], &state::END_KEY);
-    for found in store.scan(&[], &state::END_KEY) {
+    let mut expected = memory.scan(&[], &base::view::END_KEY);
+    for found in store.scan(&[], &base::view::END_KEY) {
         let found = found.map_err(|error| error.to_string())?;
         if expected.next() != Some(Ok(found.clone())) {
             return Err(format!("wrong at {last}: {:?}", found.0));

@@ -86,7 +86,10 @@ impl LeaderState {
     /// Workers were marked down.
     pub(super) fn on_marked_down(&mut self, expired: &[(WorkerId, Epoch)], now: Instant) {
         self.liveness.on_marked_down(expired.len(), now);
-        self.context.metrics.count_marked_down(expired.len() as u64);
+        self.context
+            .metrics
+            .marked_down
+            .increment(expired.len() as u64);
         for (worker, _) in expired {
             let found = self.fleet.view.workers.get(worker);
             let name = found.map_or("", |worker| worker.name.as_str());

@@ -71,9 +71,9 @@ impl LeaderState {
     fn update_metrics(&mut self, took: Duration) {
         self.pending_since_ms = self.reconciler.pending_since_ms();
         let metrics = &self.context.metrics;
-        metrics.observe_pass(took, &self.fleet, &mut self.task_counts);
+        crate::metrics::observe_pass(metrics, took, &self.fleet, &mut self.task_counts);
         for event in self.fleet.events.range((self.counted_index + 1, 0)..) {
-            metrics.observe_event(event.1, &self.fleet);
+            crate::metrics::observe_event(metrics, event.1, &self.fleet);
         }
         self.counted_index = self.fleet.index;
     }

@@ -10,12 +10,13 @@ mod tests;
 
 use crate::leading_term;
 use base::error::{Code, Error};
+use base::types::Consistency;
 use base::types::{NodeId, Role, Term};
 use decision::{Contact, Member, Replicas, Situation, Step};
 use fleet::repair::{RepairChange, RepairState};
 use fleet::{Command, Fleet};
 use futures::future::join_all;
-use handle::{Consistency, Handle, MemberStatus, Status};
+use handle::{Handle, MemberStatus, Status};
 use rt::Instant;
 use state::command::Get;
 use std::collections::BTreeMap;

@@ -11,7 +11,6 @@ use fleet::report::{Identity, Registration};
 use fleet::worker_protocol::{Call, HeartbeatCall, RegisterCall, Reply};
 use fleet::{Command, Fleet};
 use handle::QueuedCall;
-use handle::metrics::Metrics;
 use handle::{Handle, ReadFreshness, Request, Status};
 use rt::{Env, TaskGroup};
 use scheduler::model;
@@ -21,6 +20,7 @@ use state::command::{Done, FleetDone, GetDone, Op, Outcome, Refused};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use telemetry::Metrics;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// State of the fake replica.

@@ -96,7 +96,7 @@ impl SeedReader {
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<Option<KeyBatch>, Error> {
         let is_in = |(start, end): Bounds| start <= key && end > key;
         let raw = || Bytes::copy_from_slice(value);
-        if key == keys::META {
+        if key == base::view::META_KEY {
             let meta: Meta = decode("meta", raw())?;
             (self.seed.revision, self.seed.keys) = (meta.revision, meta.keys);
             self.seed.history_id = (meta.phase() == Phase::Idle).then(|| meta.history_id());

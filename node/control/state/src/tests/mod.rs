@@ -18,6 +18,7 @@ use base::error::Code;
 use base::error::Refusal;
 use base::types::{ClusterId, Index, LeaseId, NodeId, Revision, Term};
 use base::view::Error;
+use base::view::{Memory, Writes, applied, full_hash};
 use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::ConfState;

@@ -12,6 +12,7 @@ use super::super::*;
 use super::founded;
 use base::error::Refusal;
 use base::types::{Index, Revision, Term};
+use base::view::{Memory, applied, full_hash};
 use bytes::Bytes;
 use proptest::prelude::*;
 use prost::Message;

@@ -6,8 +6,8 @@
 
 use crate::server::request::ApiRequest;
 use base::error::{Code, Error};
+use base::types::Consistency;
 use fleet::Fleet;
-use handle::Consistency;
 use identity::admin_key::{self, AdminKeyRefused};
 use identity::api_key::{ApiKeyRefused, SecretId, id_of};
 use identity::signed_token::{self, TokenRefused};

@@ -6,10 +6,10 @@ use crate::topics::streams::{broker, group_error, manager, not_leader, partition
 use api_types::backup::{BackupCheckpoint, BackupPartition, BackupRecords};
 use api_types::params::BACKUP_OFFSET;
 use base::error::Error;
+use base::types::Consistency;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use fleet::streams::{OFFSETS, Streams};
-use handle::Consistency;
 use kafka::Broker;
 use stream::ErrorCode;
 use stream::offsets::TopicPartition;

@@ -12,7 +12,6 @@ use api_types::conditions::{ConditionKind as Kind, HealthCondition};
 use base::types::{ServiceId, WorkerId};
 use fleet::Fleet;
 use fleet::site::SiteRole;
-use handle::metrics::{Outcomes, RequestKind};
 use handle::{Condition, Status};
 use rt::Instant;
 use rt::budget::Purpose;
@@ -21,6 +20,7 @@ use service::policy::DegradationLevel;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
+use telemetry::{Outcomes, RequestKind};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of committed but unapplied entries of a node that counts as ready.

@@ -21,10 +21,10 @@ use api_types::cluster::{
 };
 use api_types::params::{LINEARIZABLE, LOSE_RECORDS, MEMBER};
 use base::error::{Code, Error};
+use base::types::Consistency;
 use base::types::{NodeId, Role};
 use fleet::Command;
 use fleet::streams::Streams;
-use handle::Consistency;
 use state::MemberChange;
 use std::collections::BTreeSet;
 use std::time::Duration;

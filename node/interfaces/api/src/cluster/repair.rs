@@ -11,10 +11,11 @@ use api_types::repair::{
     ReplicaState, StateHash, VerifyAnswer, VerifyPartition, VerifyRequest, WorkerLink,
 };
 use base::error::{Code, Error};
+use base::types::Consistency;
 use base::types::{Index, NodeId, Role, WorkerId};
 use fleet::Command;
 use futures::future::join_all;
-use handle::{Consistency, Status};
+use handle::Status;
 use kafka::verify::RecordsDigest;
 use std::collections::BTreeMap;
 

@@ -10,8 +10,8 @@ use api_types::exec::INCARNATION_HEADER;
 use api_types::params::NODE;
 use api_types::upgrade::{RestartAnswer, UpgradeAnswer, UpgradeRequest, WORKER_RESTART_PATH};
 use base::error::{Code, Error};
+use base::types::Consistency;
 use bytes::Bytes;
-use handle::Consistency;
 use state::command::{Done, Op, RaiseLevel};
 
 pub(crate) async fn upgrade(

@@ -16,8 +16,8 @@ use api_types::params::{
 };
 use base::error::{Code, Error};
 use base::json_text::{ITEM_BYTES, count_items};
+use base::types::Consistency;
 use bytes::Bytes;
-use handle::Consistency;
 use http::header::{
     ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, IF_MATCH, IF_NONE_MATCH,
     IF_UNMODIFIED_SINCE,

@@ -23,7 +23,6 @@ use axum::response::Response;
 use axum::routing::{MethodFilter, on};
 use base::error::{Code, Error};
 use futures::StreamExt;
-use handle::metrics::RequestKind;
 use http::{HeaderValue, StatusCode, Uri};
 use hyper::body::Incoming;
 use rt::net::BoxFuture;
@@ -31,6 +30,7 @@ use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::Arc;
 use strsim::osa_distance;
+use telemetry::RequestKind;
 use tower::ServiceExt;
 
 fn router(api: &Arc<Api>) -> Router {

@@ -13,8 +13,8 @@ use api_types::operations::{ShowExec, StartExec, WriteExecInput};
 use api_types::params::{EXEC, STDERR_OFFSET, STDOUT_OFFSET, TASK};
 use api_types::{Call, CallParts};
 use base::error::{Code, Error};
+use base::types::Consistency;
 use fleet::Fleet;
-use handle::Consistency;
 use serde::de::DeserializeOwned;
 
 pub(crate) async fn start(

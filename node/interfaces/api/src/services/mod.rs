@@ -101,7 +101,7 @@ pub(crate) async fn roll_back(call: ApiRequest) -> Result<Reply<ServiceWritten>,
         return write_service(&call, name, command).await;
     };
     let handle = &call.api.handle;
-    let reading = handle.read_fleet(handle::Consistency::Linearizable, call.timeout());
+    let reading = handle.read_fleet(base::types::Consistency::Linearizable, call.timeout());
     let (fleet, _) = reading.await?;
     // The rights were checked for the versions in an older state.
     crate::access::check_again(&call)?;
@@ -134,7 +134,7 @@ pub(crate) async fn restart(call: ApiRequest) -> Result<Reply<ServiceWritten>, E
     let (fleet, _) = call
         .api
         .handle
-        .read_fleet(handle::Consistency::Linearizable, call.timeout())
+        .read_fleet(base::types::Consistency::Linearizable, call.timeout())
         .await?;
     let service = find(&fleet, &name)?;
     let mut spec = Spec::clone(&service.current.spec);

@@ -40,7 +40,7 @@ pub(crate) async fn tasks(call: ApiRequest) -> Result<Response, Error> {
 
 async fn watch(call: ApiRequest, filter: impl Filter) -> Result<Response, Error> {
     let (consistency, timeout) = (call.consistency()?, call.timeout());
-    let is_local = matches!(consistency, handle::Consistency::Local);
+    let is_local = matches!(consistency, base::types::Consistency::Local);
     let (fleet, fresh) = call.api.handle.read_fleet(consistency, timeout).await?;
     let applied = fresh.applied_index;
     let seen = call.get(&LAST_EVENT_ID).map(Index);

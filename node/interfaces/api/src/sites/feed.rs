@@ -10,13 +10,14 @@ use api_types::site::{
 };
 use api_types::text::from_text;
 use base::error::{Code, Error};
+use base::types::Consistency;
+use base::view::record_hash;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use fleet::Fleet;
 use fleet::site::PEER_KEY_SECRET;
-use handle::{Consistency, Handle};
+use handle::Handle;
 use secrets::{PublicKey, Sealed};
-use state::record_hash;
 use state::site::{Cursor, Feed, FeedQuery};
 use std::collections::BTreeMap;
 use std::sync::Arc;

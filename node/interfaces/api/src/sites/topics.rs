@@ -20,11 +20,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use fleet::site::Site;
 use fleet::streams::PARTITIONS_MAX;
-use handle::metrics::CopyLag;
 use kafka::Broker;
 use kafka::broker::SiteFeed;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use telemetry::CopyLag;
 
 const RECORDS_BYTES_MAX: u64 = 4 << 20;
 /// Records may come from remote storage.
@@ -138,7 +138,7 @@ pub(crate) async fn offsets(
         Error::new(Code::NoLeader, message)
     })?;
     let data = page.to_bytes();
-    let digest = state::record_hash(&[], &data);
+    let digest = base::view::record_hash(&[], &data);
     reply(SiteOffsetsAnswer {
         source,
         digest,

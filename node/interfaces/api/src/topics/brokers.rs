@@ -12,11 +12,12 @@ use api_types::brokers::{
 use api_types::header::WriteHeader;
 use api_types::params::MEMBER;
 use base::error::{Code, Error};
+use base::types::Consistency;
 use base::types::NodeId;
 use fleet::Command;
 use fleet::placement::Assignments;
 use fleet::streams::Streams;
-use handle::{Consistency, Status};
+use handle::Status;
 
 pub(crate) async fn list(call: ApiRequest) -> Result<Reply<BrokersAnswer>, Error> {
     let (fleet, fresh) = read(&call).await?;

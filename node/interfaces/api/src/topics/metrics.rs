@@ -2,11 +2,12 @@
 
 use crate::Api;
 use crate::sites::topics as site_topics;
-use handle::metrics::{LedPartition, StreamReport};
 use kafka::Broker;
 use std::sync::Arc;
 use std::time::Duration;
 use stream::offsets::TopicPartition;
+use telemetry::{LedPartition, StreamReport};
+use telemetry::{LedPartition, StreamReport};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 

@@ -61,7 +61,7 @@ pub(crate) async fn show(call: ApiRequest) -> Result<Reply<SwitchesAnswer>, Erro
 }
 
 pub(crate) async fn watch(call: ApiRequest) -> Result<Response, Error> {
-    let is_local = matches!(call.consistency()?, handle::Consistency::Local);
+    let is_local = matches!(call.consistency()?, base::types::Consistency::Local);
     read(&call).await?;
     Ok(respond(call.api, Watch::default(), is_local))
 }

@@ -10,11 +10,12 @@ use api_types::nodes::{LabelsRequest, NodeAnswer, NodeInfo, NodeRole, NodesAnswe
 use api_types::params::{FORCE, NAME_PREFIX, NODE, OF_ROLE, WITH_LABEL};
 use api_types::services::TaskInfo;
 use base::error::{Code, Error};
+use base::types::Consistency;
 use base::types::WorkerId;
 use fleet::worker_protocol;
 use fleet::worker_protocol::LastContact;
 use fleet::{Command, Fleet};
-use handle::{Consistency, Status};
+use handle::Status;
 use scheduler::model::{Availability, Worker};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,23 +3,24 @@
 use crate::server::{Options, serve};
 use base::config::Limits;
 use base::types::{ClusterId, Index, Revision, Term};
+use base::view::Memory;
 use bytes::{BufMut, Bytes, BytesMut};
 use fleet::Fleet;
 use fleet::publisher::Publisher;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use handle::memory::cover;
-use handle::metrics::Metrics;
 use handle::testing::status;
 use handle::{Handle, LeaseStatus, ReadFreshness, Request, Status};
 use prost::Message;
 use rt::budget::Budget;
 use rt::{Env, TaskGroup};
 use state::command::{Limits as StateLimits, Outcome};
-use state::{Batch, Entry, Genesis, Memory, genesis};
+use state::{Batch, Entry, Genesis, genesis};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use telemetry::Metrics;
 use tokio::sync::{mpsc, watch};
 
 pub(super) struct TestServer {

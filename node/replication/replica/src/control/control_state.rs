@@ -429,7 +429,7 @@ impl ControlState {
         if let Some(meta) = state::meta(store)? {
             self.add_meta(&meta, &mut applied.changes)?;
         }
-        if let Some(position) = state::applied(store)? {
+        if let Some(position) = base::view::applied(store)? {
             add_position(position, &mut applied);
         }
         if members {
@@ -452,7 +452,7 @@ impl ControlState {
     }
 }
 
-fn add_position(position: state::Applied, applied: &mut Applied<ControlState>) {
+fn add_position(position: base::view::Applied, applied: &mut Applied<ControlState>) {
     applied.position = (Index(position.index), Term(position.term));
     applied.state_hash = position.state_hash;
 }

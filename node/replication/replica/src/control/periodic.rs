@@ -89,8 +89,9 @@ mod tests {
     use base::config::Config;
     use base::error::{Code, Error};
     use base::knobs::Knobs;
+    use base::types::Consistency;
     use base::types::Role;
-    use handle::{Consistency, Handle};
+    use handle::Handle;
     use rt::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
     use rt::net::BoxFuture;
     use rt::{Clock, IoThread, IoThreads, real};

@@ -8,9 +8,11 @@ use crate::host::applier::lock;
 use crate::host::stall::Pace;
 use crate::replica::{Input, RequestId};
 use base::error::{Code, Error, Leader};
+use base::types::Consistency;
 use base::types::Role;
+use handle::ReadFreshness;
 use handle::memory::cover;
-use handle::{Consistency, ReadFreshness, Reply};
+use rt::Reply;
 use rt::budget::Reservation;
 use rt::net::BoxFuture;
 use rt::{Instant, IoThreads};
@@ -342,7 +344,7 @@ pub(super) fn execute_read(
         Ok(view) => view,
         Err(error) => return (read.reply, Err(error.clone())),
     };
-    let linearizable = matches!(read.consistency, handle::Consistency::Linearizable);
+    let linearizable = matches!(read.consistency, base::types::Consistency::Linearizable);
     let answer = state::read(view, &read.query, range_max);
     alarm.check(&answer);
     let answer = answer

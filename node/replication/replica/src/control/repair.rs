@@ -8,8 +8,8 @@ use crate::replica::Input;
 use base::error::{Code, Error};
 use base::types::{NodeId, Role};
 use base::view::View;
-use handle::Reply;
 use handle::repair::{RepairRequest, StateHashes};
+use rt::Reply;
 use state::ReadError;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -91,8 +91,8 @@ impl Control {
 
 /// The state hash is updated with each entry. This computes it from what is stored.
 fn check_records(view: &dyn View) -> Result<(), base::view::Error> {
-    let expected = state::applied(view)?.map_or(0, |applied| applied.state_hash);
-    match state::full_hash(view)? == expected {
+    let expected = base::view::applied(view)?.map_or(0, |applied| applied.state_hash);
+    match base::view::full_hash(view)? == expected {
         true => Ok(()),
         false => Err(base::view::Error::corrupt(
             "the records do not match the state hash",
@@ -120,7 +120,7 @@ mod tests {
                 position: (Index(1), Term(1)),
             })
         };
-        let mut memory = state::Memory::default();
+        let mut memory = base::view::Memory::default();
         memory.write(&genesis(1));
         assert!(check_records(&memory).is_ok());
         // The record of the first member stays behind.

@@ -4,7 +4,7 @@ use crate::raft;
 use crate::replica::Failure;
 use base::error::{Code, Error, Leader};
 use base::types::NodeId;
-use handle::Reply;
+use rt::Reply;
 use state::command::Outcome;
 use tokio::sync::oneshot;
 use transport::wire::PeerResponse;

@@ -167,7 +167,7 @@ impl Control {
     /// Updates the metrics that follow from the status.
     fn publish_metrics(&self, host: &Host) {
         let metrics = &host.shared.metrics;
-        metrics.observe_status(&host.shared.status.borrow());
+        host.shared.status.borrow().report(metrics);
         if let (Some(own), Some(others)) = (host.writer.stats(), host.groups_log.stats()) {
             let segments = own.segments + others.segments;
             metrics.set_wal(own.bytes + others.bytes, segments as u64);

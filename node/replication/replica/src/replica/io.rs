@@ -3,8 +3,8 @@
 use crate::raft;
 use crate::state_machine::{Applied, Committed, StateMachine};
 use ::raft::eraftpb::{ConfChange, Entry, HardState, Message};
+use base::types::Consistency;
 use base::types::{Index, NodeId, Role, Term};
-use handle::Consistency;
 use rt::{Event, Instant};
 use std::time::Duration;
 use store::snapshot;

@@ -458,7 +458,7 @@ impl<M: StateMachine> Replica<M> {
     fn read(
         &mut self,
         request: RequestId,
-        consistency: handle::Consistency,
+        consistency: base::types::Consistency,
         deadline: Instant,
         now: Instant,
     ) {

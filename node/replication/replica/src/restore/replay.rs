@@ -46,7 +46,7 @@ impl<'a> Replay<'a> {
     pub(super) fn new(store: &'a Store, level_max: u32, end: RestoreEnd) -> Result<Self, String> {
         let describe_error = |error: base::view::Error| error.to_string();
         let meta = state::meta(store).map_err(describe_error)?;
-        let applied = state::applied(store).map_err(describe_error)?;
+        let applied = base::view::applied(store).map_err(describe_error)?;
         Ok(Replay {
             store,
             level_max,
@@ -193,7 +193,7 @@ mod tests {
             ..Put::default()
         };
         let entries = Vec::from_iter((2..40).map(|index| entry(index, Op::Put(put.clone()))));
-        let written = || state::applied(&store).unwrap().unwrap().index;
+        let written = || base::view::applied(&store).unwrap().unwrap().index;
         let entries = entries.iter();
         let entries = entries.inspect(|entry| assert!(entry.index < written() + 20));
         let mut replay = Replay::new(&store, 1, RestoreEnd::default()).unwrap();

@@ -224,7 +224,9 @@ impl State {
         let to_text = |error: base::view::Error| error.to_string();
         let meta = state::meta(&store).map_err(to_text)?;
         let meta = meta.ok_or("it has no state yet")?;
-        let applied = state::applied(&store).map_err(to_text)?.unwrap_or_default();
+        let applied = base::view::applied(&store)
+            .map_err(to_text)?
+            .unwrap_or_default();
         Ok(State {
             files: StateFiles::Store(store),
             cluster: ClusterId(meta.cluster_id),

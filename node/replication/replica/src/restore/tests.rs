@@ -8,8 +8,9 @@ use crate::testing::{Running, start};
 use base::config::Config;
 use base::feature_level::MAX;
 use base::knobs::Knobs;
+use base::types::Consistency;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, Role, Term};
-use handle::{Consistency, Handle};
+use handle::Handle;
 use prost::Message;
 use raft::eraftpb::{ConfChange, Entry, EntryType};
 use rand_chacha::ChaCha8Rng;
@@ -557,7 +558,7 @@ fn empty_mount_points_are_no_use_of_a_directory() {
 /// Begins to restore an empty state, and adds a partition.
 fn begin_with_partition(config: &Config, group: GroupId) -> Unfinished {
     let (backup, knobs) = (tempfile::tempdir().unwrap(), Knobs::default());
-    let mut memory = state::Memory::default();
+    let mut memory = base::view::Memory::default();
     memory.write(&state::genesis(&state::Genesis {
         cluster_id: ClusterId(7),
         members: Vec::new(),

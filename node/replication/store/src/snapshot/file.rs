@@ -34,8 +34,8 @@ pub fn write(
     spare: u64,
 ) -> Result<SnapshotInfo, Error> {
     let missing = || base::view::Error::corrupt("there is no state to take a snapshot of");
-    let meta = state::meta(view)?.ok_or_else(missing)?;
-    let applied = state::applied(view)?.ok_or_else(missing)?;
+    let meta = crate::meta::read(view)?.ok_or_else(missing)?;
+    let applied = base::view::applied(view)?.ok_or_else(missing)?;
     let header = format::header(group, time_ms, &meta, &applied);
     write_header_and_state(dir, &header, Some(applied.state_hash), view, spare)
 }
@@ -106,7 +106,7 @@ fn write_file(
     let mut sum = StateTotals::default();
     let check_bytes = (spare / 4).clamp(SPACE_CHECK_BYTES.0, SPACE_CHECK_BYTES.1);
     let (mut block, mut look_at) = (Vec::new(), check_bytes);
-    for record in view.scan(&[], &state::END_KEY) {
+    for record in view.scan(&[], &base::view::END_KEY) {
         let (key, value) = record?;
         sum.add(&key, &value);
         format::push_record(&mut block, &key, &value);
@@ -172,8 +172,8 @@ struct StateTotals {
 impl StateTotals {
     fn add(&mut self, key: &[u8], value: &[u8]) {
         self.records += 1;
-        if key != state::APPLIED_KEY {
-            self.hash = self.hash.wrapping_add(state::record_hash(key, value));
+        if key != base::view::APPLIED_KEY {
+            self.hash = self.hash.wrapping_add(base::view::record_hash(key, value));
         }
     }
 }
@@ -264,9 +264,9 @@ impl<'p> Reader<'p> {
         }
         let header: Header = format::decode(&payload).map_err(|why| self.invalid(why))?;
         match header.state_format {
-            state::FORMAT => Ok(header),
+            base::view::FORMAT => Ok(header),
             0 => Err(self.invalid("its header does not name the format of the state")),
-            format => Err(self.other_format("its state", format, state::FORMAT)),
+            format => Err(self.other_format("its state", format, base::view::FORMAT)),
         }
     }
 
@@ -352,7 +352,7 @@ pub fn read_records(path: &Path, mut each: impl FnMut(&[u8], &[u8])) -> Result<M
 /// Loads a file into a new, empty store, atomically and durably.
 pub fn load(path: &Path, store: &Store) -> Result<Meta, Error> {
     assert!(
-        state::applied(store)?.is_none(),
+        base::view::applied(store)?.is_none(),
         "a snapshot is loaded into an empty store"
     );
     let meta = store.load(|sink| {
@@ -361,7 +361,7 @@ pub fn load(path: &Path, store: &Store) -> Result<Meta, Error> {
             Ok(records.try_for_each(|(key, value)| sink(key, Some(value)))?)
         })
     })?;
-    let (stored_meta, applied) = (state::meta(store)?, state::applied(store)?);
+    let (stored_meta, applied) = (crate::meta::read(store)?, base::view::applied(store)?);
     let fits = stored_meta
         .zip(applied)
         .is_some_and(|(stored_meta, applied)| {

@@ -104,7 +104,7 @@ pub struct Description {
     pub conf: ConfState,
     /// Wall clock of this node, milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Sum of [`state::record_hash`] over all records; none if the state does not know it.
+    /// Sum of [`base::view::record_hash`] over all records; none if the state does not know it.
     pub state_hash: Option<u64>,
 }
 
@@ -118,7 +118,7 @@ impl Description {
             revision: 0,
             conf: self.conf.clone(),
             time_ms: self.time_ms,
-            state_format: state::FORMAT,
+            state_format: base::view::FORMAT,
             feature_level: 0,
         }
     }
@@ -234,8 +234,8 @@ fn split_length(block: &mut &[u8]) -> Option<usize> {
 pub(super) fn header(
     group: GroupId,
     time_ms: u64,
-    meta: &state::Meta,
-    applied: &state::Applied,
+    meta: &crate::meta::StateMeta,
+    applied: &base::view::Applied,
 ) -> Header {
     Header {
         cluster_id: meta.cluster_id,

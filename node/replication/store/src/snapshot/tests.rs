@@ -11,10 +11,11 @@ use crate::Store;
 use base::knobs::Knobs;
 use base::types::{ClusterId, GroupId, Index, Term};
 use base::view::View;
+use base::view::{Memory, Writes, full_hash};
 use proptest::prelude::*;
 use prost::Message;
 use state::command::{Command, Get, LeaseGrant, Limits, Member, Op, Put, SessionOpen};
-use state::{Batch, Entry, Genesis, Memory, Writes, full_hash};
+use state::{Batch, Entry, Genesis};
 use std::fs;
 
 /// A state after `entries` entries. The fixture contains it: do not change it.
@@ -77,7 +78,7 @@ fn entry(index: u64) -> Entry {
 }
 
 fn everything(view: &dyn View) -> Vec<base::view::Record> {
-    let records = view.scan(&[], &state::END_KEY);
+    let records = view.scan(&[], &base::view::END_KEY);
     records.map(Result::unwrap).collect()
 }
 
@@ -323,7 +324,7 @@ fn snapshot_with_format_1_is_refused_and_does_not_count_as_damaged() {
 /// for a new format of the state.
 #[test]
 fn recorded_snapshot_still_reads() {
-    let path = fixture(state::FORMAT);
+    let path = fixture(base::view::FORMAT);
     if std::env::var("SEAWORTHY_RECORD").is_ok() {
         let dir = path.parent().unwrap();
         fs::create_dir_all(dir).unwrap();
@@ -342,7 +343,7 @@ fn recorded_snapshot_still_reads() {
         store.write(writes).unwrap();
     }
     assert_eq!(keys(&store), keys(&some_state(1_100)));
-    let hash = state::applied(&store).unwrap().unwrap().state_hash;
+    let hash = base::view::applied(&store).unwrap().unwrap().state_hash;
     assert_eq!(full_hash(&store).unwrap(), hash);
 }
 

@@ -13,10 +13,10 @@ mod services;
 mod traffic;
 mod workers;
 
-use crate::{Memory, Writes};
 use base::error::Refusal;
 use base::feature_level::Release;
 use base::types::{Epoch, Incarnation, ServiceId, TaskId, Term, WorkerId};
+use base::view::{Memory, Writes};
 use fleet::apply::{EntryContext, Refused};
 use fleet::command::{
     Command, CommandResult, MachineInfo, PutCondition, WorkerRegistration, WorkerReports,

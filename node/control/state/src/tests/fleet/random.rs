@@ -7,8 +7,9 @@
 use super::*;
 use crate::command;
 use crate::command::{FleetCommand, Op, Outcome};
-use crate::{Batch, Entry, Genesis, full_hash, genesis};
+use crate::{Batch, Entry, Genesis, genesis};
 use base::types::{ClusterId, Index};
+use base::view::full_hash;
 use fleet::TokenRole;
 use proptest::prelude::*;
 use prost::Message;

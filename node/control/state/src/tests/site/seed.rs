@@ -5,7 +5,7 @@ use crate::site::{KeyBatch, SeedReader};
 
 fn pages(primary: &TestState) -> Vec<KeyBatch> {
     let (mut reader, mut pages) = (SeedReader::default(), Vec::new());
-    for record in primary.0.scan(&[], &crate::keys::END) {
+    for record in primary.0.scan(&[], &base::view::END_KEY) {
         let (key, value) = record.unwrap();
         pages.extend(reader.add(&key, &value).unwrap());
     }
@@ -81,7 +81,7 @@ fn history_id_changes_when_a_site_drops_its_keys() {
     let current = |site: &TestState| feed(&site.0, &FeedQuery::Position).unwrap().history_id;
     let of_snapshot = |site: &TestState| {
         let mut reader = SeedReader::default();
-        let key = &crate::keys::META;
+        let key = &base::view::META_KEY;
         reader.add(key, &site.0.get(key).unwrap().unwrap()).unwrap();
         reader.finish().1.history_id
     };

@@ -7,8 +7,9 @@
 use crate::test_terminal::{CommandRun, TestTerminal};
 use base::config::Config;
 use base::knobs::Knobs;
+use base::types::Consistency;
 use base::types::Role;
-use handle::{Consistency, Handle};
+use handle::Handle;
 use rt::real;
 use serde_json::{Value, json};
 use std::time::Duration;

@@ -16,13 +16,14 @@ use crate::text_map::TextMap;
 use crate::{BOOTSTRAP_POSITION, Groups, Setup, prepare, startup};
 use base::config::Config;
 use base::knobs::Knobs;
+use base::types::Consistency;
 use base::types::{NodeId, Role};
-use handle::metrics::Metrics;
-use handle::{Consistency, Handle};
+use handle::Handle;
 use raft::eraftpb::{ConfState, Entry, Message, MessageType};
 use rt::clock::ClockDriver;
 use rt::{Clock, real};
 use std::collections::BTreeSet;
+use telemetry::Metrics;
 use tokio::sync::oneshot;
 
 /// A real clock until it is stopped. Then only the test sets it, and no timer expires.
@@ -262,7 +263,7 @@ impl ManualNode {
 
     fn call<T>(
         &mut self,
-        call: impl FnOnce(handle::Reply<T>) -> GroupCall,
+        call: impl FnOnce(rt::Reply<T>) -> GroupCall,
     ) -> oneshot::Receiver<Result<T, Error>> {
         let (reply, response) = oneshot::channel();
         self.deliver(GroupEvent::Call(call(reply)));

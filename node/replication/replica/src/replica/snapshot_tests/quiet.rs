@@ -3,7 +3,7 @@
 use super::*;
 use crate::replica::RequestId;
 use crate::replica::quiet::Quiet;
-use handle::Consistency;
+use base::types::Consistency;
 
 impl Group<true> {
     /// A partition without work, in which the members `ids` may be quiet from now on.

@@ -98,7 +98,7 @@ fn a_leader_whose_log_hangs_confirms_reads() {
     let (request, now) = (RequestId(1), group.now);
     let read = Input::Read {
         request,
-        consistency: handle::Consistency::Linearizable,
+        consistency: base::types::Consistency::Linearizable,
         deadline: now.plus(Duration::from_secs(5)),
     };
     group.replica(1).step(read, now);

@@ -49,7 +49,7 @@ fn a_shortage_in_any_read_of_a_batch_changes_nothing() {
         entry(3, Op::Put(put)),
     ];
     let store = machine.store().unwrap();
-    let before = state::full_hash(store).unwrap();
+    let before = base::view::full_hash(store).unwrap();
     for reads in 0.. {
         let reads_left = Cell::new(reads);
         let result = machine.write_batch(&FailingView { store, reads_left }, &fleet, &entries);
@@ -57,12 +57,12 @@ fn a_shortage_in_any_read_of_a_batch_changes_nothing() {
         if applied.shortage.is_some() {
             assert!(applied.changes.is_read_short, "the disk is not full");
             assert_eq!(applied.rest, entries);
-            assert_eq!(state::full_hash(store).unwrap(), before);
+            assert_eq!(base::view::full_hash(store).unwrap(), before);
             continue;
         }
         assert!(reads > 3 && applied.rest.is_empty());
         assert_eq!(applied.position.0, Index(3));
-        assert_eq!(applied.state_hash, state::full_hash(store).unwrap());
+        assert_eq!(applied.state_hash, base::view::full_hash(store).unwrap());
         assert_eq!(applied.changes.leases[0].id, LeaseId(1));
         assert_eq!(names(&applied), Some(vec!["a"]));
         break;

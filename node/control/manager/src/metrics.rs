@@ -1,20 +1,19 @@
 //! Metrics of orchestration. Only the leader reports them; they are zero on all other nodes.
 
-use super::{Metrics, float};
 use base::map::PersistentMap;
 use base::types::{TaskId, WorkerId};
 use fleet::{Event, Fleet};
-use metrics::{Histogram, Label};
 use scheduler::model::{Status, Task};
 use service::State;
 use service::spec::Amounts;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use telemetry::{Histogram, Metrics};
 
 /// Counts tasks by state, and their reservations by worker, incrementally from one fleet to the
 /// next.
 #[derive(Default)]
-pub struct TaskCounts {
+pub(crate) struct TaskCounts {
     /// The tasks that were counted last.
     tasks: PersistentMap<TaskId, Task>,
     /// Number of tasks in each state, in the order of [`State::ALL`].
@@ -60,97 +59,82 @@ fn reservation<'a>(
     Some((reserved.entry(worker).or_default(), task.reservations))
 }
 
-impl Metrics {
-    /// Records a pass of the reconciler over `fleet`. `tally` must be the one of the previous pass.
-    pub fn observe_pass(&self, took: Duration, fleet: &Fleet, tally: &mut TaskCounts) {
-        self.passes.increment(1);
-        self.pass_seconds.record(took.as_secs_f64());
-        tally.update(&fleet.view.tasks);
-        self.set_fleet(fleet, tally);
-    }
+/// Records a pass of the reconciler over `fleet`. `tally` must be the one of the previous pass.
+pub(crate) fn observe_pass(
+    metrics: &Metrics,
+    took: Duration,
+    fleet: &Fleet,
+    tally: &mut TaskCounts,
+) {
+    metrics.passes.increment(1);
+    metrics.pass_seconds.record(took.as_secs_f64());
+    tally.update(&fleet.view.tasks);
+    set_fleet(metrics, fleet, tally);
+}
 
-    /// Resets the metrics when this node is no longer the leader.
-    pub fn reset_fleet(&self) {
-        self.set_fleet(&Fleet::default(), &TaskCounts::default());
-        self.set_suspicion(0.0);
-        self.set_oldest_pending(Duration::ZERO);
-    }
+/// Resets the metrics of a node that does not lead.
+pub(crate) fn reset_fleet(metrics: &Metrics) {
+    set_fleet(metrics, &Fleet::default(), &TaskCounts::default());
+    metrics.suspicion.set(0.0);
+    metrics.oldest_pending.set(0.0);
+}
 
-    fn set_fleet(&self, fleet: &Fleet, tally: &TaskCounts) {
-        let snapshot = &fleet.view;
-        let services = snapshot.services.len() as u64;
-        self.services.set(float(services));
-        for (state, count) in State::ALL.iter().zip(tally.states) {
-            let labels = vec![Label::new("state", state.to_string())];
-            self.gauge("seaworthy_tasks_total", labels)
-                .set(float(count as u64));
+fn set_fleet(metrics: &Metrics, fleet: &Fleet, tally: &TaskCounts) {
+    let snapshot = &fleet.view;
+    let services = snapshot.services.len() as u64;
+    metrics.services.set(services as f64);
+    for (state, count) in State::ALL.iter().zip(tally.states) {
+        metrics.set_tasks(state.to_string(), count as u64);
+    }
+    for (status, word) in [
+        (Status::Joining, "joining"),
+        (Status::Ready, "ready"),
+        (Status::Down, "down"),
+    ] {
+        let workers = snapshot.workers.values();
+        let count = workers.filter(|worker| worker.status == status).count();
+        metrics.set_nodes("worker", word, count as u64);
+    }
+    set_capacity(metrics, fleet, tally);
+}
+
+/// Capacity and reservations of the workers that can run tasks.
+fn set_capacity(metrics: &Metrics, fleet: &Fleet, tally: &TaskCounts) {
+    let workers = fleet.view.workers.values();
+    let ready = workers.filter(|worker| worker.status == Status::Ready);
+    let (mut whole, mut reserved) = ([0.0; 2], [0.0; 2]);
+    for worker in ready {
+        let used = tally.reserved.get(&worker.id).copied().unwrap_or_default();
+        for (sums, amounts) in [(&mut whole, worker.capacity), (&mut reserved, used)] {
+            sums[0] += amounts.cpu_milli as f64 / 1_000.0;
+            sums[1] += amounts.memory_bytes as f64;
         }
-        for (status, word) in [
-            (Status::Joining, "joining"),
-            (Status::Ready, "ready"),
-            (Status::Down, "down"),
-        ] {
-            let workers = snapshot.workers.values();
-            let count = workers.filter(|worker| worker.status == status).count();
-            self.set_nodes("worker", word, count as u64);
-        }
-        self.set_capacity(fleet, tally);
     }
+    metrics.worker_cpus.set(whole[0]);
+    metrics.worker_memory.set(whole[1]);
+    metrics.worker_cpus_reserved.set(reserved[0]);
+    metrics.worker_memory_reserved.set(reserved[1]);
+}
 
-    /// Capacity and reservations of the workers that can run tasks.
-    fn set_capacity(&self, fleet: &Fleet, tally: &TaskCounts) {
-        let workers = fleet.view.workers.values();
-        let ready = workers.filter(|worker| worker.status == Status::Ready);
-        let (mut whole, mut reserved) = ([0.0; 2], [0.0; 2]);
-        for worker in ready {
-            let used = tally.reserved.get(&worker.id).copied().unwrap_or_default();
-            for (sums, amounts) in [(&mut whole, worker.capacity), (&mut reserved, used)] {
-                sums[0] += float(amounts.cpu_milli) / 1_000.0;
-                sums[1] += float(amounts.memory_bytes);
+/// Updates the metrics that come from events.
+pub(crate) fn observe_event(metrics: &Metrics, event: &Event, fleet: &Fleet) {
+    match event.kind.as_str() {
+        "task.failed" | "task.rejected" => metrics.tasks_failed.increment(1),
+        "task.assigned" => {
+            let task = event.task.and_then(|id| fleet.view.tasks.get(&id));
+            if let Some(task) = task {
+                observe_span(&metrics.scheduling_seconds, task.created_ms, event.time_ms);
             }
         }
-        self.worker_cpus.set(whole[0]);
-        self.worker_memory.set(whole[1]);
-        self.worker_cpus_reserved.set(reserved[0]);
-        self.worker_memory_reserved.set(reserved[1]);
-    }
-
-    /// Updates the metrics that come from events.
-    pub fn observe_event(&self, event: &Event, fleet: &Fleet) {
-        match event.kind.as_str() {
-            "task.failed" | "task.rejected" => self.tasks_failed.increment(1),
-            "task.assigned" => {
-                let task = event.task.and_then(|id| fleet.view.tasks.get(&id));
-                if let Some(task) = task {
-                    observe_span(&self.scheduling_seconds, task.created_ms, event.time_ms);
-                }
+        "service.rollout.completed" => {
+            let service = event.service;
+            let service = service.and_then(|id| fleet.view.services.get(&id));
+            if let Some(service) = service {
+                let began_ms = service.rollout.started_ms;
+                observe_span(&metrics.rollout_seconds, began_ms, event.time_ms);
             }
-            "service.rollout.completed" => {
-                let service = event.service;
-                let service = service.and_then(|id| fleet.view.services.get(&id));
-                if let Some(service) = service {
-                    let began_ms = service.rollout.started_ms;
-                    observe_span(&self.rollout_seconds, began_ms, event.time_ms);
-                }
-            }
-            _ => {}
         }
-    }
-
-    pub fn count_heartbeat(&self) {
-        self.heartbeats.increment(1);
-    }
-
-    pub fn count_marked_down(&self, count: u64) {
-        self.marked_down.increment(count);
-    }
-
-    pub fn set_oldest_pending(&self, age: Duration) {
-        self.oldest_pending.set(age.as_secs_f64());
-    }
-
-    pub fn set_suspicion(&self, phi: f64) {
-        self.suspicion.set(phi);
+        _ => {}
     }
 }
 
@@ -188,7 +172,12 @@ mod tests {
             ..Worker::default()
         };
         fleet.view.workers.insert(WorkerId(2), ready);
-        metrics.observe_pass(Duration::from_millis(1), &fleet, &mut TaskCounts::default());
+        observe_pass(
+            &metrics,
+            Duration::from_millis(1),
+            &fleet,
+            &mut TaskCounts::default(),
+        );
         let event = |kind: &str| Event {
             time_ms: 1_250,
             kind: kind.to_owned(),
@@ -199,9 +188,9 @@ mod tests {
             user: None,
             message: String::new(),
         };
-        metrics.observe_event(&event("task.assigned"), &fleet);
-        metrics.observe_event(&event("task.failed"), &fleet);
-        metrics.set_oldest_pending(Duration::from_millis(301_500));
+        observe_event(&metrics, &event("task.assigned"), &fleet);
+        observe_event(&metrics, &event("task.failed"), &fleet);
+        metrics.oldest_pending.set(301.5);
         let page = metrics.render();
         for line in [
             "seaworthy_task_pending_oldest_seconds 301.5",
@@ -217,7 +206,7 @@ mod tests {
         ] {
             assert!(page.contains(&format!("{line}\n")), "{line}: {page}");
         }
-        metrics.reset_fleet();
+        reset_fleet(&metrics);
         let page = metrics.render();
         assert!(page.contains("seaworthy_tasks_total{state=\"running\"} 0\n"));
         assert!(page.contains("seaworthy_task_pending_oldest_seconds 0\n"));

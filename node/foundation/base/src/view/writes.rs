@@ -3,7 +3,7 @@
 //! The overlay also maintains the state hash. The hash is a wrapping sum of one digest per record,
 //! so updating it has constant cost and does not depend on the order of writes.
 
-use base::view::{Error, Scan, View, Write, overlay};
+use super::{Error, Scan, View, Write, overlay};
 use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -65,7 +65,7 @@ pub fn record_hash(key: &[u8], value: &[u8]) -> u64 {
 }
 
 /// A view with uncommitted writes on top of it.
-pub(super) struct Overlay<'a> {
+pub struct Overlay<'a> {
     /// The state before the batch.
     base: &'a dyn View,
     /// The writes of the batch so far.
@@ -90,7 +90,7 @@ struct Savepoint {
 
 impl<'a> Overlay<'a> {
     /// An overlay without writes. `hash` is the sum over the base.
-    pub(super) fn new(base: &'a dyn View, hash: u64) -> Self {
+    pub fn new(base: &'a dyn View, hash: u64) -> Self {
         Overlay {
             base,
             writes: Writes::default(),
@@ -101,16 +101,16 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(super) fn read_bytes(&self) -> usize {
+    pub fn read_bytes(&self) -> usize {
         self.read_bytes.get()
     }
 
     /// Counts the read of a record of `bytes`. [`View::get`] does that itself.
-    pub(super) fn count_read(&self, bytes: usize) {
+    pub fn count_read(&self, bytes: usize) {
         let cost = READ_OVERHEAD_BYTES + bytes;
         self.read_bytes.set(self.read_bytes.get() + cost);
     }
@@ -124,7 +124,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// Starts a transaction that can be rolled back.
-    pub(super) fn begin(&mut self) {
+    pub fn begin(&mut self) {
         let records = Vec::new();
         self.undo = Some(Savepoint {
             hash: self.hash,
@@ -133,12 +133,12 @@ impl<'a> Overlay<'a> {
     }
 
     /// Commits the writes since [`Overlay::begin`].
-    pub(super) fn commit(&mut self) {
+    pub fn commit(&mut self) {
         self.undo = None;
     }
 
     /// Rolls back the writes since [`Overlay::begin`].
-    pub(super) fn roll_back(&mut self) {
+    pub fn roll_back(&mut self) {
         let Some(undo) = self.undo.take() else { return };
         self.hash = undo.hash;
         for (key, before) in undo.records.into_iter().rev() {
@@ -160,12 +160,12 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    pub(super) fn hash(&self) -> u64 {
+    pub fn hash(&self) -> u64 {
         self.hash
     }
 
     /// Adds a record that does not exist yet. Returns its hash share.
-    pub(super) fn add(&mut self, key: Bytes, value: Bytes) -> u64 {
+    pub fn add(&mut self, key: Bytes, value: Bytes) -> u64 {
         debug_assert!(
             self.peek(&key).map_or(true, |found| found.is_none()),
             "the record must be new"
@@ -177,7 +177,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// Deletes a record whose hash share is known, without reading it.
-    pub(super) fn remove_unread(&mut self, key: Bytes, share: u64) {
+    pub fn remove_unread(&mut self, key: Bytes, share: u64) {
         debug_assert!(
             self.peek(&key).map_or(true, |found| found
                 .is_some_and(|value| record_hash(&key, &value) == share)),
@@ -188,7 +188,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// Replaces a record. `old` must be its current value.
-    pub(super) fn replace(&mut self, key: Bytes, old: Option<&[u8]>, new: Option<Bytes>) {
+    pub fn replace(&mut self, key: Bytes, old: Option<&[u8]>, new: Option<Bytes>) {
         // Ignore read errors here; the next ordinary read reports them.
         debug_assert!(
             self.peek(&key)
@@ -205,24 +205,24 @@ impl<'a> Overlay<'a> {
     }
 
     /// The state before the batch.
-    pub(super) fn base(&self) -> &'a dyn View {
+    pub fn base(&self) -> &'a dyn View {
         self.base
     }
 
     /// Whether the batch has replaced or deleted a record.
-    pub(super) fn is_written(&self, key: &[u8]) -> bool {
+    pub fn is_written(&self, key: &[u8]) -> bool {
         self.writes.0.contains_key(key)
     }
 
     /// Changes a scan of the base by the writes of the batch. `start` must be before `end`.
-    pub(super) fn with_writes<'s>(&'s self, base: Scan<'s>, start: &[u8], end: &[u8]) -> Scan<'s> {
+    pub fn with_writes<'s>(&'s self, base: Scan<'s>, start: &[u8], end: &[u8]) -> Scan<'s> {
         let bounds = (Bound::Included(start), Bound::Excluded(end));
         let written = self.writes.0.range::<[u8], _>(bounds);
         let written = written.map(|(key, value)| (key.clone(), value.clone()));
         overlay(base, written)
     }
 
-    pub(super) fn into_writes(self) -> Writes {
+    pub fn into_writes(self) -> Writes {
         self.writes
     }
 }

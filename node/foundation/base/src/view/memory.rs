@@ -1,7 +1,6 @@
 //! An ordered map of bytes in memory, for tests, tools and reference models.
 
-use super::writes::Writes;
-use base::view::{Error, Scan, View};
+use super::{Error, Scan, View, Writes};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;

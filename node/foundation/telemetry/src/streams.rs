@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 /// Series of topics and groups. A lookup in the recorder would build and hash a key with all
 /// labels.
 #[derive(Default)]
-pub(super) struct StreamSeries {
+pub(crate) struct StreamSeries {
     topics: Mutex<BTreeMap<String, TopicCounters>>,
     /// The gauges of the last report, by name and labels.
     gauges: Mutex<BTreeMap<(&'static str, Vec<String>), Gauge>>,
@@ -149,10 +149,10 @@ impl Metrics {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    pub(in crate::metrics) fn report() -> StreamReport {
+    pub(crate) fn report() -> StreamReport {
         let led = LedPartition {
             topic: "orders".to_owned(),
             partition: 1,

@@ -5,7 +5,7 @@ use metrics::{Counter, Gauge, Histogram, Key, Recorder};
 use metrics_exporter_prometheus::PrometheusRecorder;
 
 /// Histogram buckets for operations that wait for disk or network, seconds.
-pub(super) const SLOW_SECONDS: [f64; 15] = [
+pub(crate) const SLOW_SECONDS: [f64; 15] = [
     0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
     10.0,
 ];
@@ -22,7 +22,7 @@ const LONG_SECONDS: [f64; 12] = [
 
 /// The type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Counter,
     Gauge,
     /// The upper bounds of the buckets.
@@ -30,11 +30,11 @@ pub(super) enum Kind {
 }
 
 /// One metric in the table.
-pub(super) struct Family {
-    pub(super) name: &'static str,
-    pub(super) kind: Kind,
+pub(crate) struct Family {
+    pub(crate) name: &'static str,
+    pub(crate) kind: Kind,
     /// Description, shown in the `# HELP` line.
-    pub(super) help: &'static str,
+    pub(crate) help: &'static str,
 }
 
 const fn family(name: &'static str, kind: Kind, help: &'static str) -> Family {
@@ -76,7 +76,7 @@ macro_rules! unlabelled {
         }
 
         impl Values {
-            pub(super) fn register(recorder: &PrometheusRecorder) -> Values {
+            pub(crate) fn register(recorder: &PrometheusRecorder) -> Values {
                 Values {
                     $($field: Unlabelled::register(recorder, $name),)*
                 }
@@ -340,6 +340,6 @@ const LABELLED: &[Family] = &[
     ),
 ];
 
-pub(super) fn families() -> impl Iterator<Item = &'static Family> {
+pub(crate) fn families() -> impl Iterator<Item = &'static Family> {
     UNLABELLED.iter().chain(LABELLED)
 }

@@ -2,6 +2,16 @@
 //! [`View`] for its live state and for its read-only views. A view only returns bytes; others
 //! interpret them.
 
+mod memory;
+mod position;
+mod writes;
+
+pub use memory::Memory;
+pub use position::{
+    APPLIED_KEY, Applied, END_KEY, FORMAT, META_KEY, applied, check_format, full_hash, is_data,
+};
+pub use writes::{Overlay, Writes, record_hash};
+
 use crate::feature_level;
 use crate::format_version::refusal;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -99,18 +109,18 @@ pub type Write = (Bytes, Option<Bytes>);
 
 /// Records of `base` as changed by `writes`. Both must be in key order.
 pub fn overlay<'a>(base: Scan<'a>, writes: impl Iterator<Item = Write> + 'a) -> Scan<'a> {
-    Box::new(Overlay {
+    Box::new(MergedScan {
         base: base.peekable(),
         writes: writes.peekable(),
     })
 }
 
-struct Overlay<'a, W: Iterator<Item = Write>> {
+struct MergedScan<'a, W: Iterator<Item = Write>> {
     base: Peekable<Scan<'a>>,
     writes: Peekable<W>,
 }
 
-impl<W: Iterator<Item = Write>> Iterator for Overlay<'_, W> {
+impl<W: Iterator<Item = Write>> Iterator for MergedScan<'_, W> {
     type Item = Result<Record, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {

@@ -12,18 +12,15 @@
 //! in `_total`, like those of counters: docs/internals/decisions/gauges-named-total.md.
 
 mod clients;
-mod fleet;
 mod streams;
 mod table;
 
 pub use clients::{Outcomes, RequestKind};
-pub use fleet::TaskCounts;
+pub use metrics::Histogram;
 pub use streams::{CopyLag, LedPartition, StreamReport};
 pub use table::Values;
 
-use crate::{MemberStatus, Status};
-use base::types::Role;
-use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder};
+use metrics::{Counter, Gauge, Key, Label, Level, Metadata, Recorder};
 use metrics_exporter_prometheus::{
     Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
 };
@@ -95,7 +92,7 @@ impl Metrics {
         }
         let recorder = builder.build_recorder();
         describe(&recorder);
-        let metrics = Metrics(Arc::new(Inner {
+        Metrics(Arc::new(Inner {
             page: recorder.handle(),
             values: Values::register(&recorder),
             recorder,
@@ -104,9 +101,7 @@ impl Metrics {
             streams: streams::StreamSeries::default(),
             requests: clients::RequestSeries::default(),
             disk: Default::default(),
-        }));
-        metrics.reset_fleet();
-        metrics
+        }))
     }
 
     /// Renders the page, sorted by metric name and labels.
@@ -120,27 +115,8 @@ impl Metrics {
         self.0.page.run_upkeep();
     }
 
-    /// Updates all metrics that come from the node's status. Call this whenever the status changes.
-    pub fn observe_status(&self, status: &Status) {
-        let (first, last) = (status.first_index.0, status.last_index.0);
-        self.set_leader(status.role == Role::Leader);
-        self.set_peers(status.members.len() as u64);
-        self.set_log(last, (last + 1).saturating_sub(first));
-        self.set_progress(status.commit_index.0, status.applied_index.0);
-        self.set_term(status.term.0);
-        self.set_keys(status.key_count);
-        self.store_bytes.set(float(status.store_bytes));
-        self.set_elections(status.elections);
-        self.set_read_only(status.read_only);
-        self.observe_members(&status.members);
-    }
-
-    /// Lag and activity of the members. Only the leader knows them; other nodes report zero.
-    fn observe_members(&self, members: &[MemberStatus]) {
-        let lags: BTreeMap<String, u64> = members
-            .iter()
-            .filter_map(|one| Some((one.member.name.clone(), one.replication_lag?)))
-            .collect();
+    /// Sets the entries that each peer lacks, by name. Peers of earlier calls get zero.
+    pub fn set_replication_lags(&self, lags: &BTreeMap<String, u64>) {
         let mut known = self
             .0
             .reported_peers
@@ -152,40 +128,6 @@ impl Metrics {
             self.set_replication_lag(peer, lag);
         }
         known.retain(|peer| lags.contains_key(peer));
-        for status in ["active", "silent", "learner"] {
-            let count = members
-                .iter()
-                .filter(|one| member_status(one) == Some(status));
-            self.set_nodes("manager", status, count.count() as u64);
-        }
-    }
-
-    fn set_leader(&self, leads: bool) {
-        self.is_leader.set(flag(leads));
-    }
-
-    fn set_peers(&self, count: u64) {
-        self.peers.set(float(count));
-    }
-
-    fn set_log(&self, last_index: u64, entries: u64) {
-        self.log_index.set(float(last_index));
-        self.log_entries.set(float(entries));
-    }
-
-    fn set_progress(&self, commit_index: u64, applied_index: u64) {
-        self.commit_index.set(float(commit_index));
-        self.applied_index.set(float(applied_index));
-        let lag = commit_index.saturating_sub(applied_index);
-        self.apply_lag.set(float(lag));
-    }
-
-    fn set_term(&self, term: u64) {
-        self.term.set(float(term));
-    }
-
-    fn set_elections(&self, seen: u64) {
-        self.elections.absolute(seen);
     }
 
     /// Records the time from the proposal of an entry on this node to its commit.
@@ -199,12 +141,17 @@ impl Metrics {
             .set(float(entries));
     }
 
-    fn set_nodes(&self, role: &'static str, status: &'static str, count: u64) {
+    pub fn set_nodes(&self, role: &'static str, status: &'static str, count: u64) {
         let labels = vec![
             Label::from_static_parts("role", role),
             Label::from_static_parts("status", status),
         ];
         self.gauge("seaworthy_nodes_total", labels)
+            .set(float(count));
+    }
+
+    pub fn set_tasks(&self, state: String, count: u64) {
+        self.gauge("seaworthy_tasks_total", vec![Label::new("state", state)])
             .set(float(count));
     }
 
@@ -258,10 +205,6 @@ impl Metrics {
             .increment(1);
     }
 
-    fn set_keys(&self, count: u64) {
-        self.keys.set(float(count));
-    }
-
     pub fn observe_storage(&self, operation: &'static str, status: &'static str, took: Duration) {
         let operation = Label::from_static_parts("operation", operation);
         let labels = vec![
@@ -307,10 +250,6 @@ impl Metrics {
         [0, 1].map(|at| self.0.disk[at].load(Ordering::Relaxed))
     }
 
-    fn set_read_only(&self, on: bool) {
-        self.read_only.set(flag(on));
-    }
-
     fn gauge(&self, name: &'static str, labels: Vec<Label>) -> Gauge {
         let key = Key::from_parts(name, labels);
         self.0.recorder.register_gauge(&key, &SOURCE)
@@ -339,22 +278,9 @@ fn describe(recorder: &PrometheusRecorder) {
     }
 }
 
-/// The status of a member, as far as the leader knows.
-fn member_status(member: &MemberStatus) -> Option<&'static str> {
-    match (member.active?, member.role) {
-        (false, _) => Some("silent"),
-        (true, Role::Learner) => Some("learner"),
-        (true, Role::Leader | Role::Follower | Role::Candidate) => Some("active"),
-    }
-}
-
 /// Converts a count for Prometheus; exact up to 2^53.
 fn float(number: u64) -> f64 {
     number as f64
-}
-
-fn flag(on: bool) -> f64 {
-    f64::from(u8::from(on))
 }
 
 /// Sorts a page by metric name and labels: the recorder uses hash maps, whose order differs between
@@ -403,8 +329,8 @@ mod tests {
 
     fn busy() -> Metrics {
         let metrics = Metrics::new();
-        metrics.set_leader(true);
-        metrics.set_progress(12, 9);
+        metrics.apply_lag.set(3.0);
+        metrics.set_tasks("running".to_owned(), 1);
         metrics.observe_commit(Duration::from_millis(3));
         metrics.observe_http("GET", "/health", 200, Duration::from_millis(1));
         metrics.observe_http("PUT", "/v1/kv/{key}", 200, Duration::from_millis(1));
@@ -489,34 +415,6 @@ mod tests {
                 assert!(number.parse::<f64>().is_ok(), "{line}");
             }
         }
-    }
-
-    #[test]
-    fn status_is_reported_and_lag_is_reset_on_lost_leadership() {
-        let metrics = Metrics::new();
-        let mut picture = crate::testing::status();
-        picture.members[1].replication_lag = Some(7);
-        metrics.observe_status(&picture);
-        let page = metrics.render();
-        for line in [
-            "seaworthy_raft_is_leader 1",
-            "seaworthy_raft_peers_total 2",
-            "seaworthy_raft_log_entries_total 4",
-            "seaworthy_raft_elections_total 1",
-            "seaworthy_raft_replication_lag_entries{peer=\"n2\"} 7",
-            "seaworthy_nodes_total{role=\"manager\",status=\"active\"} 1",
-            "seaworthy_nodes_total{role=\"manager\",status=\"learner\"} 1",
-        ] {
-            assert!(page.contains(&format!("{line}\n")), "{line}: {page}");
-        }
-        picture.role = Role::Follower;
-        for member in &mut picture.members {
-            (member.replication_lag, member.active) = (None, None);
-        }
-        metrics.observe_status(&picture);
-        let page = metrics.render();
-        assert!(page.contains("seaworthy_raft_replication_lag_entries{peer=\"n2\"} 0\n"));
-        assert!(page.contains("seaworthy_nodes_total{role=\"manager\",status=\"active\"} 0\n"));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Series by metric, request and code. The tables of the protocols bound their number. A lookup in
 /// the recorder would build and hash a key with all labels.
 #[derive(Default)]
-pub(super) struct RequestSeries {
+pub(crate) struct RequestSeries {
     series: Mutex<BTreeMap<Labels, (Counter, Histogram)>>,
     /// In the order of [`RequestKind::ALL`].
     outcomes: [Mutex<Outcomes>; 2],
