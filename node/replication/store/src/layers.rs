@@ -143,11 +143,14 @@ impl Layers {
     pub(super) fn add_view(&self, batch: u64, seqno: SeqNo) {
         let mut views = lock(&self.views);
         let same = views.entry(batch).or_insert(Views { count: 0, seqno });
+        // Merges keep what the first view of a batch reads.
+        debug_assert!(same.seqno <= seqno);
         same.count += 1;
     }
 
     pub(super) fn remove_view(&self, batch: u64) {
         let mut views = lock(&self.views);
+        assert!(views.contains_key(&batch), "a view was not counted");
         if let Some(same) = views.get_mut(&batch) {
             same.count -= 1;
             if same.count == 0 {
@@ -226,6 +229,13 @@ impl Layers {
         written?;
         self.read_durable()?;
         let mut memory = self.memory();
+        // Scans skip the flushed table, so it must be the one that is in fjall now.
+        assert!(
+            memory
+                .full
+                .as_ref()
+                .is_some_and(|full| Arc::ptr_eq(full, &table))
+        );
         memory.flushed = memory.full.take();
         Ok(())
     }
@@ -244,6 +254,8 @@ impl Layers {
         &self,
         fill: impl FnOnce(&mut RecordSink<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
+        // Records in memory would hide the loaded ones.
+        assert_eq!(self.memory().batch, 0, "the store is not empty");
         // Otherwise the new table could be taken for one that a failed flush has left.
         let _no_flush = lock(&self.flushing);
         write_tables(&self.keyspace, fill)
@@ -376,6 +388,12 @@ impl Layers {
         self.flush()?;
         self.rotate();
         self.flush()
+    }
+
+    /// Whether a flush could still make records durable.
+    pub(super) fn has_unflushed(&self) -> bool {
+        let memory = self.memory();
+        !self.is_dropped() && (memory.full.is_some() || memory.active.bytes() > 0)
     }
 
     fn is_dropped(&self) -> bool {

@@ -419,6 +419,7 @@ impl Store {
         }
         let excused = self.excuse_start();
         self.flush()?;
+        assert!(!self.layers.has_unflushed(), "a closed store lacks records");
         excused
     }
 }

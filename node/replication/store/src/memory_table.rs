@@ -45,6 +45,7 @@ impl Versions {
     /// Adds a version. `views` are the batches of all views, in ascending order. Returns the size
     /// of the versions that were dropped, bytes.
     fn add(&mut self, batch: u64, value: Option<Bytes>, views: &[u64]) -> usize {
+        debug_assert!(self.batch < batch, "versions are ordered by batch");
         let before = (self.batch, std::mem::replace(&mut self.value, value));
         self.batch = batch;
         if views.is_empty() && self.former.is_empty() {
@@ -89,6 +90,9 @@ impl MemoryTable {
 
     /// Adds the writes of `batch`. `views` are the batches of all views, in ascending order.
     pub(super) fn write(&self, writes: Writes, batch: u64, views: &[u64]) {
+        // A view must not see a batch that is written after it was taken.
+        debug_assert!(views.last().is_none_or(|newest| *newest < batch));
+        debug_assert!(views.is_sorted());
         let (mut added, mut dropped) = (0, 0);
         let mut records = self
             .records
@@ -110,6 +114,7 @@ impl MemoryTable {
         }
         drop(records);
         self.bytes.fetch_add(added, Ordering::Relaxed);
+        debug_assert!(dropped <= self.bytes());
         self.bytes.fetch_sub(dropped, Ordering::Relaxed);
     }
 

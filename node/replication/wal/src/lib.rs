@@ -145,6 +145,9 @@ use std::path::{Path, PathBuf};
 /// Fewest sectors of a segment.
 const SEGMENT_SECTORS_MIN: u64 = 8;
 
+/// With debug assertions, one batch in so many is decoded again before it is written.
+const ROUND_TRIP_INTERVAL: u64 = 32;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
     /// Length of a new segment file, bytes; a multiple of 512, at least 4,096.
@@ -400,9 +403,12 @@ impl Wal {
             .stage(records, segment)
             .map_err(Error::Invalid)?;
         let payload = std::mem::take(&mut self.payload);
+        let first_batch = self.next_batch;
         let written = self.write(&payload, sectors);
         self.payload = payload;
         self.poison_on_io_error("writing a batch", written)?;
+        // Trimming deletes a segment by what the retention says is in it.
+        assert_eq!(self.segment_of(first_batch), Some(segment));
         self.retention.commit(staged);
         Ok(Batch(self.next_batch - 1))
     }
@@ -412,6 +418,13 @@ impl Wal {
         self.check_not_poisoned()?;
         let synced = self.sync_now();
         self.poison_on_io_error("syncing", synced)?;
+        assert_eq!(self.synced + 1, self.next_batch);
+        // Without the anchor, the loss of a whole new segment would look like a shorter log.
+        let newest = self.segments.back().map_or(0, |segment| segment.number);
+        assert_eq!(self.anchor.claim().newest_segment, newest);
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
         Ok(Batch(self.synced))
     }
 
@@ -521,6 +534,9 @@ impl Wal {
             }
             encode(record, &mut self.payload).map_err(|why| Error::Invalid(why.to_string()))?;
         }
+        if cfg!(debug_assertions) && self.next_batch.is_multiple_of(ROUND_TRIP_INTERVAL) {
+            check_round_trip(records, &self.payload);
+        }
         Ok(())
     }
 
@@ -548,6 +564,8 @@ impl Wal {
 
     /// Writes the payload as one batch, or as a chain of batches that each fill a segment.
     fn write(&mut self, payload: &[u8], sectors: u64) -> io::Result<()> {
+        assert!(self.poisoned.is_none(), "a write follows a failed one");
+        assert_eq!(sector::sectors_for(payload.len()) as u64, sectors);
         if self.fits(sectors) {
             return self.write_batch(payload, false);
         }
@@ -565,6 +583,12 @@ impl Wal {
     fn begin_segment(&mut self, chained: bool) {
         let ready = self.prepared.pop_front();
         let Prepared { number, file } = ready.expect("make_room prepared enough segments");
+        // Recovery takes a gap in the numbers for the end of the log.
+        assert!(
+            self.segments
+                .back()
+                .is_none_or(|last| last.number + 1 == number)
+        );
         self.segments.push_back(Segment {
             number,
             first_batch: self.next_batch,
@@ -588,6 +612,8 @@ impl Wal {
         };
         self.frames.clear();
         sector::frame(payload, like, &mut self.frames);
+        // A file that grows needs more than `fdatasync`, and space that nobody has reserved.
+        assert!(self.tail * SECTOR as u64 + self.frames.len() as u64 <= segment.bytes);
         segment.dirty = true;
         segment
             .file
@@ -598,6 +624,8 @@ impl Wal {
     }
 
     fn sync_now(&mut self) -> io::Result<()> {
+        // After a failed sync the kernel may have dropped the data, and report success now.
+        assert!(self.poisoned.is_none());
         for segment in self.segments.iter_mut().filter(|one| one.dirty) {
             segment.file.sync()?;
             segment.dirty = false;
@@ -615,8 +643,11 @@ impl Wal {
 
     /// Writes the current segments and the last synced batch to the anchor.
     fn write_anchor(&mut self) -> io::Result<()> {
+        // If the anchor required what a power cut can lose, a torn tail would count as damage.
+        assert!(self.segments.iter().all(|segment| !segment.dirty));
         let old = self.anchor.claim();
         let first = self.segments.front();
+        assert!(first.is_none_or(|first| first.number >= old.first_segment));
         self.anchor.write(Claim {
             sequence: 0,
             first_segment: first.map_or(old.first_segment, |one| one.number),
@@ -633,6 +664,39 @@ impl Wal {
         let ready = self.prepared.back().map(|one| one.number + 1);
         let first = self.anchor.claim().first_segment;
         ready.or(live).unwrap_or(first)
+    }
+
+    /// The live segment that holds `batch`.
+    fn segment_of(&self, batch: u64) -> Option<u64> {
+        let mut newest_first = self.segments.iter().rev();
+        let segment = newest_first.find(|segment| segment.first_batch <= batch)?;
+        Some(segment.number)
+    }
+
+    /// Panics if the next opening would not find the segments as they are known here. Everything
+    /// must be synced.
+    fn check_invariants(&self) {
+        let claim = self.anchor.claim();
+        assert!(claim.synced <= self.synced);
+        let live = self.segments.iter().map(|segment| segment.number);
+        let numbers = live.chain(self.prepared.iter().map(|segment| segment.number));
+        for (expected, number) in (claim.first_segment..).zip(numbers) {
+            assert_eq!(number, expected, "segments are numbered consecutively");
+        }
+        assert!(self.segments.iter().all(|segment| !segment.dirty));
+        assert!(
+            self.segments
+                .iter()
+                .is_sorted_by(|a, b| a.first_batch < b.first_batch)
+        );
+        if let Some((first, last)) = self.segments.front().zip(self.segments.back()) {
+            assert!(!first.chained, "the log begins in the middle of a chain");
+            assert_eq!(first.first_batch, claim.first_batch);
+            assert!(
+                last.first_batch < self.next_batch,
+                "a live segment is empty"
+            );
+        }
     }
 
     fn check_not_poisoned(&self) -> Result<(), Error> {
@@ -657,6 +721,17 @@ impl Wal {
         }
         result
     }
+}
+
+/// Panics unless recovery would read `records` from `payload`.
+fn check_round_trip(records: &[Record], payload: &[u8]) {
+    let read = decode(payload.to_vec().into()).expect("an encoded batch can be decoded");
+    let is_given = |record: &&Record| !matches!(record, Record::Restart { .. });
+    assert!(
+        read.iter()
+            .filter(is_given)
+            .eq(records.iter().filter(is_given))
+    );
 }
 
 /// Renames the directory of an unusable log, so that a new log can be created at `path`. Returns

@@ -105,6 +105,12 @@ impl ReadJob {
         };
         let (buffer, is_done) = (&mut Vec::new(), || is_full.get());
         read_segments(&self.dir, self.start, newest, buffer, &mut visit, &is_done)?;
+        let indexes = collector.entries.iter().map(|entry| entry.index.0);
+        debug_assert!(indexes.eq(collector.first.0..collector.next().0));
+        debug_assert_eq!(
+            collector.bytes,
+            collector.entries.iter().map(data_bytes).sum::<u64>()
+        );
         Ok(collector.entries)
     }
 }

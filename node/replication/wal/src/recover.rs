@@ -19,7 +19,7 @@ use super::sector::{SECTOR, Sector, classify};
 use super::segment::{self, Prepared, Segment, TEMPORARY_SUFFIX};
 use super::tail::{SkippedEntry, Tail};
 use super::{Damage, DamagedLog, Error, Options, RecoveryStatus, Wal};
-use base::types::GroupId;
+use base::types::{GroupId, Index};
 use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::io;
@@ -89,6 +89,18 @@ impl Replay {
         }
         Ok(())
     }
+
+    /// Panics if the caller would get another end of a group's log than the writer continues.
+    fn check_invariants(&self) {
+        for (group, log) in &self.groups {
+            let ranges = self.retention.locate(*group, Index(0), Index(u64::MAX));
+            let end = ranges.last().map(|range| (range.last, range.term));
+            assert_eq!(
+                log.entries.last().map(|last| (last.index.0, last.term)),
+                end
+            );
+        }
+    }
 }
 
 impl GroupLog {
@@ -131,6 +143,9 @@ impl Wal {
             Ok(())
         })?;
         let found = check_damage(found, &mut replay)?;
+        if cfg!(debug_assertions) {
+            replay.check_invariants();
+        }
         let wal = repair(dir, options, &found, replay.retention).map_err(Error::repairing)?;
         let recovered = Recovered {
             genesis: replay.genesis,
@@ -167,6 +182,8 @@ fn check_damage(found: Scan, replay: &mut Replay) -> Result<Scan, Error> {
 }
 
 fn repair(dir: Dir, options: Options, found: &Scan, live: Retention) -> io::Result<Wal> {
+    // A damaged log is evidence, and a repair would make it look whole.
+    assert!(!matches!(found.verdict, RecoveryStatus::Damaged(_)));
     repair_files(&dir, found)?;
     let anchor = match found.claim {
         Some(claim) => Anchor::open(&dir, claim)?,
@@ -277,6 +294,7 @@ fn open_segments(dir: &Dir, found: &Scan) -> io::Result<VecDeque<Segment>> {
 
 /// Removes the files of segments before `first`.
 fn remove_trimmed(dir: &Dir, found: &Scan, first: u64) -> io::Result<()> {
+    assert!(found.segments.keys().all(|live| *live >= first));
     let trimmed = &found.files[..found.files.partition_point(|number| *number < first)];
     for number in trimmed {
         dir.remove(&segment::name(*number))?;

@@ -165,6 +165,21 @@ impl Group {
         Some(run.term)
     }
 
+    /// Panics if the entries have a gap, or if some are released that no snapshot covers.
+    fn check_invariants(&self) {
+        assert!(self.released <= self.snapshot_index());
+        assert!(
+            self.first()
+                .is_none_or(|first| first <= self.snapshot_index() + 1)
+        );
+        assert!(self.ranges.iter().all(|range| range.first <= range.last));
+        for pair in self.ranges.windows(2) {
+            assert_eq!(pair[0].last + 1, pair[1].first);
+            // Segments are deleted from the front, so this must never open a gap.
+            assert!(pair[0].segment <= pair[1].segment);
+        }
+    }
+
     /// First entry that is still needed, if any.
     fn first_needed(&self) -> Option<u64> {
         let first = self.first()?.max(self.released + 1);
@@ -248,6 +263,9 @@ impl Retention {
     /// Applies the changes that [`Retention::stage`] computed.
     pub(super) fn commit(&mut self, staged: Retention) {
         for (id, group) in staged.groups {
+            if cfg!(debug_assertions) {
+                group.check_invariants();
+            }
             if group == Group::default() {
                 self.groups.remove(&id);
             } else {
@@ -263,6 +281,7 @@ impl Retention {
         if let Some(group) = self.groups.get_mut(&group) {
             group.to_release = through.0;
             group.released = group.released.max(through.0.min(group.snapshot_index()));
+            assert!(group.released <= group.snapshot_index());
         }
     }
 
@@ -349,6 +368,9 @@ impl Retention {
     /// Records that `entries` were rewritten, unchanged, into `segment`.
     pub(super) fn entries_rewritten(&mut self, group: GroupId, entries: &[Entry], segment: u64) {
         if let (Some(group), Some(first)) = (self.groups.get_mut(&group), entries.first()) {
+            // In a replay they replace all entries after them, so there must be none.
+            assert_eq!(entries.last().map(|last| last.index.0), group.last());
+            assert_eq!(group.term_at(first.index.0), Some(first.term));
             group.truncate_from(first.index.0);
             for entry in entries {
                 group.push(entry, segment);
@@ -358,6 +380,7 @@ impl Retention {
 
     /// Records that the small records of segments before `before` were rewritten into `segment`.
     pub(super) fn small_records_rewritten(&mut self, before: u64, segment: u64) {
+        assert!(segment >= before, "the copies would be deleted, too");
         let groups = self.groups.values_mut();
         let places = groups.flat_map(|one| {
             let mark = one.mark.as_mut().map(|(_, at)| at);

@@ -100,6 +100,9 @@ pub(super) fn frame(payload: &[u8], like: Header, out: &mut Vec<u8>) {
 }
 
 fn frame_sector(part: &[u8], header: Header, out: &mut Vec<u8>) {
+    // `classify` takes any other sector for damage.
+    assert!(header.index < header.count && header.synced < header.batch);
+    assert!(part.len() <= PAYLOAD_MAX);
     let length = u16::try_from(part.len()).expect("a part is at most one sector");
     let start = out.len();
     out.extend_from_slice(&[0; 4]);

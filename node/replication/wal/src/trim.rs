@@ -221,6 +221,9 @@ impl Wal {
         self.sync()?;
         let given_up = self.remove_segments(first);
         let (segments, recycled) = self.poison_on_io_error("removing old segments", given_up)?;
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
         Ok(Trimmed {
             segments,
             recycled,
@@ -253,21 +256,42 @@ impl Wal {
         let sectors = super::sector::sectors_for(self.payload.len()) as u64;
         let segment = self.prepare_segments(sectors)?;
         let payload = std::mem::take(&mut self.payload);
+        let first_batch = self.next_batch;
         let written = self.write(&payload, sectors);
         self.payload = payload;
         self.poison_on_io_error("rewriting records", written)?;
+        assert_eq!(self.segment_of(first_batch), Some(segment));
         Ok(segment)
     }
 
     /// Removes the segments before `first`, first from the anchor, then from the directory. Returns
     /// how many, and how many of them were recycled.
     fn remove_segments(&mut self, first: u64) -> io::Result<(usize, usize)> {
+        // Whatever is still needed of these segments must be durable in later ones.
+        assert_eq!(self.synced + 1, self.next_batch);
+        assert!(
+            self.retention
+                .oldest_needed()
+                .is_none_or(|needed| needed >= first)
+        );
+        assert!(
+            self.retention.small_records(first).is_empty(),
+            "a vote or a mark would be lost"
+        );
         let keep = self.segments.partition_point(|one| one.number < first);
+        assert!(
+            self.segments
+                .get(keep)
+                .is_some_and(|segment| !segment.chained)
+        );
         let gone: Vec<Segment> = self.segments.drain(..keep).collect();
         self.retention.segments_removed(first);
         // Twice: the other slot still requires these segments, and counts if this one is damaged.
         self.write_anchor()?;
         self.write_anchor()?;
+        assert_eq!(self.anchor.claim().first_segment, first);
+        // The next opening would report such a gap as damage.
+        debug_assert_eq!(self.retention.check_gaps(), Ok(()));
         let mut recycled = 0;
         let segments = gone.len();
         for one in gone {
@@ -287,6 +311,8 @@ impl Wal {
     /// has no room for the new name.
     fn recycle(&mut self, old: Segment) -> io::Result<bool> {
         let number = self.next_number();
+        // Its old sectors are recognised only by their smaller segment number.
+        assert!(number > old.number);
         let (from, to) = (segment::name(old.number), segment::name(number));
         match self.dir.rename(&from, &to) {
             Err(error) if is_shortage(&error) => return Ok(false),

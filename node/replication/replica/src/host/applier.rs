@@ -146,6 +146,9 @@ impl<M: StateMachine> Applier<M> {
         if self.failed {
             return;
         }
+        if let (Some(ApplyTask::Entry(last)), ApplyTask::Entry(next)) = (self.queue.back(), &task) {
+            debug_assert!(last.entry.index < next.entry.index);
+        }
         self.bytes += task.bytes();
         self.queue.push_back(task);
     }
@@ -229,6 +232,7 @@ impl<M: StateMachine> Applier<M> {
 
     /// Handles the result of the batch that was running.
     pub(crate) fn end(&mut self, mut result: Result<Batch<M>, String>) -> Result<Batch<M>, String> {
+        assert!(self.is_running(), "the result of a batch arrives twice");
         self.running = None;
         self.is_taken = false;
         let installing = self.installing.take();
@@ -292,6 +296,7 @@ impl<M: StateMachine> Applier<M> {
             .count();
         let batch: Vec<ApplyTask<M>> = self.queue.drain(..entries.max(1)).collect();
         self.bytes -= batch.iter().map(ApplyTask::bytes).sum::<u64>();
+        debug_assert!(!self.queue.is_empty() || self.bytes == 0);
         batch
     }
 }
@@ -308,8 +313,11 @@ fn apply_batch<M: StateMachine>(
     machine: &mut M,
     tasks: Vec<ApplyTask<M>>,
 ) -> Result<Applied<M>, String> {
+    let count = tasks.len();
     let mut entries = Vec::with_capacity(tasks.len());
     for task in tasks {
+        // The other tasks of the batch would be dropped.
+        debug_assert!(count == 1 || matches!(task, ApplyTask::Entry(_)));
         match task {
             ApplyTask::Entry(entry) => entries.push(entry),
             ApplyTask::Install(file) => return machine.install(&file),
@@ -317,7 +325,11 @@ fn apply_batch<M: StateMachine>(
             ApplyTask::Answer(question) => return machine.answer(question),
         }
     }
-    machine.apply(entries)
+    let applied = machine.apply(entries)?;
+    debug_assert_eq!(applied.entries.len() + applied.rest.len(), count);
+    // After a shortage the replica learns nothing. Without one, the queue must become shorter.
+    debug_assert_eq!(applied.entries.is_empty(), applied.shortage.is_some());
+    Ok(applied)
 }
 
 #[cfg(test)]

@@ -71,6 +71,9 @@ impl<M: StateMachine> Group<M> {
 
     /// Carries out an effect of the replica. Returns what the owner of the group must learn.
     pub(crate) fn carry_out(&mut self, effect: Effect<M>, host: &mut Host) -> Option<Notice<M>> {
+        if cfg!(debug_assertions) {
+            self.check_effect(&effect);
+        }
         match effect {
             Effect::Record(event) => host.record(event),
             Effect::Send(messages) => host.send(self.id, messages),
@@ -122,6 +125,23 @@ impl<M: StateMachine> Group<M> {
             Effect::Fail(reason) => self.fail(host, &reason),
         }
         None
+    }
+
+    /// Panics if `effect` would make something final that Raft has not decided.
+    fn check_effect(&self, effect: &Effect<M>) {
+        let raft = self.replica.raft();
+        match effect {
+            Effect::Apply(_) | Effect::Freeze => assert!(raft.has_state()),
+            Effect::Install(index) | Effect::MarkSnapshot(index, _) => {
+                assert!(*index <= raft.commit());
+            }
+            Effect::ReleaseLog(index) => assert!(*index <= raft.log().base().0),
+            // The file of an accepted snapshot may still wait for its installation.
+            Effect::FetchSnapshot { unused_after, .. } => {
+                assert!(*unused_after >= raft.log().base().0);
+            }
+            _ => {}
+        }
     }
 
     /// Tells the replica whether its log is behind. Must precede messages of peers.

@@ -259,6 +259,10 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
     }
 
     fn publish_role(&mut self) {
+        assert!(
+            self.failure.is_none(),
+            "clients would be sent to a failed member"
+        );
         let raft = self.group.replica.raft();
         let state = GroupRole {
             role: raft.role(),
@@ -272,6 +276,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
     }
 
     fn on_call(&mut self, host: &mut Host, call: GroupCall) {
+        assert!(self.failure.is_none(), "a failed member serves nobody");
         let input = match call {
             GroupCall::Read { reply, .. } if !self.group.replica.raft().has_state() => {
                 let text = format!("this node has lost the state of group {}", self.group.id);
@@ -474,6 +479,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             return;
         };
         let (sender, receiver) = oneshot::channel();
+        assert!(self.batch.is_none(), "the result of a batch would be lost");
         self.batch = Some(receiver);
         let (group, results) = (self.group.id, host.results.clone());
         host.shared.tasks.spawn(async move {
@@ -547,6 +553,8 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             false => count,
         };
         self.losses = (count + 1, now);
+        // Their answers would come from a state that is gone.
+        assert!(self.requesters.is_empty());
         self.group.applier.restart();
         self.group.files.lose_state();
         self.publish_role();
@@ -724,6 +732,9 @@ fn refusal(error: &crate::raft::core::Error) -> Error {
 
 /// Passes the answer to a proposal to its requester.
 fn respond(requester: Requester, answer: Answer<Bytes>) {
+    // A read has no entry, and only a change of the members waits for a confirmation.
+    debug_assert!(!matches!(requester, Requester::Read(_)));
+    debug_assert!(answer != Answer::Confirmed || matches!(requester, Requester::Change(_)));
     let outcome = match answer {
         Answer::Applied { outcome, .. } => outcome,
         Answer::Confirmed => None,

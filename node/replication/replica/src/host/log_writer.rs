@@ -137,6 +137,7 @@ impl LogWriter {
 
     /// Queues a write of a replica.
     pub(crate) fn write(&mut self, group: GroupId, write: Write) {
+        check_write(&write);
         let mut records = Vec::new();
         if let Some((index, term)) = write.snapshot {
             let mark = SnapshotMark { index, term };
@@ -243,6 +244,7 @@ impl LogWriter {
             return None;
         }
         if self.queue.iter().all(|one| one.records.is_empty()) {
+            assert_eq!(self.queued_bytes, 0, "entries would count as durable");
             return Some(merge_batch(self.queue.drain(..).collect(), Duration::ZERO));
         }
         if self
@@ -252,6 +254,7 @@ impl LogWriter {
             return None;
         }
         self.paused_until = None;
+        assert_eq!(self.running_bytes, 0, "one batch runs at a time");
         self.running_bytes = std::mem::take(&mut self.queued_bytes);
         let mut batch: Vec<PendingWrite> = self.queue.drain(..).collect();
         let records: Vec<Record> = batch
@@ -264,6 +267,8 @@ impl LogWriter {
             let start = clock.now();
             let mut wal = lock(&wal);
             let result = append_and_sync(&mut wal, &records);
+            // Everything in this batch is acknowledged next.
+            assert!(result.is_err() || wal.stats().synced == wal.stats().batch);
             let needs_spare = wal.stats().prepared == 0;
             (
                 result.map(|()| Synced {
@@ -299,12 +304,15 @@ impl LogWriter {
         let bytes = std::mem::take(&mut self.running_bytes);
         match result {
             Ok(synced) => {
+                assert!(!self.has_failed, "the log has a gap before this batch");
                 self.bare = synced.needs_spare;
                 self.after_mark = synced.after_mark;
                 self.full_warned = false;
                 WriteResult::Done(merge_batch(batch, synced.took))
             }
             Err(error) if error.is_full() => {
+                // Without its records, the batch would count as durable at the next start.
+                assert!(batch.iter().any(|write| !write.records.is_empty()));
                 self.queued_bytes += bytes;
                 for one in batch.into_iter().rev() {
                     self.queue.push_front(one);
@@ -466,10 +474,32 @@ fn append_and_sync(wal: &mut Wal, records: &[Record]) -> Result<(), wal::Error> 
     wal.sync().map(|_| ())
 }
 
+/// Panics if a member could not restart from a log that ends with `write`.
+fn check_write(write: &Write) {
+    assert!(write.number != 0 && write.number != REMOVAL);
+    let Some(state) = &write.hard_state else {
+        return assert!(write.entries.is_empty() && write.snapshot.is_none());
+    };
+    if let Some((index, term)) = write.snapshot {
+        assert!(index.0 <= state.commit && term.0 <= state.term);
+        assert!(
+            write
+                .entries
+                .first()
+                .is_none_or(|first| first.index == index.0 + 1)
+        );
+    }
+    if let Some(last) = write.entries.last() {
+        assert!(state.commit <= last.index && last.term <= state.term);
+    }
+}
+
 /// Combines the results of a batch.
 fn merge_batch(batch: Vec<PendingWrite>, took: Duration) -> Persisted {
     let mut numbers = BTreeMap::new();
     for one in batch.into_iter().filter(|one| one.number != 0) {
+        // The last number stands for all earlier ones.
+        assert!(numbers.get(&one.group) < Some(&one.number));
         numbers.insert(one.group, one.number);
     }
     Persisted { numbers, took }

@@ -1,5 +1,6 @@
 //! The pure core: raft-rs with our own election timeouts, and its `Ready` converted to plain data.
 
+mod invariants;
 mod slow_log;
 mod stateless;
 
@@ -520,6 +521,7 @@ impl Core {
 
     /// Takes the next `Ready`. Each one must be carried out, in order.
     pub fn ready(&mut self) -> Ready {
+        self.check_promise();
         let mut ready = self.raw.ready();
         let mut work = Ready {
             number: ready.number(),
@@ -585,6 +587,7 @@ impl Core {
         let now = (self.role(), self.term(), self.leader());
         work.role_changed = now != self.reported;
         self.reported = now;
+        self.check_ready(&work);
         work
     }
 

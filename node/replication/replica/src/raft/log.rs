@@ -114,6 +114,7 @@ impl Log {
             self.bytes -= info.bytes;
             self.memory_bytes -= info.bytes;
         }
+        debug_assert!(self.has_exact_sizes());
     }
 
     /// Removes the entries up to `through`, which a snapshot covers.
@@ -128,6 +129,7 @@ impl Log {
                 self.memory_bytes -= info.bytes;
             }
         }
+        debug_assert!(self.has_exact_sizes());
     }
 
     /// Removes entries up to `through` from memory, oldest first, until `memory_bytes` are left.
@@ -142,6 +144,7 @@ impl Log {
 
     /// Clears the log and continues after a snapshot that replaced the state.
     pub fn reset_to_snapshot(&mut self, base: (Index, Term), conf_state: ConfState) {
+        assert!(base.0 >= self.base.0, "a snapshot from before the log");
         self.kept.clear();
         self.entries.clear();
         (self.bytes, self.memory_bytes) = (0, 0);
@@ -246,6 +249,29 @@ impl Log {
             let place = index.0.checked_sub(first)?;
             self.read_back.get(usize::try_from(place).ok()?)
         })
+    }
+
+    /// Panics if the entries in memory are not the end of the log. Takes constant time.
+    pub(super) fn check_invariants(&self) {
+        assert!(self.entries.len() <= self.kept.len());
+        assert!(self.memory_bytes <= self.bytes);
+        assert_eq!(self.kept.is_empty(), self.bytes == 0);
+        assert_eq!(self.entries.is_empty(), self.memory_bytes == 0);
+        if let Some((first, last)) = self.entries.front().zip(self.entries.back()) {
+            assert_eq!(Index(first.index), self.memory_start());
+            assert_eq!((Index(last.index), Term(last.term)), self.last());
+        }
+        // They could be replaced in the log before their next use.
+        assert!(
+            self.read_back.is_empty(),
+            "entries stay after they were sent"
+        );
+    }
+
+    /// Whether the sizes, which decide about snapshots and memory, are the sums of the entries.
+    fn has_exact_sizes(&self) -> bool {
+        self.bytes == self.kept.iter().map(|info| info.bytes).sum::<u64>()
+            && self.memory_bytes == self.entries.iter().map(entry_bytes).sum::<u64>()
     }
 }
 

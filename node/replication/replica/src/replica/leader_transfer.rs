@@ -93,6 +93,7 @@ impl<M: StateMachine> Replica<M> {
     /// election timeout, and brokers repeat it. So their target must be able to take over now, and
     /// the pause grows if it does not. In the control group the operator decides.
     pub(super) fn transfer(&mut self, to: NodeId, now: Instant) {
+        assert!(self.leads(), "Raft would forward the request");
         self.wake(now);
         let (members, last) = (self.progress(now), self.core.log().last().0);
         let target = members.get(&to);
@@ -119,6 +120,7 @@ impl<M: StateMachine> Replica<M> {
         let pause = self.profile.election_max() * PAUSE_ELECTIONS;
         let targets = self.transfer_targets(now);
         if let Some(to) = self.transfer_attempts.next(&targets, now, pause) {
+            assert!(to != self.id && !self.is_read_only(to));
             self.record(Event::TransfersLeadership {
                 group: self.group,
                 to,

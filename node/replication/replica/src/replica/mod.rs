@@ -209,6 +209,7 @@ impl<M: StateMachine> Replica<M> {
             Input::Persisted(number) => self.on_persisted(number),
             Input::Applied(applied) => self.on_applied(applied, now),
             Input::EntriesRead { first, entries } => {
+                debug_assert!(entries.first().is_none_or(|entry| entry.index == first.0));
                 self.reading.remove(&first);
                 if entries.is_empty() {
                     self.on_entries_unreadable(first, now);
@@ -254,6 +255,9 @@ impl<M: StateMachine> Replica<M> {
             Input::FailRequests => self.fail_requests(),
         }
         self.read_missed_entries();
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
         std::mem::take(&mut self.effects)
     }
 
@@ -353,6 +357,19 @@ impl<M: StateMachine> Replica<M> {
         self.peers.get(&peer).is_some_and(|peer| peer.lacks_state)
     }
 
+    /// Panics if the parts of this member contradict each other. Takes constant time.
+    fn check_invariants(&self) {
+        self.core.check_invariants();
+        self.proposals.check_invariants();
+        self.reads.check_invariants();
+        self.check_snapshot_invariants();
+        self.check_quiet_invariants();
+        let commit = self.core.commit();
+        assert!(self.applied.0 <= commit, "an uncommitted entry was applied");
+        assert!(self.commit_recorded <= commit, "the commit index went back");
+        assert!(self.role.1 <= self.core.term(), "the term went back");
+    }
+
     fn record(&mut self, event: Event) {
         self.effects.push(Effect::Record(event));
     }
@@ -366,6 +383,7 @@ impl<M: StateMachine> Replica<M> {
         for first in self.core.missed_entries() {
             if self.reading.insert(first) {
                 let last = Index(self.core.log().memory_start().0 - 1);
+                assert!(self.core.log().base().0 < first && first <= last);
                 self.effects.push(Effect::ReadEntries { first, last });
             }
         }
@@ -425,6 +443,8 @@ impl<M: StateMachine> Replica<M> {
         let context = self.proposals.next_context();
         match self.core.propose(context, command) {
             Ok(index) => {
+                // Not even the only voter commits an entry before its sync.
+                assert!(self.leads() && index > self.core.commit());
                 let group = self.group;
                 self.record(Event::Proposed { group, index });
                 self.proposals.proposed(index, request, deadline, now);
@@ -485,6 +505,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Fails requests whose deadline has passed, and repeats lost read-index requests.
     fn expire(&mut self, abandoned: &[RequestId], now: Instant) {
+        debug_assert!(abandoned.is_sorted(), "it is searched by halving");
         self.proposals.expire(abandoned, now, &mut self.effects);
         let retry = self.knobs.read_retry;
         self.reads.retry_and_expire(now, retry, &mut self.effects);
@@ -493,5 +514,6 @@ impl<M: StateMachine> Replica<M> {
     fn fail_requests(&mut self) {
         self.proposals.fail_all(&mut self.effects);
         self.reads.fail_all(&mut self.effects);
+        assert_eq!(self.proposals.len() + self.reads.len(), 0);
     }
 }

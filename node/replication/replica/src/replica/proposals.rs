@@ -88,6 +88,10 @@ impl Proposals {
         since: Instant,
     ) {
         let Some(request) = request else { return };
+        assert!(
+            !self.pending.contains_key(&self.sequence),
+            "a context is used twice"
+        );
         self.by_index.insert((index, self.sequence), ());
         let pending = Pending {
             request,
@@ -113,6 +117,8 @@ impl Proposals {
     ) {
         let own = decode_context(&entry.context).filter(|(nonce, _)| *nonce == self.nonce);
         if let Some(pending) = own.and_then(|(_, sequence)| self.take(sequence)) {
+            // Otherwise the requester gets the outcome of another command.
+            debug_assert_eq!(pending.index, entry.index);
             if pending.is_change {
                 self.unconfirmed.push(pending);
             } else {
@@ -124,6 +130,13 @@ impl Proposals {
             }
         }
         self.fail_through(entry.index, Failure::Superseded, effects);
+        // Whoever still waits for this index would wait until the deadline.
+        debug_assert!(
+            self.by_index
+                .keys()
+                .next()
+                .is_none_or(|key| key.0 > entry.index)
+        );
     }
 
     /// True if somebody waits for the confirmation of a configuration change.
@@ -192,6 +205,15 @@ impl Proposals {
         let pending = std::mem::take(&mut self.pending).into_values();
         for pending in pending.chain(std::mem::take(&mut self.unconfirmed)) {
             effects.push(failed(&pending, Failure::Ended));
+        }
+    }
+
+    /// Panics if a proposal is not found by its index. Takes constant time.
+    pub(super) fn check_invariants(&self) {
+        assert_eq!(self.pending.len(), self.by_index.len());
+        if let Some((sequence, pending)) = self.pending.last_key_value() {
+            assert!(*sequence <= self.sequence);
+            assert!(self.by_index.contains_key(&(pending.index, *sequence)));
         }
     }
 

@@ -58,6 +58,8 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         if self.can_be_quiet(now) {
+            // Nothing would repeat an entry that a member lacks.
+            assert_eq!(self.core.commit(), self.core.log().last().0);
             // Raft gets no tick: the heartbeats of this tick would wake the members again.
             self.quiet.is_quiet = true;
             let requests = self.core.heartbeats(REQUEST);
@@ -128,6 +130,16 @@ impl<M: StateMachine> Replica<M> {
         }
         self.wake(now);
         true
+    }
+
+    /// Panics if this member is quiet although something waits for its clock.
+    pub(super) fn check_quiet_invariants(&self) {
+        if self.quiet.is_quiet {
+            assert!(self.quiet.is_allowed && self.core.has_state());
+            assert_eq!(self.proposals.len(), 0, "a proposal has not woken it");
+            assert!(self.reads.is_empty(), "a read has not woken it");
+            assert_eq!(self.core.transferring_to(), None);
+        }
     }
 
     fn has_no_work(&self) -> bool {

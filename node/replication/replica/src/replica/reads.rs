@@ -87,6 +87,22 @@ impl Reads {
             && !self.refresh
     }
 
+    /// Number of reads that wait.
+    pub(super) fn len(&self) -> usize {
+        let requests = self.requests.values().chain(self.waiting.values());
+        self.queued.len() + requests.map(|request| request.reads.len()).sum::<usize>()
+    }
+
+    /// Panics if the requests in progress exceed their bound, or if a context could repeat.
+    pub(super) fn check_invariants(&self) {
+        assert!(self.requests.len() <= REQUESTS_MAX);
+        assert!(
+            self.requests
+                .keys()
+                .all(|sequence| *sequence <= self.sequence)
+        );
+    }
+
     /// Adds a read. True if it can be served immediately.
     pub(super) fn push(
         &mut self,
@@ -101,6 +117,8 @@ impl Reads {
             Consistency::Local => true,
             Consistency::Bounded { max_age } => age.is_some_and(|age| age <= max_age),
         };
+        // Only a majority can confirm that no other leader has accepted a write.
+        assert!(!at_once || !matches!(consistency, Consistency::Linearizable));
         if at_once {
             self.refresh |= age.is_none_or(|age| age > REFRESH_AGE);
         } else {
@@ -121,6 +139,8 @@ impl Reads {
             started: now,
             reads: std::mem::take(&mut self.queued),
         };
+        // A late answer to an earlier request must not confirm reads that began after it.
+        assert!(!self.requests.contains_key(&self.sequence));
         self.requests.insert(self.sequence, request);
         Some(encode_context(self.nonce, self.sequence))
     }
@@ -176,6 +196,7 @@ impl Reads {
         retry: Duration,
         effects: &mut Vec<Effect<M>>,
     ) {
+        let count = cfg!(debug_assertions).then(|| self.len() + effects.len());
         let wait = self.timeout.clamp(retry, retry * RETRY_FACTOR_MAX);
         let lost = self
             .requests
@@ -194,6 +215,8 @@ impl Reads {
         let is_needed =
             |key: &_, one: &mut ReadIndexRequest| Some(*key) == first || !one.reads.is_empty();
         self.waiting.retain(is_needed);
+        // Each read still waits, or has its answer.
+        debug_assert_eq!(count, Some(self.len() + effects.len()));
     }
 
     /// Fails all reads.

@@ -78,6 +78,7 @@ impl<M: StateMachine> Replica<M> {
             && let Some(last) = self.unsynced.back_mut()
             && let Some(ready) = self.core.ready_without_write()
         {
+            assert!(!ready.must_persist() && ready.committed.is_empty());
             for message in ready.persisted_messages {
                 last.replace_message(message);
             }
@@ -102,6 +103,12 @@ impl<M: StateMachine> Replica<M> {
 
     /// Carries out a `Ready`, in the order that safety requires.
     fn process_ready(&mut self, mut ready: Ready, now: Instant) {
+        // `on_persisted` releases messages by these numbers.
+        assert!(
+            self.unsynced
+                .back()
+                .is_none_or(|last| last.number < ready.number)
+        );
         if !ready.must_persist() {
             self.empty_writes += 1;
             ready.persisted_messages.shrink_to_fit();
@@ -113,6 +120,10 @@ impl<M: StateMachine> Replica<M> {
         self.send(ready.messages);
         let group = self.group;
         if let Some(from) = ready.truncated {
+            assert!(
+                from > self.commit_recorded,
+                "a committed entry was replaced"
+            );
             self.record(Event::Truncated { group, from });
         }
         if ready.role_changed {
@@ -156,6 +167,11 @@ impl<M: StateMachine> Replica<M> {
 
     /// Passes on a committed entry; a configuration change takes effect in Raft at this point.
     fn apply(&mut self, entry: Entry) {
+        debug_assert!(
+            Index(entry.index) > self.applied.0,
+            "an entry is applied twice"
+        );
+        debug_assert!(Index(entry.index) <= self.core.commit());
         let conf = if entry.get_entry_type() == EntryType::EntryNormal {
             None
         } else {
@@ -174,6 +190,9 @@ impl<M: StateMachine> Replica<M> {
 
     /// Everything up to the write with this number is durable: sends what waited for it.
     pub(super) fn on_persisted(&mut self, number: u64) {
+        // A number of another group, or of an earlier replica, would release messages too early.
+        let newest = self.unsynced.back().map_or(0, |write| write.number);
+        assert!(number <= newest, "write {number} does not wait for a sync");
         let group = self.group;
         self.empty_writes = 0;
         let (mut messages, mut last) = (Vec::new(), None);
@@ -201,6 +220,9 @@ impl<M: StateMachine> Replica<M> {
 
     /// The state machine has completed a task: answers the requesters.
     pub(super) fn on_applied(&mut self, applied: Applied<M>, now: Instant) {
+        if cfg!(debug_assertions) {
+            self.check_applied(&applied);
+        }
         let group = self.group;
         self.state_hash = applied.state_hash;
         self.durable = applied.durable;
@@ -250,9 +272,32 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Panics if the state machine has skipped or repeated an entry, or reports a wrong position.
+    fn check_applied(&self, applied: &Applied<M>) {
+        assert!(applied.shortage.is_none(), "the host repeats such a task");
+        if let Some(meta) = &applied.installed {
+            assert_eq!((meta.index, meta.term), applied.position);
+        }
+        if let Some(last) = applied.entries.last() {
+            assert_eq!((last.index, last.term), applied.position);
+        }
+        // A state that is lost, or about to be replaced, may be anywhere.
+        if !self.core.has_installed_state() {
+            return;
+        }
+        assert!(applied.position.0 >= self.applied.0, "the state went back");
+        // The log removes what is reported as durable.
+        assert!(applied.durable <= Some(applied.position.0));
+        for (index, entry) in (self.applied.0.0 + 1..).zip(&applied.entries) {
+            assert_eq!(entry.index.0, index, "entries are applied in order");
+        }
+    }
+
     fn on_role_changed(&mut self, now: Instant) {
         let role = (self.core.role(), self.core.term(), self.core.leader());
         let before = std::mem::replace(&mut self.role, role);
+        assert!(role.1 >= before.1, "the term went back");
+        assert!(role.0 != base::types::Role::Leader || role.2 == self.id);
         if before == role {
             return;
         }
@@ -273,6 +318,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn send(&mut self, mut messages: Vec<Message>) {
+        // The receiver closes the connection after a message in the name of another node.
+        debug_assert!(messages.iter().all(|message| message.from == self.id.0));
+        debug_assert!(messages.iter().all(|message| message.to != self.id.0));
         if !self.core.has_installed_state() {
             // Tells the leader. raft-rs, and so every earlier version, ignores this field here.
             for message in &mut messages {

@@ -137,6 +137,12 @@ pub(super) struct PendingInstalls(VecDeque<(u64, Index)>);
 impl PendingInstalls {
     /// Adds the snapshot at `index`, whose mark is part of the write with `number`.
     pub(super) fn push(&mut self, number: u64, index: Index) {
+        // `next` looks only at the first one.
+        assert!(
+            self.0
+                .back()
+                .is_none_or(|last| last.0 < number && last.1 <= index)
+        );
         self.0.push_back((number, index));
     }
 

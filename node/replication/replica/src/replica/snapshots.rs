@@ -9,6 +9,7 @@
 //! durable before the entries are removed. The host fetches the file of an offered snapshot before
 //! Raft gets the message, so a snapshot known to Raft always exists on disk.
 
+mod invariants;
 pub(super) mod turns;
 
 use super::io::{DiskReport, NotTaken};
@@ -376,6 +377,8 @@ impl<M: StateMachine> Replica<M> {
     /// Records in the log that its entries up to `index` can be removed.
     fn mark_snapshot(&mut self, index: Index, term: Term) {
         if index >= self.snapshots.marked {
+            // A mark that contradicts the log on disk empties it.
+            debug_assert_eq!(self.core.log().term(index.0), Ok(term.0));
             self.snapshots.marked = index;
             self.effects.push(Effect::MarkSnapshot(index, term));
         }
@@ -395,6 +398,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn trim_to_saved(&mut self, (saved, term): (Index, Term), now: Instant) {
+        debug_assert!(M::SAVES_STATE && !self.snapshots.taking);
         self.mark_snapshot(saved, term);
         self.trim_log(saved, now);
         let is_held = self.core.log().base().0 < self.below_margin(saved);
@@ -471,6 +475,9 @@ impl<M: StateMachine> Replica<M> {
             });
         }
         self.snapshots.released = self.releasable(through);
+        if cfg!(debug_assertions) {
+            self.check_trimmed(index, through);
+        }
         self.effects
             .push(Effect::ReleaseLog(self.snapshots.released));
     }
@@ -598,6 +605,8 @@ impl<M: StateMachine> Replica<M> {
     /// Raft has accepted the fetched snapshot at `index`: it replaces the state when the write with
     /// `number` is durable.
     pub(super) fn on_snapshot_accepted(&mut self, number: u64, index: Index) {
+        assert!(index >= self.snapshots.marked, "a snapshot mark goes back");
+        assert!(self.applied.0 <= index && index <= self.core.commit());
         self.snapshots.marked = self.snapshots.marked.max(index);
         self.proposals
             .fail_through(index, Failure::Covered, &mut self.effects);

@@ -165,6 +165,7 @@ impl Receiver {
             return Err(error);
         }
         self.offset += chunk.len() as u64;
+        assert!(self.offset <= self.offer.bytes);
         Ok(())
     }
 

@@ -31,6 +31,7 @@ impl Core {
         };
         let messages = correct_appends(messages, self.log(), self.append_bytes_max);
         let (messages, persisted_messages): (Vec<_>, _) = messages.into_iter().partition(may_leave);
+        self.check_early_messages(&messages);
         self.track_commit_broadcast(&messages);
         Some(Ready {
             messages,

@@ -64,6 +64,7 @@ impl Core {
     /// Requests a snapshot from the leader; called at each tick. raft-rs repeats the request, and
     /// accepts no entries before the snapshot has arrived.
     pub(super) fn request_snapshot(&mut self) {
+        assert!(!self.has_state, "a request would stop all appends");
         self.drop_request_before(self.term().0);
         let raft = &mut self.raw.raft;
         // Refused without a leader, and until this log has an entry of the leader's term.
@@ -201,6 +202,8 @@ impl Core {
             }
             let replaces = first_new <= log.last_index();
             let term = message.term.max(raft.term + u64::from(replaces));
+            // A leader of this term may count on the entries that are replaced.
+            assert!(!replaces || term > raft.term);
             // A candidate must not win before the entries are durable.
             self.raw.raft.become_follower(term, 0);
             self.reset_election_timeout();
