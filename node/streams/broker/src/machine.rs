@@ -35,6 +35,9 @@ use xxhash_rust::xxh3;
 /// Name of the directory with the segments and the saved state.
 pub(crate) const DIR: &str = "partition";
 
+/// With debug assertions, the whole state is checked after one entry in so many.
+const CHECK_INTERVAL: u64 = 32;
+
 /// The state without the records, as it is saved and sent to other replicas.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Saved {
@@ -148,6 +151,12 @@ impl Machine {
     /// Applies a command, and writes its batch. After [`Error::Full`] the same command must be
     /// applied again.
     fn run(&mut self, index: u64, data: &Bytes) -> Result<Outcome, Failure> {
+        // Its command has changed the state, so no other one may come first.
+        debug_assert!(
+            self.unwritten
+                .as_ref()
+                .is_none_or(|unwritten| unwritten.index == index)
+        );
         let prepared = self.unwritten.take().filter(|one| one.index == index);
         let mut unwritten = match prepared {
             Some(unwritten) => unwritten,
@@ -162,6 +171,9 @@ impl Machine {
         };
         match written {
             Ok(()) => {
+                // Readers are about to learn this end, and the next batch is stamped with it.
+                debug_assert_eq!(log.end(), lock(&self.local.state).partition.end);
+                debug_assert!(unwritten.copied.is_empty());
                 unwritten.batch = None;
                 // While the log is locked: who reads records from it then knows the new end.
                 lock(&self.local.state).publish();
@@ -274,6 +286,11 @@ impl Machine {
         self.hash = xxh3::xxh3_64(hashed.as_flattened());
         self.applied = (Index(entry.index), Term(entry.term));
         (lock(&self.local.state).hashes).record(self.applied.0, self.hash);
+        if cfg!(debug_assertions) && entry.index.is_multiple_of(CHECK_INTERVAL) {
+            let state = lock(&self.local.state);
+            state.partition.check_invariants();
+            state.offsets.check_invariants();
+        }
         // Empty entries count, too: they are in the log.
         self.unsaved_bytes += entry.data.len() + 1;
         Ok(AppliedEntry {
@@ -306,9 +323,14 @@ impl Machine {
     /// Makes segments and state durable. Without space for that, the log of the group keeps its
     /// entries, and it is tried again after the next batch.
     fn save(&mut self) -> Result<(), Failure> {
+        // The state would claim records that the files lack, or that a failed sync has lost.
+        debug_assert!(self.unwritten.is_none() && !self.has_failed_save);
         let state = self.state();
         let mut records = lock(&self.local.log);
         let log = records.as_mut().ok_or("the partition is not open")?;
+        // The next start opens the log with these offsets.
+        debug_assert_eq!(log.end(), state.partition.end);
+        debug_assert!(log.start() <= state.partition.local_start());
         log.close_before(state.partition.compaction.end)?;
         log.sync()?;
         files::save(&self.dir, &state).map_err(Failure::io("saving the state of a partition"))?;
@@ -374,6 +396,7 @@ impl Machine {
     }
 
     fn result(&self) -> Applied<Self> {
+        debug_assert!(self.saved <= self.applied.0);
         Applied {
             position: self.applied,
             durable: Some(self.saved),
@@ -385,6 +408,7 @@ impl Machine {
 
     /// Takes over a state with its records.
     fn set(&mut self, saved: Saved, log: StreamLog) {
+        debug_assert_eq!(log.end(), saved.partition.end);
         self.applied = (Index(saved.index), Term(saved.term));
         self.saved = self.applied.0;
         self.saved_bytes = log.bytes();

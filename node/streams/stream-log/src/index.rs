@@ -105,6 +105,7 @@ impl Index {
         }
         let checksum = crc32c::crc32c(&out[4..]);
         out[..4].copy_from_slice(&checksum.to_le_bytes());
+        debug_assert_eq!(Index::decode(&out).as_ref(), Some(self));
         out
     }
 

@@ -205,6 +205,8 @@ impl StreamLog {
         if log.segments.is_empty() {
             log.begin_segment(durable.end)?;
         }
+        // The owner appends the entries after its saved state from here on.
+        assert_eq!(log.end(), durable.end);
         Ok(log)
     }
 
@@ -256,6 +258,7 @@ impl StreamLog {
         last.bytes = segment.index.bytes;
         last.max_time = segment.index.max_time;
         last.checksum = segment.index.checksum;
+        debug_assert_eq!(self.end(), header.next_offset());
         Ok(())
     }
 
@@ -288,6 +291,7 @@ impl StreamLog {
     /// Batches of the segment that has `offset`.
     fn read_segment(&mut self, offset: i64, bytes_max: usize) -> Result<Bytes, Error> {
         let at = self.segments.partition_point(|one| one.next <= offset);
+        debug_assert!((self.segments[at].base..self.segments[at].next).contains(&offset));
         self.use_segment(at)?.read(offset, bytes_max)
     }
 
@@ -346,6 +350,9 @@ impl StreamLog {
                 one.open = None;
             }
         }
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
         Ok(())
     }
 
@@ -369,6 +376,7 @@ impl StreamLog {
             excess = excess.saturating_sub(one.bytes);
             from = from.max(one.next);
         }
+        debug_assert!((self.start..=self.end()).contains(&from));
         from
     }
 
@@ -393,6 +401,10 @@ impl StreamLog {
             self.dir.remove(&index_name(base)).map_err(removing)?;
             self.segments.pop_front();
         }
+        debug_assert!(
+            self.segments[0].base <= self.start,
+            "served records were removed"
+        );
         Ok(())
     }
 
@@ -400,7 +412,30 @@ impl StreamLog {
         self.segments.back().expect("there is always a segment")
     }
 
+    /// Panics if the segments have a gap, or if a sync or an append would lack an open file.
+    fn check_invariants(&self) {
+        assert!(self.segments.iter().is_sorted_by(|a, b| a.next == b.base));
+        assert!(self.segments[0].base <= self.start && self.start <= self.end());
+        assert!(
+            self.segments
+                .iter()
+                .all(|known| !known.dirty || known.open.is_some())
+        );
+        let last = self.last();
+        let index = &last.open.as_ref().expect("the last segment is open").index;
+        assert_eq!(
+            (last.next, last.bytes, last.checksum),
+            (index.next, index.bytes, index.checksum)
+        );
+    }
+
     fn begin_segment(&mut self, base: i64) -> Result<(), Error> {
+        // A segment with the base of the last one would overwrite its file.
+        debug_assert!(
+            self.segments
+                .back()
+                .is_none_or(|last| last.base < base && last.next == base)
+        );
         let segment = Segment::create(&self.dir, base)
             .map_err(|source| Error::io("creating a segment", source))?;
         self.segments.push_back(Known::opened(segment));

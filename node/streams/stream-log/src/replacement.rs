@@ -59,6 +59,7 @@ impl Writer {
     pub(crate) fn finish(mut self) -> Result<Replacement, Error> {
         self.fill_gap()?;
         self.flush()?;
+        debug_assert!(self.buffer.is_empty() && self.index.next >= self.skipped.0);
         self.file.sync().map_err(not_written)?;
         Ok(Replacement(Segment {
             file: self.file,
@@ -110,7 +111,11 @@ impl StreamLog {
         renamed.map_err(not_replaced)?;
         self.segments.drain(first..after);
         self.segments.insert(first, Known::opened(segment));
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
         self.scrubbing.on_replaced(&offsets);
+        debug_assert!(self.swap.is_none(), "an earlier swap would stay incomplete");
         self.swap = Some(offsets);
         match self.complete_swap() {
             // The new segment is durable and open. The next sync gives it its name.

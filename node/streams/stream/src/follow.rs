@@ -188,6 +188,14 @@ impl Partition {
         if self.stable() >= records.compaction.end {
             self.compact(records.compaction);
         }
+        // The owner writes the batches at these offsets.
+        let count = |batch: &CopiedBatch| i64::from(batch.info.records);
+        debug_assert_eq!(
+            self.end,
+            append.from + batches.iter().map(count).sum::<i64>()
+        );
+        // After a failover, new records must have an epoch of this site.
+        debug_assert!(batches.is_empty() || self.epoch_at(self.end) == self.leader_epoch);
         Ok(epochs)
     }
 

@@ -244,8 +244,10 @@ impl Groups {
         let new_id = format!("{name}-{:016x}-{:08x}", self.incarnation, self.ids);
         let name = join.group.clone();
         let group = self.groups.entry(name.clone()).or_default();
+        let waiting = group.count_waiting();
         let result = group.join(join, new_id, ticket, now, &self.options, answers);
         group.progress(now, answers);
+        group.check_step(waiting + usize::from(result.is_ok()), answers.len());
         self.forget_if_unused(&name);
         result
     }
@@ -285,7 +287,9 @@ impl Groups {
             Err(code) => return vec![(ticket, Answer::Refused(code))],
         };
         group.touch(&sender.member_id, now);
+        let waiting = group.count_waiting();
         group.sync(&sender.member_id, assignments, ticket, now, &mut answers);
+        group.check_step(waiting + 1, answers.len());
         answers
     }
 
@@ -305,8 +309,10 @@ impl Groups {
         let Some(group) = self.groups.get_mut(&sender.group) else {
             return (Err(ErrorCode::UnknownMemberId), answers);
         };
+        let waiting = group.count_waiting();
         let result = group.leave(sender, now, &mut answers);
         group.progress(now, &mut answers);
+        group.check_step(waiting, answers.len());
         self.forget_if_unused(&sender.group);
         (result, answers)
     }
@@ -336,8 +342,10 @@ impl Groups {
     pub fn tick(&mut self, now: u64) -> Answers {
         let mut answers = Vec::new();
         for group in self.groups.values_mut() {
+            let requests = group.count_waiting() + answers.len();
             group.expire(now, &mut answers);
             group.progress(now, &mut answers);
+            group.check_step(requests, answers.len());
         }
         self.groups.retain(|_, group| !group.is_unused());
         answers

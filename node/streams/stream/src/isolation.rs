@@ -15,6 +15,8 @@ use std::ops::Range;
 pub(crate) const ENDED_MAX: usize = 5_000;
 /// With so many aborted transactions, none begins until old records are removed or compacted.
 pub const ABORTED_MAX: usize = 100_000;
+/// With debug assertions, a search among so many aborted transactions is compared with a scan.
+const SEARCH_CHECK_LEN_MAX: usize = 128;
 
 /// Which records a reader gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,8 +123,47 @@ impl PartitionTransactions {
         let near = later.take_while(|one| one.stable_offset < offsets.end);
         let found = near.filter(|one| one.first_offset < offsets.end);
         let mut found: Vec<Aborted> = found.copied().collect();
+        // A transaction that the search misses would be read as committed.
+        debug_assert!(
+            self.aborted.len() > SEARCH_CHECK_LEN_MAX
+                || found.len() == self.count_overlapping(&offsets)
+        );
         found.sort_by_key(|one| one.first_offset);
         found
+    }
+
+    fn count_overlapping(&self, offsets: &Range<i64>) -> usize {
+        let overlaps = |aborted: &&Aborted| {
+            aborted.first_offset < offsets.end && offsets.start <= aborted.marker_offset
+        };
+        self.aborted.iter().filter(overlaps).count()
+    }
+
+    /// Panics if the transactions contradict each other, or a partition that ends at `end`.
+    pub(crate) fn check_invariants(&self, end: i64) {
+        for (id, open) in &self.open {
+            assert_eq!(*id, open.begin.producer.id);
+            assert!(open.first_offset.is_none_or(|first| first < end));
+        }
+        assert!(self.ended.len() <= ENDED_MAX);
+        // A forgotten producer counts as ended at this serial, so it must be the lower bound.
+        assert!(
+            self.ended
+                .values()
+                .all(|ended| ended.serial > self.forgotten)
+        );
+        for aborted in &self.aborted {
+            assert!(aborted.stable_offset <= aborted.first_offset);
+            assert!(aborted.first_offset < aborted.marker_offset && aborted.marker_offset < end);
+        }
+        assert!(
+            self.aborted
+                .is_sorted_by(|a, b| a.marker_offset < b.marker_offset)
+        );
+        assert!(
+            self.aborted
+                .is_sorted_by_key(|aborted| aborted.stable_offset)
+        );
     }
 
     fn aborted_before(&self, offset: i64) -> usize {
@@ -194,6 +235,8 @@ impl PartitionTransactions {
     /// Returns whether a marker must be written at `marker_offset`.
     pub(crate) fn end(&mut self, end: End, marker_offset: i64) -> bool {
         self.remember(end);
+        // A late `Begin` must not open it again: nobody would end it.
+        debug_assert!(self.last_ended(end.producer.id) >= end.serial);
         let producer_id = end.producer.id;
         let open = self.open.get(&producer_id).copied();
         let Some(open) = open.filter(|open| open.begin.serial == end.serial) else {
@@ -207,6 +250,7 @@ impl PartitionTransactions {
                 stable_offset: self.first_open().unwrap_or(first_offset),
             });
         }
+        debug_assert!(open.first_offset.is_none_or(|first| first < marker_offset));
         self.open.remove(&producer_id);
         open.first_offset.is_some()
     }

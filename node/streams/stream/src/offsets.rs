@@ -106,6 +106,11 @@ impl Offsets {
         }
         self.check_room(group)?;
         self.insert(group, commits);
+        debug_assert!(commits.last().is_some_and(|last| {
+            self.get(group)
+                .and_then(|offsets| offsets.get(&place_of(last)))
+                == Some(&last.committed)
+        }));
         Ok(())
     }
 
@@ -152,6 +157,21 @@ impl Offsets {
     /// After removals in many groups.
     fn count_bytes(&mut self) {
         self.bytes = self.groups.iter().map(|(name, one)| one.bytes(name)).sum();
+    }
+
+    /// Panics if the memory that limits commits was counted wrongly. Reads all offsets.
+    pub fn check_invariants(&self) {
+        let sizes = self.groups.iter().map(|(name, group)| group.bytes(name));
+        assert_eq!(self.bytes, sizes.sum::<usize>());
+        for group in self.groups.values() {
+            // Otherwise a group could expire right after a commit.
+            assert!(
+                group
+                    .offsets
+                    .values()
+                    .all(|offset| offset.time_ms <= group.used_ms)
+            );
+        }
     }
 
     /// Removes a group's offsets. `false` if there are none.
@@ -290,9 +310,12 @@ impl Offsets {
             offsets: group.offsets.iter().map(to_commit).collect(),
             used_ms: group.used_ms,
         });
-        SavedOffsets {
+        let saved = SavedOffsets {
             groups: groups.collect(),
-        }
+        };
+        // Otherwise a replica would differ from the others after its restart.
+        debug_assert!(Offsets::load(&saved) == *self);
+        saved
     }
 
     pub fn load(saved: &SavedOffsets) -> Offsets {

@@ -194,6 +194,7 @@ impl Partition {
         read: impl FnOnce(&Bytes) -> Option<BatchInfo>,
     ) -> Result<Outcome, UnknownOperation> {
         let before = (self.start, self.end, self.leader_epoch);
+        let stable = cfg!(debug_assertions).then(|| self.stable());
         let outcome = match command.op.as_ref().ok_or(UnknownOperation)? {
             Op::Append(append) => match read(&append.batch) {
                 Some(batch) => self.append(batch, command.time_ms),
@@ -217,10 +218,50 @@ impl Partition {
             },
         };
         let after = (self.start, self.end, self.leader_epoch);
-        assert!(before.0 <= after.0 && before.1 <= after.1 && before.2 <= after.2);
-        assert!(self.start <= self.end);
-        assert!(self.local_start() <= self.remote.end(self.start));
+        debug_assert!(before.0 <= after.0 && before.1 <= after.1 && before.2 <= after.2);
+        debug_assert!(self.start <= self.end);
+        debug_assert!(self.local_start() <= self.remote.end(self.start));
+        // Readers of committed records may have seen everything before it.
+        debug_assert!(stable <= Some(self.stable()), "the stable offset went back");
+        if let Outcome::Appended {
+            base_offset,
+            leader_epoch,
+        } = outcome
+        {
+            debug_assert!(base_offset == before.1 && base_offset < self.end);
+            // Consumers compare the epoch in the batch with that of its offset.
+            debug_assert_eq!(leader_epoch, self.epoch_at(base_offset));
+        } else {
+            debug_assert_eq!(self.end, before.1, "offsets without a batch");
+        }
         Ok(outcome)
+    }
+
+    /// Panics if the state contradicts itself. Reads all of it.
+    pub fn check_invariants(&self) {
+        assert!(0 <= self.start && self.start <= self.stable() && self.stable() <= self.end);
+        assert!(self.restored_end <= self.end);
+        assert!(self.compaction.tombstones_end <= self.compaction.end);
+        assert!(
+            self.compaction.end <= self.stable(),
+            "an open transaction is compacted"
+        );
+        // Both columns are searched by halving.
+        assert!(
+            self.epochs
+                .is_sorted_by(|a, b| a.epoch <= b.epoch && a.offset < b.offset)
+        );
+        assert!(self.epochs.len() <= EPOCHS_MAX);
+        if let Some(last) = self.epochs.last() {
+            assert!(last.epoch <= self.leader_epoch && last.offset <= self.end);
+        }
+        for Producer { batches, .. } in self.producers.values() {
+            assert!((1..=BATCHES_MAX).contains(&batches.len()));
+            assert!(batches.is_sorted_by(|a, b| a.base_offset < b.base_offset));
+            assert!(batches.iter().all(|batch| batch.base_offset < self.end));
+        }
+        self.transactions.check_invariants(self.end);
+        self.remote.check_invariants(self.start, self.end);
     }
 
     /// The first offset that replicas keep. Those from the start to here are only remote.
@@ -302,6 +343,18 @@ impl Partition {
             }
         }
         self.transactions.on_append(batch.producer_id, base_offset);
+        // The producer may repeat the batch at once, and must learn its offset.
+        debug_assert!(
+            batch.producer_id < 0
+                || matches!(
+                    self.check_sequence(batch),
+                    Err(Outcome::Duplicate {
+                        base_offset: Some(_)
+                    })
+                )
+        );
+        // Readers of committed records must not see it before its marker.
+        debug_assert!(!batch.is_transactional || self.transactions.first_open().is_some());
         self.take_offsets(batch.records)
     }
 
@@ -420,6 +473,7 @@ impl Partition {
 
     /// The next records have this epoch.
     pub(crate) fn begin_epoch(&mut self, epoch: i32) {
+        debug_assert!(self.epochs.last().is_none_or(|last| last.epoch <= epoch));
         // An epoch without records needs no place.
         if self.epochs.last().is_some_and(|one| one.offset == self.end) {
             self.epochs.pop();
@@ -443,6 +497,8 @@ impl Partition {
         self.epochs.drain(..gone);
         self.transactions.forget_aborted(self.start);
         self.remote.forget(self.start);
+        // The first record that is served still has its epoch.
+        debug_assert!(gone == 0 || self.epochs[0].offset <= self.start);
         Outcome::Done
     }
 
@@ -467,6 +523,9 @@ impl Partition {
             end,
             tombstones_end: before.max(wanted.tombstones_end.min(end)),
         };
+        debug_assert!(self.compaction.end <= self.stable());
+        // A tombstone must outlive the older records of its key.
+        debug_assert!(self.compaction.tombstones_end <= self.compaction.end);
         Outcome::Done
     }
 }

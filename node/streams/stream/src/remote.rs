@@ -128,6 +128,8 @@ impl Remote {
         if self.segments.len() >= SEGMENTS_MAX {
             return Err(ErrorCode::PolicyViolation);
         }
+        // The sweep may have deleted such an object.
+        debug_assert!(!self.is_garbage(segment.id, start, segment.id.leader_epoch));
         self.segments.push(segment);
         Ok(())
     }
@@ -140,6 +142,15 @@ impl Remote {
     pub(crate) fn forget(&mut self, start: i64) {
         let gone = self.segments.len() - self.after(start).len();
         self.segments.drain(..gone);
+    }
+
+    /// Panics if an offset from `start` to `end` is neither local nor remote.
+    pub(crate) fn check_invariants(&self, start: i64, end: i64) {
+        assert!(self.local_start(start) <= self.end(start) && self.end(start) <= end);
+        if let Some(first) = self.segments.first() {
+            assert!((first.id.base..first.id.next).contains(&start));
+        }
+        assert!(self.segments.is_sorted_by(|a, b| a.id.next == b.id.base));
     }
 }
 

@@ -116,14 +116,66 @@ impl Transactions {
         offsets: &mut Offsets,
     ) -> Result<Result<Outcome, ErrorCode>, UnknownOperation> {
         let (id, sender) = (&command.id, command.producer);
-        Ok(match command.op.ok_or(UnknownOperation)? {
+        let before = cfg!(debug_assertions).then(|| self.decision(id)).flatten();
+        let result = match command.op.ok_or(UnknownOperation)? {
             Op::Init(init) => self.init(id, sender, init).map(Outcome::Producer),
             Op::Add(add) => self.add(id, sender, add).map(Outcome::Open),
             Op::Stage(stage) => self.stage(id, sender, stage, offsets),
             Op::Decide(decide) => self.decide(id, sender, decide, offsets),
             Op::TimeOut(number) => Ok(self.time_out(id, number)),
             Op::Complete(number) => Ok(self.complete(id, number)),
-        })
+        };
+        if cfg!(debug_assertions) {
+            self.check_transition(id, before);
+        }
+        Ok(result)
+    }
+
+    /// Number and decision of the open transaction of `id`.
+    fn decision(&self, id: &str) -> Option<(u64, Option<bool>)> {
+        self.open
+            .get(id)
+            .map(|open| (open.number, open.is_committed))
+    }
+
+    /// Panics if a command has left the transaction of `id` in a state that cannot follow `before`.
+    fn check_transition(&self, id: &str, before: Option<(u64, Option<bool>)>) {
+        match (before, self.decision(id)) {
+            (None, after) => assert!(after.is_none_or(|new| new == (self.last_number, None))),
+            // Its partitions would wait for a marker for ever.
+            (Some((_, decision)), None) => assert!(decision.is_some(), "it ended undecided"),
+            (Some(before), Some(after)) => {
+                assert_eq!(
+                    before.0, after.0,
+                    "a transaction began before the last was complete"
+                );
+                assert!(
+                    before.1.is_none() || before.1 == after.1,
+                    "a decision has changed"
+                );
+            }
+        }
+        let Some(open) = self.open.get(id) else {
+            return;
+        };
+        let producer = self
+            .producers
+            .get(id)
+            .expect("a producer with a transaction stays");
+        assert!(open.partitions.is_sorted_by(|a, b| a < b));
+        // Markers have 16 bits for it.
+        assert!(open.producer.epoch <= i32::from(i16::MAX));
+        if open.is_committed.is_some() {
+            // Consumers wait for staged offsets.
+            assert!(open.staged.is_empty() && open.staged_bytes == 0);
+        } else {
+            assert!(
+                open.producer == producer.current,
+                "a fenced producer could commit"
+            );
+            assert!(!producer.has_timed_out && producer.has_committed.is_none());
+            assert!(open.staged_bytes <= STAGED_BYTES_MAX && open.staged.len() <= GROUPS_MAX);
+        }
     }
 
     /// The partitions for which an undecided transaction has offsets of `group`.
@@ -187,6 +239,10 @@ impl Transactions {
             user: init.user,
             ..Producer::default()
         };
+        // Otherwise the previous run of the producer would not be fenced.
+        debug_assert!(self.producers.get(id).is_none_or(|known| {
+            known.current.id != current.id || known.current.epoch < current.epoch
+        }));
         self.producers.insert(id.to_owned(), producer);
         Ok(current)
     }
@@ -342,7 +398,7 @@ impl Transactions {
 impl Transaction {
     /// Returns the offsets of the transaction.
     fn decide(&mut self, commit: bool) -> Vec<Stage> {
-        assert!(self.is_committed.is_none(), "a decision never changes");
+        debug_assert!(self.is_committed.is_none(), "a decision never changes");
         (self.is_committed, self.staged_bytes) = (Some(commit), 0);
         std::mem::take(&mut self.staged)
     }

@@ -126,6 +126,8 @@ impl Group {
         if self.members.is_empty() {
             self.protocol_type = join.protocol_type.clone();
         }
+        // Two members of one instance would both read its partitions.
+        debug_assert_eq!(self.id_of_instance(join.instance_id.as_deref()), None);
         self.members.insert(member_id, Member::new(join, ticket));
         self.rebalance(now, options.initial_delay_ms, answers);
         Ok(())
@@ -243,6 +245,7 @@ impl Group {
     }
 
     fn assign(&mut self, assignments: Vec<(String, Bytes)>, now: u64, answers: &mut Answers) {
+        debug_assert!(matches!(self.phase, Phase::Assigning { .. }));
         for (id, assignment) in assignments {
             if let Some(member) = self.members.get_mut(&id) {
                 member.assignment = assignment;
@@ -382,6 +385,12 @@ impl Group {
         }
         self.generation += 1;
         self.protocol = self.choose_protocol();
+        debug_assert!(self.members.values().all(|member| {
+            member
+                .protocols
+                .iter()
+                .any(|(name, _)| *name == self.protocol)
+        }));
         let longest = self
             .members
             .values()
@@ -446,6 +455,8 @@ impl Group {
     }
 
     fn synced(&self, id: &str) -> Synced {
+        // During a rebalance, another member may be about to get the same partitions.
+        debug_assert_eq!(self.phase, Phase::Stable);
         let assignment = self.members.get(id).map(|member| member.assignment.clone());
         Synced {
             protocol_type: self.protocol_type.clone(),
@@ -482,6 +493,44 @@ impl Group {
 
     pub(super) fn is_unused(&self) -> bool {
         self.members.is_empty() && self.invited.is_empty()
+    }
+
+    /// Number of requests that wait for an answer; zero without debug assertions.
+    pub(super) fn count_waiting(&self) -> usize {
+        if !cfg!(debug_assertions) {
+            return 0;
+        }
+        let tickets = self
+            .members
+            .values()
+            .flat_map(|member| [member.joining, member.syncing]);
+        tickets.flatten().count()
+    }
+
+    /// With debug assertions, panics if the members contradict the phase, or unless each of
+    /// `requests` still waits or has one of `answers`.
+    pub(super) fn check_step(&self, requests: usize, answers: usize) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        assert_eq!(
+            self.count_waiting() + answers,
+            requests,
+            "a request gets no answer, or two"
+        );
+        assert_eq!(self.phase == Phase::Empty, self.members.is_empty());
+        let is_joining = matches!(self.phase, Phase::Joining { .. });
+        let is_assigning = matches!(self.phase, Phase::Assigning { .. });
+        for member in self.members.values() {
+            // Only the end of its phase answers a request.
+            assert!(member.joining.is_none() || is_joining);
+            assert!(member.syncing.is_none() || is_assigning);
+            // Partitions of the previous generation may belong to another member now.
+            assert!(member.assignment.is_empty() || !is_assigning);
+        }
+        if is_assigning || self.phase == Phase::Stable {
+            assert!(self.members.contains_key(&self.leader));
+        }
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
