@@ -272,6 +272,10 @@ impl LeaderState {
     }
 
     fn register(&mut self, call: RegisterCall, answer: Answer) {
+        debug_assert!(
+            self.caught_up,
+            "an earlier leader may have removed the worker"
+        );
         let now = self.now();
         let cluster = self.context.status.borrow().cluster_id;
         match registration::check_registration(call, cluster, &self.fleet, &self.leases, now) {
@@ -306,6 +310,10 @@ impl LeaderState {
     }
 
     fn on_heartbeat(&mut self, heartbeat: Heartbeat) {
+        debug_assert!(
+            self.caught_up,
+            "an earlier leader may have ended the registration"
+        );
         let now = self.now();
         self.context.metrics.heartbeats.increment(1);
         let (assignments_version, is_known) =
@@ -476,6 +484,11 @@ impl LeaderState {
                         continue;
                     }
                 };
+            // The plan in flight may replace the tasks of a worker whose lease had expired.
+            debug_assert!(
+                !self.in_flight.planning
+                    || !self.leases.remaining(heartbeat.worker, planned).is_zero()
+            );
             let lease_ms = self.context.knobs.worker_lease.as_millis();
             let lease_ms = u64::try_from(lease_ms).unwrap_or(u64::MAX);
             let context = &self.context;
@@ -549,6 +562,7 @@ impl LeaderState {
             .max(1);
         let taken: Vec<_> = self.pending_reports.drain(..count).collect();
         self.report_bytes -= taken.iter().map(|(_, bytes)| bytes).sum::<usize>();
+        debug_assert!(!self.pending_reports.is_empty() || self.report_bytes == 0);
         taken.into_iter().map(|(report, _)| report).collect()
     }
 

@@ -38,6 +38,8 @@ impl Leases {
 
     /// Records a lease that was granted to `worker` in a reply sent at `now` or earlier.
     pub(super) fn granted(&mut self, worker: WorkerId, now: Instant) {
+        // A grant never shortens the time for which the scheduler waits.
+        debug_assert!(self.remaining(worker, now) <= self.duration);
         self.until.insert(worker, now.plus(self.duration));
     }
 

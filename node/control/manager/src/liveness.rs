@@ -99,6 +99,7 @@ impl Liveness {
                 self.by_time.insert((last, *id));
             }
         }
+        debug_assert_eq!(self.by_time.len(), self.by_worker.len());
     }
 
     /// The worker repeated its valid registration. This counts as contact only once: a worker that
@@ -164,10 +165,23 @@ impl Liveness {
             contact.last = at;
             self.by_time.insert((at, worker));
         }
+        // A leftover time would mark a running worker down, and a missing one none that is dead.
+        debug_assert_eq!(self.by_time.len(), self.by_worker.len());
     }
 
     pub(super) fn ready(&self) -> Vec<WorkerId> {
         self.by_worker.keys().copied().collect()
+    }
+
+    /// Whether the registration `epoch` of `worker` had no contact for `bound` or longer.
+    pub(super) fn is_silent(
+        &self,
+        (worker, epoch): (WorkerId, Epoch),
+        now: Instant,
+        bound: Duration,
+    ) -> bool {
+        let contact = self.by_worker.get(&worker);
+        contact.is_some_and(|contact| contact.epoch == epoch && now.since(contact.last) >= bound)
     }
 
     /// Workers without contact for `bound` or longer, with their epochs.

@@ -187,6 +187,12 @@ impl ClusterView {
         if !there || !self.tasks.get(&id).is_some_and(waits) {
             return;
         }
+        debug_assert!(
+            self.tasks
+                .get(&id)
+                .is_some_and(|task| task.worker.is_none()),
+            "a task moves"
+        );
         self.tasks.assign(id, worker);
         let Some(task) = self.tasks.get_mut(&id) else {
             return;

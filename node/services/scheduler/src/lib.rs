@@ -24,6 +24,7 @@
 //! - [`mod@reconcile`]: changes that follow from desired and observed state
 //! - `rollout`: planned replacement of tasks
 //! - [`reconciler`]: which services a pass checks
+//! - `invariants`: what no plan may do, as debug assertions
 //!
 //! # A pass
 //!
@@ -117,6 +118,7 @@
 pub mod assignment_size;
 pub mod change;
 pub mod filter;
+mod invariants;
 pub mod lookup;
 pub mod model;
 pub mod place;

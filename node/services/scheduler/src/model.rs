@@ -487,6 +487,12 @@ impl Service {
             self.previous = Some(before);
         }
         self.rollout = Rollout::started(Phase::Running, now_ms);
+        // `spec_of` finds a version by its template.
+        debug_assert!(
+            self.previous
+                .as_ref()
+                .is_none_or(|previous| previous.template_version != template_version)
+        );
     }
 
     /// The specification with which this service returns to `earlier`. It keeps the number of

@@ -263,6 +263,8 @@ impl<'a> Placer<'a> {
     }
 
     fn assign(&mut self, need: &Requirements<'_>, task: &Task, worker: &Worker) {
+        // The queues of a batch must choose only what a comparison of all workers could.
+        debug_assert_eq!(need.fits(self.view, &self.usage, worker, task.slot), Ok(()));
         self.usage
             .add_assignment_bytes(worker.id, need.assignment_bytes);
         self.usage.place(task, worker.id);

@@ -22,6 +22,7 @@
 //! next state differs from that, and the services are checked again.
 
 use super::change::{Change, Plan};
+use super::invariants::{CHECKED_CHANGES_MAX, check_assignment, check_round};
 use super::model::{ClusterView, LeaderContext, Limits, Task};
 use super::place::place_tasks;
 use super::reconcile::Round;
@@ -72,9 +73,11 @@ impl Reconciler {
                     self.schedule_check(service, note.wake_ms, note.is_every_pass);
                 }
                 plan.wake_ms = self.due.values().min().copied();
+                // The leader would run one pass after the other.
+                debug_assert!(plan.wake_ms.is_none_or(|wake_ms| wake_ms > context.now_ms));
                 return plan;
             }
-            self.apply_round(&changes, context.now_ms, &mut look);
+            self.apply_round(&changes, context, &mut look);
             plan.changes.append(&mut changes);
         }
         for service in look {
@@ -120,12 +123,24 @@ impl Reconciler {
     }
 
     /// Applies the changes of a round. The affected services are checked in the next round.
-    fn apply_round(&mut self, changes: &[Change], now_ms: u64, look: &mut BTreeSet<ServiceId>) {
+    fn apply_round(
+        &mut self,
+        changes: &[Change],
+        context: &LeaderContext,
+        look: &mut BTreeSet<ServiceId>,
+    ) {
+        if cfg!(debug_assertions) {
+            check_round(&self.last_view, context, changes);
+        }
         let volumes = self.last_view.volumes.clone();
-        for change in changes {
+        for (position, change) in changes.iter().enumerate() {
+            if cfg!(debug_assertions) && changes.len() - position <= CHECKED_CHANGES_MAX {
+                // The last ones find the workers fullest.
+                check_assignment(&self.last_view, context, change);
+            }
             let task = change.task();
             look.extend(task.and_then(|id| affected_service(self.last_view.tasks.get(&id), None)));
-            self.last_view.apply(change, now_ms);
+            self.last_view.apply(change, context.now_ms);
             if let Some(id) = task {
                 note_pending(&mut self.pending, id, self.last_view.tasks.get(&id));
             }

@@ -232,6 +232,7 @@ impl<'a> Round<'a> {
         let policy = ReplacementPolicy::new(&service.current.spec);
         let mut budget = Budget::new(service, &policy, wanted);
         let moves = self.step(service, &policy, wanted);
+        let first = self.changes.len();
         if service.ramp().is_some() {
             // The old tasks stay, so the surge limits only how many new ones start at a time.
             budget.surge = budget.surge.max(moves.len() as i64);
@@ -261,6 +262,43 @@ impl<'a> Round<'a> {
                 self.replace(service, slot, version, &policy, &mut budget);
             }
         }
+        if cfg!(debug_assertions) && self.changes.len() > first {
+            self.check_budget(service, wanted, &self.changes[first..]);
+        }
+    }
+
+    /// Panics if `changes` stop more serving tasks, or add more beside them, than the update policy
+    /// allows.
+    fn check_budget(&self, service: &Service, wanted: &[Slot<'a>], changes: &[Change]) {
+        let policy = ReplacementPolicy::new(&service.current.spec);
+        let budget = Budget::new(service, &policy, wanted);
+        let (mut stopped, mut added) = (0, 0);
+        for change in changes {
+            match *change {
+                Change::SetDesired { task, .. } => {
+                    let is_bound =
+                        |task| is_drained(self.view, task) && has_placed_volume(self.view, task);
+                    let task = self.view.tasks.get(&task);
+                    stopped +=
+                        i64::from(task.is_some_and(|task| task.is_available() && !is_bound(task)));
+                }
+                Change::Create { slot, .. } => {
+                    let place = wanted.binary_search_by_key(&slot, |slot| slot.number);
+                    added +=
+                        i64::from(place.is_ok_and(|place| wanted[place].count_occupying() > 0));
+                }
+                _ => {}
+            }
+        }
+        assert!(stopped <= budget.spare.max(0), "too few tasks would serve");
+        assert!(
+            stopped == 0 || !policy.start_first,
+            "a task stops before its replacement"
+        );
+        assert!(
+            added <= budget.surge.max(0) || service.ramp().is_some(),
+            "too many tasks"
+        );
     }
 
     /// Moves one copy for a better spread, if the service is rebalancing, nothing else is in
@@ -353,6 +391,11 @@ impl<'a> Round<'a> {
                     self.skip_ramp(service);
                 }
             } else if !several && service.rollout.is_moving() {
+                // A completed version becomes the target of rollbacks.
+                debug_assert!(wanted.iter().all(|slot| {
+                    self.is_absent(service, slot)
+                        || slot.live().all(|task| task.version == template_version)
+                }));
                 self.complete(service);
             }
             return Vec::new();

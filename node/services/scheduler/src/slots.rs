@@ -203,6 +203,9 @@ pub(super) fn wanted<'a>(
         Mode::Replicated => replicated(service, slots, in_use),
         Mode::Global => global(view, service, in_use),
     };
+    let spec = &service.current.spec;
+    debug_assert!(spec.mode == Mode::Global || wanted.len() == spec.replicas as usize);
+    debug_assert!(wanted.is_sorted_by(|a, b| a.number < b.number));
     let surplus = surplus.into_iter().flat_map(|slot| slot.tasks);
     (
         wanted,
@@ -293,6 +296,7 @@ fn take_surplus<'a>(slots: &mut Vec<Slot<'a>>, count: usize) -> Vec<Slot<'a>> {
         };
         surplus.extend(all[place].take());
     }
+    debug_assert_eq!(surplus.len(), count);
     slots.extend(all.into_iter().flatten());
     surplus
 }

@@ -14,6 +14,7 @@ use service::spec::RestartCondition;
 impl Task {
     /// Handles the result of the preparation.
     pub(super) fn prepared(&mut self, result: Result<Listening, ExecutorError>, now_ms: u64) {
+        assert_eq!(self.phase, Phase::Preparing);
         let policy = self.assignment.spec.restart;
         match result {
             Ok(Listening { ports, container }) => {
@@ -38,12 +39,21 @@ impl Task {
     /// Starts the next attempt, if the task has a permit.
     pub(super) fn launch(&mut self, now_ms: u64, timing: &Timing, effects: &mut Vec<Effect>) {
         assert!(!self.must_stop(), "nothing starts once the task must stop");
+        assert!(
+            matches!(self.phase, Phase::Waiting { .. }),
+            "the previous attempt has not ended"
+        );
         if self.lease_stop_ms(timing) <= now_ms {
             return self.set_message(match self.assignment.spec.lease {
                 true => "waiting for a lease from the managers",
                 false => "waiting for the end of an earlier process",
             });
         }
+        let may_repeat = self.assignment.spec.restart.condition != RestartCondition::Never;
+        debug_assert!(
+            self.attempts == 0 || may_repeat,
+            "it restarts against its policy"
+        );
         self.attempts = self.attempts.saturating_add(1);
         self.message.clear();
         self.phase = Phase::Launching;
@@ -85,6 +95,7 @@ impl Task {
 
     /// The process of the newest attempt runs.
     fn up(&mut self, handle: ProcessHandle, now_ms: u64) {
+        assert_eq!(self.phase, Phase::Launching);
         self.phase = Phase::Running {
             handle,
             since_ms: now_ms,
@@ -122,6 +133,11 @@ impl Task {
         timing: &Timing,
         effects: &mut Vec<Effect>,
     ) {
+        // A second stop would forget the handle of the process, and never kill it.
+        assert!(matches!(
+            self.phase,
+            Phase::Launching | Phase::Running { .. }
+        ));
         // Proxies on other workers may still send connections to the task.
         let drain_ms = match cause {
             StopCause::Requested if self.is_serving() && !self.assignment.ports.is_empty() => {
@@ -267,6 +283,7 @@ impl Task {
     /// An attempt ended by itself or because of its health: starts another one after a delay, or
     /// ends the task.
     fn attempt_ended(&mut self, failed: bool, since_ms: Option<u64>, why: &str, now_ms: u64) {
+        assert!(self.may_have_process(), "an attempt ends twice");
         let policy = self.assignment.spec.restart;
         let ran_ms = since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
         if since_ms.is_some() && ran_ms >= policy.window_ms {
@@ -284,6 +301,11 @@ impl Task {
             let restarts = self.recent_failures;
             return self.end(State::Failed, &format!("{why}; restarted {restarts} times"));
         };
+        assert!(
+            failed || policy.condition == RestartCondition::Always,
+            "a job that is done restarts"
+        );
+        assert!(policy.attempts_max == 0 || self.recent_failures < policy.attempts_max);
         self.recent_failures = self.recent_failures.saturating_add(1);
         self.is_restarting = true;
         self.set_message(why);

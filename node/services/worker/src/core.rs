@@ -200,6 +200,7 @@ impl Worker {
     pub fn step(&mut self, input: Input, now_ms: u64) -> Vec<Effect> {
         let now_ms = now_ms.max(self.saved.time_ms);
         self.saved.time_ms = now_ms;
+        let before = (self.saved.epoch, self.saved.assignments_version);
         let mut effects = Vec::new();
         match input {
             Input::Tick => {}
@@ -277,7 +278,34 @@ impl Worker {
             }
         }
         self.do_due(now_ms, &mut effects);
+        // Older assignments could start a task that another worker has taken over.
+        assert!(before <= (self.saved.epoch, self.saved.assignments_version));
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
         in_order(effects)
+    }
+
+    /// Panics if the state could not be read from the disk, or if a permit exceeds the lease.
+    fn check_invariants(&self) {
+        assert!(self.saved.is_consistent());
+        for task in self.tasks().filter(|task| task.assignment().spec.lease) {
+            assert!(task.permit_until_ms() <= self.lease.until_ms());
+        }
+    }
+
+    /// Panics if another task may write to a volume of the task `id`, whose process is to start.
+    fn check_only_writer(&self, id: TaskId) {
+        for volume in self.task(id).into_iter().flat_map(volumes) {
+            let others = self.tasks().filter(|task| task.assignment().task != id);
+            let mut used = others
+                .filter(|task| task.may_have_process())
+                .flat_map(volumes);
+            assert!(
+                used.all(|used| used != volume),
+                "volume {volume} gets a second writer"
+            );
+        }
     }
 
     /// Sends the registration, with all tasks.
@@ -337,6 +365,7 @@ impl Worker {
             worker,
             ..identity
         };
+        assert_eq!(self.saved.epoch, epoch);
         self.process_restarted = false;
         self.connection = ConnectionState::Registered;
         self.heartbeat_at_ms = now_ms;
@@ -509,10 +538,15 @@ impl Worker {
             return;
         };
         for effect in task.step(input, now_ms, &self.timing) {
+            if matches!(effect, task_types::Effect::Start { .. }) {
+                self.check_only_writer(id);
+            }
             match effect {
                 task_types::Effect::Persist => effects.push(Effect::Persist),
                 task_types::Effect::Report(observation) => self.report(id, observation, effects),
                 task_types::Effect::Remove => {
+                    // Nobody would stop its process any more.
+                    assert!(!self.task(id).is_some_and(Task::may_have_process));
                     self.saved.tasks.remove(&id);
                     effects.push(Effect::Persist);
                     effects.push(Effect::Remove(id));
@@ -558,5 +592,18 @@ fn volumes(task: &Task) -> impl Iterator<Item = &str> {
 fn in_order(mut effects: Vec<Effect>) -> Vec<Effect> {
     effects.sort_by_key(Effect::order);
     effects.dedup_by(|a, b| *a == Effect::Persist && *b == Effect::Persist);
+    // After a crash, the worker must know each process and each report that exists outside of it.
+    let must_wait = |effect: &Effect| {
+        matches!(
+            effect,
+            Effect::Report(_)
+                | Effect::Remove(_)
+                | Effect::Task(_, task_types::Effect::Start { .. })
+        )
+    };
+    let mut early = effects
+        .iter()
+        .take_while(|effect| **effect != Effect::Persist);
+    debug_assert!(!early.any(must_wait));
     effects
 }

@@ -29,6 +29,12 @@ impl Lease {
 
     /// Records a heartbeat that is about to be sent, and returns its number.
     pub(super) fn sending(&mut self, now_ms: u64) -> u64 {
+        // A lease counts from this time, so the clock must be monotonic.
+        assert!(
+            self.in_flight
+                .back()
+                .is_none_or(|(_, sent_ms)| *sent_ms <= now_ms)
+        );
         self.number += 1;
         self.in_flight.push_back((self.number, now_ms));
         if self.in_flight.len() > IN_FLIGHT_LEN_MAX {

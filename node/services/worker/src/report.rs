@@ -28,6 +28,13 @@ impl Reports {
             task,
             observation,
         };
+        // Managers acknowledge a number with all lower ones.
+        assert!(
+            self.waiting
+                .keys()
+                .next_back()
+                .is_none_or(|last| *last < report.number)
+        );
         self.waiting.insert(report.number, report.clone());
         report
     }

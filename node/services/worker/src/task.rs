@@ -275,6 +275,7 @@ impl Task {
         self.take(input, now_ms, timing, &mut effects);
         self.act(now_ms, timing, &mut effects);
         let after = self.observation();
+        self.check_step(&before, now_ms, timing);
         let has_changed = before != after;
         if has_changed {
             effects.push(Effect::Report(after));
@@ -286,6 +287,38 @@ impl Task {
         }
         effects.sort_by_key(Effect::order);
         effects
+    }
+
+    /// Panics if a step has left something undone that is due, or has gone back from `before`.
+    fn check_step(&self, before: &Observation, now_ms: u64, timing: &Timing) {
+        // The next start of the worker would take its file for damaged.
+        assert!(self.is_consistent());
+        assert!(before.state == self.state || before.state.may_become(self.state));
+        // The number identifies a process, also after a restart of the worker.
+        assert!((before.attempts..=before.attempts.saturating_add(1)).contains(&self.attempts));
+        assert!(!before.state.is_end() || before.attempts == self.attempts);
+        if self.must_stop() {
+            assert!(matches!(self.phase, Phase::Stopping { .. } | Phase::Done));
+        }
+        match &self.phase {
+            Phase::Launching | Phase::Running { .. } => {
+                assert!(
+                    now_ms < self.lease_stop_ms(timing),
+                    "it runs without a permit"
+                );
+            }
+            Phase::Stopping {
+                handle: Some(_),
+                killed: false,
+                ..
+            } => {
+                assert!(
+                    now_ms < self.lease_kill_ms(timing),
+                    "it outlives its permit"
+                );
+            }
+            _ => {}
+        }
     }
 
     /// When the task must be stepped next, if time alone can change anything.

@@ -28,6 +28,8 @@ impl LeaderState {
 
     /// Starts a reconciler pass.
     pub(super) fn start_pass(&mut self, now: Instant) -> Job {
+        // A plan from an older state, or beside another plan, could give a slot two tasks.
+        debug_assert!(self.caught_up && !self.in_flight.planning);
         let leader_context = LeaderContext {
             now_ms: self.time_ms(now),
             clock_stable_since_ms: self.clock_stable_since_ms,
@@ -35,6 +37,15 @@ impl LeaderState {
             limits: Limits::default(),
             reported_ms: Some(self.liveness.reported_ms()),
         };
+        // The scheduler never takes a lease for expired before this leader does.
+        debug_assert!(self.fleet.view.workers.keys().all(|worker| {
+            leader_context.leases.remaining_ms(*worker) > 0
+                || self.leases.remaining(*worker, now).is_zero()
+        }));
+        debug_assert!(
+            leader_context.now_ms >= self.fleet.newest_ms(),
+            "time stamps go back"
+        );
         self.planned_at = now;
         self.in_flight.planning = true;
         let reconciler = std::mem::take(&mut self.reconciler);
