@@ -23,9 +23,9 @@ use std::path::Path;
 
 /// Folder with the crates of the node.
 const CRATES: &str = "node";
-/// Crates that are not reported: scenarios need not reach the command line and the load generators,
-/// and the edges of `raft-proto` are not counted (`sim/launch/count-edges`).
-const EXCLUDED: [&str; 2] = ["cli", "raft-proto"];
+/// Crates that are not reported: scenarios need not reach the command line, its procedures and the
+/// load generators, and the edges of `raft-proto` are not counted (`sim/launch/count-edges`).
+const EXCLUDED: [&str; 4] = ["bench", "cli", "operator", "raft-proto"];
 /// Symbol of the callback.
 const CALLBACK: &str = "__sanitizer_cov_trace_pc";
 /// Length of a call instruction: one byte for the opcode, four for the distance from its end.

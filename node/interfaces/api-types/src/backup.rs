@@ -37,9 +37,8 @@ pub struct BackupSnapshot {
     /// Keys of the cluster by name, encrypted for the recovery key, base64.
     pub sealed: BTreeMap<String, String>,
     /// The partitions of all topics, and the one of the committed offsets. The snapshot does not
-    /// contain their records. Absent from versions that do not hand them out.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub partitions: Option<Vec<BackupPartition>>,
+    /// contain their records.
+    pub partitions: Vec<BackupPartition>,
 }
 
 /// A partition that a backup can copy.

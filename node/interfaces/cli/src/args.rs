@@ -1,10 +1,10 @@
 //! The command line: `seaworthy NOUN VERB`, with the same global flags for every command.
 //!
-//! The environment is not read here (a library has none): [`crate::remote`] and
+//! The environment is not read here (a library has none): [`client::remote`] and
 //! [`output_format`] read the map in [`crate::Context`]. The help width is fixed, so that help
 //! reads the same on every terminal and in golden tests.
 
-use crate::exit::Error;
+use crate::Error;
 use crate::{
     access, backups, bench, cluster, daemons, keys, secret, services, sites, stacks, topics,
     traffic, workers,

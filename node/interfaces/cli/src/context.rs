@@ -1,9 +1,10 @@
 //! The context of a command: runtime, output streams, environment variables, files, and the host.
 
+use crate::Error;
 use crate::args::Output;
-use crate::backups::FetchedBackup;
-use crate::exit::{Error, Exit};
+use crate::exit::Exit;
 use ::backup::Storage;
+use backup::fetched::FetchedBackup;
 use base::config::{Config, TokenText};
 use rt::net::BoxFuture;
 use rt::{Env, Images, TaskGroup};
@@ -70,7 +71,7 @@ pub enum HostCommand {
         output: Output,
     },
     /// Start a copy of a standby in isolation, and check it.
-    SiteDrill(Box<crate::sites::drill::CopyDrill>),
+    SiteDrill(Box<operator::sites::drill::CopyDrill>),
     /// Compare data directories after the loss of a majority, and create a cluster from the best.
     Recover {
         config: Box<Config>,
@@ -252,6 +253,11 @@ impl Context {
     pub fn err(&self, text: &str) {
         let mut err = lock(&self.err);
         drop(err.write_all(text.as_bytes()).and_then(|()| err.flush()));
+    }
+
+    /// Writes a line to standard error.
+    pub(crate) fn note(&self, line: &str) {
+        self.err(&format!("{line}\n"));
     }
 
     /// Prints `answer` in the format `output`.

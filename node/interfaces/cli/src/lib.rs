@@ -1,7 +1,7 @@
 //! The command line as a library: the program and the simulator run the same commands.
 //!
 //! Reading order: [`run`], the entry point; [`args`], the nouns and the global flags; [`context`],
-//! the context of a command; [`exit`], exit codes; [`remote`], requests to a cluster. Then one
+//! the context of a command; [`exit`], exit codes; `connect`, the choice of a cluster. Then one
 //! folder for each noun (`keys`, `services`, `topics`, `cluster`, ...), with its arguments in
 //! `args.rs` and its commands beside them.
 //!
@@ -16,12 +16,12 @@ pub mod args;
 pub mod backups;
 pub mod bench;
 pub mod cluster;
+mod connect;
 pub mod context;
 pub mod daemons;
 pub mod exit;
 pub mod keys;
 mod man;
-pub mod remote;
 pub mod secret;
 pub mod services;
 pub mod sites;
@@ -44,8 +44,9 @@ pub(crate) mod test_terminal;
 #[cfg(test)]
 mod tests;
 
+pub use client::remote::Error;
 pub use context::{Context, Host, HostCommand};
-pub use exit::{Error, Exit};
+pub use exit::Exit;
 
 use args::{Cli, Command, Debug, Output};
 use clap::{CommandFactory, Parser};
@@ -91,7 +92,7 @@ fn print_clap_message(error: &clap::Error, context: &Context) -> Exit {
     }
     match context.out(&text) {
         Ok(()) => Exit::Ok,
-        Err(error) => error.exit(),
+        Err(error) => Exit::of(&error),
     }
 }
 
@@ -102,7 +103,7 @@ fn print_error(error: &Error, output: Output, context: &Context) -> Exit {
         (_, Output::Json) => context.err(&format!("{}\n", error.json())),
         (_, Output::Table) => context.err(&format!("{}\n", printable(&error.to_string()))),
     }
-    error.exit()
+    Exit::of(error)
 }
 
 /// Escapes what could change the terminal: a message may come from a stranger's worker.
@@ -115,7 +116,7 @@ fn printable(text: &str) -> String {
 }
 
 async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, Error> {
-    let remote = || remote::Remote::new(&cli.global, context);
+    let remote = || connect::connect(&cli.global, context);
     match cli.command {
         Command::Kv(command) => keys::run(command, &remote()?, output, context).await,
         Command::Lease(command) => keys::lease::run(command, &remote()?, output, context).await,
@@ -147,7 +148,7 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         Command::Events(options) => {
             services::events::run(&options, &remote()?, output, context).await
         }
-        Command::Bench(options) => bench(&options, &remote()?, output, context).await,
+        Command::Bench(options) => bench::run(options, &remote()?, output, context).await,
         Command::Config(command) => daemons::config::run(command, output, context).await,
         Command::Worker(command) => daemons::worker::run(command, context).await,
         Command::Server(settings) => daemons::config::serve(&settings, context).await,
@@ -160,26 +161,6 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         }
         Command::Version => version(output, context),
     }
-}
-
-async fn bench(
-    options: &bench::args::Bench,
-    remote: &remote::Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
-    let (json, text) = match &options.verb {
-        Some(bench::args::BenchVerb::Fleet(options)) => {
-            let report = crate::bench::fleet::run(options, remote, context).await?;
-            (report.json(), report.text())
-        }
-        None => {
-            let report = crate::bench::run(options, remote, context).await?;
-            (report.json(), report.text())
-        }
-    };
-    context.print(output, &CommandOutput { json, text })?;
-    Ok(Exit::Ok)
 }
 
 fn completion(shell: clap_complete::Shell, context: &Context) -> Result<Exit, Error> {

@@ -1,8 +1,8 @@
 //! The client library: typed requests over HTTP/1.1. Used by the command line and by workloads.
 //!
 //! Reading order: [`Client`], here; `leader_discovery`, leader discovery while a node does not
-//! respond; `calls`, the typed methods; [`watch`], the event stream. The connection pool and the
-//! retry policy are in [`http_client`].
+//! respond; `calls`, the typed methods; [`watch`], the event stream; [`remote`], the client as
+//! commands use it. The connection pool and the retry policy are in [`http_client`].
 //!
 //! Rules:
 //! - A call returns the node's response, or an [`Error`] that says whether a write may have been
@@ -21,6 +21,7 @@
 
 mod calls;
 mod leader_discovery;
+pub mod remote;
 pub mod watch;
 
 #[cfg(test)]

@@ -8,15 +8,17 @@
 //! Reading order: [`manifest`], the format; [`file`](mod@file), a backup on the local disk;
 //! [`storage`], where backups are kept; [`archive`], storing, listing, fetching and removing them;
 //! [`log`](mod@log), the entries after a backup; [`topics`], the records of partitions;
-//! [`seed`], its keys for a standby site.
+//! [`seed`], its keys for a standby site; [`fetched`], what a restore starts from.
 //!
-//! This crate talks to no cluster: `cli::backup` gets the snapshot from a manager, and
+//! This crate talks to no cluster: `operator::backups` gets the snapshot from a manager, and
 //! `replica::restore` creates a cluster from it.
 
 pub mod archive;
+pub mod fetched;
 pub mod file;
 pub mod log;
 pub mod manifest;
+pub mod private_dir;
 pub mod seed;
 pub mod storage;
 #[cfg(test)]

@@ -2,9 +2,9 @@
 //! of a real cluster.
 #![expect(clippy::disallowed_types, reason = "the program holds a lock file")]
 
+use backup::fetched::FetchedBackup;
 use base::config::Config;
 use cli::Error;
-use cli::backups::FetchedBackup;
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Env, Net, Stream};
 use std::fs::{self, File};

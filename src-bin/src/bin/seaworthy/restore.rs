@@ -5,13 +5,13 @@
 //! environment and their [`Printer`] from the caller.
 
 use crate::restore_topics;
+use backup::fetched::FetchedBackup;
 use backup::log::decode_entries;
 use base::config::Config;
 use base::knobs::Knobs;
 use base::types::{Index, Term};
 use broker::restore::{PartitionLoss, RestoredPartition, Restorer};
 use cli::args::Output;
-use cli::backups::FetchedBackup;
 use cli::backups::loss::Loss;
 use cli::cluster::args::Recover;
 use cli::{Error, Exit, table};

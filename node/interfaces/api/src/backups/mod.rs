@@ -84,7 +84,7 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<Reply<BackupSnapshot>, 
         sealed: (sealed.iter())
             .map(|(name, sealed)| (name.clone(), sealed.as_str().to_owned()))
             .collect(),
-        partitions: Some(crate::backups::topics::partitions(&call, &fleet.streams)),
+        partitions: topics::partitions(&call, &fleet.streams),
     })
 }
 

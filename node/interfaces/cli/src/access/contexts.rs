@@ -3,10 +3,11 @@
 //!
 //! The contexts are in one file, which only the user can read because it has API keys.
 
+use crate::Error;
 use crate::access::args::Contexts as Verb;
 use crate::args::{ENDPOINTS, Global, Output};
 use crate::context::{CommandOutput, Context, HostCommand};
-use crate::exit::{Error, Exit};
+use crate::exit::Exit;
 use crate::table;
 use base::config::TokenText;
 use serde::{Deserialize, Serialize};

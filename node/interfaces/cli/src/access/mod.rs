@@ -6,11 +6,11 @@ pub mod args;
 pub(crate) mod contexts;
 pub(crate) mod token;
 
+use crate::Error;
 use crate::access::args::Key;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context, HostCommand};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::spec_flags::to_millis;
 use crate::table;
 use api_types::Call;
@@ -24,6 +24,7 @@ use api_types::operations::{
 };
 use api_types::params::API_KEY;
 use base::config::TokenText;
+use client::remote::Remote;
 use fleet::access::AuthMode;
 use identity::{
     Credentials, Grants, PrivateKey, SigningRequest, Subject, admin_key, credentials_file, request,

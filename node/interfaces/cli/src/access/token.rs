@@ -1,15 +1,15 @@
 //! `cluster token`: creates, lists and revokes join tokens for workers and managers.
 
+use crate::Error;
 use crate::access::args::Token;
 use crate::context::{CommandOutput, Context};
-use crate::exit::Error;
-use crate::remote::Remote;
 use crate::services::spec_flags::to_millis;
 use crate::table;
 use api_types::Call;
 use api_types::operations::{CreateToken, ListTokens, RevokeToken};
 use api_types::params::TOKEN;
 use api_types::tokens::TokenRequest;
+use client::remote::Remote;
 use fleet::TokenRole;
 use serde_json::Value;
 

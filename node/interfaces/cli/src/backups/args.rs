@@ -4,6 +4,7 @@ use crate::args::nonzero_duration;
 use crate::services::spec_flags::to_millis;
 use base::types::ClusterId;
 use clap::{Args, Subcommand};
+use operator::backups::topics::TopicChoice;
 use std::time::Duration;
 
 const CREATE_HELP: &str = "\
@@ -75,7 +76,7 @@ pub enum Backup {
         #[arg(long)]
         without_secrets: bool,
         #[command(flatten)]
-        topics: TopicChoice,
+        topics: TopicFlags,
     },
     /// Store the log next to the backups, so that a restore loses only seconds
     #[command(after_help = ARCHIVE_HELP)]
@@ -92,7 +93,7 @@ pub enum Backup {
         #[arg(long)]
         without_secrets: bool,
         #[command(flatten)]
-        topics: TopicChoice,
+        topics: TopicFlags,
     },
     /// List backups
     #[command(visible_alias = "list")]
@@ -130,7 +131,7 @@ pub enum Backup {
         #[arg(long, value_name = "TIME", value_parser = utc)]
         to_time: Option<u64>,
         #[command(flatten)]
-        topics: TopicChoice,
+        topics: TopicFlags,
     },
     /// Restore a backup to a temporary cluster on this machine, check it, and report how long that
     /// took and how much would be lost; exit code 7 if the check fails
@@ -142,7 +143,7 @@ pub enum Backup {
         #[command(flatten)]
         key: KeySource,
         #[command(flatten)]
-        topics: TopicChoice,
+        topics: TopicFlags,
     },
     /// Create the recovery key, which opens the secrets in backups, and show it once
     Key {
@@ -175,7 +176,7 @@ pub struct StorageArgs {
 
 /// The topics whose records are copied. Others are empty after a restore.
 #[derive(Clone, Debug, Args)]
-pub struct TopicChoice {
+pub struct TopicFlags {
     /// Only the records of this topic; repeat for several [default: all topics]
     #[arg(long = "topic", value_name = "NAME")]
     pub topics: Vec<String>,
@@ -197,4 +198,14 @@ pub struct KeySource {
     /// Continue without the recovery key: the values of all secrets are lost
     #[arg(long)]
     pub without_secrets: bool,
+}
+
+impl From<TopicFlags> for TopicChoice {
+    fn from(flags: TopicFlags) -> Self {
+        TopicChoice {
+            topics: flags.topics,
+            excluded: flags.excluded,
+            without_topics: flags.without_topics,
+        }
+    }
 }

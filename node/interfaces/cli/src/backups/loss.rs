@@ -1,7 +1,7 @@
 //! What a restore loses, in entries and in time.
 
-use crate::backups::FetchedBackup;
 use crate::table;
+use backup::fetched::FetchedBackup;
 use backup::manifest::Manifest;
 use serde_json::{Value, json};
 

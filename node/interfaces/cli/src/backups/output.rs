@@ -1,31 +1,75 @@
-//! What `backup ls` and `backup verify` print.
+//! What the commands of `backup` print.
 
-use crate::backups::topics as backup_topics;
 use crate::context::CommandOutput;
 use crate::exit::Exit;
 use crate::table;
 use backup::Manifest;
 use backup::archive::ListedBackup;
-use backup::log::{LogPart, VerifiedLog, after};
+use backup::log::{LogPart, after};
+use fleet::streams::OFFSETS;
+use operator::backups::Created;
+use operator::backups::adopt::Adoption;
+use operator::backups::archive::Archived;
+use operator::backups::fetch::Verified;
+use operator::backups::topics::names;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The result for a backup with an intact snapshot. `damaged` describes its damaged partitions.
-pub(crate) fn verified(
-    (manifest, bytes): (&Manifest, u64),
-    damaged: &[String],
-    log: &VerifiedLog,
-) -> (Exit, CommandOutput) {
+pub(crate) fn created(created: &Created) -> CommandOutput {
+    let Created {
+        manifest,
+        object,
+        removed,
+    } = created;
+    let rows = [
+        ("backup", object.name.clone()),
+        ("cluster", manifest.cluster.to_string()),
+        ("last entry", manifest.index.to_string()),
+        ("taken on", manifest.node.clone()),
+        ("size", table::size(object.bytes)),
+        ("keys", keys_of(manifest)),
+        ("topics", topics_of(manifest)),
+        ("removed", removed.len().to_string()),
+    ];
+    let mut text = table::pairs(&rows) + "the stored backup was read back and is intact\n";
+    let left_out = manifest.topics.iter().flat_map(|topics| &topics.left_out);
+    let left_out: Vec<&str> = left_out.map(String::as_str).collect();
+    if !left_out.is_empty() {
+        text += &format!(
+            "not in the backup: the records of {}\n",
+            left_out.join(", ")
+        );
+    }
+    text += &transactions_warning(manifest);
+    let mut json = to_json(manifest, object.bytes);
+    json["removed"] = json!(removed);
+    CommandOutput { json, text }
+}
+
+pub(crate) fn verified(verified: &Verified) -> (Exit, CommandOutput) {
+    let (manifest, bytes, damaged, log) = match verified {
+        Verified::Readable {
+            manifest,
+            bytes,
+            damaged,
+            log,
+        } => (manifest, *bytes, damaged, log),
+        Verified::Unreadable { name, error } => {
+            let json = json!({ "name": name, "damaged": error.to_string() });
+            let text = format!("{error}\n");
+            return (Exit::CheckFailed, CommandOutput { json, text });
+        }
+    };
     let (name, index) = (manifest.object_name(), manifest.index);
     let mut json = to_json(manifest, bytes);
     let mut text = if damaged.is_empty() {
-        let topics = backup_topics::summary(manifest);
+        let topics = topics_of(manifest);
         format!("backup {name} is intact: entry {index}, topics: {topics}\n")
     } else {
         json["damaged"] = json!(damaged.join("; "));
         damaged.join("\n") + "\n"
     };
-    text += &backup_topics::transactions_warning(manifest);
+    text += &transactions_warning(manifest);
     let damaged_parts: Vec<String> = log.damaged.iter().map(ToString::to_string).collect();
     for why in &damaged_parts {
         text += &format!("archived log: {why}\n");
@@ -66,7 +110,7 @@ pub(crate) fn listing(listed: &[ListedBackup], log: &[LogPart]) -> CommandOutput
                 table::time(manifest.time_ms),
                 manifest.index.to_string(),
                 size,
-                backup_topics::summary(manifest),
+                topics_of(manifest),
                 keys_of(manifest),
                 manifest.tag.clone().unwrap_or_else(|| "-".to_owned()),
             ],
@@ -120,7 +164,7 @@ pub(crate) fn listing(listed: &[ListedBackup], log: &[LogPart]) -> CommandOutput
     }
 }
 
-pub(crate) fn to_json(manifest: &Manifest, bytes: u64) -> Value {
+fn to_json(manifest: &Manifest, bytes: u64) -> Value {
     let mut json = serde_json::to_value(manifest).unwrap_or_default();
     json["name"] = json!(manifest.object_name());
     json["bytes"] = json!(bytes);
@@ -128,10 +172,110 @@ pub(crate) fn to_json(manifest: &Manifest, bytes: u64) -> Value {
 }
 
 /// Whether the backup contains the key of the secrets.
-pub(crate) fn keys_of(manifest: &Manifest) -> String {
+fn keys_of(manifest: &Manifest) -> String {
     let text = match manifest.sealed.is_empty() {
         true => "no key",
         false => "sealed",
     };
     text.to_owned()
+}
+
+/// A line that names the topics whose transactions a restore may have in part; empty if none.
+fn transactions_warning(manifest: &Manifest) -> String {
+    let all = manifest.topics.iter().flat_map(|topics| &topics.partitions);
+    let later = all.filter(|one| one.has_later_commits);
+    let names: BTreeSet<&str> = later.map(|one| &*one.topic).collect();
+    if names.is_empty() {
+        return String::new();
+    }
+    format!(
+        "WARNING: transactions that wrote to {} during the backup may be in it only in part; \
+         to avoid that, stop their producers and create another one\n",
+        Vec::from_iter(names).join(", ")
+    )
+}
+
+/// The number of topics in a backup, and their size.
+fn topics_of(manifest: &Manifest) -> String {
+    let Some(topics) = &manifest.topics else {
+        return "none".to_owned();
+    };
+    let bytes = topics.partitions.iter().map(|one| one.bytes).sum();
+    let text = format!(
+        "{} ({})",
+        names(&topics.partitions).len(),
+        table::size(bytes)
+    );
+    match topics
+        .left_out
+        .iter()
+        .filter(|name| *name != OFFSETS)
+        .count()
+    {
+        0 => text,
+        count => format!("{text}, {count} left out"),
+    }
+}
+
+pub(crate) fn adoption(adoption: &Adoption, yes: bool) -> CommandOutput {
+    let Adoption {
+        is_adopted,
+        workers,
+        rows,
+        silent,
+        unused,
+    } = adoption;
+    let listed = rows.iter().map(|row| {
+        vec![
+            row.worker.clone(),
+            row.service.clone(),
+            row.task.to_string(),
+            row.outcome.word().to_owned(),
+        ]
+    });
+    let mut text = match rows.is_empty() {
+        true if silent.len() == *workers => "no worker responds\n".to_owned(),
+        true => "the workers that respond have no tasks\n".to_owned(),
+        false => table::table(&["worker", "service", "task", "then"], listed),
+    };
+    for (worker, why) in silent {
+        text += &format!(
+            "worker {worker} does not respond ({why}): its tasks are replaced if it does not register in time after the adoption\n"
+        );
+    }
+    for (worker, dir) in unused {
+        text += &format!(
+            "worker {worker} keeps volumes/{dir}, but this cluster does not know it: the volume starts empty (docs/operate/backup.md says how to use the old files)\n"
+        );
+    }
+    if yes {
+        text += "workers of the old cluster may register now; see: seaworthy node ls\n";
+    } else if !is_adopted {
+        text += "nothing was changed; to accept the workers, add --yes\n";
+    }
+    let tasks = rows.iter().map(|row| {
+        json!({ "worker": row.worker, "service": row.service, "task": row.task, "then": row.outcome.word() })
+    });
+    let unused = unused.iter();
+    let unused = unused.map(|(worker, dir)| json!({ "worker": worker, "dir": dir }));
+    let silent = silent.iter().map(|(worker, _)| worker);
+    let json = json!({
+        "adopted": is_adopted,
+        "tasks": tasks.collect::<Vec<Value>>(),
+        "unused_volumes": unused.collect::<Vec<Value>>(),
+        "no_response": silent.collect::<Vec<_>>(),
+    });
+    CommandOutput { json, text }
+}
+
+pub(crate) fn archived(archived: &Archived) -> CommandOutput {
+    let Archived {
+        cluster,
+        last,
+        stored,
+    } = archived;
+    CommandOutput {
+        json: json!({ "cluster": cluster, "last_entry": last, "stored": stored }),
+        text: format!("{stored} entries stored; the log is archived up to entry {last}\n"),
+    }
 }

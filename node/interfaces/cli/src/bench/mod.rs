@@ -1,114 +1,102 @@
-//! A load generator with a closed loop (each client waits for its response) and an open loop
-//! (requests have due times).
-//!
-//! Reading order: [`plan`], what to send and when; `wire`, the bytes of requests and responses;
-//! `client`, the loop of one connection; [`report`], the results; `cost`, resources used by the
-//! cluster. [`fleet`] is a separate benchmark of workers and services.
-//!
-//! In the open loop, latency is measured from the time at which a request was due, so that a stall
-//! of the cluster affects every request that was due during it (no coordinated omission). Requests
-//! that were due but never sent are counted with their waiting time. The generator shares its
-//! machine with the cluster that it measures, so it is cheap: a request is one buffer that is
-//! patched in place and sent with one write, a response is reduced to its status and length.
+//! `bench`: runs the load generators of the crate `bench`.
 
 pub mod args;
 
-mod client;
-mod cost;
-pub mod fleet;
-pub mod plan;
-pub mod report;
+#[cfg(test)]
+mod fleet_tests;
 #[cfg(test)]
 mod tests;
-mod wire;
 
-use crate::bench::args::{Bench, Op};
-use crate::cluster::leader_of;
-use crate::remote::{Remote, address};
-use crate::{Context, Error};
-use base::error;
-use client::{Client, Shared};
-use cost::Costs;
-use plan::Plan;
-use report::{Report, Tally};
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
-use tokio::sync::mpsc;
+use crate::args::Output;
+use crate::context::{CommandOutput, Context};
+use crate::{Error, Exit, table};
+use args::{Bench, BenchFleet, BenchVerb, Op};
+use bench::workers;
+use client::remote::Remote;
 
-/// Runs the benchmark against the cluster `remote`.
-pub async fn run(options: &Bench, remote: &Remote, context: &Context) -> Result<Report, Error> {
-    let (targets, nodes) = targets(options, remote).await?;
-    if options.op != Op::Put {
-        // Reads of missing keys would measure something else.
-        let fill = run_clients(options, &targets, context, Plan::fill(options, remote)).await;
-        check_fill(&fill)?;
-    }
-    let plan = Plan::measure(options, remote);
-    let window = plan.window;
-    let costs = async {
-        context.env.clock.sleep_until(window.measure_from).await;
-        let before = Costs::read(remote, &nodes).await;
-        context.env.clock.sleep_until(window.end).await;
-        Costs::read(remote, &nodes).await.since(&before)
+/// JSON fields of a row, and the headings of their columns.
+const COLUMNS: [(&str, &str); 9] = [
+    ("what", "what"),
+    ("count", "count"),
+    ("seconds", "seconds"),
+    ("per_s", "per second"),
+    ("p50_ms", "p50 ms"),
+    ("p99_ms", "p99 ms"),
+    ("max_ms", "max ms"),
+    ("errors", "errors"),
+    ("cpu_seconds", "node CPU s"),
+];
+
+pub(crate) async fn run(
+    command: Bench,
+    remote: &Remote,
+    output: Output,
+    context: &Context,
+) -> Result<Exit, Error> {
+    let answer = match command.verb {
+        Some(BenchVerb::Fleet(flags)) => fleet(flags, remote, context).await?,
+        None => keys(command, remote, context).await?,
     };
-    let (tally, costs) = futures::join!(run_clients(options, &targets, context, plan), costs);
-    Ok(Report::new(options, &tally, &costs))
+    context.print(output, &answer)?;
+    Ok(Exit::Ok)
 }
 
-/// The addresses that clients use, and the addresses of all nodes.
-async fn targets(options: &Bench, remote: &Remote) -> Result<(Vec<String>, Vec<String>), Error> {
-    let (cluster, members) = remote.members().await?;
-    let http = |one: &serde_json::Value| address(one.get("http")?.as_str()?).ok();
-    let nodes: Vec<String> = members.iter().filter_map(http).collect();
-    if !options.leader_only {
-        let nodes = if nodes.is_empty() {
-            remote.endpoints.clone()
-        } else {
-            nodes
-        };
-        return Ok((remote.endpoints.clone(), nodes));
-    }
-    let leader = leader_of(&cluster, &members).as_ref().and_then(http);
-    let leader = leader.ok_or_else(|| {
-        error::Error::new(
-            error::Code::NoLeader,
-            "the cluster has no leader to connect to",
-        )
-    })?;
-    Ok((vec![leader], nodes))
+async fn keys(flags: Bench, remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
+    let options = bench::Options {
+        op: match flags.op {
+            Op::Put => bench::Op::Put,
+            Op::Get => bench::Op::Get,
+            Op::Mixed => bench::Op::Mixed,
+        },
+        clients: flags.clients,
+        warmup: flags.warmup,
+        duration: flags.duration,
+        read_percent: flags.read_percent,
+        value_bytes: flags.value_bytes,
+        keys: flags.keys,
+        rate: flags.rate,
+        consistency: flags.consistency,
+        leader_only: flags.leader_only,
+    };
+    let report = bench::run(&options, remote, &context.env, &context.tasks).await?;
+    let json = report.json();
+    let rows = report
+        .fields
+        .iter()
+        .map(|(name, _)| (*name, table::field(&json, name)));
+    let text = table::pairs(&Vec::from_iter(rows));
+    Ok(CommandOutput { json, text })
 }
 
-/// Runs all clients until `plan` ends.
-async fn run_clients(options: &Bench, targets: &[String], context: &Context, plan: Plan) -> Tally {
-    let clients = u64::from(options.clients);
-    let shared = Arc::new(Shared {
-        plan,
-        tally: Mutex::new(Tally::new()),
-        next_request: AtomicU64::new(0),
-    });
-    // Nothing is sent on this channel. It closes when the last client has ended.
-    let (alive, mut all_ended) = mpsc::channel::<()>(1);
-    for number in 0..clients {
-        let client = Client::new(number, targets, &context.env, Arc::clone(&shared));
-        let alive = alive.clone();
-        context.tasks.spawn(async move {
-            client.run().await;
-            drop(alive);
-        });
+async fn fleet(
+    flags: BenchFleet,
+    remote: &Remote,
+    context: &Context,
+) -> Result<CommandOutput, Error> {
+    let options = workers::Options {
+        workers: flags.workers,
+        tasks: flags.tasks,
+        services: flags.services,
+        replicas: flags.replicas,
+        clients: flags.clients,
+        duration: flags.duration,
+        task_timeout: flags.task_timeout,
+    };
+    let report = workers::run(&options, remote, &context.env, &context.tasks).await?;
+    let json = report.json();
+    let heading = COLUMNS.map(|(_, heading)| heading);
+    let lines = json["lines"].as_array().into_iter().flatten();
+    let rows = lines.map(|line| COLUMNS.map(|(name, _)| table::field(line, name)).into());
+    let mut text = table::table(&heading, rows);
+    if !report.worker_errors.is_empty() {
+        let kinds = report.worker_errors.iter();
+        let kinds: Vec<String> = kinds
+            .map(|(kind, count)| format!("{count} {kind}"))
+            .collect();
+        text += &format!(
+            "\nworkers switched to another manager after errors: {}\n",
+            kinds.join(", ")
+        );
     }
-    drop(alive);
-    while all_ended.recv().await.is_some() {}
-    shared.finish(context.env.clock.now())
-}
-
-fn check_fill(fill: &Tally) -> Result<(), Error> {
-    if fill.errors == 0 {
-        return Ok(());
-    }
-    let kinds: Vec<&str> = fill.errors_by_kind.keys().map(String::as_str).collect();
-    let message = format!("cannot write the keys for the reads: {}", kinds.join(", "));
-    Err(Error::local(
-        message,
-        "check the cluster: seaworthy cluster health",
-    ))
+    Ok(CommandOutput { json, text })
 }

@@ -1,7 +1,7 @@
 //! The command line of `cluster verify`, `cluster repair` and `site drill`.
 
 use crate::args::nonzero_duration;
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use std::time::Duration;
 
 pub(crate) const PARTITIONS_HELP: &str = "\
@@ -119,7 +119,7 @@ Examples:
   seaworthy cluster upgrade --restart   first restart all nodes with the installed program
 
 Until then, every node can go back to its previous version.")]
-    Upgrade(crate::cluster::restart_workers::UpgradeNodes),
+    Upgrade(Upgrade),
     /// Restart managers one at a time, the leader last, and then workers
     #[command(after_help = "\
 Examples:
@@ -131,7 +131,7 @@ Examples:
 Each manager transfers its leadership, stops and starts. The next one follows when all others are
 alive and have caught up. The next worker follows when the last one is ready, and all services have
 as many tasks as before.")]
-    Restart(crate::cluster::restart_workers::RestartNodes),
+    Restart(Restart),
     /// Take a snapshot on the contacted node
     Snapshot,
     /// Manage join tokens; without a subcommand, create one for workers, valid for 24 hours
@@ -253,4 +253,53 @@ serves clients. The command is refused if the other voters would have no majorit
         /// Id or name of the member
         member: String,
     },
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Upgrade {
+    /// New feature level [default: the highest one that a manager reads]
+    #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u32).range(1..))]
+    pub level: Option<u32>,
+    /// Only show whether all nodes are ready, and which ones are not
+    #[arg(long)]
+    pub dry_run: bool,
+    /// First restart all managers and workers with the installed program, one at a time
+    #[arg(long, conflicts_with = "dry_run")]
+    pub restart: bool,
+    /// How to restart workers [default: in-place]
+    #[arg(long, value_enum, value_name = "MODE", requires = "restart")]
+    pub workers: Option<WorkerMode>,
+    /// Restart even if the cluster or its services stop meanwhile, as with one manager
+    #[arg(long, requires = "restart")]
+    pub force: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Restart {
+    /// Ids or names of managers, or names of workers [default: all]
+    #[arg(value_name = "NODE")]
+    pub nodes: Vec<String>,
+    /// Only check whether the cluster keeps its majority without this manager; exit code 7 if not
+    #[arg(long, requires = "nodes")]
+    pub check: bool,
+    /// Restart managers even if the cluster has no majority meanwhile, as with one or two managers;
+    /// drain a worker even if it is the only active one
+    #[arg(long, conflicts_with = "check")]
+    pub force: bool,
+    /// Restart workers too, in this way [default: only workers that are named, in place]
+    #[arg(long, value_enum, value_name = "MODE", conflicts_with = "check")]
+    pub workers: Option<WorkerMode>,
+    /// Restart no manager
+    #[arg(long, requires = "workers")]
+    pub only_workers: bool,
+}
+
+/// What happens to the tasks of a worker that restarts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum WorkerMode {
+    /// Tasks keep running; those with a lease stop and start again
+    #[default]
+    InPlace,
+    /// Tasks move to other workers first; the worker is activated again afterwards
+    Drain,
 }

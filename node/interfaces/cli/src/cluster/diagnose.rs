@@ -3,9 +3,9 @@
 //! The files contain no values of keys, secrets and environment variables, and no API keys. They do
 //! contain names, addresses and the commands of services.
 
+use crate::Error;
 use crate::context::{Context, HostCommand};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::spec_flags::to_millis;
 use crate::{args, table};
 use api_types::Call;
@@ -17,6 +17,7 @@ use api_types::operations::{
 };
 use api_types::params::{CONSISTENCY, PROFILE_MS};
 use client::ClientRequest;
+use client::remote::Remote;
 use futures::future::join_all;
 use serde_json::Value;
 use std::num::NonZeroU64;

@@ -4,11 +4,10 @@
 //! Nothing here needs a leader: managers answer about themselves, and one of them lists workers,
 //! services and topics as far as it knows.
 
+use crate::Error;
 use crate::args::Output;
-use crate::cluster::leader_of;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::table;
 use crate::topics::broker;
 use api_types::Call;
@@ -24,6 +23,8 @@ use api_types::services::ServiceInfo;
 use api_types::streams::TopicInfo;
 use base::error::Code;
 use base::types::NodeId;
+use client::remote::Remote;
+use client::remote::leader_of;
 use futures::future::join_all;
 use scheduler::model::Availability;
 use serde_json::{Value, json};

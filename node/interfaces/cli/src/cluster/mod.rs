@@ -5,27 +5,23 @@ mod diagnose;
 mod health;
 mod partitions;
 mod repair;
-mod restart_lock;
-mod restart_workers;
-mod upgrade;
+mod restart;
 mod verify;
 
 use crate::args::Output;
-use crate::cluster::args::Cluster;
-use crate::cluster::args::Members;
+use crate::cluster::args::{Cluster, Members};
 use crate::context::{CommandOutput, Context, HostCommand};
-use crate::exit::{Error, Exit};
-use crate::remote::{Remote, is_of_leader, members_of};
-use crate::table;
+use crate::exit::Exit;
+use crate::{Error, table};
 use api_types::Call;
 use api_types::cluster::{MemberRequest, TransferRequest};
 use api_types::operations::{
-    AddMember, DemoteMember, PromoteMember, RemoveMember, ShowCluster, TakeSnapshot,
-    TransferLeadership,
+    AddMember, DemoteMember, PromoteMember, RemoveMember, TakeSnapshot, TransferLeadership,
 };
-use api_types::params::{LINEARIZABLE, LOSE_RECORDS, MEMBER};
+use api_types::params::{LOSE_RECORDS, MEMBER};
 use base::error;
 use base::types::NodeId;
+use client::remote::{Remote, leader_of, resolve_member};
 use http_client::{Attempts, Retry};
 use rand_chacha::ChaCha8Rng;
 use serde_json::Value;
@@ -46,30 +42,24 @@ pub async fn run(
 ) -> Result<Exit, Error> {
     let answer = match verb {
         Cluster::Info => info(remote).await?,
-        Cluster::Health => return crate::cluster::health::run(remote, output, context).await,
+        Cluster::Health => return health::run(remote, output, context).await,
         Cluster::Partitions => {
-            return crate::cluster::partitions::run(remote, output, context).await;
+            return partitions::run(remote, output, context).await;
         }
         Cluster::Verify(options) => {
-            return Box::pin(crate::cluster::verify::run(
-                &options, remote, output, context,
-            ))
-            .await;
+            return Box::pin(verify::run(&options, remote, output, context)).await;
         }
-        Cluster::Repair { verb } => crate::cluster::repair::run(verb, remote).await?,
+        Cluster::Repair { verb } => repair::run(verb, remote).await?,
         Cluster::Diagnose { dir, profile } => {
-            return crate::cluster::diagnose::run(dir, profile, remote, context).await;
+            return diagnose::run(dir, profile, remote, context).await;
         }
         Cluster::Members { verb } => {
             members(verb.unwrap_or(Members::List), remote, context).await?
         }
         Cluster::Transfer { to } => transfer(to.as_deref(), remote).await?,
-        Cluster::Upgrade(command) => {
-            crate::cluster::restart_workers::upgrade(command, remote, context).await?
-        }
+        Cluster::Upgrade(command) => restart::upgrade(command, remote, context).await?,
         Cluster::Restart(command) => {
-            let (answer, exit) =
-                crate::cluster::restart_workers::restart(command, remote, context).await?;
+            let (answer, exit) = restart::restart(command, remote, context).await?;
             context.print(output, &answer)?;
             return Ok(exit);
         }
@@ -138,18 +128,6 @@ fn creation_text(created: &Value) -> String {
     let by = by.into_iter().flatten().filter_map(Value::as_str);
     let by: Vec<&str> = by.collect();
     format!("{} by {}", table::time(at.unwrap_or(0)), by.join(", "))
-}
-
-/// The member that leads. In `cluster`, the field `leader` is an id or a whole member.
-pub(crate) fn leader_of(cluster: &Value, members: &[Value]) -> Option<Value> {
-    match cluster.get("leader") {
-        Some(leader @ Value::Object(_)) => Some(leader.clone()),
-        Some(Value::Number(id)) if id.as_u64() != Some(0) => members
-            .iter()
-            .find(|one| one.get("id") == Some(&Value::Number(id.clone())))
-            .cloned(),
-        _ => None,
-    }
 }
 
 fn listing(members: &[Value]) -> String {
@@ -268,38 +246,6 @@ async fn remove_member(
             .sleep(attempts.pause(pause_max, &mut rng))
             .await;
     }
-}
-
-/// Resolves a member's id or name to its id.
-pub(crate) async fn resolve_member(member: &str, remote: &Remote) -> Result<NodeId, Error> {
-    if let Ok(id) = member.parse() {
-        return Ok(NodeId(id));
-    }
-    let find = |members: &[Value]| {
-        let mut members = members.iter();
-        let found = members.find(|one| table::field(one, "name") == member)?;
-        found.get("id")?.as_u64().map(NodeId)
-    };
-    let (cluster, members) = remote.members().await?;
-    if let Some(id) = find(&members) {
-        return Ok(id);
-    }
-    // A manager that has just started, or is behind, does not know all members.
-    if members.is_empty() || !is_of_leader(&cluster) {
-        let message = format!("cannot look up the member {member}: no leader responds");
-        let error = error::Error::new(error::Code::NoLeader, message);
-        return Err(error.hint("try again, or use the member's id").into());
-    }
-    // So may a leader: one with a slow disk, or one that has just been replaced.
-    let call = Call::<ShowCluster>::new().with(&LINEARIZABLE, true);
-    let cluster = remote.send(call).await?;
-    let members = members_of(&cluster);
-    find(members).ok_or_else(|| {
-        let names = Vec::from_iter(members.iter().map(|one| table::field(one, "name")));
-        error::Error::new(error::Code::NotFound, format!("no member named {member}"))
-            .hint(format!("members: {}", names.join(", ")))
-            .into()
-    })
 }
 
 async fn transfer(to: Option<&str>, remote: &Remote) -> Result<CommandOutput, Error> {

@@ -3,15 +3,16 @@
 //! A manager that this command cannot ask is not taken for cut off: its links are unknown, except
 //! for what the others report about it.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::table;
 use api_types::Call;
 use api_types::operations::{ShowCluster, ShowLinks};
 use api_types::repair::{LinksAnswer, MemberLink};
 use base::types::{NodeId, Role};
+use client::remote::Remote;
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::Serialize;
 use serde_json::json;
@@ -68,7 +69,7 @@ impl Network {
             let Some(answer) = pending.next().await else {
                 break;
             };
-            match answer.and_then(crate::backups::decode::<LinksAnswer>) {
+            match answer.and_then(client::remote::decode::<LinksAnswer>) {
                 Ok(answer) if answer.cluster_id == cluster.cluster_id => {
                     found.extend(answer.members.iter().map(|one| one.http.clone()));
                     answers.insert(answer.id, answer);

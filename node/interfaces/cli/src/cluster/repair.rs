@@ -1,16 +1,16 @@
 //! `cluster repair`: shows and sets automatic repair.
 
+use crate::Error;
 use crate::cluster::args::Repair;
-use crate::cluster::resolve_member;
 use crate::context::CommandOutput;
-use crate::exit::Error;
-use crate::remote::Remote;
 use crate::services::spec_flags::to_millis;
 use crate::table;
 use api_types::Call;
 use api_types::operations::{SetRepair, ShowRepair};
 use api_types::repair::{RepairRequest, RepairSettings};
 use base::types::NodeId;
+use client::remote::Remote;
+use client::remote::resolve_member;
 use serde_json::Value;
 use std::time::Duration;
 

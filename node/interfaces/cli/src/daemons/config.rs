@@ -1,10 +1,11 @@
 //! `config`, and the settings of `server`: builds the configuration from flags, environment and
 //! file, and reports all errors at once.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context, HostCommand};
 use crate::daemons::args::{Config as Verb, Server, Settings};
-use crate::exit::{Error, Exit};
+use crate::exit::Exit;
 use crate::table;
 use base::config::keys::{KEYS, Kind, variable};
 use base::config::{

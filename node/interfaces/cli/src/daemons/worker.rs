@@ -1,11 +1,12 @@
 //! `worker start`: builds a worker's configuration from flags. The program runs the worker.
 
+use crate::Error;
 use crate::context::{Context, HostCommand};
-use crate::exit::{Error, Exit};
-use crate::remote;
+use crate::exit::Exit;
 use api_types::tokens::TOKEN_PREFIX;
 use base::feature_level::Release;
 use clap::{Args, Subcommand};
+use client::remote;
 use fleet::command::MachineInfo;
 use service::spec::Amounts;
 use std::collections::BTreeMap;

@@ -1,10 +1,10 @@
 //! `lease`: grants, renews and revokes leases.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
+use crate::exit::Exit;
 use crate::keys::args::Lease;
-use crate::remote::Remote;
 use crate::services::spec_flags::to_millis;
 use crate::table;
 use api_types::Call;
@@ -13,6 +13,7 @@ use api_types::operations::{GrantLease, KeepLease, RevokeLease};
 use api_types::params::LEASE_ID;
 use base::types::LeaseId;
 use client::ClientRequest;
+use client::remote::Remote;
 
 pub async fn run(
     verb: Lease,

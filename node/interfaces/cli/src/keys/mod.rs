@@ -9,11 +9,11 @@ pub mod watch;
 #[cfg(test)]
 mod http_tests;
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
+use crate::exit::Exit;
 use crate::keys::args::{Conditions, Delete, Freshness, Get, Kv, Put, Range};
-use crate::remote::Remote;
 use crate::services::spec_flags::to_millis;
 use crate::table;
 use api_types::header::ConsistencyName;
@@ -27,6 +27,7 @@ use api_types::{Call, Operation};
 use base::error::Code;
 use base::types::{LeaseId, Revision};
 use bytes::Bytes;
+use client::remote::Remote;
 use serde_json::Value;
 
 /// Keys per request when a range is too large to be deleted with one log entry.

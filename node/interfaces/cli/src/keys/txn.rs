@@ -3,15 +3,16 @@
 //! The text has one line per comparison or operation. JSON is sent unchanged as the body of `POST
 //! /v1/txn`.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
+use crate::exit::Exit;
 use crate::keys as kv;
-use crate::remote::Remote;
 use crate::table;
 use api_types::Call;
 use api_types::operations::Transact;
 use api_types::txn::TxnRequest;
+use client::remote::Remote;
 use serde_json::{Map, Value, json};
 
 /// Describes the text format for `--help`.

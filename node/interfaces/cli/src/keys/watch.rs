@@ -1,11 +1,11 @@
 //! `kv watch`: prints changes, and reconnects after a lost connection without a gap and without
 //! duplicates.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::Context;
-use crate::exit::{Error, Exit};
+use crate::exit::Exit;
 use crate::keys::args::Watch;
-use crate::remote::Remote;
 use crate::table;
 use api_types::Call;
 use api_types::operations::WatchKeys;
@@ -13,6 +13,7 @@ use api_types::params::{FROM, PREFIX, WATCHED_KEY};
 use base::error;
 use base::error::Code;
 use base::types::Revision;
+use client::remote::Remote;
 use client::watch::{Event, Stream};
 use rt::Clock;
 use serde_json::Value;

@@ -3,10 +3,10 @@
 
 pub mod args;
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::secret::args::{Secret, Source};
 use crate::table;
 use api_types::Call;
@@ -15,6 +15,7 @@ use api_types::params::SECRET;
 use api_types::secrets::{SecretInfo, SecretRequest, SecretValue};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use client::remote::Remote;
 use secrets::{Plaintext, VALUE_BYTES_MAX};
 use zeroize::Zeroizing;
 

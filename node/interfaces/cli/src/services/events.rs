@@ -1,9 +1,9 @@
 //! `events`: lists events or the audit log, or follows them and reconnects after a lost connection.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::Context;
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::args::Events;
 use crate::table;
 use api_types::events::{EventInfo, EventsAnswer};
@@ -13,6 +13,7 @@ use api_types::{Call, Operation};
 use base::error;
 use base::error::Code;
 use base::types::TaskId;
+use client::remote::Remote;
 use client::watch::Stream;
 use serde_json::Value;
 use std::num::NonZeroU64;

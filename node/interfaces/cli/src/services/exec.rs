@@ -1,10 +1,10 @@
 //! `service exec`: runs a program in one task or in all, passes input to it, and prints its output
 //! while it runs.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{Context, InputStream};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::args::Exec;
 use crate::services::of;
 use crate::table;
@@ -16,6 +16,7 @@ use api_types::services::TaskInfo;
 use base::types::TaskId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use client::remote::Remote;
 use futures::{StreamExt, stream};
 use serde_json::json;
 use service::{Desired, State, name_and_slot};
@@ -98,7 +99,7 @@ impl Run<'_> {
                 Ok(0) => continue,
                 Ok(code) => (Exit::Program(code), format!("exit code {code}")),
                 Err(Error::OutputClosed) => return Err(Error::OutputClosed),
-                Err(error) => (error.exit(), error.to_string()),
+                Err(error) => (Exit::of(&error), error.to_string()),
             };
             self.context
                 .err(&format!("{service}.{slot} failed: {why}\n"));

@@ -1,9 +1,9 @@
 //! `service explain`, `plan` and `convert`.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::args::{Explain, Plan};
 use crate::services::read_specs;
 use crate::table;
@@ -13,6 +13,7 @@ use api_types::explain::PlanAnswer;
 use api_types::operations::{ExplainService, PlanService, ShowService};
 use api_types::params::SERVICE;
 use base::error::Code;
+use client::remote::Remote;
 use serde_json::{Value, json};
 use service::Spec;
 

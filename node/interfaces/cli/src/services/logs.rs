@@ -1,9 +1,9 @@
 //! `service logs`: prints the output of the tasks of a service, of one slot, or of one task.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::Context;
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::args::Logs;
 use crate::services::spec_flags::to_millis;
 use crate::table;
@@ -15,6 +15,7 @@ use api_types::services::TaskInfo;
 use base::error;
 use base::error::Code;
 use base::types::TaskId;
+use client::remote::Remote;
 use service::name_and_slot;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -16,10 +16,10 @@ mod pin_tests;
 #[cfg(test)]
 mod tests;
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::args::{Apply, Create, Files, Scale, Service, Update, Wait};
 use crate::table::{self, ago, field};
 use crate::traffic::switches;
@@ -33,6 +33,7 @@ use api_types::params::{IF_MATCH, SERVICE, TO_VERSION};
 use api_types::services::{ScaleRequest, ServiceInfo, TaskInfo};
 use api_types::{Call, Operation};
 use base::error;
+use client::remote::Remote;
 use fleet::report::exit_reason;
 use rt::Instant;
 use scheduler::model::Phase;
@@ -376,7 +377,7 @@ pub(crate) async fn wait_until_removed(
 /// nothing has changed, and a repeated restart or rollback is not harmless.
 fn failed_wait(name: &str, error: Error) -> Error {
     match &error {
-        Error::Remote(cause) if error.exit() == Exit::Unavailable => Error::local(
+        Error::Remote(cause) if Exit::of(&error) == Exit::Unavailable => Error::local(
             format!(
                 "{name} was changed, but its state cannot be read: {}",
                 cause.message

@@ -4,11 +4,12 @@
 //! and a rollback returns to the old image. The command line asks the registry, not a manager:
 //! whoever may create a service must not make managers send requests to any address.
 
+use crate::Error;
 use crate::context::Context;
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::show;
 use clap::{Args, ValueEnum};
+use client::remote::Remote;
 use futures::{StreamExt, stream};
 use rt::Images;
 use serde_json::{Value, json};
@@ -127,7 +128,7 @@ pub(crate) fn short(image: &str) -> String {
 /// Gives `spec` the digest that its service has for `tag`. False if it has none.
 async fn keep_digest(spec: &mut Spec, tag: &str, remote: &Remote) -> Result<bool, Error> {
     let current = match show(&spec.name, remote).await {
-        Err(error) if error.exit() == Exit::NotFound => return Ok(false),
+        Err(error) if Exit::of(&error) == Exit::NotFound => return Ok(false),
         service => service?.spec.image,
     };
     let is_pinned = |image: &String| image.split_once('@').is_some_and(|(own, _)| own == tag);

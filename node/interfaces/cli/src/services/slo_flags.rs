@@ -1,6 +1,6 @@
 //! The flags for the class, the feature, the objective and the ramp of a service.
 
-use crate::exit::Error;
+use crate::Error;
 use clap::Args;
 use service::Spec;
 use service::class::Class;

@@ -1,7 +1,7 @@
 //! The flags of `service create` and `service update`, and what they change in a specification.
 
+use crate::Error;
 use crate::args::duration;
-use crate::exit::Error;
 use crate::traffic::flags::TrafficFlags;
 use clap::Args;
 use service::Spec;

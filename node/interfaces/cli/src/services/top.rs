@@ -1,15 +1,16 @@
 //! `top`: the processor time and memory that tasks use, from two measurements.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::args::{Grouping, Top};
 use crate::{printable, services as service, table};
 use api_types::Call;
 use api_types::operations::{ShowNode, ShowUsage};
 use api_types::params::{NODE, OF_SERVICE, ON_NODE};
 use api_types::usage::TaskUsage;
+use client::remote::Remote;
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! The command line of sites.
 
 use crate::args::nonzero_duration;
-use crate::backups::args::{KeySource, TopicChoice};
+use crate::backups::args::{KeySource, TopicFlags};
 use clap::{Args, Subcommand, ValueEnum};
 use std::time::Duration;
 
@@ -220,7 +220,7 @@ pub struct Drill {
     #[command(flatten)]
     pub key: KeySource,
     #[command(flatten)]
-    pub topics: TopicChoice,
+    pub topics: TopicFlags,
 }
 
 #[derive(Clone, Debug, Subcommand)]

@@ -4,78 +4,18 @@
 //! it and runs the checks.
 
 use crate::args::Output;
-use crate::backups::{FetchedBackup, temporary_copy};
+use crate::backups::temporary_copy;
 use crate::context::{CommandOutput, Context, HostCommand};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::spec_flags::to_millis;
 use crate::sites::args::{Drill, DrillVerb};
-use crate::sites::topics as site_topics;
-use crate::table;
-use api_types::Call;
-use api_types::operations::ShowSite;
-use api_types::site::{Promotion, SiteInfo, SiteRole};
+use crate::{Error, table};
 use base::config::TokenText;
-use serde::{Deserialize, Serialize};
+use client::remote::Remote;
+use operator::sites::drill::{Check, CopyDrill, Record};
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::time::Duration;
 use tokio::sync::mpsc;
-
-/// What the host does with the copy.
-#[derive(Clone, Debug)]
-pub struct CopyDrill {
-    pub backup: FetchedBackup,
-    /// The operator's programs.
-    pub checks: Vec<String>,
-    pub check_timeout: Duration,
-    /// Gets one message, when the copy is removed.
-    pub result: mpsc::Sender<CopyResult>,
-}
-
-#[derive(Debug, Default)]
-pub struct CopyResult {
-    /// From the start of the copy until it accepts writes and has assigned its tasks.
-    pub takeover: Duration,
-    pub checks: Vec<Check>,
-    /// What a real failover needs besides.
-    pub notes: Vec<String>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Check {
-    pub name: String,
-    /// None if it has passed.
-    pub failure: Option<String>,
-}
-
-/// A line of the report.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct Record {
-    time_ms: u64,
-    /// Empty if the cluster did not tell.
-    site: String,
-    passed: bool,
-    /// The sum of the next two.
-    rto_ms: Option<u64>,
-    /// What a forced failover waits for the primary, by the settings of the pair.
-    wait_ms: Option<u64>,
-    takeover_ms: Option<u64>,
-    /// The lag of the standby when it was copied.
-    rpo_ms: Option<u64>,
-    checks: Vec<Check>,
-    notes: Vec<String>,
-}
-
-impl Check {
-    pub fn new(name: &str, result: Result<(), String>) -> Self {
-        Check {
-            name: name.to_owned(),
-            failure: result.err(),
-        }
-    }
-}
 
 pub(crate) async fn run(
     options: Drill,
@@ -112,22 +52,7 @@ async fn drill(options: &Drill, remote: &Remote, context: &Context) -> Record {
             .checks
             .push(Check::new("copy", Err(error.to_string())));
     }
-    for (name, value, target) in [
-        ("RTO", record.rto_ms, options.max_rto),
-        ("RPO", record.rpo_ms, options.max_rpo),
-    ] {
-        let check = |ms| match ms <= to_millis(target) {
-            true => Ok(()),
-            false => Err(format!(
-                "the target is {}",
-                seconds(Some(to_millis(target)))
-            )),
-        };
-        record
-            .checks
-            .extend(value.map(|ms| Check::new(name, check(ms))));
-    }
-    record.passed = record.checks.iter().all(|check| check.failure.is_none());
+    record.judge(to_millis(options.max_rto), to_millis(options.max_rpo));
     record
 }
 
@@ -137,19 +62,9 @@ async fn try_copy(
     remote: &Remote,
     context: &Context,
 ) -> Result<(), Error> {
-    let site = read_standby(remote).await?;
-    // Before the copy, which then has at least this.
-    (record.site, record.rpo_ms) = (site.name.clone(), site_topics::lag_ms(&site));
-    let (of_topics, note) = (
-        site_topics::problems(&site).pop(),
-        site_topics::drill_note(&site),
-    );
-    let problem = site.problem.or(site.witness_problem).or(of_topics);
-    record
-        .checks
-        .push(Check::new("standby", problem.map_or(Ok(()), Err)));
-    let parts = (&options.key, &options.topics);
-    let backup = temporary_copy(remote, options.temp_dir.clone(), parts, context).await?;
+    let site = record.check_standby(remote).await?;
+    let (temp_dir, topics) = (options.temp_dir.clone(), options.topics.clone().into());
+    let backup = temporary_copy(remote, temp_dir, &options.key, topics, context).await?;
     let (result, mut results) = mpsc::channel(1);
     let copy = CopyDrill {
         backup,
@@ -158,32 +73,12 @@ async fn try_copy(
         result,
     };
     context.host(HostCommand::SiteDrill(Box::new(copy))).await?;
-    let result = results.try_recv().map_err(crate::backups::local)?;
-    let lease_ms = site.lease_ms.unwrap_or(0);
-    let wait_ms = Promotion::default().wait_ms.max(lease_ms + lease_ms / 4);
-    let takeover_ms = to_millis(result.takeover);
-    (record.wait_ms, record.takeover_ms) = (Some(wait_ms), Some(takeover_ms));
-    record.rto_ms = Some(wait_ms + takeover_ms);
-    record.checks.extend(result.checks);
-    record.notes = result.notes;
-    record.notes.extend(note);
+    let result = results.try_recv();
+    record.add_copy(
+        &site,
+        result.map_err(|error| Error::local(error.to_string(), ""))?,
+    );
     Ok(())
-}
-
-async fn read_standby(remote: &Remote) -> Result<SiteInfo, Error> {
-    let (answer, _) = remote.call(Call::<ShowSite>::new()).await?;
-    let message = match answer.site {
-        None => "this cluster is not paired with another site".to_owned(),
-        Some(site) if site.state.role != SiteRole::Standby => {
-            format!("site {} is {}, not a standby", site.name, site.state.role)
-        }
-        Some(site) if site.synced_ms.is_none() => {
-            format!("site {} has no complete copy of the primary yet", site.name)
-        }
-        Some(site) => return Ok(site),
-    };
-    let hint = "select the standby with --context; see `seaworthy site status`";
-    Err(Error::local(message, hint))
 }
 
 /// Replaces the file, so that an interruption leaves no half line.

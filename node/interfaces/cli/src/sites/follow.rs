@@ -2,11 +2,9 @@
 
 use crate::args::Global;
 use crate::context::{CommandOutput, Context};
-use crate::exit::Error;
-use crate::sites::Member;
 use crate::sites::args::Follow;
-use crate::sites::topics as site_topics;
-use crate::table;
+use crate::sites::{member, topics as site_topics};
+use crate::{Error, table};
 use api_types::site::SiteInfo;
 use fleet::site::FOLLOWER_USER_PREFIX;
 use serde_json::json;
@@ -17,26 +15,9 @@ pub(crate) async fn run(
     context: &Context,
 ) -> Result<CommandOutput, Error> {
     let (name, source_name) = (&options.follower, &options.source);
-    let source = Member::read(source_name, global, context).await?;
-    let follower = Member::read(name, global, context).await?;
-    let Some(site) = source.status.site.as_ref().filter(|site| !site.is_follower) else {
-        let message = format!("{source_name} is not one of the two sites of a pair");
-        return Err(Error::local(message, "see `seaworthy site pair`"));
-    };
-    if [source.status.cluster_id, site.peer.cluster_id].contains(&follower.status.cluster_id) {
-        let message = format!("{name} is a site of this pair");
-        return Err(Error::usage(message, "name a third cluster"));
-    }
-    let request = json!({
-        "pair": site.state.pair,
-        "name": name,
-        "is_primary": false,
-        "is_follower": true,
-        "peer": source.address,
-        "discard": options.discard,
-    });
-    let request = serde_json::from_value(request).expect("the other fields are optional");
-    follower.pair(&source, request).await?;
+    let source = member(source_name, global, context).await?;
+    let follower = member(name, global, context).await?;
+    operator::sites::follow(&source, &follower, options.discard).await?;
     let before = follower.status.site.as_ref();
     let before =
         before.filter(|old| old.is_follower && old.peer.cluster_id != source.status.cluster_id);

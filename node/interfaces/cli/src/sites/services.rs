@@ -1,8 +1,8 @@
 //! The lines of `site status` about the services of a standby.
 
-use crate::remote::Remote;
 use api_types::Call;
 use api_types::operations::ListSiteServices;
+use client::remote::Remote;
 use serde_json::Value;
 use service::spec::Standby;
 

@@ -3,10 +3,10 @@
 //! It is not a transaction. It first checks what it can, writes each service only if nobody has
 //! changed it meanwhile, and removes services last. Repeating it finishes an interrupted run.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::Context;
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::explain;
 use crate::services::{
     POLL_INTERVAL, check, check_job, failed_task, of, read_file, show, wait_until_converged,
@@ -22,6 +22,7 @@ use api_types::operations::{
 use api_types::params::{IF_MATCH, SECRET, VOLUME};
 use api_types::services::ServiceInfo;
 use base::error::{self, Code};
+use client::remote::Remote;
 use futures::{StreamExt, TryStreamExt, stream};
 use rt::Instant;
 use scheduler::model::Phase;
@@ -228,7 +229,7 @@ impl Run<'_> {
                 .call(Call::<ShowVolume>::new().with(&VOLUME, name.clone()))
                 .await
             {
-                Err(error) if error.exit() == Exit::NotFound => continue,
+                Err(error) if Exit::of(&error) == Exit::NotFound => continue,
                 answer => answer?.0.volume.services.join(", "),
             };
             if !users.is_empty() {

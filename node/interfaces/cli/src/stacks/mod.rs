@@ -4,10 +4,10 @@ pub(crate) mod apply;
 pub mod args;
 mod secrets;
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::{of, task_table, visible_tasks, wait_until_removed};
 use crate::stacks::args::Stack;
 use crate::stacks::secrets as stack_secrets;
@@ -18,6 +18,7 @@ use api_types::operations::{ListServiceTasks, ListServices, RemoveService};
 use api_types::params::{IF_MATCH, NAME_PREFIX};
 use api_types::services::ServiceInfo;
 use base::error::{self, Code};
+use client::remote::Remote;
 use serde::Serialize;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,7 +125,7 @@ async fn tasks(
     let mut tasks = Vec::new();
     for service in services {
         match remote.list(of::<ListServiceTasks>(&service.name)).await {
-            Err(error) if error.exit() == Exit::NotFound => {} // It was removed meanwhile.
+            Err(error) if Exit::of(&error) == Exit::NotFound => {} // It was removed meanwhile.
             answer => tasks.extend(visible_tasks(answer?.0.tasks, all)),
         }
     }

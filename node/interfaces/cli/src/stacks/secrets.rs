@@ -3,8 +3,7 @@
 //! They are never updated. New contents get a new name, so they start a rollout, and a rollback
 //! returns to the old contents. A hash in the name would let readers test guesses of a password.
 
-use crate::exit::Error;
-use crate::remote::Remote;
+use crate::Error;
 use api_types::Call;
 use api_types::operations::{CompareSecret, ListSecrets, RemoveSecret};
 use api_types::params::{NAME_PREFIX, SECRET};
@@ -12,6 +11,7 @@ use api_types::secrets::{SecretInfo, SecretRequest, SecretValue};
 use base::error::Code;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use client::remote::Remote;
 use service::Spec;
 use service::project::Stack;
 

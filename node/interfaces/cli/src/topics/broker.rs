@@ -1,10 +1,9 @@
 //! `broker`: lists and drains brokers, and rebalances their partitions.
 
+use crate::Error;
 use crate::args::Output;
-use crate::cluster::resolve_member;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::args::Wait;
 use crate::table;
 use crate::topics::args::{Broker, Rebalance};
@@ -14,6 +13,8 @@ use api_types::operations::{
     ActivateBroker, CancelRebalance, DrainBroker, ListBrokers, ShowRebalance, StartRebalance,
 };
 use api_types::params::MEMBER;
+use client::remote::Remote;
+use client::remote::resolve_member;
 use std::time::Duration;
 
 /// Poll interval of `--wait`.

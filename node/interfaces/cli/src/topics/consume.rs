@@ -1,9 +1,9 @@
 //! `topic consume`: prints records of a topic, in the order of their times, and then follows it.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::Context;
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::spec_flags::to_millis;
 use crate::table;
 use crate::topics::args::Consume;
@@ -12,6 +12,7 @@ use api_types::operations::{ReadRecords, ShowTopic};
 use api_types::params::{AT_TIME, PARTITION, RECORD_OFFSET, RECORDS_WAIT_MS, RecordOffset, TOPIC};
 use api_types::streams::{PartitionInfo, RecordInfo};
 use base::error::Code;
+use client::remote::Remote;
 use futures::future::try_join_all;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};

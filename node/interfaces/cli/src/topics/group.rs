@@ -1,9 +1,9 @@
 //! `group`: shows consumer groups, sets their offsets and deletes them.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::spec_flags::to_millis;
 use crate::table;
 use crate::topics::args::{Group, ResetOffsets};
@@ -12,6 +12,7 @@ use api_types::Call;
 use api_types::operations::{DeleteGroup, ListGroups, ResetGroup, ShowGroup};
 use api_types::params::GROUP;
 use api_types::streams::{GroupAnswer, GroupInfo, ResetRequest, ResetTo};
+use client::remote::Remote;
 use serde_json::Value;
 
 pub async fn run(

@@ -10,10 +10,10 @@ pub(crate) mod quota;
 #[cfg(test)]
 mod tests;
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::table;
 use crate::topics::args::Topic;
 use api_types::Call;
@@ -24,6 +24,7 @@ use api_types::params::TOPIC;
 use api_types::streams::{
     PartitionInfo, PartitionsRequest, SettingsRequest, TopicAnswer, TopicInfo, TopicRequest,
 };
+use client::remote::Remote;
 use serde_json::Value;
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
 //! `topic produce`: writes a value, or the lines of standard input as they arrive.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::topics::args::Produce;
 use crate::topics::count;
 use api_types::Call;
@@ -12,6 +12,7 @@ use api_types::params::TOPIC;
 use api_types::streams::{
     NewRecord, ProduceRequest, ProducedAnswer, RecordHeader, partition_of_key,
 };
+use client::remote::Remote;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 

@@ -1,15 +1,16 @@
 //! `quota`: shows and sets the quotas of Kafka clients.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::table;
 use crate::topics::args::{Quota, QuotaSubject};
 use crate::topics::or_dash;
 use api_types::Call;
 use api_types::operations::{SetQuota, ShowQuotas};
 use api_types::quotas::{self, QuotaRequest};
+use client::remote::Remote;
 
 pub(crate) async fn run(
     verb: Quota,

@@ -6,15 +6,15 @@ mod reset;
 mod slo_output;
 pub(crate) mod switches;
 
+use crate::Error;
 use crate::context::CommandOutput;
-use crate::exit::Error;
-use crate::remote::Remote;
 use crate::table;
 use api_types::Call;
 use api_types::operations::{ListServiceTasks, ShowServiceTraffic, ShowTraffic};
 use api_types::params::SERVICE;
 use api_types::traffic::{NodeTraffic, Reachable, ServiceCalls, TaskTraffic, TrafficAnswer};
 use base::types::TaskId;
+use client::remote::Remote;
 use std::collections::BTreeMap;
 
 /// Follows the roots of failing calls: a proxy does not look into connections.

@@ -1,12 +1,12 @@
 //! `service traffic reset`.
 
+use crate::Error;
 use crate::context::CommandOutput;
-use crate::exit::Error;
-use crate::remote::Remote;
 use api_types::Call;
 use api_types::operations::{ResetBreakers, ResetServiceBreakers};
 use api_types::params::SERVICE;
 use clap::Args;
+use client::remote::Remote;
 
 #[derive(Clone, Debug, Args)]
 #[group(id = "services", required = true, multiple = false)]

@@ -1,9 +1,9 @@
 //! `service traffic` with its verbs, `cluster degradation` and `feature`.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::of;
 use crate::traffic::args::{Degradation, DegradationVerb, Feature, Switch, Traffic, TrafficVerb};
 use crate::{table, traffic};
@@ -12,6 +12,7 @@ use api_types::operations::{AdmitCalls, ResumeCalls, SetDegradation, SetFeature,
 use api_types::switches::{
     AdmitRequest, DegradationRequest, FeatureInfo, FeatureRequest, SwitchesInfo,
 };
+use client::remote::Remote;
 
 pub(crate) async fn traffic(options: Traffic, remote: &Remote) -> Result<CommandOutput, Error> {
     let (name, percent) = match (options.name, options.verb) {

@@ -6,12 +6,11 @@ pub mod volume;
 
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::services::args::Wait;
 use crate::services::task_table;
-use crate::table;
 use crate::workers::args::Node;
+use crate::{Error, table};
 use api_types::Call;
 use api_types::nodes::{LabelsRequest, NodeInfo, WorkerInfo};
 use api_types::operations::{
@@ -19,13 +18,11 @@ use api_types::operations::{
 };
 use api_types::params::{FORCE, NODE};
 use api_types::volumes::VolumeInfo;
+use client::remote::Remote;
+use operator::restart::wait_until_empty;
 use scheduler::model::Availability;
 use service::spec::Amounts;
 use std::collections::BTreeMap;
-use std::time::Duration;
-
-/// Poll interval of `--wait`.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub async fn run(
     verb: Node,
@@ -206,41 +203,9 @@ async fn drain(
         }
     }
     if wait.wait {
-        wait_until_empty(name, wait.wait_timeout, remote, context).await?;
+        wait_until_empty(name, wait.wait_timeout, remote, &|line| context.note(line)).await?;
     }
     Ok(CommandOutput { json, text })
-}
-
-/// Waits until a worker has no tasks, and prints how many are left.
-pub(crate) async fn wait_until_empty(
-    name: &str,
-    most: Duration,
-    remote: &Remote,
-    context: &Context,
-) -> Result<(), Error> {
-    let deadline = remote.clock.now().plus(most);
-    let mut last_printed = None;
-    loop {
-        let (answer, _) = remote
-            .call(Call::<ShowNode>::new().with(&NODE, name))
-            .await?;
-        let left = answer.tasks.len();
-        if last_printed != Some(left) {
-            context.err(&format!("{name}: {left} tasks left\n"));
-            last_printed = Some(left);
-        }
-        if left == 0 {
-            return Ok(());
-        }
-        if remote.clock.now() >= deadline {
-            let message = format!("timeout: {left} tasks are left on {name}");
-            let hint = format!(
-                "the drain continues; to list the tasks run: seaworthy node inspect {name}"
-            );
-            return Err(Error::local(message, hint));
-        }
-        remote.clock.sleep(POLL_INTERVAL).await;
-    }
 }
 
 async fn activate(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {

@@ -1,15 +1,16 @@
 //! `volume`: creates, lists and removes volumes.
 
+use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use crate::exit::Exit;
 use crate::table;
 use crate::workers::args::Volume;
 use api_types::Call;
 use api_types::operations::{CreateVolume, ListVolumes, RemoveVolume, ShowVolume};
 use api_types::params::VOLUME;
 use api_types::volumes::{VolumeInfo, VolumeRequest};
+use client::remote::Remote;
 
 pub async fn run(
     verb: Volume,

@@ -1,8 +1,8 @@
 //! Resources used by the nodes, as reported by `/stats`: CPU time and bytes written.
 
-use crate::remote::Remote;
 use api_types::Call;
 use api_types::operations::ShowStats;
+use client::remote::Remote;
 use futures::future::join_all;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -15,20 +15,20 @@ struct ProcessCost {
 }
 
 /// Resources used by every process, by process: several nodes may share one (`seaworthy dev`).
-pub(super) struct Costs(BTreeMap<String, ProcessCost>);
+pub(crate) struct Costs(BTreeMap<String, ProcessCost>);
 
 /// Resources used by all nodes during a measurement.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Cost {
+pub(crate) struct Cost {
     /// None if a node does not report it.
-    pub(super) cpu_seconds: Option<f64>,
+    pub(crate) cpu_seconds: Option<f64>,
     /// None if a node does not report it.
-    pub(super) write_bytes: Option<f64>,
+    pub(crate) write_bytes: Option<f64>,
 }
 
 impl Costs {
     /// Reads `/stats` of every node. Nodes that do not respond or do not report it are left out.
-    pub(super) async fn read(remote: &Remote, nodes: &[String]) -> Self {
+    pub(crate) async fn read(remote: &Remote, nodes: &[String]) -> Self {
         let asked = nodes.iter().map(|node| async move {
             let reply = remote.send_to(node, Call::<ShowStats>::new()).await.ok()?;
             process_cost(node, &reply.json()?)
@@ -37,7 +37,7 @@ impl Costs {
     }
 
     /// The difference to `before`, for processes that responded both times.
-    pub(super) fn since(&self, before: &Costs) -> Cost {
+    pub(crate) fn since(&self, before: &Costs) -> Cost {
         let sum = |part: fn(&ProcessCost) -> Option<f64>| {
             let each = self.0.iter().map(|(process, now)| {
                 let then = before.0.get(process)?;

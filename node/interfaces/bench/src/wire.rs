@@ -20,7 +20,7 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 const READ_BYTES: usize = 16 << 10;
 
 /// Complete requests for a put and a get, into which only the key is written.
-pub(super) struct RequestTemplates {
+pub(crate) struct RequestTemplates {
     put: Vec<u8>,
     /// Offset of the value in `put`.
     value_at: usize,
@@ -34,7 +34,7 @@ const _: () = assert!(PUT.len() == GET.len());
 
 impl RequestTemplates {
     /// Request templates for `host` according to `plan`, with a random text as value.
-    pub(super) fn new(host: &str, plan: &Plan, rng: &mut impl RngCore) -> Self {
+    pub(crate) fn new(host: &str, plan: &Plan, rng: &mut impl RngCore) -> Self {
         let key = "0".repeat(KEY_DIGITS);
         let bytes = plan.value_bytes;
         let mut put = PUT.to_vec();
@@ -52,7 +52,7 @@ impl RequestTemplates {
     }
 
     /// Writes the key (and for a put the start of the value) into the template and returns it.
-    pub(super) fn bytes(&mut self, request: Request, rng: &mut impl RngCore) -> &[u8] {
+    pub(crate) fn bytes(&mut self, request: Request, rng: &mut impl RngCore) -> &[u8] {
         let (bytes, key) = match request {
             Request::Put(key) => {
                 let end = self.put.len().min(self.value_at + STAMP_BYTES);
@@ -87,15 +87,15 @@ struct ResponseHead {
 }
 
 /// An open connection.
-pub(super) struct Connection {
+pub(crate) struct Connection {
     stream: Stream,
     buffer: Vec<u8>,
     /// Whether the connection can no longer be used.
-    pub(super) closed: bool,
+    pub(crate) closed: bool,
 }
 
 impl Connection {
-    pub(super) fn new(stream: Stream) -> Self {
+    pub(crate) fn new(stream: Stream) -> Self {
         Connection {
             stream,
             buffer: vec![0; READ_BYTES],
@@ -104,7 +104,7 @@ impl Connection {
     }
 
     /// Sends a request, waits for the response and returns its status.
-    pub(super) async fn exchange(&mut self, request: &[u8]) -> io::Result<u16> {
+    pub(crate) async fn exchange(&mut self, request: &[u8]) -> io::Result<u16> {
         self.stream.write_all(request).await?;
         let mut filled = 0;
         let head = loop {

@@ -3,10 +3,6 @@
 //!
 //! The managers ask the workers, because the restored cluster knows only what was in the backup.
 
-use crate::context::CommandOutput;
-use crate::exit::Error;
-use crate::remote::Remote;
-use crate::table;
 use api_types::Call;
 use api_types::nodes::{NodeRole, WorkerTaskInfo};
 use api_types::operations::{
@@ -18,14 +14,14 @@ use api_types::services::TaskInfo;
 use api_types::volumes::VolumeInfo;
 use base::error::{self, Code};
 use base::types::ClusterId;
+use client::remote::{Error, Remote};
 use fleet::assignment::volume_dir;
-use serde_json::{Value, json};
 use service::Desired;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What happens to a task when its worker registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TaskOutcome {
+pub enum TaskOutcome {
     /// It runs on.
     Continues,
     /// It runs now, but its lease may end first, or the cluster had given it up.
@@ -37,7 +33,7 @@ enum TaskOutcome {
 }
 
 impl TaskOutcome {
-    fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         match self {
             TaskOutcome::Continues => "continues",
             TaskOutcome::MayBeReplaced => "may be replaced",
@@ -47,18 +43,31 @@ impl TaskOutcome {
     }
 }
 
-struct Row {
-    worker: String,
-    task: u64,
-    service: String,
-    outcome: TaskOutcome,
+pub struct Row {
+    pub worker: String,
+    pub task: u64,
+    pub service: String,
+    pub outcome: TaskOutcome,
 }
 
-pub(crate) async fn run(
+pub struct Adoption {
+    /// Whether the old workers may register now.
+    pub is_adopted: bool,
+    /// The number of workers that the backup knows.
+    pub workers: usize,
+    pub rows: Vec<Row>,
+    /// Workers that do not respond, with the error.
+    pub silent: Vec<(String, String)>,
+    /// Workers, each with a directory of a volume that this cluster does not know.
+    pub unused: Vec<(String, String)>,
+}
+
+/// Without `yes`, changes nothing.
+pub async fn run(
     also_from: Option<ClusterId>,
     yes: bool,
     remote: &Remote,
-) -> Result<CommandOutput, Error> {
+) -> Result<Adoption, Error> {
     let (settings, _) = remote.call(Call::<ShowBackupSettings>::new()).await?;
     let Some(from) = settings.restored_from else {
         let message = "this cluster was not restored from a backup: it has no workers to adopt";
@@ -84,49 +93,17 @@ pub(crate) async fn run(
             Err(error) => silent.push((node.name.clone(), error.to_string())),
         }
     }
-    let listed = rows.iter().map(|row| {
-        vec![
-            row.worker.clone(),
-            row.service.clone(),
-            row.task.to_string(),
-            row.outcome.word().to_owned(),
-        ]
-    });
-    let mut text = match rows.is_empty() {
-        true if silent.len() == nodes.nodes.len() => "no worker responds\n".to_owned(),
-        true => "the workers that respond have no tasks\n".to_owned(),
-        false => table::table(&["worker", "service", "task", "then"], listed),
-    };
-    for (worker, why) in &silent {
-        text += &format!(
-            "worker {worker} does not respond ({why}): its tasks are replaced if it does not register in time after the adoption\n"
-        );
-    }
-    for (worker, dir) in &unused {
-        text += &format!(
-            "worker {worker} keeps volumes/{dir}, but this cluster does not know it: the volume starts empty (docs/operate/backup.md says how to use the old files)\n"
-        );
-    }
     if yes {
         let call = Call::<AdoptWorkers>::new().with_some(&ALSO_FROM, also_from);
         remote.send(call).await?;
-        text += "workers of the old cluster may register now; see: seaworthy node ls\n";
-    } else if !from.adopts_workers {
-        text += "nothing was changed; to accept the workers, add --yes\n";
     }
-    let tasks = rows.iter().map(|row| {
-        json!({ "worker": row.worker, "service": row.service, "task": row.task, "then": row.outcome.word() })
-    });
-    let unused = unused.iter();
-    let unused = unused.map(|(worker, dir)| json!({ "worker": worker, "dir": dir }));
-    let silent = silent.iter().map(|(worker, _)| worker);
-    let json = json!({
-        "adopted": yes || from.adopts_workers,
-        "tasks": tasks.collect::<Vec<Value>>(),
-        "unused_volumes": unused.collect::<Vec<Value>>(),
-        "no_response": silent.collect::<Vec<_>>(),
-    });
-    Ok(CommandOutput { json, text })
+    Ok(Adoption {
+        is_adopted: yes || from.adopts_workers,
+        workers: nodes.nodes.len(),
+        rows,
+        silent,
+        unused,
+    })
 }
 
 /// Directories of volumes on a worker that this cluster does not use, because the volume was first
@@ -206,6 +183,7 @@ fn compare(
 mod tests {
     use super::*;
     use base::types::TaskId;
+    use serde_json::json;
     use service::State;
 
     #[test]

@@ -1,13 +1,9 @@
-//! The workers' part of `cluster restart` and `cluster upgrade`. The managers' part is in
-//! `upgrade`, and comes first: a worker must not be newer than its managers.
+//! Rolling restarts. The managers come first: a worker must not be newer than its managers.
 
-use crate::cluster::restart_lock::RestartLock;
-use crate::cluster::upgrade;
-use crate::cluster::upgrade::{PAUSE, Restart, STEP_MAX, Upgrade};
-use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
-use crate::workers::wait_until_empty;
+mod lock;
+pub mod managers;
+
+use crate::Progress;
 use api_types::Call;
 use api_types::nodes::{NodeInfo, NodeRole, WorkerInfo};
 use api_types::operations::{
@@ -16,95 +12,64 @@ use api_types::operations::{
 use api_types::params::NODE;
 use api_types::services::ServiceInfo;
 use base::error::{self, Code};
-use clap::{Args, ValueEnum};
+use client::remote::{Error, Remote};
+use lock::RestartLock;
+use managers::{PAUSE, STEP_MAX};
 use scheduler::model::Availability;
-use serde_json::json;
+use std::time::Duration;
 
 /// What happens to the tasks of a worker that restarts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// Tasks keep running; those with a lease stop and start again
     #[default]
     InPlace,
-    /// Tasks move to other workers first; the worker is activated again afterwards
+    /// They move to other workers first.
     Drain,
 }
 
-#[derive(Clone, Debug, Args)]
-pub struct RestartNodes {
-    #[command(flatten)]
-    pub nodes: Restart,
-    /// Restart workers too, in this way [default: only workers that are named, in place]
-    #[arg(long, value_enum, value_name = "MODE", conflicts_with = "check")]
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Ids or names of managers, or names of workers. Empty: all.
+    pub nodes: Vec<String>,
+    /// None: only workers that are named restart, in place.
     pub workers: Option<Mode>,
-    /// Restart no manager
-    #[arg(long, requires = "workers")]
     pub only_workers: bool,
-}
-
-#[derive(Clone, Debug, Args)]
-pub struct UpgradeNodes {
-    #[command(flatten)]
-    pub raise: Upgrade,
-    /// First restart all managers and workers with the installed program, one at a time
-    #[arg(long, conflicts_with = "dry_run")]
-    pub restart: bool,
-    /// How to restart workers [default: in-place]
-    #[arg(long, value_enum, value_name = "MODE", requires = "restart")]
-    pub workers: Option<Mode>,
-    /// Restart even if the cluster or its services stop meanwhile, as with one manager
-    #[arg(long, requires = "restart")]
+    /// Goes on even if the cluster or its services stop meanwhile.
     pub force: bool,
 }
 
-pub(crate) async fn upgrade(
-    command: UpgradeNodes,
-    remote: &Remote,
-    context: &Context,
-) -> Result<CommandOutput, Error> {
-    if command.restart {
-        let all = RestartNodes {
-            nodes: Restart {
-                managers: Vec::new(),
-                check: false,
-                force: command.force,
-            },
-            workers: Some(command.workers.unwrap_or_default()),
-            only_workers: false,
-        };
-        context.err(&restart(all, remote, context).await?.0.text);
-    }
-    upgrade::upgrade(command.raise, remote).await
+pub struct Restarted {
+    pub nodes: Vec<String>,
+    /// Workers that were not ready. None if only managers were meant.
+    pub skipped: Option<Vec<String>>,
 }
 
-/// Restarts or checks nodes; returns the exit code with the output.
-pub(crate) async fn restart(
-    command: RestartNodes,
+pub async fn restart(
+    options: &Options,
     remote: &Remote,
-    context: &Context,
-) -> Result<(CommandOutput, Exit), Error> {
-    if command.nodes.check || command.workers.is_none() && names_managers(&command, remote).await? {
+    progress: Progress<'_>,
+) -> Result<Restarted, Error> {
+    let force = options.force;
+    if options.workers.is_none() && names_managers(options, remote).await? {
         // This also works without a leader, unlike a list of workers.
-        return upgrade::restart(command.nodes, remote, context).await;
+        let nodes = managers::restart(&options.nodes, force, remote, progress).await?;
+        return Ok(Restarted {
+            nodes,
+            skipped: None,
+        });
     }
     let (answer, _) = remote.list(Call::<ListNodes>::new()).await?;
-    let plan = Plan::new(&command, &answer.nodes)?;
-    let (mut restarted, force) = (Vec::new(), command.nodes.force);
-    if let Some(managers) = plan.managers {
-        let managers = Restart {
-            managers,
-            ..command.nodes
-        };
-        let (done, _) = upgrade::restart(managers, remote, context).await?;
-        let names = done.json["restarted"].as_array().into_iter().flatten();
-        restarted.extend(names.filter_map(|name| name.as_str().map(str::to_owned)));
-    }
-    let mode = command.workers.unwrap_or_default();
+    let plan = Plan::new(options, &answer.nodes)?;
+    let mut nodes = match &plan.managers {
+        Some(names) => managers::restart(names, force, remote, progress).await?,
+        None => Vec::new(),
+    };
+    let mode = options.workers.unwrap_or_default();
     // Outside the future, which is dropped if the lock is lost.
     let mut drained = None;
     let restart_all = async {
         for name in &plan.workers {
-            restart_one(name, (mode, force), &mut drained, remote, context).await?;
+            restart_one(name, mode, force, &mut drained, remote, progress).await?;
         }
         Ok::<(), Error>(())
     };
@@ -115,26 +80,21 @@ pub(crate) async fn restart(
     if let Some(name) = drained
         && activate(&name, remote).await.is_err()
     {
-        context.err(&format!(
-            "{name} may still be drained; run: seaworthy node activate {name}\n"
+        progress(&format!(
+            "{name} may still be drained; run: seaworthy node activate {name}"
         ));
     }
     ended?;
-    restarted.extend(plan.workers);
-    let mut text = match restarted.is_empty() {
-        true => "there is no worker to restart\n".to_owned(),
-        false => format!("restarted {}\n", restarted.join(", ")),
-    };
-    if !plan.skipped.is_empty() {
-        text += &format!("skipped, because not ready: {}\n", plan.skipped.join(", "));
-    }
-    let json = json!({ "restarted": restarted, "skipped": plan.skipped });
-    Ok((CommandOutput { json, text }, Exit::Ok))
+    nodes.extend(plan.workers);
+    Ok(Restarted {
+        nodes,
+        skipped: Some(plan.skipped),
+    })
 }
 
 /// Whether all names of the command are those of managers.
-async fn names_managers(command: &RestartNodes, remote: &Remote) -> Result<bool, Error> {
-    let names = &command.nodes.managers;
+async fn names_managers(options: &Options, remote: &Remote) -> Result<bool, Error> {
+    let names = &options.nodes;
     if names.is_empty() {
         return Ok(true);
     }
@@ -149,22 +109,22 @@ async fn names_managers(command: &RestartNodes, remote: &Remote) -> Result<bool,
 
 /// The nodes that a command restarts.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Plan {
+pub struct Plan {
     /// None: no manager. Empty: all managers.
-    managers: Option<Vec<String>>,
-    workers: Vec<String>,
+    pub managers: Option<Vec<String>>,
+    pub workers: Vec<String>,
     /// Workers that are not ready.
-    skipped: Vec<String>,
+    pub skipped: Vec<String>,
 }
 
 impl Plan {
     /// Refuses a command that cannot be completed, before any node stops.
-    fn new(command: &RestartNodes, nodes: &[NodeInfo]) -> Result<Plan, error::Error> {
+    pub fn new(options: &Options, nodes: &[NodeInfo]) -> Result<Plan, error::Error> {
         let mut plan = Plan::default();
-        let names = &command.nodes.managers;
+        let names = &options.nodes;
         let workers = || nodes.iter().filter(|one| one.role == NodeRole::Worker);
         if names.is_empty() {
-            plan.managers = (!command.only_workers).then(Vec::new);
+            plan.managers = (!options.only_workers).then(Vec::new);
             for worker in workers() {
                 match is_ready(worker) {
                     true => plan.workers.push(worker.name.clone()),
@@ -174,14 +134,14 @@ impl Plan {
         }
         for name in names {
             let mut managers = nodes.iter().filter(|one| one.role == NodeRole::Manager);
-            let is_manager = !command.only_workers
+            let is_manager = !options.only_workers
                 && managers.any(|one| one.name == *name || one.id.to_string() == *name);
             if is_manager {
                 plan.managers.get_or_insert_default().push(name.clone());
             }
             // A manager and a worker on one machine often have the same name.
             match workers().find(|one| one.name == *name) {
-                Some(_) if is_manager && command.workers.is_none() => {}
+                Some(_) if is_manager && options.workers.is_none() => {}
                 Some(worker) if is_ready(worker) => plan.workers.push(name.clone()),
                 Some(worker) => {
                     let message = format!("worker {name} is {}", worker.status);
@@ -190,7 +150,7 @@ impl Plan {
                 }
                 None if is_manager => {}
                 None => {
-                    let kind = if command.only_workers {
+                    let kind = if options.only_workers {
                         "worker"
                     } else {
                         "node"
@@ -202,7 +162,7 @@ impl Plan {
                 }
             }
         }
-        if command.workers == Some(Mode::Drain) && !command.nodes.force {
+        if options.workers == Some(Mode::Drain) && !options.force {
             for name in &plan.workers {
                 check_drain(name, nodes)?;
             }
@@ -234,10 +194,11 @@ fn is_active(node: &NodeInfo) -> bool {
 /// `drained` names the worker that the caller must activate.
 async fn restart_one(
     name: &str,
-    (mode, force): (Mode, bool),
+    mode: Mode,
+    force: bool,
     drained: &mut Option<String>,
     remote: &Remote,
-    context: &Context,
+    progress: Progress<'_>,
 ) -> Result<(), Error> {
     // Before its tasks move: the managers must be able to reach it.
     let tasks = Call::<ListWorkerTasks>::new().with(&NODE, name);
@@ -249,20 +210,20 @@ async fn restart_one(
             // Other workers may have failed since the command began.
             check_drain(name, &remote.list(Call::<ListNodes>::new()).await?.0.nodes)?;
         }
-        context.err(&format!("draining {name}\n"));
+        progress(&format!("draining {name}"));
         *drained = Some(name.to_owned());
         let drain = Call::<DrainNode>::new().with(&NODE, name);
         remote.send(drain).await?;
-        let emptied = wait_until_empty(name, STEP_MAX, remote, context).await;
+        let emptied = wait_until_empty(name, STEP_MAX, remote, progress).await;
         emptied.map_err(|error| match error {
             Error::Local { message, .. } => Error::local(message, "use --workers in-place"),
             other => other,
         })?;
-        restart_process(name, remote, context).await?;
+        restart_process(name, remote, progress).await?;
         activate(name, remote).await?;
         *drained = None;
     } else {
-        restart_process(name, remote, context).await?;
+        restart_process(name, remote, progress).await?;
     }
     let hint = "run `seaworthy service explain NAME`; no other worker was stopped";
     wait_for(remote, hint, || async {
@@ -279,10 +240,10 @@ async fn activate(name: &str, remote: &Remote) -> Result<(), Error> {
 }
 
 /// Requests the restart, and waits until the new process has registered.
-async fn restart_process(name: &str, remote: &Remote, context: &Context) -> Result<(), Error> {
+async fn restart_process(name: &str, remote: &Remote, progress: Progress<'_>) -> Result<(), Error> {
     let epoch = |node: NodeInfo| node.worker.map(|worker| worker.epoch);
     let before = epoch(show(name, remote).await?);
-    context.err(&format!("restarting {name}\n"));
+    progress(&format!("restarting {name}"));
     let asked = remote.clock.now();
     let request = Call::<RestartWorker>::new().with(&NODE, name);
     remote.send(request).await?;
@@ -357,72 +318,41 @@ fn lacking_tasks(before: &[TaskCount], now: &[TaskCount]) -> Vec<String> {
     now.iter().filter_map(lacks).collect()
 }
 
+/// Waits until a worker has no tasks, and prints how many are left.
+pub async fn wait_until_empty(
+    name: &str,
+    most: Duration,
+    remote: &Remote,
+    progress: Progress<'_>,
+) -> Result<(), Error> {
+    let deadline = remote.clock.now().plus(most);
+    let mut last_printed = None;
+    loop {
+        let (answer, _) = remote
+            .call(Call::<ShowNode>::new().with(&NODE, name))
+            .await?;
+        let left = answer.tasks.len();
+        if last_printed != Some(left) {
+            progress(&format!("{name}: {left} tasks left"));
+            last_printed = Some(left);
+        }
+        if left == 0 {
+            return Ok(());
+        }
+        if remote.clock.now() >= deadline {
+            let message = format!("timeout: {left} tasks are left on {name}");
+            let hint = format!(
+                "the drain continues; to list the tasks run: seaworthy node inspect {name}"
+            );
+            return Err(Error::local(message, hint));
+        }
+        remote.clock.sleep(PAUSE).await;
+    }
+}
+
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 mod tests {
     use super::*;
-    use crate::args::{Cli, Command};
-    use crate::cluster::args::Cluster;
-    use crate::test_terminal::TestTerminal;
-    use clap::Parser;
-    use std::sync::atomic::{AtomicBool, Ordering};
-
-    fn node(name: &str, id: u64, status: &str) -> NodeInfo {
-        let amounts = json!({ "cpu_milli": 0, "memory_bytes": 0 });
-        let mut node =
-            json!({ "name": name, "role": "manager", "id": id, "status": status, "address": "" });
-        if status != "leader" {
-            node["role"] = json!("worker");
-            node["worker"] = json!({
-                "availability": Availability::Active, "platform": "", "containers": false,
-                "labels": {}, "capacity": amounts, "reserved": amounts, "tasks": 0, "epoch": 1,
-                "joined_ms": 0, "changed_ms": 0,
-            });
-        }
-        serde_json::from_value(node).unwrap()
-    }
-
-    /// The plan of `cluster restart` with `flags`, or the reason for its refusal.
-    fn plan(flags: &str, nodes: &[NodeInfo]) -> String {
-        let line = format!("seaworthy cluster restart {flags}");
-        let parsed = Cli::try_parse_from(line.split(' ')).unwrap().command;
-        let Command::Cluster(Cluster::Restart(command)) = parsed else {
-            panic!("{parsed:?}");
-        };
-        match Plan::new(&command, nodes) {
-            Ok(plan) => format!("{:?} {:?} {:?}", plan.managers, plan.workers, plan.skipped),
-            Err(error) => error.message,
-        }
-        .replace('"', "")
-    }
-
-    #[test]
-    fn names_and_flags_select_the_nodes() {
-        let nodes = [
-            node("a", 1, "leader"),
-            node("a", 7, "ready"),
-            node("b", 8, "down"),
-            node("c", 9, "ready"),
-        ];
-        for (flags, expected) in [
-            ("--workers drain", "Some([]) [a, c] [b]"),
-            ("--workers in-place --only-workers", "None [a, c] [b]"),
-            ("c", "None [c] []"),
-            ("a c", "Some([a]) [c] []"),
-            ("1 c", "Some([1]) [c] []"),
-            ("--workers in-place a", "Some([a]) [a] []"),
-            ("--workers in-place --only-workers a", "None [a] []"),
-            ("a b", "worker b is down"),
-            ("a x", "no node named x"),
-        ] {
-            assert_eq!(plan(flags, &nodes), expected, "{flags}");
-        }
-        assert!(plan("--workers drain", &nodes[..3]).contains("only active worker"));
-        assert_eq!(
-            plan("--workers drain --force", &nodes[..2]),
-            "Some([]) [a] []"
-        );
-    }
 
     #[test]
     fn a_service_must_get_back_the_tasks_that_it_had_and_needs() {
@@ -440,55 +370,5 @@ mod tests {
         assert!(lacking_tasks(&web(2, 3), &web(2, 3)).is_empty());
         assert!(lacking_tasks(&web(3, 3), &web(1, 1)).is_empty());
         assert!(lacking_tasks(&[], &web(0, 3)).is_empty());
-    }
-
-    /// A cluster with the workers `a` and `b`, which never finish a restart, and with a lock that
-    /// cannot be renewed. `b` has `later_status` after the first list.
-    async fn cluster(later_status: &'static str) -> TestTerminal {
-        let was_listed = AtomicBool::new(false);
-        TestTerminal::new(move |asked| {
-            let mut answer = json!({
-                "revision": 5, "index": 8, "applied_index": 8, "replayed": false,
-                "tasks": [], "services": [],
-            });
-            let fields = match asked.line.split('?').next().unwrap() {
-                "GET /v1/nodes" => {
-                    let is_later = was_listed.swap(true, Ordering::Relaxed);
-                    let status = if is_later { later_status } else { "ready" };
-                    json!({ "nodes": [node("a", 7, "ready"), node("b", 8, status)] })
-                }
-                "GET /v1/nodes/a" => json!(node("a", 7, "ready")),
-                "POST /v1/leases" => json!({ "id": 77, "ttl_ms": 60_000 }),
-                "POST /v1/leases/77/keepalive" => {
-                    let error = error::Error::new(Code::LeaseNotFound, "it has expired");
-                    return (error.code.http_status(), json!(error).to_string());
-                }
-                _ => json!({}),
-            };
-            for (name, value) in fields.as_object().unwrap() {
-                answer[name] = value.clone();
-            }
-            (200, answer.to_string())
-        })
-        .await
-    }
-
-    const DRAIN: &str = "cluster restart --workers drain --only-workers";
-
-    #[tokio::test]
-    async fn a_worker_that_has_become_the_only_one_is_not_drained() {
-        let terminal = cluster("down").await;
-        let run = terminal.run(DRAIN).await;
-        assert!(run.err.contains("a is the only active worker"), "{run:?}");
-        assert!(!terminal.request_lines().concat().contains("/drain"));
-    }
-
-    #[tokio::test]
-    async fn a_drained_worker_is_activated_if_the_lock_is_lost() {
-        let terminal = cluster("ready").await;
-        let run = terminal.run(DRAIN).await;
-        assert!(run.err.contains("its lock was lost"), "{run:?}");
-        let last = terminal.request_lines().pop().unwrap();
-        assert_eq!(last, "POST /v1/nodes/a/activate");
     }
 }

@@ -1,7 +1,7 @@
 //! State shared by all mock workers: their identity and their counts.
 
 use super::connection::kind_of;
-use crate::bench::report::Tally;
+use crate::report::Tally;
 use base::error::Error;
 use rt::Instant;
 use std::collections::BTreeMap;

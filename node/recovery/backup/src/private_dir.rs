@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 
 /// Only this user can read it. It is removed when it is dropped.
 #[derive(Debug)]
-pub(crate) struct PrivateDir(PathBuf);
+pub struct PrivateDir(PathBuf);
 
 impl PrivateDir {
     /// Creates a new one in the directory `above`.
-    pub(crate) fn create(above: &str) -> io::Result<Self> {
+    pub fn create(above: &str) -> io::Result<Self> {
         let mut builder = tempfile::Builder::new();
         let builder = builder.permissions(Permissions::from_mode(0o700));
         let made = builder.prefix("seaworthy-backup-").tempdir_in(above)?;
         Ok(PrivateDir(made.keep()))
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.0
     }
 }

@@ -1,18 +1,14 @@
 //! Exports what a fenced site has and the new primary may lack. `docs/operate/sites.md` has the
 //! format.
 
-use crate::context::{CommandOutput, Context, HostCommand};
-use crate::exit::Error;
-use crate::remote::Remote;
-use crate::sites::topics as site_topics;
+use super::export_topics;
 use api_types::Call;
 use api_types::operations::{ReadSiteCatalog, ReadSiteKeys, ReadSiteObjects};
 use api_types::site::{
     Failover, OBJECTS_MAX, SiteCatalogRequest, SiteInfo, SiteKeysRequest, SiteObjectsRequest,
 };
-use api_types::site_topics::TopicCopies;
 use api_types::text::to_text;
-use base::config::TokenText;
+use client::remote::{Error, Remote};
 use serde_json::{Value, json};
 use state::command::KeyValue;
 use state::site::Feed;
@@ -27,22 +23,32 @@ struct Export<'a> {
     changes: u64,
 }
 
-/// Writes the file, and returns when it is durable. `takeover` is what the new primary has of the
-/// followed topics, if there are any.
-pub(crate) async fn write(
-    path: String,
+pub struct Exported {
+    /// The content of the file.
+    pub lines: String,
+    /// Revisions that the new primary lacks.
+    pub revisions: u64,
+    /// Number of lines about keys.
+    pub changes: u64,
+    /// Number of records of topics.
+    pub records: u64,
+    /// Ranges of offsets in which retention or compaction may have removed records.
+    pub gaps: u64,
+    /// The last revision whose history is missing, if the new primary lacks it too.
+    pub compacted_until: Option<u64>,
+}
+
+/// Reads the export from the fenced site `remote`. `primary` is needed if topics are followed.
+pub async fn read(
+    remote: &Remote,
     site: &SiteInfo,
     failover: Failover,
-    takeover: Option<TopicCopies>,
-    remote: &Remote,
-    context: &Context,
-) -> Result<CommandOutput, Error> {
-    if path == "-" || context.read_if_exists(&path)?.is_some() {
-        return Err(Error::usage(
-            format!("{path} is not a new file"),
-            "choose another name",
-        ));
-    }
+    primary: Option<&Remote>,
+) -> Result<Exported, Error> {
+    let takeover = match primary {
+        Some(primary) => Some(export_topics::takeover(primary, failover).await?),
+        None => None,
+    };
     let mut export = Export {
         remote,
         lines: String::new(),
@@ -73,30 +79,18 @@ pub(crate) async fn write(
             gaps += u64::from(line["type"] == "gap");
             export.add(line)
         };
-        records = site_topics::export(remote, takeover, &mut add).await?;
+        records = export_topics::export(remote, takeover, &mut add).await?;
     }
     let Export { lines, changes, .. } = export;
-    let mut text =
-        format!("{revisions} revisions were lost; {changes} changes of keys exported to {path}\n");
-    if takeover.is_some() {
-        text += &format!("{records} records of topics may be lost, and are in the file, too\n");
-    }
-    if gaps > 0 {
-        text += "retention or compaction may have removed lost records: see the lines `gap`\n";
-    }
-    if history_after > after {
-        text += &format!(
-            "the history up to revision {history_after} was compacted: its deletions and overwritten values are missing\n"
-        );
-    }
-    let json = json!({ "export": path, "lost_revisions": revisions, "changes": changes, "records": records, "is_complete": history_after == after && gaps == 0 });
-    context
-        .host(HostCommand::SavePrivate {
-            path,
-            text: TokenText(lines),
-        })
-        .await?;
-    Ok(CommandOutput { json, text })
+    let compacted_until = (history_after > after).then_some(history_after);
+    Ok(Exported {
+        lines,
+        revisions,
+        changes,
+        records,
+        gaps,
+        compacted_until,
+    })
 }
 
 impl Export<'_> {

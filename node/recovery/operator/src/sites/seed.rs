@@ -1,12 +1,7 @@
 //! `site seed`: gives a standby the keys of a backup of the site that it follows.
 
-use crate::args::Global;
-use crate::backups::args::StorageArgs;
-use crate::backups::{local, open, temp_dir};
-use crate::context::{CommandOutput, Context};
-use crate::exit::Error;
-use crate::remote::Remote;
-use crate::sites::named;
+use crate::backups::Repository;
+use crate::local;
 use api_types::Call;
 use api_types::operations::{ReadSiteKeys, SeedSite, ShowSite};
 use api_types::site::{SeedRequest, SiteInfo, SiteKeysRequest};
@@ -16,7 +11,7 @@ use backup::seed::Pages;
 use base::error::Code;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::json;
+use client::remote::{Error, Remote};
 use state::site::{Feed, Phase};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,42 +21,53 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(45);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const NEW_BACKUP: &str = "create a new one with `seaworthy backup create`";
 
-pub(crate) async fn run(
-    name: Option<String>,
-    place: &StorageArgs,
-    global: &Global,
-    context: &Context,
-) -> Result<CommandOutput, Error> {
-    let standby = Remote::new(global, context)?;
+pub struct Seeded {
+    /// The name of the backup.
+    pub backup: String,
+    pub revision: u64,
+    pub keys: u64,
+    /// Later revisions that the standby has to read from its peer, at least.
+    pub behind: u64,
+}
+
+/// The site of a cluster that can be seeded.
+pub async fn standby_site(standby: &Remote) -> Result<SiteInfo, Error> {
     let (status, _) = standby.call(Call::<ShowSite>::new()).await?;
     let Some(site) = status.site.filter(|site| site.state.role.follows()) else {
         let hint = "select the standby with --context; a fenced site must rejoin first";
         return Err(Error::local("this cluster is no standby", hint));
     };
-    let primary = Remote::new(&named(global, &site.peer.name), context)?;
-    let storage = open(place, false, context)?;
-    let found = find(&storage, name, &site).await?;
+    Ok(site)
+}
+
+/// Seeds `standby` from the backup called `name`, or from the newest one.
+pub async fn seed(
+    standby: &Remote,
+    site: &SiteInfo,
+    primary: &Remote,
+    repository: &Repository,
+    name: Option<String>,
+) -> Result<Seeded, Error> {
+    let storage = &repository.storage;
+    let found = find(storage, name, site).await?;
     // Before the download, and again after it.
     let revision = found.manifest.map_err(local)?.revision.0;
-    read_history(&primary, &site, revision).await?;
-    let (dir, io_thread) = (
-        temp_dir(place, context)?,
-        context.env.io_threads.open("backup"),
-    );
+    read_history(primary, site, revision).await?;
+    let (dir, io_thread) = (repository.temp_dir()?, repository.io_thread());
     let path = dir.path().join("snapshot");
-    let fetched = fetch_snapshot(&storage, &io_thread, &found.object, &path).await;
+    let fetched = fetch_snapshot(storage, &io_thread, &found.object, &path).await;
     fetched.map_err(local)?;
     let pages = io_thread.run(move || Pages::write(&path)).await;
     let pages = Arc::new(pages.map_err(local)?.map_err(local)?);
     let (revision, keys, peer) = (pages.seed.revision, pages.seed.keys, &site.peer.name);
-    let current = read_history(&primary, &site, revision).await?;
+    let current = read_history(primary, site, revision).await?;
     if pages.seed.history_id != Some(current.history_id) {
         let message = format!("site {peer} has replaced its keys since this backup");
         return Err(Error::local(message, NEW_BACKUP));
     }
 
-    send(&standby, revision, None).await?;
-    wait_for_staging(&standby).await?;
+    send(standby, revision, None).await?;
+    wait_for_staging(standby).await?;
     for number in 0..pages.count {
         let pages = Arc::clone(&pages);
         let page = io_thread.run(move || pages.read(number)).await;
@@ -69,15 +75,13 @@ pub(crate) async fn run(
             batch: page.map_err(local)?.map_err(local)?,
             ..Feed::default()
         };
-        send(&standby, revision, Some(STANDARD.encode(page.to_bytes()))).await?;
+        send(standby, revision, Some(STANDARD.encode(page.to_bytes()))).await?;
     }
-    let (name, backup) = (&site.name, &found.object.name);
-    let behind = current.revision.saturating_sub(revision);
-    Ok(CommandOutput {
-        json: json!({ "backup": backup, "revision": revision, "keys": keys }),
-        text: format!(
-            "site {name} has got {keys} keys at revision {revision} from {backup}\nit reads at least {behind} later revisions from site {peer}: see `seaworthy site status --context {name}`\n"
-        ),
+    Ok(Seeded {
+        backup: found.object.name,
+        revision,
+        keys,
+        behind: current.revision.saturating_sub(revision),
     })
 }
 

@@ -1,10 +1,10 @@
 //! Sends many requests with a few clients, each with one connection and one request in flight.
 
 use super::connection::{Dialer, ManagerConnection, kind_of};
-use crate::Error;
-use crate::bench::report::Tally;
+use crate::report::Tally;
 use api_types::CallParts;
 use base::error::{self, Code};
+use client::remote::Error;
 use futures::future::join_all;
 use http::Method;
 use http_client::{Attempts, Retry};

@@ -1,11 +1,7 @@
-//! The topics of `backup`: copies partitions from their leaders to the storage, and verifies them.
+//! The topics of a backup: copies partitions from their leaders to the storage, and verifies them.
 //! `docs/internals/decisions/topics-in-backups.md` has the reasons.
 
-use crate::backups::args::TopicChoice;
-use crate::backups::local;
-use crate::exit::Error;
-use crate::remote::Remote;
-use crate::table;
+use crate::local;
 use api_types::Call;
 use api_types::backup::{BackupPartition, BackupRecords};
 use api_types::operations::{ReadBackupCheckpoint, ReadBackupRecords};
@@ -16,6 +12,7 @@ use backup::topics::{
 use backup::{Manifest, Storage};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use client::remote::{Error, Remote};
 use fleet::streams::OFFSETS;
 use futures::{StreamExt, TryStreamExt};
 use std::collections::BTreeSet;
@@ -39,6 +36,16 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A partition is given up after so many responses that could not be used, with this pause.
 const RETRIES_MAX: u32 = 30;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The topics whose records are copied. Others are empty after a restore.
+#[derive(Clone, Debug, Default)]
+pub struct TopicChoice {
+    /// Empty: all topics.
+    pub topics: Vec<String>,
+    pub excluded: Vec<String>,
+    /// No topic, and no offsets of consumer groups.
+    pub without_topics: bool,
+}
 
 impl TopicChoice {
     pub(crate) fn includes(&self, topic: &str) -> bool {
@@ -321,46 +328,10 @@ pub(crate) async fn verify(storage: &Storage, manifest: &Manifest) -> Result<Vec
     Ok(damaged)
 }
 
-fn names(partitions: &[StoredPartition]) -> BTreeSet<&str> {
+/// The topics of `partitions`, without the one for the offsets of consumer groups.
+pub fn names(partitions: &[StoredPartition]) -> BTreeSet<&str> {
     let names = partitions.iter().map(|one| &*one.topic);
     names.filter(|name| *name != OFFSETS).collect()
-}
-
-/// A line that names the topics whose transactions a restore may have in part; empty if none.
-pub(crate) fn transactions_warning(manifest: &Manifest) -> String {
-    let all = manifest.topics.iter().flat_map(|topics| &topics.partitions);
-    let later = all.filter(|one| one.has_later_commits);
-    let names: BTreeSet<&str> = later.map(|one| &*one.topic).collect();
-    if names.is_empty() {
-        return String::new();
-    }
-    format!(
-        "WARNING: transactions that wrote to {} during the backup may be in it only in part; \
-         to avoid that, stop their producers and create another one\n",
-        Vec::from_iter(names).join(", ")
-    )
-}
-
-/// The number of topics in a backup, and their size.
-pub(crate) fn summary(manifest: &Manifest) -> String {
-    let Some(topics) = &manifest.topics else {
-        return "none".to_owned();
-    };
-    let bytes = topics.partitions.iter().map(|one| one.bytes).sum();
-    let text = format!(
-        "{} ({})",
-        names(&topics.partitions).len(),
-        table::size(bytes)
-    );
-    match topics
-        .left_out
-        .iter()
-        .filter(|name| *name != OFFSETS)
-        .count()
-    {
-        0 => text,
-        count => format!("{text}, {count} left out"),
-    }
 }
 
 #[cfg(test)]

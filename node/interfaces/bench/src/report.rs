@@ -1,8 +1,7 @@
-//! The results: counted by the clients, printed as text or JSON.
+//! The results: counted by the clients.
 
 use super::cost::Cost;
-use crate::bench::args::{Bench, Op};
-use crate::table;
+use crate::{Op, Options};
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -86,12 +85,12 @@ impl Default for Tally {
 #[derive(Clone, Debug)]
 pub struct Report {
     /// Names and values, in the order of the table.
-    fields: Vec<(&'static str, Value)>,
+    pub fields: Vec<(&'static str, Value)>,
 }
 
 impl Report {
     /// Builds the report from the counts, the options and the resources used.
-    pub(super) fn new(options: &Bench, tally: &Tally, costs: &Cost) -> Self {
+    pub(crate) fn new(options: &Options, tally: &Tally, costs: &Cost) -> Self {
         let seconds = options.duration.as_secs_f64();
         let at = |quantile| tally.millis(quantile);
         let each = |total: f64| rounded(total / tally.finished as f64);
@@ -144,16 +143,6 @@ impl Report {
                 .collect(),
         )
     }
-
-    pub fn text(&self) -> String {
-        let json = self.json();
-        let rows: Vec<(&str, String)> = self
-            .fields
-            .iter()
-            .map(|(name, _)| (*name, table::field(&json, name)))
-            .collect();
-        table::pairs(&rows)
-    }
 }
 
 fn millis(micros: u64) -> f64 {
@@ -161,6 +150,6 @@ fn millis(micros: u64) -> f64 {
 }
 
 /// Rounds to three decimals; the rest is noise.
-fn rounded(number: f64) -> f64 {
+pub(crate) fn rounded(number: f64) -> f64 {
     (number * 1000.0).round() / 1000.0
 }

@@ -21,10 +21,8 @@ mod clients;
 mod connection;
 mod report;
 mod run;
-#[cfg(test)]
-mod tests;
 mod worker;
 mod worker_pool;
 
 pub use report::Report;
-pub use run::run;
+pub use run::{Options, run};

@@ -1,30 +1,28 @@
-//! Sends the requests of commands with the client library, and decodes JSON responses.
+//! A cluster as the commands of an operator use it: requests with JSON responses, and its members.
 //!
 //! Commands use no sessions, so a write whose response was lost is never sent again. Other requests
 //! are repeated until the timeout, unless no endpoint responds: then the command fails immediately,
 //! so that the operator sees it.
 
-use crate::access::contexts;
-use crate::args::{self, Global};
-use crate::context::Context;
-use crate::exit;
+mod error;
+
+pub use error::Error;
+
+use crate::watch::Stream;
+use crate::{Client, ClientRequest, Options, ResponseOf, Retry};
 use api_types::operations::ShowCluster;
-use api_types::params::CONTINUE;
+use api_types::params::{CONTINUE, LINEARIZABLE};
 use api_types::{Call, Operation};
-use base::error::{Code, Error};
+use base::error::{Code, Error as ApiError};
+use base::types::NodeId;
 use bytes::Bytes;
-use client::watch::Stream;
-use client::{Client, ClientRequest, Options, ResponseOf, Retry};
 use futures::stream::{FuturesUnordered, StreamExt};
-use identity::{Credentials, Fingerprint};
-use rt::Clock;
 use rt::connection::RawResponse;
-use serde::Deserialize;
+use rt::{Clock, Env, TaskGroup};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use zeroize::Zeroizing;
 
 /// Timeout for connecting to one endpoint.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,7 +42,7 @@ impl Response {
 }
 
 /// The JSON of a successful response; null if it is empty.
-fn json_of(raw: &RawResponse, writes: bool) -> Result<Value, Error> {
+fn json_of(raw: &RawResponse, writes: bool) -> Result<Value, ApiError> {
     if raw.body.is_empty() {
         return Ok(Value::Null);
     }
@@ -52,18 +50,20 @@ fn json_of(raw: &RawResponse, writes: bool) -> Result<Value, Error> {
 }
 
 /// The error of a successful response that cannot be read. A write has probably been applied.
-fn unreadable(message: impl Into<String>, writes: bool) -> Error {
-    Error {
+fn unreadable(message: impl Into<String>, writes: bool) -> ApiError {
+    ApiError {
         outcome_unknown: writes,
-        ..Error::new(Code::Internal, message)
+        ..ApiError::new(Code::Internal, message)
     }
 }
 
-fn decode<O: Operation>(json: &Value, writes: bool) -> Result<ResponseOf<O>, Error>
-where
-    ResponseOf<O>: DeserializeOwned,
-{
-    ResponseOf::<O>::deserialize(json).map_err(|error| {
+/// Decodes the JSON of the response to a read.
+pub fn decode<T: DeserializeOwned>(json: Value) -> Result<T, ApiError> {
+    decode_response(&json, false)
+}
+
+fn decode_response<T: DeserializeOwned>(json: &Value, writes: bool) -> Result<T, ApiError> {
+    T::deserialize(json).map_err(|error| {
         let message = format!("cannot decode the response of the cluster: {error}");
         unreadable(message, writes)
     })
@@ -89,27 +89,6 @@ fn append_page(whole: &mut Value, page: Value) {
     }
 }
 
-/// Reads a file that `key certificate` has written.
-fn read_certificate(path: &str, context: &Context) -> Result<Credentials, exit::Error> {
-    let hint = "get one with an API key: seaworthy key certificate FILE";
-    let file = context.read_if_exists(path)?.map(Zeroizing::new);
-    let file =
-        file.ok_or_else(|| exit::Error::local(format!("there is no certificate {path}"), hint))?;
-    Credentials::from_pem(&file)
-        .map_err(|error| exit::Error::local(format!("cannot use {path}: {error}"), hint))
-}
-
-/// Managers refuse the handshake, which would look like a broken connection.
-fn unless_expired(own: Credentials, context: &Context) -> Result<Credentials, exit::Error> {
-    let until_ms = own.certificate().valid_until_ms();
-    if context.env.clock.wall_ms() <= until_ms {
-        return Ok(own);
-    }
-    let message = format!("the certificate expired {}", crate::table::time(until_ms));
-    let hint = "set SEAWORTHY_API_KEY, and get another one: seaworthy key certificate FILE";
-    Err(exit::Error::local(message, hint))
-}
-
 /// A cluster, addressed by some of its nodes.
 #[derive(Clone)]
 pub struct Remote {
@@ -127,59 +106,25 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// The cluster that flags and environment variables select.
-    pub fn new(global: &Global, context: &Context) -> Result<Self, exit::Error> {
-        let cluster = contexts::select(global, context)?;
-        let variable = |name: &str| context.variables.get(name).map(String::as_str);
-        let timeout = match (global.timeout, variable("SEAWORTHY_TIMEOUT")) {
-            (Some(timeout), _) => timeout,
-            (None, Some(text)) => args::nonzero_duration(text)
-                .map_err(|error| exit::Error::usage(format!("SEAWORTHY_TIMEOUT: {error}"), ""))?,
-            (None, None) => args::TIMEOUT,
-        };
-        let urls = cluster.endpoints.iter().map(String::as_str);
-        let endpoints: Vec<String> = urls.map(address).collect::<Result<_, _>>()?;
-        let authority = match cluster.authority.as_deref() {
-            None => None,
-            Some(text) => Some(text.parse::<Fingerprint>().map_err(|()| {
-                let message = format!("\"{text}\" is not the fingerprint of an authority");
-                exit::Error::usage(message, "copy it from `seaworthy cluster auth`")
-            })?),
-        };
-        let path = cluster.certificate.as_deref();
-        let certificate = path
-            .map(|path| read_certificate(path, context))
-            .transpose()?;
-        // With an API key, a certificate that has expired must not prevent its replacement.
-        let (certificate, authority) = match certificate {
-            Some(own) if cluster.api_key.is_some() => {
-                (None, authority.or(Some(own.trust().root.fingerprint())))
-            }
-            Some(own) => (Some(unless_expired(own, context)?), authority),
-            None => (None, authority),
-        };
-        let has_api_key = cluster.api_key.is_some() || certificate.is_some();
+    /// `endpoints` are `host:port`. Retries and sessions are not taken from `options`.
+    pub fn new(env: &Env, tasks: &TaskGroup, endpoints: Vec<String>, options: Options) -> Self {
+        let timeout = options.timeout;
+        let has_api_key = options.api_key.is_some() || options.certificate.is_some();
         let options = Options {
-            timeout,
             connect_timeout: CONNECT_TIMEOUT.min(timeout / 2),
-            no_response_hint: Some(unreachable_hint(&endpoints)),
             retry: Retry::while_responding(),
             sessions: false,
-            api_key: cluster.api_key,
-            authority,
-            certificate,
             stream: "command line".to_owned(),
-            ..Options::default()
+            ..options
         };
-        let (env, tasks) = (&context.env, &context.tasks);
-        Ok(Remote {
+        Remote {
             clock: env.clock.clone(),
             client: Client::with_options(env, tasks, endpoints.clone(), options),
             endpoints,
             first: None,
             timeout,
             has_api_key,
-        })
+        }
     }
 
     /// The same cluster, but this address is tried first.
@@ -191,10 +136,7 @@ impl Remote {
     }
 
     /// Calls an operation. Returns the response, and its JSON with all fields.
-    pub async fn call<O: Operation>(
-        &self,
-        call: Call<O>,
-    ) -> Result<(ResponseOf<O>, Value), exit::Error>
+    pub async fn call<O: Operation>(&self, call: Call<O>) -> Result<(ResponseOf<O>, Value), Error>
     where
         ResponseOf<O>: DeserializeOwned,
     {
@@ -203,14 +145,11 @@ impl Remote {
             (request.is_write(), self.send(request))
         };
         let json = sending.await?;
-        Ok((decode::<O>(&json, writes)?, json))
+        Ok((decode_response(&json, writes)?, json))
     }
 
     /// Calls an operation that returns a list, and collects all of its pages.
-    pub async fn list<O: Operation>(
-        &self,
-        call: Call<O>,
-    ) -> Result<(ResponseOf<O>, Value), exit::Error>
+    pub async fn list<O: Operation>(&self, call: Call<O>) -> Result<(ResponseOf<O>, Value), Error>
     where
         ResponseOf<O>: DeserializeOwned,
     {
@@ -219,11 +158,11 @@ impl Remote {
             let page = self.send(call.clone().with(&CONTINUE, next)).await?;
             append_page(&mut whole, page);
         }
-        Ok((decode::<O>(&whole, false)?, whole))
+        Ok((decode_response(&whole, false)?, whole))
     }
 
     /// Sends a request to the cluster. Returns the JSON of the response.
-    pub async fn send(&self, request: impl Into<ClientRequest>) -> Result<Value, Error> {
+    pub async fn send(&self, request: impl Into<ClientRequest>) -> Result<Value, ApiError> {
         let (writes, sending) = {
             let request = self.prepare(request);
             // On the heap: the futures of commands contain many of these, and would fill the stack.
@@ -233,7 +172,7 @@ impl Remote {
     }
 
     /// Opens an event stream.
-    pub async fn follow(&self, request: impl Into<ClientRequest>) -> Result<Stream, Error> {
+    pub async fn follow(&self, request: impl Into<ClientRequest>) -> Result<Stream, ApiError> {
         Box::pin(self.client.stream(&self.prepare(request))).await
     }
 
@@ -247,7 +186,7 @@ impl Remote {
         &self,
         address: &str,
         request: impl Into<ClientRequest>,
-    ) -> Result<Response, Error> {
+    ) -> Result<Response, ApiError> {
         let request = request.into();
         let raw = self.client.send_to(address, &request, self.timeout).await?;
         Ok(Response {
@@ -261,7 +200,7 @@ impl Remote {
         &self,
         address: &str,
         request: impl Into<ClientRequest>,
-    ) -> Result<Value, Error> {
+    ) -> Result<Value, ApiError> {
         let request = request.into().within(self.timeout);
         let raw = self.client.send_at(address, &request).await?;
         json_of(&raw, request.is_write())
@@ -269,7 +208,7 @@ impl Remote {
 
     /// The cluster and its members as the leader reports them, because only the leader knows the
     /// progress of the others. Without a leader, as the first node that responds reports them.
-    pub async fn members(&self) -> Result<(Value, Vec<Value>), Error> {
+    pub async fn members(&self) -> Result<(Value, Vec<Value>), ApiError> {
         let mut cluster = self.send(Call::<ShowCluster>::new()).await?;
         if !is_of_leader(&cluster)
             && let Some(better) = self.find_leader(&cluster).await
@@ -316,7 +255,7 @@ impl Remote {
     }
 }
 
-pub(crate) fn members_of(cluster: &Value) -> &[Value] {
+pub fn members_of(cluster: &Value) -> &[Value] {
     let members = cluster.get("members").and_then(Value::as_array);
     members.map_or(&[], Vec::as_slice)
 }
@@ -334,14 +273,14 @@ fn cluster_id(cluster: &Value) -> Option<Value> {
 }
 
 /// Whether the node that reported `cluster` is its leader.
-pub(crate) fn is_of_leader(cluster: &Value) -> bool {
+pub fn is_of_leader(cluster: &Value) -> bool {
     // Zero stands for no leader, and for the id of a node that has not joined.
     let leader = cluster.get("leader").filter(|leader| **leader != 0);
     leader.is_some() && leader == cluster.get("id")
 }
 
 /// Parses an endpoint to `host:port`.
-pub fn address(url: &str) -> Result<String, exit::Error> {
+pub fn address(url: &str) -> Result<String, Error> {
     let url = url.trim();
     let rest = url
         .strip_prefix("http://")
@@ -354,19 +293,51 @@ pub fn address(url: &str) -> Result<String, exit::Error> {
         return Ok(rest.to_owned());
     }
     let message = format!("invalid endpoint \"{url}\"");
-    Err(exit::Error::usage(message, "use http://HOST:PORT"))
+    Err(Error::usage(message, "use http://HOST:PORT"))
 }
 
-/// What to do if no endpoint responds.
-fn unreachable_hint(endpoints: &[String]) -> &'static str {
-    let dev = args::ENDPOINTS.split(',');
-    let dev = dev.map(|url| url.trim_start_matches("http://"));
-    match endpoints.iter().map(String::as_str).eq(dev) {
-        true => {
-            "is the cluster running? Select one with --endpoints, or start one with `seaworthy dev`"
-        }
-        false => "check the addresses, or run `seaworthy cluster health`",
+/// The member that leads. In `cluster`, the field `leader` is an id or a whole member.
+pub fn leader_of(cluster: &Value, members: &[Value]) -> Option<Value> {
+    match cluster.get("leader") {
+        Some(leader @ Value::Object(_)) => Some(leader.clone()),
+        Some(Value::Number(id)) if id.as_u64() != Some(0) => members
+            .iter()
+            .find(|one| one.get("id") == Some(&Value::Number(id.clone())))
+            .cloned(),
+        _ => None,
     }
+}
+
+/// Resolves a member's id or name to its id.
+pub async fn resolve_member(member: &str, remote: &Remote) -> Result<NodeId, Error> {
+    if let Ok(id) = member.parse() {
+        return Ok(NodeId(id));
+    }
+    let find = |members: &[Value]| {
+        let mut members = members.iter();
+        let found = members.find(|one| one["name"] == member)?;
+        found.get("id")?.as_u64().map(NodeId)
+    };
+    let (cluster, members) = remote.members().await?;
+    if let Some(id) = find(&members) {
+        return Ok(id);
+    }
+    // A manager that has just started, or is behind, does not know all members.
+    if members.is_empty() || !is_of_leader(&cluster) {
+        let message = format!("cannot look up the member {member}: no leader responds");
+        let error = ApiError::new(Code::NoLeader, message);
+        return Err(error.hint("try again, or use the member's id").into());
+    }
+    // So may a leader: one with a slow disk, or one that has just been replaced.
+    let call = Call::<ShowCluster>::new().with(&LINEARIZABLE, true);
+    let cluster = remote.send(call).await?;
+    let members = members_of(&cluster);
+    find(members).ok_or_else(|| {
+        let names = Vec::from_iter(members.iter().filter_map(|member| member["name"].as_str()));
+        ApiError::new(Code::NotFound, format!("no member named {member}"))
+            .hint(format!("members: {}", names.join(", ")))
+            .into()
+    })
 }
 
 #[cfg(test)]
@@ -381,16 +352,6 @@ mod tests {
         for wrong in ["https://a:1", "a", "http://a:1/v1", "http://:80", ""] {
             assert!(address(wrong).is_err(), "{wrong}");
         }
-    }
-
-    #[test]
-    fn dev_is_suggested_only_with_the_default_endpoints() {
-        let hint = |urls: &str| {
-            let endpoints: Result<Vec<String>, _> = urls.split(',').map(address).collect();
-            unreachable_hint(&endpoints.expect("valid endpoints"))
-        };
-        assert!(hint(args::ENDPOINTS).contains("seaworthy dev"));
-        assert!(hint("http://10.0.0.1:8001").contains("cluster health"));
     }
 
     #[test]

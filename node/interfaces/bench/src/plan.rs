@@ -1,7 +1,7 @@
 //! The plan of a benchmark: which requests are sent, and when.
 
-use crate::bench::args::{Bench, Op};
-use crate::remote::Remote;
+use crate::{Op, Options};
+use client::remote::Remote;
 use rand_core::RngCore;
 use rt::Instant;
 use std::time::Duration;
@@ -11,18 +11,18 @@ const FILL_TRIES: u32 = 5;
 
 /// The measured time span.
 #[derive(Clone, Copy, Debug)]
-pub struct Window {
+pub(crate) struct Window {
     /// When the first request may be sent.
-    pub start: Instant,
+    pub(crate) start: Instant,
     /// Requests are counted from this time on.
-    pub measure_from: Instant,
+    pub(crate) measure_from: Instant,
     /// No request is sent after this time.
-    pub end: Instant,
+    pub(crate) end: Instant,
 }
 
 /// When a client sends its next request.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum LoadMode {
+pub(crate) enum LoadMode {
     /// After the last response (closed loop).
     Closed,
     /// When the next request is due (open loop).
@@ -36,33 +36,33 @@ pub enum LoadMode {
 
 /// One request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Request {
+pub(crate) enum Request {
     Put(u64),
     Get(u64),
 }
 
 /// The plan that all clients share.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    pub window: Window,
+pub(crate) struct Plan {
+    pub(crate) window: Window,
     /// When a client sends its next request.
-    pub pace: LoadMode,
+    pub(crate) pace: LoadMode,
     op: Op,
     /// Percentage of reads with `Op::Mixed`.
     read_percent: u8,
     /// Number of different keys.
-    pub keys: u64,
+    pub(crate) keys: u64,
     /// Size of a value, bytes.
-    pub value_bytes: usize,
+    pub(crate) value_bytes: usize,
     /// Consistency of reads, as in the query string.
-    pub consistency: String,
+    pub(crate) consistency: String,
     /// Timeout of one request.
-    pub timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl Plan {
     /// The plan of the measurement, starting now.
-    pub fn measure(options: &Bench, remote: &Remote) -> Self {
+    pub(crate) fn measure(options: &Options, remote: &Remote) -> Self {
         let start = remote.clock.now();
         let measure_from = start.plus(options.warmup);
         Plan {
@@ -85,7 +85,7 @@ impl Plan {
     }
 
     /// The plan that writes each key once, without a time limit.
-    pub fn fill(options: &Bench, remote: &Remote) -> Self {
+    pub(crate) fn fill(options: &Options, remote: &Remote) -> Self {
         let mut plan = Plan::measure(options, remote);
         plan.pace = LoadMode::Fill;
         plan.window.measure_from = plan.window.start;
@@ -94,7 +94,7 @@ impl Plan {
     }
 
     /// Attempts until a request counts as failed. A measured request has one.
-    pub fn tries(&self) -> u32 {
+    pub(crate) fn tries(&self) -> u32 {
         match self.pace {
             LoadMode::Fill => FILL_TRIES,
             LoadMode::Closed | LoadMode::Open { .. } => 1,
@@ -102,7 +102,7 @@ impl Plan {
     }
 
     /// Request `number`, counted over all clients.
-    pub fn request(&self, number: u64, rng: &mut impl RngCore) -> Request {
+    pub(crate) fn request(&self, number: u64, rng: &mut impl RngCore) -> Request {
         if self.pace == LoadMode::Fill {
             return Request::Put(number);
         }
@@ -120,7 +120,7 @@ impl Plan {
     }
 
     /// When request `number` is due.
-    pub fn due(&self, number: u64) -> Due {
+    pub(crate) fn due(&self, number: u64) -> Due {
         match self.pace {
             LoadMode::Closed => Due::WhenFree,
             LoadMode::Fill if number < self.keys => Due::WhenFree,
@@ -136,7 +136,7 @@ impl Plan {
 
 /// When to send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Due {
+pub(crate) enum Due {
     /// As soon as a client is free.
     WhenFree,
     /// At this time, even if earlier responses are missing.

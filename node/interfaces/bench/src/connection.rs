@@ -16,17 +16,17 @@ const ERROR_PAUSE: Duration = Duration::from_millis(20);
 const TIMER_PRECISION: Duration = Duration::from_millis(2);
 
 /// State shared by all clients.
-pub(super) struct Shared {
-    pub(super) plan: Plan,
-    pub(super) tally: Mutex<Tally>,
+pub(crate) struct Shared {
+    pub(crate) plan: Plan,
+    pub(crate) tally: Mutex<Tally>,
     /// Number of requests that were assigned to clients.
-    pub(super) next_request: AtomicU64,
+    pub(crate) next_request: AtomicU64,
 }
 
 impl Shared {
     /// Returns the tally after all clients have ended. Adds the requests that were due but never
     /// sent.
-    pub(super) fn finish(&self, now: Instant) -> Tally {
+    pub(crate) fn finish(&self, now: Instant) -> Tally {
         let mut tally = std::mem::take(&mut *self.lock());
         let window = self.plan.window;
         let mut number = self.next_request.load(Ordering::Relaxed);
@@ -47,7 +47,7 @@ impl Shared {
     }
 }
 
-pub(super) struct Client {
+pub(crate) struct Client {
     /// Addresses that the client may use.
     targets: Vec<String>,
     /// Index of the current address.
@@ -64,7 +64,7 @@ pub(super) struct Client {
 
 impl Client {
     /// Client `number`. Clients are spread over the targets.
-    pub(super) fn new(number: u64, targets: &[String], env: &Env, shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(number: u64, targets: &[String], env: &Env, shared: Arc<Shared>) -> Self {
         let count = targets.len().max(1) as u64;
         Client {
             targets: targets.to_vec(),
@@ -78,7 +78,7 @@ impl Client {
     }
 
     /// Sends requests until the plan ends.
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         loop {
             let number = self.shared.next_request.load(Ordering::Relaxed);
             if self.has_ended(number) {

@@ -7,11 +7,8 @@ use super::connection::Dialer;
 use super::report::{Report, Row};
 use super::worker::{LABEL, Worker};
 use super::worker_pool::{Progress, WorkerPool};
-use crate::bench::args::BenchFleet;
-use crate::bench::cost::{Cost, Costs};
-use crate::bench::report::Tally;
-use crate::remote::{Remote, address};
-use crate::{Context, Error};
+use crate::cost::{Cost, Costs};
+use crate::report::Tally;
 use api_types::header::ConsistencyName;
 use api_types::operations::{
     CreateService, CreateToken, ListNodes, ListServices, PutService, RemoveNode, RemoveService,
@@ -21,8 +18,9 @@ use api_types::params::{CONSISTENCY, FORCE, NAME_PREFIX, NODE, SERVICE, TOKEN};
 use api_types::tokens::TokenRequest;
 use api_types::{Call, CallParts};
 use base::error::Code;
+use client::remote::{Error, Remote, address};
 use rand_core::RngCore;
-use rt::{Instant, TaskGroup};
+use rt::{Env, Instant, TaskGroup};
 use service::Spec;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,11 +34,25 @@ const POLL_ALL_INTERVAL: Duration = Duration::from_millis(100);
 /// Lifetime of the token, milliseconds. Workers send the token with each registration.
 const TOKEN_MS: u64 = 3_600_000;
 
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub workers: u32,
+    /// Replicas of the services that start and stop one after the other.
+    pub tasks: Vec<u32>,
+    /// Services that are created, updated and removed concurrently, and the replicas of each.
+    pub services: u32,
+    pub replicas: u32,
+    pub clients: u32,
+    /// How long heartbeats of an idle cluster are measured.
+    pub duration: Duration,
+    pub task_timeout: Duration,
+}
+
 /// A running benchmark.
 struct FleetBench<'a> {
-    options: &'a BenchFleet,
+    options: &'a Options,
     remote: &'a Remote,
-    context: &'a Context,
+    env: &'a Env,
     nodes: Vec<String>,
     dialer: Dialer,
     pool: Arc<WorkerPool>,
@@ -49,9 +61,10 @@ struct FleetBench<'a> {
 
 /// Runs the benchmark against the cluster `remote`.
 pub async fn run(
-    options: &BenchFleet,
+    options: &Options,
     remote: &Remote,
-    context: &Context,
+    env: &Env,
+    tasks: &TaskGroup,
 ) -> Result<Report, Error> {
     refuse_services(remote).await?;
     let (_, members) = remote.members().await?;
@@ -65,27 +78,27 @@ pub async fn run(
         .call(Call::<CreateToken>::new().body(&request))
         .await?;
     // The tasks of the mock workers are stopped before the cluster removes the workers.
-    let tasks = TaskGroup::default();
-    let tag = context.env.rngs.stream("bench fleet").next_u64() & 0xffff;
+    let workers = TaskGroup::default();
+    let tag = env.rngs.stream("bench fleet").next_u64() & 0xffff;
     let tag = format!("bench-{tag:04x}");
     let managers = remote.endpoints.clone();
     let mut bench = FleetBench {
         options,
         remote,
-        context,
+        env,
         nodes,
         dialer: Dialer {
-            net: context.env.net.clone(),
-            clock: context.env.clock.clone(),
-            tasks: context.tasks.clone(),
+            net: env.net.clone(),
+            clock: env.clock.clone(),
+            tasks: tasks.clone(),
             timeout: remote.timeout,
         },
         pool: Arc::new(WorkerPool::new(tag, token.token, managers)),
         rows: Vec::new(),
     };
-    let measured = bench.measure(&tasks).await;
+    let measured = bench.measure(&workers).await;
     let troubles = bench.pool.take_errors();
-    tasks.stop().await;
+    workers.stop().await;
     let cleaned = bench.clean_up(token.id).await;
     measured?;
     cleaned?;
@@ -153,7 +166,7 @@ impl FleetBench<'_> {
                 tasks: tasks.clone(),
                 ..dialer
             };
-            let worker = Worker::new(number, pool, dialer, &self.context.env);
+            let worker = Worker::new(number, pool, dialer, self.env);
             tasks.spawn(worker.run());
         }
         let all = u64::from(self.options.workers);
@@ -229,7 +242,7 @@ impl FleetBench<'_> {
         let clients = Clients {
             dialer: self.dialer.clone(),
             managers: self.remote.endpoints.clone(),
-            rngs: self.context.env.rngs.clone(),
+            rngs: self.env.rngs.clone(),
             count: self.options.clients,
         };
         let (all, replicas) = (u64::from(count), self.options.replicas);
@@ -307,7 +320,7 @@ impl FleetBench<'_> {
         let clients = Clients {
             dialer: self.dialer.clone(),
             managers: self.remote.endpoints.clone(),
-            rngs: self.context.env.rngs.clone(),
+            rngs: self.env.rngs.clone(),
             count: self.options.clients.max(16),
         };
         let service = |number: u64| {

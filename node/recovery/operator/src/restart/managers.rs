@@ -1,46 +1,17 @@
-//! `cluster upgrade` raises the feature level; `cluster restart` restarts the managers one at a
-//! time.
+//! Restarts managers one at a time, so that the cluster keeps its majority.
 
-use crate::cluster::resolve_member;
-use crate::cluster::restart_lock::RestartLock;
-use crate::context::{CommandOutput, Context};
-use crate::exit::{Error, Exit};
-use crate::remote::Remote;
+use super::lock::RestartLock;
+use crate::Progress;
 use api_types::Call;
 use api_types::cluster::{MemberInfo, StatsAnswer};
-use api_types::operations::{CheckReady, RestartManager, ShowStats, UpgradeCluster};
-use api_types::upgrade::UpgradeRequest;
+use api_types::operations::{CheckReady, RestartManager, ShowStats};
 use base::error::{self, Code};
 use base::types::{NodeId, Role};
-use clap::Args;
+use client::remote::{Error, Remote, resolve_member};
 use rt::Instant;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::time::Duration;
-
-#[derive(Clone, Debug, Args)]
-pub struct Upgrade {
-    /// New feature level [default: the highest one that a manager reads]
-    #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u32).range(1..))]
-    pub level: Option<u32>,
-    /// Only show whether all nodes are ready, and which ones are not
-    #[arg(long)]
-    pub dry_run: bool,
-}
-
-#[derive(Clone, Debug, Args)]
-pub struct Restart {
-    /// Ids or names of managers, or names of workers [default: all]
-    #[arg(value_name = "NODE")]
-    pub managers: Vec<String>,
-    /// Only check whether the cluster keeps its majority without this manager; exit code 7 if not
-    #[arg(long, requires = "managers")]
-    pub check: bool,
-    /// Restart managers even if the cluster has no majority meanwhile, as with one or two managers;
-    /// drain a worker even if it is the only active one
-    #[arg(long, conflicts_with = "check")]
-    pub force: bool,
-}
 
 /// Pause between two looks at the cluster.
 pub(crate) const PAUSE: Duration = Duration::from_millis(250);
@@ -51,44 +22,19 @@ pub(crate) const STEP_MAX: Duration = Duration::from_secs(300);
 /// Maximum number of entries that a manager may lack when the next one stops.
 const LAG_MAX: u64 = 100;
 
-pub(crate) async fn upgrade(command: Upgrade, remote: &Remote) -> Result<CommandOutput, Error> {
-    let request = UpgradeRequest {
-        level: command.level.unwrap_or(0),
-        dry_run: command.dry_run,
-    };
-    let call = Call::<UpgradeCluster>::new().body(&request);
-    let (answer, json) = remote.call(call).await?;
-    let (before, level) = (answer.before, answer.feature_level);
-    let text = if before == level {
-        format!("the cluster already has feature level {level}\n")
-    } else if command.dry_run {
-        format!(
-            "all nodes read feature level {level}; the cluster has level {before}\nAfter `seaworthy cluster upgrade`, no node can go back to a version that does not read it.\n"
-        )
-    } else {
-        format!("feature level raised from {before} to {level}\n")
-    };
-    Ok(CommandOutput { json, text })
-}
-
-/// Restarts or checks managers; returns the exit code with the output.
-pub(crate) async fn restart(
-    command: Restart,
+/// Restarts the managers with these ids or names, or all. Returns their names.
+pub(super) async fn restart(
+    names: &[String],
+    force: bool,
     remote: &Remote,
-    context: &Context,
-) -> Result<(CommandOutput, Exit), Error> {
-    let mut ids = Vec::new();
-    for manager in &command.managers {
-        ids.push(resolve_member(manager, remote).await?);
-    }
-    if command.check {
-        return check(&ids, remote).await;
-    }
+    progress: Progress<'_>,
+) -> Result<Vec<String>, Error> {
+    let ids = resolve(names, remote).await?;
     let mut members = members(remote).await?;
     let voters = members.iter().filter(|one| one.role != Role::Learner);
     let voters: Vec<NodeId> = voters.map(|one| one.id).collect();
     let stops_voter = ids.is_empty() || ids.iter().any(|id| voters.contains(id));
-    if stops_voter && voters.len() < 3 && !command.force {
+    if stops_voter && voters.len() < 3 && !force {
         let message = "a cluster with fewer than three voters stops while one of them restarts";
         return Err(error::Error::new(Code::Conflict, message)
             .hint("use --force to interrupt it for a moment")
@@ -97,23 +43,28 @@ pub(crate) async fn restart(
     members.retain(|one| ids.is_empty() || ids.contains(&one.id));
     // The leader comes last, so that leadership moves only once.
     members.sort_by_key(|one| (one.role == Role::Leader, one.id));
-    if command.force {
+    if force {
         // There may be no majority that could hold a lock.
-        restart_all(&members, true, remote, context).await?;
+        restart_all(&members, true, remote, progress).await?;
     } else if !RestartLock::is_possible(remote).await {
-        context.err(
-            "the cluster takes no writes, so there is no lock: run only one restart at a time\n",
+        progress(
+            "the cluster takes no writes, so there is no lock: run only one restart at a time",
         );
-        restart_all(&members, false, remote, context).await?;
+        restart_all(&members, false, remote, progress).await?;
     } else {
         let lock = RestartLock::take(remote).await?;
-        lock.hold(restart_all(&members, false, remote, context))
+        lock.hold(restart_all(&members, false, remote, progress))
             .await?;
     }
-    let names: Vec<&str> = members.iter().map(|one| one.name.as_str()).collect();
-    let text = format!("restarted {}\n", names.join(", "));
-    let json = json!({ "restarted": names });
-    Ok((CommandOutput { json, text }, Exit::Ok))
+    Ok(members.into_iter().map(|member| member.name).collect())
+}
+
+async fn resolve(names: &[String], remote: &Remote) -> Result<Vec<NodeId>, Error> {
+    let mut ids = Vec::new();
+    for name in names {
+        ids.push(resolve_member(name, remote).await?);
+    }
+    Ok(ids)
 }
 
 /// Restarts `members` one after the other.
@@ -121,20 +72,21 @@ async fn restart_all(
     members: &[MemberInfo],
     force: bool,
     remote: &Remote,
-    context: &Context,
+    progress: Progress<'_>,
 ) -> Result<(), Error> {
     for member in members {
         if !force {
             wait_until_spare(member, remote).await?;
         }
-        context.err(&format!("restarting {}\n", member.name));
+        progress(&format!("restarting {}", member.name));
         restart_one(member, remote).await?;
     }
     Ok(())
 }
 
-/// Whether the cluster keeps its majority if one of `ids` stops.
-async fn check(ids: &[NodeId], remote: &Remote) -> Result<(CommandOutput, Exit), Error> {
+/// Why the cluster would lose its majority if one of these managers stopped; empty if it would not.
+pub async fn check(names: &[String], remote: &Remote) -> Result<Vec<String>, Error> {
+    let ids = resolve(names, remote).await?;
     let members = members(remote).await?;
     let mut why: Vec<String> = ids.iter().flat_map(|id| obstacles(&members, *id)).collect();
     if why.is_empty() {
@@ -148,18 +100,7 @@ async fn check(ids: &[NodeId], remote: &Remote) -> Result<(CommandOutput, Exit),
     }
     why.sort_unstable();
     why.dedup();
-    let json = json!({ "spare": why.is_empty(), "reasons": why });
-    let (text, exit) = match why.is_empty() {
-        true => (
-            "the cluster keeps its majority without this manager\n".to_owned(),
-            Exit::Ok,
-        ),
-        false => (
-            format!("do not stop this manager now: {}\n", why.join("; ")),
-            Exit::CheckFailed,
-        ),
-    };
-    Ok((CommandOutput { json, text }, exit))
+    Ok(why)
 }
 
 /// The members as the leader reports them.

@@ -1,7 +1,6 @@
 //! The lock of `cluster restart`: a key of the cluster that expires with its lease. Without it, two
 //! commands could each see all managers alive, and stop two at the same time.
 
-use crate::remote::Remote;
 use api_types::Call;
 use api_types::kv::LeaseRequest;
 use api_types::operations::{GrantLease, KeepLease, PutKey, RevokeLease, ShowReadOnly, ShowSite};
@@ -9,6 +8,7 @@ use api_types::params::{IF_ABSENT, KEY, LEASE, LEASE_ID};
 use base::error::{Code, Error};
 use base::types::LeaseId;
 use bytes::Bytes;
+use client::remote::{self, Remote};
 use std::time::Duration;
 
 /// The key that exists while nodes are being restarted.
@@ -36,8 +36,8 @@ impl<'a> RestartLock<'a> {
     }
 
     /// Takes the lock. A conflict if another command has it.
-    pub(crate) async fn take(remote: &'a Remote) -> Result<Self, crate::exit::Error> {
-        let ttl_ms = crate::services::spec_flags::to_millis(TTL);
+    pub(crate) async fn take(remote: &'a Remote) -> Result<Self, remote::Error> {
+        let ttl_ms = TTL.as_secs() * 1000;
         let grant = Call::<GrantLease>::new().body(&LeaseRequest { ttl_ms });
         let lease = remote.call(grant).await?.0.id;
         let lock = RestartLock { remote, lease };
@@ -67,8 +67,8 @@ impl<'a> RestartLock<'a> {
     /// Runs `restart` while the lock is held, and then removes the lock.
     pub(crate) async fn hold(
         self,
-        restart: impl Future<Output = Result<(), crate::exit::Error>>,
-    ) -> Result<(), crate::exit::Error> {
+        restart: impl Future<Output = Result<(), remote::Error>>,
+    ) -> Result<(), remote::Error> {
         let result = tokio::select! {
             biased; // A completed restart counts, even if the lock was lost at the same time.
             result = restart => result,

@@ -1,8 +1,7 @@
 //! The results of the fleet benchmark: one row per measurement.
 
-use crate::bench::cost::Cost;
-use crate::bench::report::Tally;
-use crate::table;
+use crate::cost::Cost;
+use crate::report::{Tally, rounded};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,21 +25,8 @@ pub struct Report {
     /// Measurements in the order in which they were made.
     pub(super) rows: Vec<Row>,
     /// Failed requests of workers, by kind.
-    pub(super) worker_errors: BTreeMap<String, u64>,
+    pub worker_errors: BTreeMap<String, u64>,
 }
-
-/// JSON fields of a row, and the headings of their columns.
-const COLUMNS: [(&str, &str); 9] = [
-    ("what", "what"),
-    ("count", "count"),
-    ("seconds", "seconds"),
-    ("per_s", "per second"),
-    ("p50_ms", "p50 ms"),
-    ("p99_ms", "p99 ms"),
-    ("max_ms", "max ms"),
-    ("errors", "errors"),
-    ("cpu_seconds", "node CPU s"),
-];
 
 impl Row {
     fn json(&self) -> Value {
@@ -83,30 +69,4 @@ impl Report {
             "worker_errors": self.worker_errors,
         })
     }
-
-    pub fn text(&self) -> String {
-        let heading = COLUMNS.map(|(_, heading)| heading);
-        let rows = self.rows.iter().map(|line| {
-            let json = line.json();
-            let cells = COLUMNS.iter().map(|(name, _)| table::field(&json, name));
-            cells.collect()
-        });
-        let mut text = table::table(&heading, rows);
-        if !self.worker_errors.is_empty() {
-            let kinds = self.worker_errors.iter();
-            let kinds: Vec<String> = kinds
-                .map(|(kind, count)| format!("{count} {kind}"))
-                .collect();
-            text += &format!(
-                "\nworkers switched to another manager after errors: {}\n",
-                kinds.join(", ")
-            );
-        }
-        text
-    }
-}
-
-/// Rounds to three decimals; the rest is noise.
-fn rounded(number: f64) -> f64 {
-    (number * 1000.0).round() / 1000.0
 }

@@ -1,0 +1,103 @@
+//! Selects the cluster of a command, and its credentials.
+
+use crate::access::contexts;
+use crate::args::{self, Global};
+use crate::context::Context;
+use client::Options;
+use client::remote::{Error, Remote, address};
+use identity::{Credentials, Fingerprint};
+use zeroize::Zeroizing;
+
+/// The cluster that flags and environment variables select.
+pub(crate) fn connect(global: &Global, context: &Context) -> Result<Remote, Error> {
+    let cluster = contexts::select(global, context)?;
+    let variable = |name: &str| context.variables.get(name).map(String::as_str);
+    let timeout = match (global.timeout, variable("SEAWORTHY_TIMEOUT")) {
+        (Some(timeout), _) => timeout,
+        (None, Some(text)) => args::nonzero_duration(text)
+            .map_err(|error| Error::usage(format!("SEAWORTHY_TIMEOUT: {error}"), ""))?,
+        (None, None) => args::TIMEOUT,
+    };
+    let urls = cluster.endpoints.iter().map(String::as_str);
+    let endpoints: Vec<String> = urls.map(address).collect::<Result<_, _>>()?;
+    let authority = match cluster.authority.as_deref() {
+        None => None,
+        Some(text) => Some(text.parse::<Fingerprint>().map_err(|()| {
+            let message = format!("\"{text}\" is not the fingerprint of an authority");
+            Error::usage(message, "copy it from `seaworthy cluster auth`")
+        })?),
+    };
+    let path = cluster.certificate.as_deref();
+    let certificate = path
+        .map(|path| read_certificate(path, context))
+        .transpose()?;
+    // With an API key, a certificate that has expired must not prevent its replacement.
+    let (certificate, authority) = match certificate {
+        Some(own) if cluster.api_key.is_some() => {
+            (None, authority.or(Some(own.trust().root.fingerprint())))
+        }
+        Some(own) => (Some(unless_expired(own, context)?), authority),
+        None => (None, authority),
+    };
+    let options = Options {
+        timeout,
+        no_response_hint: Some(unreachable_hint(&endpoints)),
+        api_key: cluster.api_key,
+        authority,
+        certificate,
+        ..Options::default()
+    };
+    Ok(Remote::new(
+        &context.env,
+        &context.tasks,
+        endpoints,
+        options,
+    ))
+}
+
+/// Reads a file that `key certificate` has written.
+fn read_certificate(path: &str, context: &Context) -> Result<Credentials, Error> {
+    let hint = "get one with an API key: seaworthy key certificate FILE";
+    let file = context.read_if_exists(path)?.map(Zeroizing::new);
+    let file = file.ok_or_else(|| Error::local(format!("there is no certificate {path}"), hint))?;
+    Credentials::from_pem(&file)
+        .map_err(|error| Error::local(format!("cannot use {path}: {error}"), hint))
+}
+
+/// Managers refuse the handshake, which would look like a broken connection.
+fn unless_expired(own: Credentials, context: &Context) -> Result<Credentials, Error> {
+    let until_ms = own.certificate().valid_until_ms();
+    if context.env.clock.wall_ms() <= until_ms {
+        return Ok(own);
+    }
+    let message = format!("the certificate expired {}", crate::table::time(until_ms));
+    let hint = "set SEAWORTHY_API_KEY, and get another one: seaworthy key certificate FILE";
+    Err(Error::local(message, hint))
+}
+
+/// What to do if no endpoint responds.
+fn unreachable_hint(endpoints: &[String]) -> &'static str {
+    let dev = args::ENDPOINTS.split(',');
+    let dev = dev.map(|url| url.trim_start_matches("http://"));
+    match endpoints.iter().map(String::as_str).eq(dev) {
+        true => {
+            "is the cluster running? Select one with --endpoints, or start one with `seaworthy dev`"
+        }
+        false => "check the addresses, or run `seaworthy cluster health`",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dev_is_suggested_only_with_the_default_endpoints() {
+        let hint = |urls: &str| {
+            let endpoints: Result<Vec<String>, _> = urls.split(',').map(address).collect();
+            unreachable_hint(&endpoints.expect("valid endpoints"))
+        };
+        assert!(hint(args::ENDPOINTS).contains("seaworthy dev"));
+        assert!(hint("http://10.0.0.1:8001").contains("cluster health"));
+    }
+}

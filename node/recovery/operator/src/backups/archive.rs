@@ -1,0 +1,308 @@
+//! `backup archive`: stores the log of a cluster next to its backups, so that a restore loses only
+//! seconds, and can end at any entry.
+
+use super::topics::TopicChoice;
+use super::{Created, Options, Repository, create, managers};
+use crate::{Progress, local};
+use api_types::Call;
+use api_types::backup::BackupLogPart;
+use api_types::operations::ReadBackupLog;
+use api_types::params::FIRST_ENTRY;
+use backup::Storage;
+use backup::archive::list;
+use backup::log::{list_log, store_part};
+use base::error::Code;
+use base::types::{ClusterId, Index};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use client::remote::{Error, Remote, decode};
+use rt::Instant;
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// How often the log is read. Managers remove entries soon after a snapshot.
+const READ_INTERVAL: Duration = Duration::from_millis(500);
+/// A part is stored when it has this size, even before the interval is over, bytes.
+const PART_BYTES: usize = 16 << 20;
+/// Longest pause between attempts to create a backup with topics. Each takes a snapshot.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
+
+const NO_TOPICS: &str = "WARNING: a restore of the newest backup would lose the records of topics";
+
+/// Stores the log of a cluster, and creates the backups on which it builds.
+pub struct Archive<'a> {
+    pub remote: &'a Remote,
+    pub repository: &'a Repository,
+    /// How often the entries that were read are stored.
+    pub interval: Duration,
+    /// Ends when everything is stored.
+    pub once: bool,
+    pub backups: Options,
+    pub progress: Progress<'a>,
+    /// Is told of each new backup.
+    pub on_backup: &'a (dyn Fn(&Created) + Sync),
+}
+
+/// The result of [`Archive::once`].
+pub struct Archived {
+    pub cluster: ClusterId,
+    pub last: Index,
+    /// Entries that were stored.
+    pub stored: u64,
+}
+
+/// The part of the log that is read, and the part that is stored.
+struct Archiver<'a> {
+    remote: &'a Remote,
+    storage: Storage,
+    cluster: ClusterId,
+    /// The last entry in the newest backup.
+    backup: Index,
+    /// The topics whose records are not in that backup.
+    left_out: BTreeSet<String>,
+    /// The next entry to store.
+    next: Index,
+    /// Encoded entries that are not stored yet, and the next one to read.
+    waiting: (Vec<u8>, Index),
+    stored_at: Instant,
+    /// Entries that were stored.
+    stored: u64,
+}
+
+impl Archive<'_> {
+    /// Stores the log until the process ends, or once.
+    pub async fn run(&self) -> Result<Archived, Error> {
+        let lacks_topics = AtomicBool::new(false);
+        let archiving = Box::pin(self.archive(&lacks_topics));
+        if self.once {
+            return archiving.await;
+        }
+        // At the same time: an attempt may wait long for a partition, and the log must not.
+        let retrying = Box::pin(self.retry_with_topics(&lacks_topics));
+        tokio::select! {
+            biased; // The order does not matter: only one of them ends.
+            result = archiving => result,
+            never = retrying => match never {},
+        }
+    }
+
+    /// Sets `lacks_topics` when the newest backup lacks chosen topics.
+    async fn archive(&self, lacks_topics: &AtomicBool) -> Result<Archived, Error> {
+        let storage = &self.repository.storage;
+        let check_topics = |archiver: &Archiver<'_>| {
+            let lacks = archiver
+                .left_out
+                .iter()
+                .any(|name| self.backups.topics.includes(name));
+            if lacks {
+                (self.progress)(NO_TOPICS);
+            }
+            lacks_topics.store(lacks, Ordering::Relaxed);
+        };
+        let mut archiver = loop {
+            match Archiver::begin(self.remote, storage).await? {
+                Some(archiver) => break archiver,
+                None => self.back_up().await?,
+            }
+        };
+        check_topics(&archiver);
+        let mut failed = false;
+        loop {
+            let now = self.remote.clock.now();
+            let stores = self.once || now.since(archiver.stored_at) >= self.interval;
+            if stores {
+                archiver.stored_at = now;
+            }
+            let result = archiver.read_new_entries(stores).await;
+            match result {
+                Ok(()) if self.once => return Ok(archiver.summary()),
+                Ok(()) => {
+                    if std::mem::take(&mut failed) {
+                        (self.progress)("the log is archived again");
+                    }
+                }
+                // The entries up to the newest backup are only needed to end a restore among them.
+                Err(Error::Remote(error))
+                    if error.code == Code::Compacted && archiver.next <= archiver.backup =>
+                {
+                    archiver.continue_at(Index(archiver.backup.0 + 1));
+                    continue;
+                }
+                Err(Error::Remote(error)) if error.code == Code::Compacted => {
+                    (self.progress)(&format!(
+                        "entry {} is no longer in the log: creating a new backup",
+                        archiver.next
+                    ));
+                    self.back_up().await?;
+                    let again = Archiver::begin(self.remote, storage).await?;
+                    archiver =
+                        again.ok_or_else(|| local("the new backup is not in the storage"))?;
+                    check_topics(&archiver);
+                    continue;
+                }
+                Err(error) if self.once => return Err(error),
+                // Managers or the storage may be away for a while. The log is read again from the
+                // last stored entry.
+                Err(error) => {
+                    if !std::mem::replace(&mut failed, true) {
+                        (self.progress)(&format!(
+                            "the log cannot be archived now; retrying: {error}"
+                        ));
+                    }
+                    archiver.continue_at(archiver.next);
+                }
+            }
+            self.remote.clock.sleep(READ_INTERVAL).await;
+        }
+    }
+
+    /// Creates the backup on which the archived log builds.
+    async fn back_up(&self) -> Result<(), Error> {
+        let created = match create(self.remote, self.repository, &self.backups).await {
+            // One partition without a leader must not stop the archive of keys and services.
+            Err(error @ Error::Partition { .. }) if !self.once => {
+                (self.progress)(&format!(
+                    "{error}\ncreating a backup without topics for now"
+                ));
+                let mut options = self.backups.clone();
+                options.topics = TopicChoice {
+                    without_topics: true,
+                    ..TopicChoice::default()
+                };
+                create(self.remote, self.repository, &options).await?
+            }
+            created => created?,
+        };
+        (self.on_backup)(&created);
+        Ok(())
+    }
+
+    /// Creates a backup with topics whenever `lacks_topics` is set.
+    async fn retry_with_topics(&self, lacks_topics: &AtomicBool) -> Infallible {
+        let first_pause = self.interval.min(RETRY_PAUSE_MAX);
+        let mut pause = first_pause;
+        loop {
+            self.remote.clock.sleep(pause).await;
+            // Before the attempt: a newer backup without topics may be created meanwhile.
+            if !lacks_topics.swap(false, Ordering::Relaxed) {
+                pause = first_pause;
+                continue;
+            }
+            match create(self.remote, self.repository, &self.backups).await {
+                Ok(created) => {
+                    (self.on_backup)(&created);
+                    (self.progress)("topics are backed up again");
+                }
+                Err(error) => {
+                    lacks_topics.store(true, Ordering::Relaxed);
+                    pause = RETRY_PAUSE_MAX.min(pause * 2);
+                    (self.progress)(&format!("{error}\n{NO_TOPICS}; next attempt in {pause:?}"));
+                }
+            }
+        }
+    }
+}
+
+impl<'a> Archiver<'a> {
+    /// Continues the log after the newest backup of the cluster. None if it has no backup.
+    async fn begin(remote: &'a Remote, storage: &Storage) -> Result<Option<Self>, Error> {
+        let (cluster, _) = remote.members().await?;
+        let cluster = cluster["cluster_id"].as_str().unwrap_or_default();
+        let cluster = u64::from_str_radix(cluster, 16).map(ClusterId);
+        let cluster = cluster.map_err(|_| local("the cluster has no id yet"))?;
+        let backups = list(storage).await.map_err(local)?;
+        let own = backups.iter().filter_map(|one| one.manifest.as_ref().ok());
+        let own = own.filter(|manifest| manifest.cluster == cluster);
+        let Some(newest) = own.max_by_key(|manifest| manifest.position()) else {
+            return Ok(None);
+        };
+        let parts = list_log(storage).await.map_err(local)?;
+        // After the last archived entry, even if a newer backup exists: then a restore can end at
+        // any entry between them.
+        let own = parts.iter().filter(|part| part.cluster == cluster);
+        let last = own.map(|part| part.last).max().unwrap_or(newest.index);
+        let left_out = newest.topics.as_ref().map(|topics| topics.left_out.clone());
+        let next = Index(last.0 + 1);
+        Ok(Some(Archiver {
+            remote,
+            storage: storage.clone(),
+            cluster,
+            backup: newest.index,
+            left_out: left_out.unwrap_or_default(),
+            next,
+            waiting: (Vec::new(), next),
+            stored_at: Instant::default(),
+            stored: 0,
+        }))
+    }
+
+    /// Reads on at an entry. What was read before and not stored is read again.
+    fn continue_at(&mut self, next: Index) {
+        self.next = next;
+        self.waiting = (Vec::new(), next);
+    }
+
+    /// Reads all entries that the cluster has applied, and stores them if that is due. Does not
+    /// wait for a read without entries: a busy cluster has new ones for each.
+    async fn read_new_entries(&mut self, stores: bool) -> Result<(), Error> {
+        loop {
+            let next = self.waiting.1;
+            let is_full = self.waiting.0.len() >= PART_BYTES;
+            let (read, applied) = match is_full {
+                true => (Vec::new(), next),
+                false => self.read(next).await?,
+            };
+            let last = backup::log::decode_entries(&read).map_err(local)?;
+            let last = last.last().map(|entry| Index(entry.index));
+            let is_last = last.is_none_or(|last| last >= applied) && !is_full;
+            self.waiting.0.extend(read);
+            self.waiting.1 = last.map_or(next, |last| Index(last.0 + 1));
+            if is_full || is_last && stores && !self.waiting.0.is_empty() {
+                let part = self.waiting.0.clone();
+                let stored = store_part(&self.storage, self.cluster, part).await;
+                stored.map_err(local)?;
+                let next = self.waiting.1;
+                self.stored += next.0 - self.next.0;
+                self.continue_at(next);
+            }
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Reads entries from the first manager that has them. Also returns its last applied entry.
+    async fn read(&self, from: Index) -> Result<(Vec<u8>, Index), Error> {
+        let mut failed = None;
+        for address in managers(self.remote, None).await? {
+            let call = Call::<ReadBackupLog>::new().with(&FIRST_ENTRY, from);
+            match self.remote.send_at(&address, call).await {
+                Ok(json) => {
+                    let part: BackupLogPart = decode(json)?;
+                    if part.cluster_id != self.cluster {
+                        let message = format!(
+                            "{address} belongs to another cluster now, {}",
+                            part.cluster_id
+                        );
+                        let hint = "use another storage for it, and start the archive again";
+                        return Err(Error::local(message, hint));
+                    }
+                    let entries = STANDARD.decode(part.data).unwrap_or_default();
+                    return Ok((entries, part.applied_index));
+                }
+                Err(error) => failed = failed.or(Some(error)),
+            }
+        }
+        Err(failed.map_or_else(|| local("the cluster has no managers"), Error::Remote))
+    }
+
+    fn summary(&self) -> Archived {
+        Archived {
+            cluster: self.cluster,
+            last: Index(self.next.0 - 1),
+            stored: self.stored,
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! Finds a backup in its storage, downloads it, and verifies it.
+
+use super::Repository;
+use super::topics::{self, TopicChoice};
+use crate::local;
+use backup::archive::{ListedBackup, fetch_snapshot, list, newest_of_each_cluster};
+use backup::fetched::{FetchedBackup, Until};
+use backup::log::{LogPart, VerifiedLog, after, fetch_parts, list_log, verify_log};
+use backup::{Manifest, Storage};
+use client::remote::Error;
+use futures::StreamExt;
+use rt::IoThread;
+use secrets::recovery::RecoveryKey;
+use secrets::seal::DataKey;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The backup to restore, and how much of it.
+#[derive(Default)]
+pub struct Selection {
+    /// By default the newest backup before `until`.
+    pub name: Option<String>,
+    pub until: Until,
+    pub topics: TopicChoice,
+}
+
+/// What [`verify`] has found.
+pub enum Verified {
+    /// The snapshot is intact.
+    Readable {
+        manifest: Box<Manifest>,
+        bytes: u64,
+        /// An error for each damaged partition.
+        damaged: Vec<String>,
+        log: VerifiedLog,
+    },
+    Unreadable {
+        name: String,
+        error: backup::Error,
+    },
+}
+
+/// Downloads and verifies a backup, and opens its keys. `recovery_key` is called only if the backup
+/// has secrets; without a key their values are given up.
+pub async fn fetch(
+    repository: &Repository,
+    Selection {
+        name,
+        until,
+        topics: choice,
+    }: Selection,
+    recovery_key: impl FnOnce() -> Result<Option<RecoveryKey>, Error>,
+) -> Result<FetchedBackup, Error> {
+    let storage = &repository.storage;
+    let found = find(storage, name, until).await?;
+    // The key first: a wrong one must not cost a download.
+    let manifest = found.manifest.map_err(|error| {
+        let hint = "to use an older one, name it; list them with `seaworthy backup ls`";
+        Error::local(error.to_string(), hint)
+    })?;
+    let data_key = data_key(&manifest, recovery_key)?;
+    let topics = Arc::new(topics::find(storage, &manifest, &choice).await?);
+    let dir = repository.temp_dir()?;
+    let snapshot = dir.path().join("snapshot");
+    let io_thread = repository.io_thread();
+    let fetched = fetch_snapshot(storage, &io_thread, &found.object, &snapshot).await;
+    let manifest = fetched.map_err(local)?;
+    let log = fetch_log(storage, &manifest, until, dir.path(), &io_thread).await?;
+    let gap = find_gap(storage, &manifest, until).await.map_err(local)?;
+    let stored = backup::log::newest_stored(storage, &manifest).await;
+    Ok(FetchedBackup {
+        stored: stored.map_err(local)?,
+        cluster_entry: None,
+        gap,
+        manifest,
+        snapshot,
+        log,
+        until,
+        topics,
+        data_key,
+        dirs: vec![Arc::new(dir)],
+    })
+}
+
+/// Downloads and checks all objects of the backup called `name`, or of the newest one.
+pub async fn verify(repository: &Repository, name: Option<String>) -> Result<Verified, Error> {
+    let storage = &repository.storage;
+    let object = find(storage, name, Until::default()).await?.object;
+    let dir = repository.temp_dir()?;
+    let path = dir.path().join("snapshot");
+    match fetch_snapshot(storage, &repository.io_thread(), &object, &path).await {
+        Ok(manifest) => Ok(Verified::Readable {
+            damaged: topics::verify(storage, &manifest).await?,
+            log: verify_log(storage, &manifest).await.map_err(local)?,
+            manifest: Box::new(manifest),
+            bytes: object.bytes,
+        }),
+        Err(error @ (backup::Error::Damaged { .. } | backup::Error::OtherFormat(_))) => {
+            let name = object.name;
+            Ok(Verified::Unreadable { name, error })
+        }
+        Err(error) => Err(local(error)),
+    }
+}
+
+/// The backup called `name`, or the newest one before `until`, which may be unusable.
+async fn find(
+    storage: &Storage,
+    name: Option<String>,
+    until: Until,
+) -> Result<ListedBackup, Error> {
+    let mut listed = list(storage).await.map_err(local)?;
+    let is_before = |manifest: &Manifest| {
+        until.entry.is_none_or(|last| manifest.index <= last)
+            && until.time_ms.is_none_or(|last| manifest.time_ms <= last)
+    };
+    listed.retain(|one| one.manifest.as_ref().map_or(true, is_before));
+    let mut found = match &name {
+        Some(name) => {
+            let named = listed.into_iter();
+            named.filter(|one| one.object.name == *name).collect()
+        }
+        None => newest_of_each_cluster(listed),
+    };
+    if found.len() > 1 {
+        let names = found.iter().map(|one| &*one.object.name);
+        let names = names.collect::<Vec<_>>().join(", ");
+        let message = format!(
+            "the storage contains backups of {} clusters, and no name is given",
+            found.len()
+        );
+        let hint = format!("name a backup; the newest one of each cluster: {names}");
+        return Err(Error::usage(message, hint));
+    }
+    found.pop().ok_or_else(|| {
+        let what = name.map_or_else(|| "a backup".to_owned(), |name| format!("a backup {name}"));
+        let message = format!("the storage does not contain {what}");
+        base::error::Error::new(base::error::Code::NotFound, message)
+            .hint("list the backups with `seaworthy backup ls`; a file from `etcdctl snapshot save` must be named NAME.backup")
+            .into()
+    })
+}
+
+/// Describes the first gap in the archived log after a backup, if a restore can reach it.
+async fn find_gap(
+    storage: &Storage,
+    manifest: &Manifest,
+    until: Until,
+) -> Result<Option<String>, backup::Error> {
+    let parts = list_log(storage).await?;
+    let chain = after(&parts, manifest.cluster, manifest.index);
+    let end = chain.last().map_or(manifest.index, |part| part.last);
+    let is_beyond = |part: &&LogPart| part.cluster == manifest.cluster && part.last > end;
+    let Some(next) = parts.iter().find(is_beyond) else {
+        return Ok(None);
+    };
+    // After an interruption, the archive continues with a new backup. The operator chose this one.
+    let listed = list(storage).await?.into_iter();
+    let mut all = listed.filter_map(|one| one.manifest.ok());
+    let has_newer = all.any(|one| one.cluster == manifest.cluster && one.index > end);
+    if until.entry.is_some_and(|last| last <= end) || has_newer && until == Until::default() {
+        return Ok(None);
+    }
+    let (first, last) = (end.0 + 1, next.first.0 - 1);
+    Ok(Some(format!(
+        "the archived log lacks the entries {first} to {last}: put the missing objects back, or \
+         restore with --to-entry {end}"
+    )))
+}
+
+/// Downloads and verifies the archived log after a backup.
+async fn fetch_log(
+    storage: &Storage,
+    manifest: &Manifest,
+    until: Until,
+    dir: &Path,
+    io_thread: &IoThread,
+) -> Result<Vec<PathBuf>, Error> {
+    let parts = list_log(storage).await.map_err(local)?;
+    let mut files = Vec::new();
+    let parts = after(&parts, manifest.cluster, manifest.index).into_iter();
+    let is_needed = |part: &LogPart| until.entry.is_none_or(|last| part.first <= last);
+    let mut downloads = fetch_parts(storage, parts.take_while(is_needed).collect());
+    while let Some((part, fetched)) = downloads.next().await {
+        let entries = fetched.map_err(|error| {
+            let hint = format!("to end before it: --to-entry {}", part.first.0 - 1);
+            Error::local(error.to_string(), hint)
+        })?;
+        let to = dir.join(format!("log-{}", files.len()));
+        files.push(to.clone());
+        let written = io_thread
+            .run(move || backup::file::append(&to, &entries))
+            .await;
+        written.map_err(local)?.map_err(local)?;
+    }
+    Ok(files)
+}
+
+/// Opens the data key in a backup.
+fn data_key(
+    manifest: &Manifest,
+    recovery_key: impl FnOnce() -> Result<Option<RecoveryKey>, Error>,
+) -> Result<Option<DataKey>, Error> {
+    let Some(public) = manifest
+        .recovery_key
+        .filter(|_| !manifest.sealed.is_empty())
+    else {
+        return Ok(None);
+    };
+    let Some(key) = recovery_key()? else {
+        return Ok(None);
+    };
+    match manifest.data_key(&key.pair()) {
+        Some(key) => Ok(Some(key)),
+        None => {
+            let message = format!(
+                "this recovery key does not open the backup: it needs the key with the public part {public}, this one has {}",
+                key.pair().public()
+            );
+            Err(Error::usage(
+                message,
+                "use the key that was valid when the backup was made",
+            ))
+        }
+    }
+}

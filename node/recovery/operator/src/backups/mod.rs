@@ -1,0 +1,251 @@
+//! Creates backups, and fetches them for a restore.
+//!
+//! A manager takes the snapshot and hands it out; the operator's program stores it. So managers
+//! need no access to the storage, and its credentials stay with the operator.
+
+pub mod adopt;
+pub mod archive;
+pub mod fetch;
+pub mod topics;
+
+use crate::local;
+use api_types::Call;
+use api_types::backup::{BackupSnapshot, RecoveryKeyRequest, SnapshotPart};
+use api_types::operations::{
+    ReadBackupSnapshot, SetRecoveryKey, ShowBackupSettings, TakeBackupSnapshot,
+};
+use api_types::params::{FROM_OFFSET, SNAPSHOT_INDEX, SNAPSHOT_TERM};
+use backup::archive::{remove_old, store};
+use backup::private_dir::PrivateDir;
+use backup::storage::Object;
+use backup::{Manifest, Storage};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use client::remote::{Error, Remote, decode, is_of_leader};
+use rt::{Env, IoThread};
+use secrets::recovery::RecoveryKey;
+use serde_json::Value;
+use std::path::Path;
+use std::time::Duration;
+use topics::TopicChoice;
+
+/// Timeout of the snapshot; the node itself waits as long.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// How long a restore waits for the old cluster to name its last entry.
+const OLD_CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A storage of backups, and the place for local copies of them.
+pub struct Repository {
+    pub storage: Storage,
+    /// The directory in which temporary directories are created.
+    pub temp_parent: String,
+    pub env: Env,
+}
+
+/// What the operator wants of a new backup.
+#[derive(Clone, Default)]
+pub struct Options {
+    /// The manager that takes the snapshot.
+    pub node: Option<String>,
+    pub tag: Option<String>,
+    /// Removes all but so many backups of the cluster afterwards.
+    pub keep: Option<u32>,
+    pub without_secrets: bool,
+    pub topics: TopicChoice,
+}
+
+/// A backup that was stored and read back.
+pub struct Created {
+    pub manifest: Manifest,
+    pub object: Object,
+    /// Names of the older backups that were removed.
+    pub removed: Vec<String>,
+}
+
+impl Repository {
+    pub(crate) fn temp_dir(&self) -> Result<PrivateDir, Error> {
+        temp_dir(&self.temp_parent)
+    }
+
+    pub(crate) fn io_thread(&self) -> IoThread {
+        self.env.io_threads.open("backup")
+    }
+}
+
+/// A new directory for a copy of a backup, which only this user can read.
+pub fn temp_dir(parent: &str) -> Result<PrivateDir, Error> {
+    PrivateDir::create(parent).map_err(|error| {
+        let message = format!("cannot create a temporary directory in {parent}: {error}");
+        Error::local(message, "choose another one with --temp-dir")
+    })
+}
+
+pub async fn create(
+    remote: &Remote,
+    repository: &Repository,
+    wanted: &Options,
+) -> Result<Created, Error> {
+    let storage = &repository.storage;
+    let (address, taken) = take_snapshot(remote, wanted.node.as_deref()).await?;
+    if taken.secrets > 0 && taken.sealed.is_empty() && !wanted.without_secrets {
+        let message = format!(
+            "the backup would not contain the values of {} secrets: there is no recovery key",
+            taken.secrets
+        );
+        let hint = "create one with `seaworthy backup key` and keep it outside the cluster, or use --without-secrets";
+        return Err(Error::local(message, hint));
+    }
+    let dir = repository.temp_dir()?;
+    let path = dir.path().join("snapshot");
+    let io_thread = repository.io_thread();
+    download(remote, &address, &taken, &path, &io_thread).await?;
+    let mut manifest = manifest(&taken, wanted.tag.clone())?;
+    let partitions = &taken.partitions;
+    topics::store(remote, storage, &mut manifest, partitions, &wanted.topics).await?;
+    let object = store(storage, &io_thread, path, &manifest).await;
+    let object = object.map_err(local)?;
+    let removed = match wanted.keep {
+        Some(keep) => remove_old(storage, manifest.cluster, keep as usize).await,
+        None => Ok(Vec::new()),
+    };
+    let removed = removed.map_err(local)?;
+    Ok(Created {
+        manifest,
+        object,
+        removed,
+    })
+}
+
+/// Addresses of the managers, or only of `node`: followers before the leader, so that the leader is
+/// left alone.
+async fn managers(remote: &Remote, node: Option<&str>) -> Result<Vec<String>, Error> {
+    let (_, members) = remote.members().await?;
+    let mut managers: Vec<&Value> = members.iter().collect();
+    if let Some(node) = node {
+        managers.retain(|one| one["name"] == node);
+        if managers.is_empty() {
+            let message = format!("there is no manager {node}");
+            return Err(Error::usage(
+                message,
+                "list them with `seaworthy cluster info`",
+            ));
+        }
+    }
+    managers.sort_by_key(|member| {
+        let lag = member["replication_lag"].as_u64().unwrap_or(u64::MAX);
+        (member["active"] != true, member["role"] != "follower", lag)
+    });
+    let addresses = managers.iter().filter_map(|member| member["http"].as_str());
+    Ok(addresses.map(str::to_owned).collect())
+}
+
+/// Takes a snapshot on the manager `node`, or on the first one that can. Returns its address.
+async fn take_snapshot(
+    remote: &Remote,
+    node: Option<&str>,
+) -> Result<(String, BackupSnapshot), Error> {
+    let mut patient = remote.clone();
+    patient.timeout = patient.timeout.max(SNAPSHOT_TIMEOUT);
+    let mut failed = None;
+    for address in managers(remote, node).await? {
+        let call = Call::<TakeBackupSnapshot>::new();
+        match patient.send_at(&address, call).await.and_then(decode) {
+            Ok(taken) => return Ok((address, taken)),
+            Err(error) => failed = failed.or(Some(error)),
+        }
+    }
+    let none =
+        || base::error::Error::new(base::error::Code::NoLeader, "the cluster has no members");
+    Err(failed.unwrap_or_else(none).into())
+}
+
+/// Downloads the file of a snapshot to `path`.
+async fn download(
+    remote: &Remote,
+    address: &str,
+    taken: &BackupSnapshot,
+    path: &Path,
+    io_thread: &IoThread,
+) -> Result<(), Error> {
+    let mut offset = 0;
+    while offset < taken.bytes {
+        let call = Call::<ReadBackupSnapshot>::new()
+            .with(&SNAPSHOT_INDEX, taken.index)
+            .with(&SNAPSHOT_TERM, taken.term.0)
+            .with(&FROM_OFFSET, offset);
+        let part: SnapshotPart = remote.send_at(address, call).await.and_then(decode)?;
+        let part = STANDARD.decode(part.data).unwrap_or_default();
+        if part.is_empty() {
+            let message = format!("manager {} returned an incomplete snapshot", taken.node);
+            return Err(Error::local(message, "start the backup again"));
+        }
+        offset += part.len() as u64;
+        let to = path.to_owned();
+        let written = io_thread
+            .run(move || backup::file::append(&to, &part))
+            .await;
+        written.map_err(local)?.map_err(local)?;
+    }
+    Ok(())
+}
+
+fn manifest(taken: &BackupSnapshot, tag: Option<String>) -> Result<Manifest, Error> {
+    let unreadable = |error: serde_json::Error| {
+        Error::local(format!("the manager returned an invalid key: {error}"), "")
+    };
+    let key = taken.recovery_key.clone().map(Value::from);
+    let sealed = taken.sealed.iter().map(|(name, text)| {
+        let sealed = serde_json::from_value(text.clone().into())?;
+        Ok((name.clone(), sealed))
+    });
+    Ok(Manifest {
+        cluster: taken.cluster_id,
+        index: taken.index,
+        term: taken.term,
+        revision: taken.revision,
+        time_ms: taken.time_ms,
+        started_ms: taken.started_ms,
+        node: taken.node.clone(),
+        members: taken.members.clone(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        tag,
+        snapshot_bytes: taken.bytes,
+        snapshot_checksum: taken.checksum.clone(),
+        recovery_key: key
+            .map(serde_json::from_value)
+            .transpose()
+            .map_err(unreadable)?,
+        sealed: sealed.collect::<Result<_, _>>().map_err(unreadable)?,
+        topics: None,
+    })
+}
+
+/// The last entry of the cluster that made the backup, if it can be reached.
+pub async fn newest_entry(remote: Remote, manifest: &Manifest) -> Option<u64> {
+    let asked = remote.clock.timeout(OLD_CLUSTER_TIMEOUT, remote.members());
+    let (cluster, _) = asked.await.ok()?.ok()?;
+    let is_same = cluster["cluster_id"] == manifest.cluster.to_string();
+    // Only a leader knows that no other manager has more.
+    let newest = cluster.get("commit_index").and_then(Value::as_u64);
+    newest.filter(|_| is_same && is_of_leader(&cluster))
+}
+
+/// Creates a recovery key. Only its public part is sent.
+pub async fn create_key(replace: bool, remote: &Remote, env: &Env) -> Result<RecoveryKey, Error> {
+    let (settings, _) = remote.call(Call::<ShowBackupSettings>::new()).await?;
+    if let Some(existing) = settings.recovery_key.filter(|_| !replace) {
+        let message = format!("there is already a recovery key, with the public part {existing}");
+        let error = base::error::Error::new(base::error::Code::Conflict, message);
+        let hint = "if it is lost, use --replace; backups that were made with it still need it";
+        return Err(error.hint(hint).into());
+    }
+    let key = RecoveryKey::generate(&mut env.rngs.stream("recovery key"));
+    let request = RecoveryKeyRequest {
+        public_key: key.pair().public().to_string(),
+    };
+    remote
+        .send(Call::<SetRecoveryKey>::new().body(&request))
+        .await?;
+    Ok(key)
+}

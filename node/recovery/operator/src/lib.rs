@@ -1,0 +1,22 @@
+//! Procedures that an operator runs against a cluster, over its HTTP API.
+//!
+//! Reading order: [`backups`], creating, archiving and fetching backups; [`sites`], pairing and
+//! failover; [`restart`], rolling restarts; [`verify`], the comparison of copies.
+//!
+//! Nothing here parses arguments or prints. A procedure takes plain options, returns its result,
+//! and tells [`Progress`] what it is doing; `cli` has the rest.
+
+pub mod backups;
+pub mod restart;
+pub mod sites;
+pub mod verify;
+
+use client::remote::Error;
+
+/// Gets a message, without a newline, whenever a long procedure has something to say.
+pub type Progress<'a> = &'a (dyn Fn(&str) + Sync);
+
+/// An error on this machine, without a hint.
+fn local(error: impl std::fmt::Display) -> Error {
+    Error::local(error.to_string(), "")
+}
