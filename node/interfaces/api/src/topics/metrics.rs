@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use stream::offsets::TopicPartition;
 use telemetry::{LedPartition, StreamReport};
-use telemetry::{LedPartition, StreamReport};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
