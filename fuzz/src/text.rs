@@ -5,10 +5,10 @@ use api_types::cluster::{MemberRequest, TransferRequest};
 use api_types::kv::{LeaseRequest, Record};
 use api_types::txn::TxnRequest;
 use base::config::{Limits, Sources, load};
+use compose::project::Project;
 use scenarios::Scenario;
 use serde_json::{from_str, to_string};
 use service::Spec;
-use service::project::Project;
 
 /// A file of services, in any format. It is refused with a reason, or has valid services that
 /// managers can read.
@@ -19,7 +19,7 @@ pub fn compose(input: &[u8]) -> bool {
         name: Some("shop"),
         ..Project::default()
     };
-    let read = service::file::read_in("-", &String::from_utf8_lossy(input), &project);
+    let read = compose::read_in("-", &String::from_utf8_lossy(input), &project);
     assert!(!read.as_ref().is_err_and(Vec::is_empty));
     for spec in read.iter().flat_map(|file| &file.specs) {
         let sent = to_string(spec).expect("a service is plain data");

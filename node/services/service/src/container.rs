@@ -279,12 +279,12 @@ impl Spec {
     }
 }
 
-pub(crate) fn is_host_name(name: &str) -> bool {
+pub fn is_host_name(name: &str) -> bool {
     name.len() <= TEXT_BYTES_MAX && name.split('.').all(|label| check::name("", label).is_ok())
 }
 
 /// Whether `name` is a setting that each network namespace has for itself.
-pub(crate) fn is_network_sysctl(name: &str) -> bool {
+pub fn is_network_sysctl(name: &str) -> bool {
     let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
     let is_word = |part: &str| !part.is_empty() && part.bytes().all(is_letter);
     name.starts_with("net.") && name.len() <= TEXT_BYTES_MAX && name.split('.').all(is_word)

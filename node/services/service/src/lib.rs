@@ -6,27 +6,23 @@
 //!
 //! Reading order: [`spec`], what an operator writes, with `spec_serde`; [`check`], validation that
 //! reports all errors; [`constraint`], placement constraints; [`ports`], [`routes`] and
-//! [`upstreams`]; [`traffic`], limits for connections; [`mod@file`], file formats, with `yaml`,
-//! `compose` and `warren`; [`project`], the surroundings of a Compose file; [`container`];
+//! [`upstreams`]; [`traffic`], limits for connections; [`container`];
 //! [`schedule`], times of jobs; [`units`], parsers for amounts; [`task`], the states of a task.
 //!
 //! [`resilience`] has the tables inside `[traffic]`, and [`class`] the priorities of calls.
 //! About calls: [`policy`], which ones are let in; [`slo`] with [`latency`]; [`ramp`].
 //!
-//! Pure: no clock, no disk, no network. Not here: scheduling (crate `scheduler`) and running tasks
-//! (crate `worker`).
+//! Pure: no clock, no disk, no network. Not here: files (crate `compose`), scheduling (crate
+//! `scheduler`) and running tasks (crate `worker`).
 
 pub mod check;
 pub mod class;
-mod compose;
 pub mod constraint;
 pub mod container;
-pub mod file;
 pub mod latency;
 mod mount;
 pub mod policy;
 pub mod ports;
-pub mod project;
 pub mod ramp;
 pub mod resilience;
 pub mod routes;
@@ -41,8 +37,6 @@ pub mod task;
 pub mod traffic;
 pub mod units;
 pub mod upstreams;
-mod warren;
-mod yaml;
 
 pub use spec::Spec;
 pub use task::{Desired, State};

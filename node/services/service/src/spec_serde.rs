@@ -1,4 +1,5 @@
-//! Serde's traits for [`Spec`]. Its derived parser is large, so only this crate compiles it.
+//! Serde's traits for [`Spec`]. Its derived parser is large, so only this crate compiles it,
+//! and `compose` for the formats of files.
 //!
 //! The derive generates the inherent functions `Spec::serialize` and `Spec::deserialize`. Do not
 //! call the second one in another crate: use the trait, or [`Spec::from_json`].
@@ -32,8 +33,3 @@ impl Serialize for Spec {
         Spec::serialize(self, to)
     }
 }
-
-/// A specification in TOML or YAML. It is not read through JSON, so that errors have their line.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub(crate) struct SpecInFile(#[serde(deserialize_with = "Spec::deserialize")] pub(crate) Spec);

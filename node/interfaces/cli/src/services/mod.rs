@@ -38,8 +38,8 @@ use fleet::report::exit_reason;
 use rt::Instant;
 use scheduler::model::Phase;
 use serde_json::{Value, json};
+use service::Spec;
 use service::spec::Mode;
-use service::{Spec, file};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -131,13 +131,13 @@ pub(crate) fn read_specs(
 
 pub(crate) fn read_file(
     name: &str,
-    project: &service::project::Project<'_>,
+    project: &compose::project::Project<'_>,
     context: &Context,
-) -> Result<file::ParsedFile, Error> {
+) -> Result<compose::ParsedFile, Error> {
     let bytes = context.read(name)?;
     let text = String::from_utf8(bytes)
         .map_err(|_| Error::usage(format!("{name} is not text"), "use a file in UTF-8"))?;
-    let read = file::read_in(name, &text, project)
+    let read = compose::read_in(name, &text, project)
         .map_err(|faults| Error::usage(faults.join("\n       "), "nothing was changed"))?;
     for note in &read.notes {
         context.err(&format!("note: {note}\n"));
@@ -147,7 +147,7 @@ pub(crate) fn read_file(
 
 /// The specification file on the command line, if any.
 fn file_of<'a>(what: Option<&'a str>, files: &'a Files) -> Option<&'a str> {
-    let named = what.filter(|what| file::is_file_name(what));
+    let named = what.filter(|what| compose::is_file_name(what));
     files.file.as_deref().or(named)
 }
 
@@ -158,7 +158,7 @@ async fn create(
     context: &Context,
 ) -> Result<Exit, Error> {
     let what = options.what.as_deref();
-    let named = what.filter(|what| !file::is_file_name(what));
+    let named = what.filter(|what| !compose::is_file_name(what));
     let mut specs = match file_of(what, &options.files) {
         Some(file) => read_specs(file, options.files.ignore_unsupported, context)?,
         None => vec![Spec::new(named.unwrap_or_default(), &[])],

@@ -23,12 +23,12 @@ use api_types::params::{IF_MATCH, SECRET, VOLUME};
 use api_types::services::ServiceInfo;
 use base::error::{self, Code};
 use client::remote::Remote;
+use compose::project::{Condition, Dependency, Project, Stack};
 use futures::{StreamExt, TryStreamExt, stream};
 use rt::Instant;
 use scheduler::model::Phase;
 use serde_json::{Value, json};
 use service::Spec;
-use service::project::{Condition, Dependency, Project, Stack};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The label with [`Stack::origin`].

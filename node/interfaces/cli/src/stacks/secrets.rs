@@ -12,8 +12,8 @@ use base::error::Code;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::remote::Remote;
+use compose::project::Stack;
 use service::Spec;
-use service::project::Stack;
 
 /// Follows the name of the stack. That has no dot, so no stack has the prefix of another one.
 const MARK: &str = "-apply.";

@@ -4,9 +4,9 @@
 //! they keep no two of its services apart.
 
 use super::Report;
-use crate::Spec;
-use crate::container::is_host_name;
 use crate::yaml::{Key, Node, Value};
+use service::Spec;
+use service::container::is_host_name;
 use std::collections::{BTreeMap, BTreeSet};
 
 const ONE_NETWORK: &str = "all services share one network, and are found by their names";

@@ -5,10 +5,10 @@ use super::secrets::{self, Kind};
 use super::{
     Defined, Report, container, dependencies, deploy, mounts, networks, value, variables, volumes,
 };
-use crate::Spec;
-use crate::spec::{Health, HealthCheck, RestartCondition, StopSignal};
-use crate::units::{bytes, cpu, time_ms};
 use crate::yaml::{Key, Node, Value};
+use service::Spec;
+use service::spec::{Health, HealthCheck, RestartCondition, StopSignal};
+use service::units::{bytes, cpu, time_ms};
 
 /// Compose keys of a service that are not supported here, with the reason or the alternative.
 pub(super) const UNSUPPORTED: &[(&str, &str)] = &[

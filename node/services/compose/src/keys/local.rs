@@ -1,10 +1,10 @@
 //! Files beside the Compose file. Workers do not have them, so they are uploaded as secrets.
 
 use super::Report;
-use crate::Spec;
-use crate::check::LIST_LEN_MAX;
 use crate::project::{Entry, FILE_BYTES_MAX, STACK_NAME_LEN_MAX, Upload};
-use crate::spec::SecretMount;
+use service::Spec;
+use service::check::LIST_LEN_MAX;
+use service::spec::SecretMount;
 
 /// Maximum number of files and directories that are visited for one mount.
 const ENTRIES_MAX: usize = 4 * LIST_LEN_MAX;

@@ -1,15 +1,15 @@
 //! The service files of Warren. They are our YAML with three other keys: `health_check`,
 //! `resources.cpu_limit` and `resources.memory_limit`.
 
-use super::spec::{Health, HealthCheck, Spec};
-use super::spec_serde::SpecInFile;
-use super::units;
-use super::yaml::{self, Node, ParseError, Value, error};
+use crate::SpecInFile;
+use crate::yaml::{self, Node, ParseError, Value, error};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
+use service::spec::{Health, HealthCheck, Spec};
+use service::units;
 
 /// Reads a specification that may have these keys.
-pub(super) fn read(mut root: Node) -> Result<Spec, ParseError> {
+pub(crate) fn read(mut root: Node) -> Result<Spec, ParseError> {
     let health = take(&mut root, "health_check", "health")?;
     let (cpu, memory) = match field(&mut root, "resources") {
         Some(resources) => (
@@ -129,7 +129,7 @@ fn local_port(address: &str) -> Option<u16> {
 
 #[cfg(test)]
 mod tests {
-    use crate::file::read;
+    use crate::read;
 
     const WARREN: &str = "\
 name: shop

@@ -1,12 +1,20 @@
-//! Specifications in files: our own format in TOML, JSON or YAML, Warren's, and Compose files.
+//! Reads specifications of services from files: Compose files, and our own format in TOML, JSON or
+//! YAML. An unknown key is an error that has its line.
 //!
-//! An unknown key is an error that has its line.
+//! Reading order: [`read_in`], the choice of a format; `keys`, the keys of a Compose file;
+//! [`project`], its surroundings; `warren`, the YAML of one service; `yaml`, a tree with lines.
+//!
+//! Pure. What a specification means, and whether it is valid, is in the crate `service`.
 
-use super::project::{Project, Stack};
-use super::spec::Spec;
-use super::spec_serde::SpecInFile;
-use super::{compose, warren, yaml};
+mod keys;
+pub mod project;
+mod warren;
+mod yaml;
+
+use crate::project::{Project, Stack};
 use base::tolerant::UnknownFields;
+use serde::Deserialize;
+use service::spec::Spec;
 
 /// The contents of a file.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -69,8 +77,8 @@ pub fn read_in(name: &str, text: &str, project: &Project<'_>) -> Result<ParsedFi
             .map_err(|error| named(error.to_string())),
         Format::Yaml => {
             let root = yaml::parse(text).map_err(|fault| named(fault.to_string()))?;
-            if compose::is_compose(&root) {
-                return compose::read(name, root, project);
+            if keys::is_compose(&root) {
+                return keys::read(name, root, project);
             }
             warren::read(root)
                 .map(one)
@@ -91,6 +99,11 @@ fn guess(text: &str) -> Format {
         _ => Format::Yaml,
     }
 }
+
+/// A specification in TOML or YAML. It is not read through JSON, so that errors have their line.
+#[derive(Debug, Deserialize)]
+#[serde(transparent)]
+struct SpecInFile(#[serde(deserialize_with = "Spec::deserialize")] Spec);
 
 #[cfg(test)]
 mod tests {

@@ -1,11 +1,11 @@
 //! The keys of `deploy`.
 
 use super::{Report, value};
-use crate::Spec;
-use crate::constraint::Constraint;
-use crate::spec::{Amounts, Mode, OnFailure, Order, RestartCondition, Update};
-use crate::units::{bytes, cpu, time_ms};
 use crate::yaml::{Key, Node};
+use service::Spec;
+use service::constraint::Constraint;
+use service::spec::{Amounts, Mode, OnFailure, Order, RestartCondition, Update};
+use service::units::{bytes, cpu, time_ms};
 
 pub(super) fn read(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
     let fields = report.map(path, node);

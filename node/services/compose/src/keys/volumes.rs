@@ -1,12 +1,12 @@
 //! `volumes`: named volumes, paths of the worker, files beside the Compose file, and tmpfs.
 
 use super::{Report, dashed, field, local};
-use crate::Spec;
-use crate::container::{Bind, Tmpfs, is_below, normal_path};
 use crate::project::Entry;
-use crate::spec::Mount;
-use crate::units::bytes;
 use crate::yaml::{Node, Value};
+use service::Spec;
+use service::container::{Bind, Tmpfs, is_below, normal_path};
+use service::spec::Mount;
+use service::units::bytes;
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -1,9 +1,9 @@
 //! Every key of a Compose file is converted or refused with its line.
 
-use super::service::UNSUPPORTED;
-use crate::Spec;
-use crate::file::{ParsedFile, read};
-use crate::spec::{HealthCheck, OnFailure, Order, Port, PortMode, RestartCondition, StopSignal};
+use super::services::UNSUPPORTED;
+use crate::{ParsedFile, read};
+use service::Spec;
+use service::spec::{HealthCheck, OnFailure, Order, Port, PortMode, RestartCondition, StopSignal};
 
 fn good(text: &str) -> ParsedFile {
     read("compose.yaml", text, false).unwrap_or_else(|faults| panic!("{faults:#?}"))

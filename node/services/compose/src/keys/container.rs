@@ -1,9 +1,9 @@
 //! The keys of a service that configure its container.
 
 use super::{Report, field, value};
-use crate::container::{Container, Tmpfs, Ulimit, capability, is_network_sysctl};
-use crate::units::bytes;
 use crate::yaml::{Key, Node};
+use service::container::{Container, Tmpfs, Ulimit, capability, is_network_sysctl};
+use service::units::bytes;
 
 /// Converts `key`. Returns false if it is not a key of the container.
 pub(super) fn read(

@@ -1,8 +1,8 @@
 //! Compose files as stacks: with their variables, files and dependencies.
 
-use crate::file::{ParsedFile, read_in};
 use crate::project::{Entry, Files, Project};
-use crate::spec::RestartCondition;
+use crate::{ParsedFile, read_in};
+use service::spec::RestartCondition;
 use std::collections::BTreeSet;
 
 /// Files in the directory `My_Shop`.
@@ -262,6 +262,6 @@ fn impossible_stacks_are_refused() {
 
 #[test]
 fn ignoring_build_never_runs_the_command_on_the_worker() {
-    let read = crate::file::read("c.yaml", "services: {a: {build: ., command: x}}", true);
+    let read = crate::read("c.yaml", "services: {a: {build: ., command: x}}", true);
     assert!(read.unwrap_err()[0].contains("`image` is required"));
 }

@@ -18,14 +18,14 @@ const NODES_MAX: usize = 100_000;
 
 /// A value with its position.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Node {
+pub(crate) struct Node {
     /// Counted from 1.
-    pub(super) line: usize,
-    pub(super) value: Value,
+    pub(crate) line: usize,
+    pub(crate) value: Value,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Value {
+pub(crate) enum Value {
     /// A string, number, boolean or null.
     Scalar {
         text: String,
@@ -37,36 +37,36 @@ pub(super) enum Value {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Key {
-    pub(super) name: String,
+pub(crate) struct Key {
+    pub(crate) name: String,
     /// Counted from 1.
-    pub(super) line: usize,
+    pub(crate) line: usize,
 }
 
 /// A parse error with its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ParseError {
+pub(crate) struct ParseError {
     /// Counted from 1. Zero: not known yet.
-    pub(super) line: usize,
-    pub(super) message: String,
+    pub(crate) line: usize,
+    pub(crate) message: String,
 }
 
 impl Node {
     /// The text of a scalar that is not null.
-    pub(super) fn text(&self) -> Option<&str> {
+    pub(crate) fn text(&self) -> Option<&str> {
         match &self.value {
             Value::Scalar { text, .. } if !self.is_null() => Some(text),
             _ => None,
         }
     }
 
-    pub(super) fn is_null(&self) -> bool {
+    pub(crate) fn is_null(&self) -> bool {
         let nothing = ["", "~", "null", "Null", "NULL"];
         matches!(&self.value, Value::Scalar { text, plain: true } if nothing.contains(&&**text))
     }
 
     /// The value of a boolean.
-    pub(super) fn switch(&self) -> Option<bool> {
+    pub(crate) fn switch(&self) -> Option<bool> {
         match &self.value {
             Value::Scalar { text, plain: true } => match text.as_str() {
                 "true" | "True" | "TRUE" => Some(true),
@@ -78,7 +78,7 @@ impl Node {
     }
 
     /// The type, for error messages.
-    pub(super) fn kind(&self) -> &'static str {
+    pub(crate) fn kind(&self) -> &'static str {
         match &self.value {
             Value::Scalar { .. } if self.is_null() => "an empty value",
             Value::Scalar { .. } => "a value",
@@ -97,7 +97,7 @@ enum Open {
 }
 
 /// Parses `text`, which must be a single document.
-pub(super) fn parse(text: &str) -> Result<Node, ParseError> {
+pub(crate) fn parse(text: &str) -> Result<Node, ParseError> {
     let mut reader = Reader::default();
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| ParseError {
@@ -110,7 +110,7 @@ pub(super) fn parse(text: &str) -> Result<Node, ParseError> {
     reader.root.ok_or(nothing)
 }
 
-pub(super) fn error(line: usize, message: impl Into<String>) -> ParseError {
+pub(crate) fn error(line: usize, message: impl Into<String>) -> ParseError {
     ParseError {
         line,
         message: message.into(),
@@ -297,7 +297,7 @@ impl ParseError {
 }
 
 /// Deserializes `node`.
-pub(super) fn read<T: de::DeserializeOwned>(node: &Node) -> Result<T, ParseError> {
+pub(crate) fn read<T: de::DeserializeOwned>(node: &Node) -> Result<T, ParseError> {
     T::deserialize(node).map_err(|fault| fault.at(node.line))
 }
 
@@ -443,7 +443,7 @@ impl<'de> de::MapAccess<'de> for Fields<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::spec_serde::SpecInFile;
+    use crate::SpecInFile;
 
     #[test]
     fn yaml_specification_is_parsed() {

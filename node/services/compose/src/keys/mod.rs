@@ -5,8 +5,8 @@
 //! are errors, or notes if `ignore_unsupported` is set. Invalid settings are always errors. All
 //! errors are reported at once.
 //!
-//! Map: this module has the top level of the file; `service`, the keys of a service; `deploy`, the
-//! keys of `deploy`; `value`, strings, lists and maps in the notations of Compose; `mounts`, ports
+//! Map: this module has the top level of the file; `services`, the keys of a service; `deploy`,
+//! those of `deploy`; `value`, strings, lists and maps in the notations of Compose; `mounts`, ports
 //! and shared volumes; `volumes`; `secrets`, also configs; `local`, files beside the Compose file;
 //! `variables`; `container`; `networks`; `dependencies`.
 
@@ -17,7 +17,7 @@ mod local;
 mod mounts;
 mod networks;
 mod secrets;
-mod service;
+mod services;
 #[cfg(test)]
 mod stack_tests;
 #[cfg(test)]
@@ -26,13 +26,13 @@ mod value;
 mod variables;
 mod volumes;
 
-use super::file::ParsedFile;
-use super::project::{Entry, Project, STACK_NAME_LEN_MAX, Stack};
-use super::yaml::{Key, Node, Value};
+use crate::ParsedFile;
+use crate::project::{Entry, Project, STACK_NAME_LEN_MAX, Stack};
+use crate::yaml::{Key, Node, Value};
 use std::collections::BTreeMap;
 
 /// Whether the document is a Compose file: it has the key `services`.
-pub(super) fn is_compose(root: &Node) -> bool {
+pub(crate) fn is_compose(root: &Node) -> bool {
     match &root.value {
         Value::Map(fields) => fields.iter().any(|(key, _)| key.name == "services"),
         _ => false,
@@ -40,7 +40,7 @@ pub(super) fn is_compose(root: &Node) -> bool {
 }
 
 /// Converts a Compose file, or returns all errors.
-pub(super) fn read(
+pub(crate) fn read(
     name: &str,
     mut root: Node,
     project: &Project<'_>,
@@ -74,7 +74,7 @@ pub(super) fn read(
                 let services = report.map(path, node);
                 report.check_distinct(path, services);
                 let read =
-                    |(key, node): &(Key, Node)| service::read(key, node, &defined, &mut report);
+                    |(key, node): &(Key, Node)| services::read(key, node, &defined, &mut report);
                 let members: Vec<_>;
                 (specs, members) = services.iter().map(read).unzip();
                 networks::connect(&mut specs, &members, &mut report);
@@ -130,7 +130,7 @@ fn named_stack(root: &Node, report: &Report) -> Result<Stack, String> {
         }
         _ => return Err("the stack has no name: set `name` in the file, or use --name".to_owned()),
     };
-    crate::check::name("the stack's name", &name).map_err(|why| why + "; use --name")?;
+    service::check::name("the stack's name", &name).map_err(|why| why + "; use --name")?;
     match name.len() <= STACK_NAME_LEN_MAX {
         true => Ok(Stack {
             name,
@@ -160,7 +160,7 @@ fn field<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
 /// What the top level defines, by the names in the file.
 struct Defined {
     /// Mounts without a target.
-    volumes: BTreeMap<String, crate::spec::Mount>,
+    volumes: BTreeMap<String, service::spec::Mount>,
     /// Names in the cluster.
     secrets: BTreeMap<String, String>,
     configs: BTreeMap<String, String>,

@@ -1,9 +1,9 @@
 //! Secrets and configs. Both are secrets in the cluster; they differ in their default targets.
 
 use super::{Report, field, local};
-use crate::container::normal_path;
-use crate::spec::SecretMount;
 use crate::yaml::{Node, Value};
+use service::container::normal_path;
+use service::spec::SecretMount;
 use std::collections::BTreeMap;
 
 /// Prefix that a target may have: the directory where containers find secrets anyway.

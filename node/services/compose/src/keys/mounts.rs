@@ -1,9 +1,9 @@
 //! The ports of a service, and the volumes that services share.
 
 use super::Report;
-use crate::Spec;
-use crate::spec::{Mode, Port, PortMode, Protocol};
 use crate::yaml::{Node, Value};
+use service::Spec;
+use service::spec::{Mode, Port, PortMode, Protocol};
 use std::collections::BTreeMap;
 
 const PROTOCOLS: &str = "only TCP and UDP ports are supported";

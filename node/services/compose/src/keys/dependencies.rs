@@ -1,10 +1,10 @@
 //! `depends_on`: the order in which the services of a stack are applied.
 
 use super::{Report, field};
-use crate::Spec;
 use crate::project::{Condition, Dependency};
-use crate::spec::RestartCondition;
 use crate::yaml::{Key, Node, Value};
+use service::Spec;
+use service::spec::RestartCondition;
 use std::collections::BTreeSet;
 
 /// Adds the dependencies of `service` to the stack.
