@@ -1,25 +1,19 @@
 //! Dry run of a service change. Applies the change to a copy of the fleet and runs the scheduler
 //! repeatedly, as if each task ran as soon as it is assigned and ended as soon as it is stopped.
 
-use crate::server::reply::{Reply, reply};
-use crate::server::request::ApiRequest;
-use crate::services::explain::leader_clock;
-use crate::services::read;
-use crate::services::responses::worker_name;
 use api_types::explain::{NodePlan, PendingTask, PlanAnswer};
 use api_types::header::ReadHeader;
-use base::error::{Code, Error};
+use base::error::Error;
 use base::types::{ServiceId, Term, WorkerId};
 use fleet::apply::EntryContext;
 use fleet::{Command, Fleet, PutCondition};
 use handle::refusal;
 use scheduler::Change;
-use scheduler::model::{ClusterView, LeaderContext, Service, Status, Task};
+use scheduler::model::{ClusterView, LeaderContext, Leases, Service, Status, Task};
 use scheduler::ramp::RampKind;
 use service::{Desired, Spec, State};
 use state::command::Refused;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// Maximum number of passes of the scheduler.
 const PASSES_MAX: u64 = 2_000;
@@ -27,38 +21,16 @@ const PASSES_MAX: u64 = 2_000;
 const VISITED_TASKS_MAX: u64 = 4_000_000;
 /// Maximum number of pending tasks that are listed.
 const LISTED_TASKS_MAX: usize = 100;
-/// Longest wait for a permit while other plans are computed.
-const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Simulated time after which the dry run ends, milliseconds: one week. Every rollout that ends by
 /// itself takes less.
 const HORIZON_MS: u64 = 7 * 24 * 3_600_000;
 
-pub(crate) async fn plan(call: ApiRequest, spec: Spec) -> Result<Reply<PlanAnswer>, Error> {
-    let wait = call.timeout().unwrap_or(PERMIT_TIMEOUT).min(PERMIT_TIMEOUT);
-    let place = call
-        .api
-        .clock
-        .timeout(wait, call.api.plan_permits.acquire());
-    // The semaphore is never closed, so an error is a timeout.
-    let Ok(Ok(_place)) = place.await else {
-        return Err(
-            Error::new(Code::Overloaded, "this node is busy with another plan")
-                .hint("retry later, or use another node"),
-        );
-    };
-    let (fleet, fresh) = read(&call).await?;
-    let now_ms = call.api.clock.wall_ms().max(fleet.newest_ms());
-    let mut forecast = DryRun::new(&fleet, spec, now_ms)?;
-    drop(fleet);
-    while forecast.step() {
-        // A long rollout takes many passes: let other requests run in between.
-        tokio::task::yield_now().await;
-    }
-    reply(forecast.answer(fresh))
-}
+/// Duration assumed for leases whose end this node does not know, milliseconds: 34 years, which no
+/// sum of times overflows.
+const LEASE_MS: u64 = 1 << 40;
 
 /// The state of a dry run.
-struct DryRun {
+pub struct DryRun {
     /// A copy of the fleet that the dry run changes.
     fleet: Fleet,
     service: ServiceId,
@@ -75,7 +47,7 @@ struct DryRun {
 }
 
 impl DryRun {
-    fn new(fleet: &Fleet, spec: Spec, now_ms: u64) -> Result<Self, Error> {
+    pub fn new(fleet: &Fleet, spec: Spec, now_ms: u64) -> Result<Self, Error> {
         let mut copy = fleet.clone();
         let name = spec.name.clone();
         let before = fleet.service(&name).map(|service| &service.current.spec);
@@ -152,7 +124,7 @@ impl DryRun {
 
     /// Runs one pass of the scheduler and applies its changes. Returns false at the end of the dry
     /// run.
-    fn step(&mut self) -> bool {
+    pub fn step(&mut self) -> bool {
         let tasks = u64::try_from(self.fleet.view.tasks.len()).unwrap_or(u64::MAX);
         self.passes += 1;
         self.visited_tasks = self.visited_tasks.saturating_add(tasks);
@@ -224,7 +196,7 @@ impl DryRun {
         }
     }
 
-    fn answer(mut self, fresh: ReadHeader) -> PlanAnswer {
+    pub fn answer(mut self, fresh: ReadHeader) -> PlanAnswer {
         for worker in live_nodes(&self.fleet.view, self.service) {
             self.nodes.entry(worker).or_default().after += 1;
         }
@@ -243,7 +215,7 @@ impl DryRun {
             }
         }
         let nodes = self.nodes.into_iter().map(|(worker, node)| NodePlan {
-            node: worker_name(&self.fleet, worker),
+            node: self.fleet.view.worker_name(worker),
             ..node
         });
         self.answer.nodes = nodes.collect();
@@ -297,22 +269,15 @@ fn simulate_workers(snapshot: &mut ClusterView, now_ms: u64) -> bool {
     moved
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_plan_of_a_ramp_includes_all_its_holds() {
-        let mut spec = Spec::new("web", &["sleep", "2"]);
-        (spec.expose, spec.update.ramp) = (vec![80], Some(Default::default()));
-        let mut fleet = crate::services::tests::sample_fleet();
-        let id = fleet.service("web").unwrap().id;
-        let old = &mut fleet.view.services.get_mut(&id).unwrap().current.spec;
-        std::sync::Arc::make_mut(old).expose = vec![80];
-        let mut run = DryRun::new(&fleet, spec, 1_000).unwrap();
-        while run.step() {}
-        let answer = &run.answer;
-        assert_eq!((answer.complete, answer.starts, answer.stops), (true, 1, 1));
-        assert!(run.leader_context.now_ms - run.began_ms >= 5 * 60_000);
+/// Input for the scheduler. Only the leader knows the leases, so a lost task is assumed to hold its
+/// volume still.
+pub fn leader_clock(now_ms: u64) -> LeaderContext {
+    LeaderContext {
+        now_ms,
+        leases: Leases {
+            default_until_ms: LEASE_MS,
+            ..Leases::default()
+        },
+        ..LeaderContext::default()
     }
 }

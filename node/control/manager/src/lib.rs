@@ -44,6 +44,8 @@
 //! - `leader`: the state of one leader's term
 //! - `jobs`: everything that waits
 //! - [`repair`]: a task of its own, which replaces voters that are down
+//! - [`calls`]: verdicts on ramps, also a task of its own; error budgets; roots of cascades
+//! - [`dry_run`]: what a change of a service would do
 //!
 //! # Caveats
 //!
@@ -53,6 +55,8 @@
 //!   another manager, the workers are marked down.
 
 pub mod assignments;
+pub mod calls;
+pub mod dry_run;
 pub mod endpoints;
 mod failure_detector;
 mod jobs;

@@ -186,7 +186,8 @@ pub fn serve(
     tasks.spawn(cluster::conditions::observe(Arc::clone(&api)));
     tasks.spawn(access::audit::write_changes(Arc::clone(&api)));
     tasks.spawn(access::audit::write_access(Arc::clone(&api)));
-    tasks.spawn(traffic::ramps::run(Arc::clone(&api)));
+    let (handle, clock) = (api.handle.clone(), api.clock.clone());
+    tasks.spawn(manager::calls::ramps::run(handle, clock, api.clone()));
     if let Some(broker) = api.streams.clone() {
         tasks.spawn(topics::metrics::run(Arc::clone(&api), broker));
     }

@@ -8,7 +8,7 @@ use service::slo::Tally;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
-pub(crate) struct Budgets(BTreeMap<ServiceId, Sum>);
+pub struct Budgets(BTreeMap<ServiceId, Sum>);
 
 #[derive(Clone, Copy, Default)]
 struct Sum {
@@ -19,7 +19,7 @@ struct Sum {
 }
 
 impl Budgets {
-    pub(crate) fn add(&mut self, report: &WorkerTraffic) {
+    pub fn add(&mut self, report: &WorkerTraffic) {
         for one in &report.services {
             let Some(counts) = &one.outcomes.budget else {
                 continue;
@@ -34,7 +34,7 @@ impl Budgets {
     }
 
     /// None if the service has no objective.
-    pub(crate) fn of(&self, service: &Service) -> Option<ErrorBudget> {
+    pub fn of(&self, service: &Service) -> Option<ErrorBudget> {
         let (spec, sum) = (&service.current.spec, self.0.get(&service.id));
         let (slo, sum) = (spec.slo?, sum.copied().unwrap_or_default());
         let objective = slo.objective_percent;

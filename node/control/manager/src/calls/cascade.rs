@@ -22,7 +22,7 @@ type Edges<N> = BTreeMap<N, BTreeSet<N>>;
 
 /// The calls through all workers.
 #[derive(Default)]
-pub(crate) struct CallMap {
+pub struct CallMap {
     /// Caller and called service, since the proxies started: pools make few new calls.
     edges: BTreeSet<(ServiceId, ServiceId)>,
     /// The calls of the last minute, by the called service.
@@ -44,7 +44,7 @@ struct Failure {
 }
 
 impl CallMap {
-    pub(crate) fn add(&mut self, report: &WorkerTraffic) {
+    pub fn add(&mut self, report: &WorkerTraffic) {
         for called in &report.services {
             for one in &called.callers {
                 *self.recent.entry(called.service).or_default() += one.recent;
@@ -54,7 +54,7 @@ impl CallMap {
     }
 
     /// The roots below the service `from`, or all. Only services that `may_read` allows take part.
-    pub(crate) fn roots(
+    pub fn roots(
         &self,
         fleet: &Fleet,
         from: Option<&str>,
@@ -86,7 +86,7 @@ impl CallMap {
     }
 }
 
-pub(crate) fn has_errors(Tally { calls, bad }: Tally) -> bool {
+pub fn has_errors(Tally { calls, bad }: Tally) -> bool {
     u128::from(bad) * 100 > ERRORS_MAX_PERCENT * u128::from(calls)
 }
 

@@ -3,12 +3,15 @@
 //! The step is replicated ([`scheduler::ramp`]); what was counted for it is not. So a new leader
 //! holds the current step again. Workers are asked only while a step is held.
 
-use crate::Api;
-use crate::traffic::ramp_trial::{Subject, Trial};
-use crate::traffic::unordered_reports;
+use super::ramp_trial::{Subject, Trial};
+use api_types::traffic::WorkerTraffic;
+use base::error::Error;
 use base::types::{Role, ServiceId, Term};
 use fleet::{Command, Fleet};
 use futures::StreamExt;
+use futures::stream::BoxStream;
+use handle::Handle;
+use rt::Clock;
 use scheduler::model::{Service, Task};
 use scheduler::ramp::{Hold, RampKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,39 +24,58 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// With the term, because what was counted before an interruption of the leadership has a gap.
 type Trials = BTreeMap<(Term, ServiceId, Hold), Trial>;
 
-/// Runs as long as the API server.
-pub(crate) async fn run(api: Arc<Api>) {
-    let (mut fleets, mut trials) = (api.handle.subscribe_fleet(), Trials::new());
+/// The name of a worker, and what it has counted.
+pub type Report = (String, Result<WorkerTraffic, Error>);
+
+/// The connections to workers, which the API server has.
+pub trait Workers: Send + Sync {
+    /// Asks each worker that is not down, in any order. Other services may be left out.
+    fn reports<'a>(
+        &'a self,
+        fleet: &'a Fleet,
+        services: &BTreeSet<ServiceId>,
+    ) -> BoxStream<'a, Report>;
+}
+
+/// Runs until the node stops.
+pub async fn run(handle: Handle, clock: Clock, workers: Arc<dyn Workers>) {
+    let (mut fleets, mut trials) = (handle.subscribe_fleet(), Trials::new());
     loop {
         let fleet = Arc::clone(&fleets.borrow_and_update());
         let services = fleet.view.services.values();
         let holds = services.flat_map(|one| one.holds().map(|hold| (one.id, hold)));
         let holds: Vec<(ServiceId, Hold)> = holds.collect();
-        let (status, mut before) = (api.handle.status(), std::mem::take(&mut trials));
+        let (status, mut before) = (handle.status(), std::mem::take(&mut trials));
         for (service, hold) in holds.iter().filter(|_| status.role == Role::Leader) {
             let key = (status.term, *service, *hold);
             trials.insert(key, before.remove(&key).unwrap_or_default());
         }
-        if trials.values().any(|trial| trial.due <= api.clock.now()) {
-            sample(&api, &fleet, &mut trials).await;
+        if trials.values().any(|trial| trial.due <= clock.now()) {
+            sample(&handle, &clock, &*workers, &fleet, &mut trials).await;
         }
         drop(fleet);
         if holds.is_empty() && fleets.changed().await.is_err() {
             return;
         }
-        api.clock.sleep(PAUSE).await;
+        clock.sleep(PAUSE).await;
     }
 }
 
 /// Asks all workers once, for all trials.
-async fn sample(api: &Api, fleet: &Fleet, trials: &mut Trials) {
+async fn sample(
+    handle: &Handle,
+    clock: &Clock,
+    workers: &dyn Workers,
+    fleet: &Fleet,
+    trials: &mut Trials,
+) {
     let mut subjects = Vec::new();
     for ((_, id, hold), trial) in trials {
         let service = &fleet.view.services[id];
         subjects.push((service, *hold, subject(fleet, service, *hold), trial));
     }
     let services = subjects.iter().map(|(service, ..)| service.id).collect();
-    let mut reports = unordered_reports(api, fleet, &services);
+    let mut reports = workers.reports(fleet, &services);
     let (mut asked, mut read, mut last_error) = (0, BTreeSet::new(), None);
     while let Some((worker, report)) = reports.next().await {
         asked += 1;
@@ -72,7 +94,7 @@ async fn sample(api: &Api, fleet: &Fleet, trials: &mut Trials) {
         tracing::warn!(asked, read, %error, "ramps wait: too few workers report their calls");
     }
     // Tasks may have failed while the workers were asked.
-    let newest = api.handle.fleet();
+    let newest = handle.fleet();
     for (service, hold, _, trial) in subjects {
         let of = subject(&newest, service, hold);
         let is_read = |task: &Task| {
@@ -80,7 +102,7 @@ async fn sample(api: &Api, fleet: &Fleet, trials: &mut Trials) {
             worker.is_some_and(|worker| read.contains(&worker.name))
         };
         trial.count(&of, is_read);
-        let Some(verdict) = trial.judge(&of, has_most_workers, api.clock.now()) else {
+        let Some(verdict) = trial.judge(&of, has_most_workers, clock.now()) else {
             continue;
         };
         let command = Command::RampVerdict {
@@ -91,7 +113,7 @@ async fn sample(api: &Api, fleet: &Fleet, trials: &mut Trials) {
             reason: verdict.reason,
         };
         // The next sample repeats it.
-        if let Err(error) = api.handle.command(&command, None).await {
+        if let Err(error) = handle.command(&command, None).await {
             let service = &service.current.spec.name;
             tracing::warn!(service, %error, "cannot end the step of a ramp");
         }
@@ -110,7 +132,7 @@ fn subject<'a>(fleet: &'a Fleet, service: &'a Service, hold: Hold) -> Subject<'a
 }
 
 /// What limits or divides the calls to a service now, one sentence each.
-pub(crate) fn controls(fleet: &Fleet, service: &Service) -> Vec<String> {
+pub fn controls(fleet: &Fleet, service: &Service) -> Vec<String> {
     let restrictions = fleet.switches.restrictions(service).into_iter();
     let mut lines: Vec<String> = restrictions
         .map(|one| format!("{} % of the calls are let in: {}", one.percent, one.reason))

@@ -12,7 +12,8 @@ use base::error::Error;
 use base::types::{NodeId, TaskId};
 use fleet::Fleet;
 use fleet::report::exit_reason;
-use scheduler::model::{LeaderContext, Leases, Phase, Service, Task};
+use manager::dry_run::leader_clock;
+use scheduler::model::{Phase, Service, Task};
 use scheduler::{Explainer, Explanation};
 use service::{Desired, State};
 use std::cmp::Reverse;
@@ -21,10 +22,6 @@ use std::sync::Arc;
 
 /// Maximum number of events listed per task, and for the service itself. The newest are listed.
 const LISTED_EVENTS_MAX: usize = 50;
-
-/// Duration assumed for leases whose end this node does not know, milliseconds: 34 years, which no
-/// sum of times overflows.
-const LEASE_MS: u64 = 1 << 40;
 
 /// Maximum number of tasks listed. Tasks that are not available or have an old version take
 /// precedence.
@@ -56,7 +53,7 @@ pub(crate) async fn explain(call: ApiRequest) -> Result<Reply<ExplainAnswer>, Er
         .map(|task| TaskReason::of(&fleet, &mut explainer, service, task))
         .collect();
     let mut summary = summary(&fleet, service, &stories, leaderless);
-    summary.extend(crate::traffic::ramps::controls(&fleet, service));
+    summary.extend(manager::calls::ramps::controls(&fleet, service));
     summary.extend(roots.iter().map(ToString::to_string));
     if unread > 0 {
         summary.push(format!(
@@ -141,19 +138,6 @@ fn events_of(fleet: &Fleet, service: &Service) -> BTreeMap<Option<TaskId>, Vec<E
     }
     found.values_mut().for_each(|events| events.reverse());
     found
-}
-
-/// Input for the scheduler. Only the leader knows the leases, so a lost task is assumed to hold its
-/// volume still.
-pub(crate) fn leader_clock(now_ms: u64) -> LeaderContext {
-    LeaderContext {
-        now_ms,
-        leases: Leases {
-            default_until_ms: LEASE_MS,
-            ..Leases::default()
-        },
-        ..LeaderContext::default()
-    }
 }
 
 impl<'a> TaskReason<'a> {

@@ -1,10 +1,6 @@
 //! The connections to services and their callers, as the proxies of all workers have counted them.
 
 pub(crate) mod breakers;
-mod budgets;
-mod cascade;
-mod ramp_trial;
-pub(crate) mod ramps;
 pub(crate) mod switches;
 
 use crate::Api;
@@ -13,8 +9,6 @@ use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
 use crate::services::logs::read_json;
 use crate::services::{find, read};
-use crate::traffic::budgets::Budgets;
-use crate::traffic::cascade::{CallMap, has_errors};
 use api_types::conditions::{ConditionKind, HealthCondition};
 use api_types::params::SERVICE;
 use api_types::slo::{CascadeRoot, Percentiles};
@@ -22,8 +16,12 @@ use api_types::traffic::{CallsAnswer, NodeTraffic, ServiceCalls, TrafficAnswer, 
 use base::error::Error;
 use base::types::ServiceId;
 use fleet::Fleet;
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, stream};
 use identity::rights::{Kind, Needed, Object, Role};
+use manager::calls::budgets::Budgets;
+use manager::calls::cascade::{CallMap, has_errors};
+use manager::calls::ramps::{self, Workers};
 use scheduler::model::{Service, Status, Worker};
 use serde::de::DeserializeOwned;
 use service::latency::Histogram;
@@ -213,7 +211,7 @@ async fn count_calls(
     fleet: &Fleet,
 ) -> BTreeMap<(String, ServiceId), (Tally, Tally, bool)> {
     let mut counts: BTreeMap<_, (Tally, Tally, bool)> = BTreeMap::new();
-    let reports = unordered_reports(api, fleet, &BTreeSet::new());
+    let reports = api.reports(fleet, &BTreeSet::new());
     let mut reports = reports.take_until(api.clock.sleep(HEALTH_STEP));
     while let Some((worker, report)) = reports.next().await {
         for called in report.unwrap_or_default().services {
@@ -234,19 +232,22 @@ pub(crate) fn reports(api: &Api, fleet: &Fleet) -> impl Stream<Item = Report> + 
     stream::iter(requests(api, fleet, TARGET.to_owned())).buffered(ASKED_MAX)
 }
 
-/// As [`reports`], in any order: a silent worker does not delay those after it. If `services` names
-/// some, the others may be left out.
-pub(crate) fn unordered_reports<'a>(
-    api: &'a Api,
-    fleet: &'a Fleet,
-    services: &BTreeSet<ServiceId>,
-) -> impl Stream<Item = Report> + Unpin + use<'a> {
-    let ids: Vec<String> = services.iter().map(|id| id.0.to_string()).collect();
-    let target = match (1..=NAMED_MAX).contains(&ids.len()) {
-        true => format!("{TARGET}?services={}", ids.join(",")),
-        false => TARGET.to_owned(),
-    };
-    stream::iter(requests(api, fleet, target)).buffer_unordered(ASKED_MAX)
+impl Workers for Api {
+    fn reports<'a>(
+        &'a self,
+        fleet: &'a Fleet,
+        services: &BTreeSet<ServiceId>,
+    ) -> BoxStream<'a, Report> {
+        let ids: Vec<String> = services.iter().map(|id| id.0.to_string()).collect();
+        let target = if (1..=NAMED_MAX).contains(&ids.len()) {
+            format!("{TARGET}?services={}", ids.join(","))
+        } else {
+            TARGET.to_owned()
+        };
+        // In any order: a silent worker does not delay those after it.
+        let asking = stream::iter(requests(self, fleet, target));
+        asking.buffer_unordered(ASKED_MAX).boxed()
+    }
 }
 
 fn requests<T: DeserializeOwned>(

@@ -1,0 +1,57 @@
+//! The route for the dry run of a service change ([`manager::dry_run`]).
+
+use crate::server::reply::{Reply, reply};
+use crate::server::request::ApiRequest;
+use crate::services::read;
+use api_types::explain::PlanAnswer;
+use base::error::{Code, Error};
+use manager::dry_run::DryRun;
+use service::Spec;
+use std::time::Duration;
+
+/// Longest wait for a permit while other plans are computed.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) async fn plan(call: ApiRequest, spec: Spec) -> Result<Reply<PlanAnswer>, Error> {
+    let wait = call.timeout().unwrap_or(PERMIT_TIMEOUT).min(PERMIT_TIMEOUT);
+    let place = call
+        .api
+        .clock
+        .timeout(wait, call.api.plan_permits.acquire());
+    // The semaphore is never closed, so an error is a timeout.
+    let Ok(Ok(_place)) = place.await else {
+        return Err(
+            Error::new(Code::Overloaded, "this node is busy with another plan")
+                .hint("retry later, or use another node"),
+        );
+    };
+    let (fleet, fresh) = read(&call).await?;
+    let now_ms = call.api.clock.wall_ms().max(fleet.newest_ms());
+    let mut forecast = DryRun::new(&fleet, spec, now_ms)?;
+    drop(fleet);
+    while forecast.step() {
+        // A long rollout takes many passes: let other requests run in between.
+        tokio::task::yield_now().await;
+    }
+    reply(forecast.answer(fresh))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_plan_of_a_ramp_includes_all_its_holds() {
+        let mut spec = Spec::new("web", &["sleep", "2"]);
+        (spec.expose, spec.update.ramp) = (vec![80], Some(Default::default()));
+        let mut fleet = crate::services::tests::sample_fleet();
+        let id = fleet.service("web").unwrap().id;
+        let old = &mut fleet.view.services.get_mut(&id).unwrap().current.spec;
+        std::sync::Arc::make_mut(old).expose = vec![80];
+        let mut run = DryRun::new(&fleet, spec, 1_000).unwrap();
+        while run.step() {}
+        let answer = run.answer(Default::default());
+        assert_eq!((answer.complete, answer.starts, answer.stops), (true, 1, 1));
+        assert!(answer.duration_ms_min >= 5 * 60_000);
+    }
+}
