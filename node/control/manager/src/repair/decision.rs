@@ -123,6 +123,33 @@ impl Situation {
         }
     }
 
+    /// Panics if `step` exceeds the disruption budget of `docs/operate/repair.md`.
+    pub(super) fn check_budget(&self, step: &Step) {
+        let member = |id| self.member(id).expect("a step is about a member");
+        match *step {
+            Step::Change(MemberChange::Promote { id }) => {
+                assert_eq!((member(id).contact, self.hold), (Contact::CaughtUp, None));
+                assert!(has_majority(self.voters()));
+            }
+            Step::Change(MemberChange::Demote { id }) => {
+                let repair = self.state.current.as_ref().expect("a repair runs");
+                let has_both = member(repair.failed).is_voter && member(repair.spare).is_voter;
+                assert!(has_both, "the cluster would have fewer voters than before");
+                assert!(has_majority(self.voters().filter(|voter| voter.id != id)));
+            }
+            Step::Change(MemberChange::Remove { id }) => {
+                assert!(!member(id).is_voter && self.hold.is_none());
+                assert_eq!(member(id).contact, Contact::Down, "it may respond");
+                assert_eq!(
+                    self.replicas,
+                    Replicas::None,
+                    "records would be lost with it"
+                );
+            }
+            _ => {}
+        }
+    }
+
     fn start(&self) -> Step {
         let Some(settings) = &self.state.settings else {
             return Step::Wait(None);

@@ -131,7 +131,11 @@ impl Repairer<'_> {
         let Some(situation) = self.read_situation().await? else {
             return Ok(());
         };
-        let command = match situation.decide() {
+        let step = situation.decide();
+        if cfg!(debug_assertions) {
+            situation.check_budget(&step);
+        }
+        let command = match step {
             Step::Wait(reason) => return self.record_blocked(reason, &situation.state).await,
             Step::Record(change) => self.record(change),
             Step::MoveReplicas(node) => Command::BrokerLeave {

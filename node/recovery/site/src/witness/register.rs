@@ -107,6 +107,13 @@ impl Register {
             ));
         }
         let position = before.map_or(heard, |before| before.max(heard));
+        // A late report must not allow leases again after the standby has begun to take over.
+        assert!(before <= Some(position));
+        let is_report = matches!(request, Request::Report { .. });
+        assert!(
+            is_report || before == Some(position) || !position.allows_leases,
+            "a primary allows its own leases"
+        );
         self.positions.insert(pairing, position);
         let is_granted = matches!(request, Request::Renew { epoch, .. } if position.grants(epoch));
         if is_granted || before.is_none_or(|before| before.epoch < position.epoch) {
@@ -114,6 +121,8 @@ impl Register {
         }
         let idle = now.since(*self.granted.get(&pairing).unwrap_or(&self.started));
         let idle_ms = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);
+        // The standby counts this time towards the end of the primary's lease.
+        assert!(!is_granted || idle_ms == 0);
         Ok((Answer { position, idle_ms }, before != Some(position)))
     }
 }
