@@ -4,12 +4,13 @@
 //! finds a violation, because a check that cannot fail is useless. Reading order: [`source`], Rust
 //! code without comments and strings; [`rust`], rules for one Rust file; [`text`], rules for any
 //! file; [`prose`], the length of lines in comments and Markdown; [`docs`], links and the glossary;
-//! [`names`], banned identifiers; [`manifest`], the workspace's dependencies; [`deps`], licences
-//! and advisories; [`tree`], the files of the repository.
+//! [`names`], banned identifiers; [`manifest`], the workspace's dependencies; [`areas`], those
+//! within `node`; [`deps`], licences and advisories; [`tree`], the files of the repository.
 //!
 //! `tests/tidy.rs` and `tests/deps.rs` apply the rules to this repository. Nothing here uses the
 //! network.
 
+pub mod areas;
 pub mod deps;
 pub mod docs;
 pub mod manifest;

@@ -7,11 +7,8 @@ use crate::{Finding, has_word, numbered};
 /// lines at 100 where it can.
 pub const CODE_CHARS_MAX: usize = 120;
 
-/// Maximum length of a file, lines.
-pub const FILE_LINES_MAX: usize = 750;
-
-/// Exceptions from [`FILE_LINES_MAX`], with the reason.
-pub const LONG_FILES: &[(&str, &str)] = &[];
+/// Maximum length of a file without its module of tests, lines.
+const FILE_LINES_MAX: usize = 750;
 
 /// Crates that must not depend on the simulator.
 const UNAWARE: [&str; 3] = ["node/", "workloads/", "scenarios/"];
@@ -29,7 +26,7 @@ pub fn check(path: &str, text: &str) -> Vec<Finding> {
     found.extend(unbounded_queues(path, &code));
     found.extend(crate::names::banned(path, &code));
     found.extend(long_lines(path, text, &code));
-    found.extend(long_file(path, text, LONG_FILES));
+    found.extend(long_file(path, text));
     found
 }
 
@@ -138,25 +135,13 @@ fn code_length(whole: &str, code: &str) -> usize {
 }
 
 /// A file that is too long probably has two topics.
-pub fn long_file(path: &str, text: &str, excused: &[(&str, &str)]) -> Option<Finding> {
-    let lines = text.lines().count();
-    let excepted = excused.iter().any(|(name, _)| *name == path);
-    let what =
-        format!("the file has {lines} lines, the limit is {FILE_LINES_MAX}: split it by topic");
-    (lines > FILE_LINES_MAX && !excepted).then(|| Finding::new(path, 0, what))
-}
-
-/// Finds exceptions that are no longer needed.
-pub fn needless_exceptions(
-    excused: &[(&str, &str)],
-    lines_of: impl Fn(&str) -> Option<usize>,
-) -> Vec<Finding> {
-    let needless = excused
-        .iter()
-        .filter(|(path, _)| lines_of(path).is_none_or(|lines| lines <= FILE_LINES_MAX));
-    needless
-        .map(|(path, _)| Finding::new(path, 0, "remove it from LONG_FILES"))
-        .collect()
+pub fn long_file(path: &str, text: &str) -> Option<Finding> {
+    let tests = text.find("\n#[cfg(test)]\nmod tests {");
+    let lines = text[..tests.unwrap_or(text.len())].lines().count();
+    let what = format!(
+        "the file has {lines} lines besides its tests, the limit is {FILE_LINES_MAX}: find the second noun"
+    );
+    (lines > FILE_LINES_MAX).then(|| Finding::new(path, 0, what))
 }
 
 /// Finds all lines that contain one of `words`.
@@ -251,14 +236,7 @@ mod tests {
         );
         let many = format!("//! d\n{}", "\n".repeat(FILE_LINES_MAX));
         assert_eq!(lines("a.rs", &many), [0]);
-        assert_eq!(long_file("a.rs", &many, &[("a.rs", "why")]), None);
-    }
-
-    #[test]
-    fn needless_exception_is_found() {
-        let excused = [("a.rs", "why")];
-        assert_eq!(needless_exceptions(&excused, |_| Some(10_000)).len(), 0);
-        assert_eq!(needless_exceptions(&excused, |_| Some(10)).len(), 1);
-        assert_eq!(needless_exceptions(&excused, |_| None).len(), 1);
+        let tests = format!("//! d\n#[cfg(test)]\nmod tests {{{many}}}");
+        assert_eq!(lines("a.rs", &tests), [0; 0]);
     }
 }

@@ -1,7 +1,7 @@
 //! Applies all rules of `ci` to all files of this repository.
 
 use ci::tree::{self, Tree};
-use ci::{assert_none, docs, manifest, prose, rust, text};
+use ci::{areas, assert_none, docs, manifest, prose, rust, text};
 
 /// Applies `rule` to all files whose path ends with `ending`, and fails on findings.
 fn over(tree: &Tree, ending: &str, rule: impl Fn(&str, &str) -> Vec<ci::Finding>) {
@@ -18,13 +18,6 @@ fn rust_files_follow_the_rules() {
 #[test]
 fn there_are_no_doctests() {
     over(&tree::read(), ".rs", prose::doctests);
-}
-
-#[test]
-fn exceptions_are_needed() {
-    let tree = tree::read();
-    let lines_of = |path: &str| tree.get(path).map(|text| text.lines().count());
-    assert_none(&rust::needless_exceptions(rust::LONG_FILES, lines_of));
 }
 
 #[test]
@@ -105,6 +98,13 @@ fn every_requirement_id_of_a_scenario_is_explained() {
         }
         found
     });
+}
+
+#[test]
+fn areas_use_only_those_below_them() {
+    let tree = tree::read();
+    assert_none(&areas::check(&tree));
+    assert_none(&areas::unknown_names(&tree));
 }
 
 #[test]

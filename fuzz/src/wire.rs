@@ -4,10 +4,11 @@ use base::types::{GroupId, NodeId};
 use bridge::dns;
 use bytes::BytesMut;
 use prost::Message;
+use replica::message::RaftMessage;
 use state::command::{Command, Outcome};
 use std::net::Ipv4Addr;
 use transport::wire;
-use transport::wire::{Forward, ForwardReply, RaftMessage, handshake};
+use transport::wire::{Forward, ForwardReply, handshake};
 
 /// Longest frame that the targets accept, bytes.
 const FRAME_BYTES_MAX: usize = 4 << 10;
@@ -21,7 +22,7 @@ pub fn peer(input: &[u8]) -> bool {
     frames(input);
     drop(Forward::decode(input).map(Forward::open));
     drop(ForwardReply::decode(input).map(ForwardReply::open));
-    drop(wire::SnapshotFile::from_data(input));
+    drop(replica::message::SnapshotFile::from_data(input));
     wire::request::error_from_json(&String::from_utf8_lossy(input));
     let accepted = [
         raft_message(input),
@@ -74,7 +75,8 @@ fn raft_message(input: &[u8]) -> bool {
         return false;
     };
     assert_eq!((message.from, message.to), (PEER.0, ME.0));
-    let again = wire::raft::to_wire(group, &message).expect("an accepted message can be encoded");
+    let again =
+        replica::message::to_wire(group, &message).expect("an accepted message can be encoded");
     let opened = again.open(PEER, ME);
     opened.expect("an encoded message is accepted");
     true

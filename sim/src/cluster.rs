@@ -57,7 +57,7 @@ struct NodeProcess {
     /// Handle of the running node.
     handle: Arc<Mutex<Option<handle::Handle>>>,
     /// Set when the process has exited by itself.
-    exited: Arc<Mutex<Option<replica::Ended>>>,
+    exited: Arc<Mutex<Option<host::Ended>>>,
     /// The supervisor does not restart it before this time.
     restart_at: Duration,
     /// When each of its processes was started.
@@ -185,7 +185,7 @@ impl Cluster {
     /// Creates the madsim node of `name` and starts the manager on it.
     fn start_manager(&self, name: &str, config: Config, knobs: base::knobs::Knobs) {
         let handle: Arc<Mutex<Option<handle::Handle>>> = Arc::default();
-        let exited: Arc<Mutex<Option<replica::Ended>>> = Arc::default();
+        let exited: Arc<Mutex<Option<host::Ended>>> = Arc::default();
         let (world, recorder, place) = (self.world.clone(), self.recorder.clone(), name.to_owned());
         let (injector, observer) = (self.injector.clone(), self.observer.clone());
         let (groups, levels) = (self.groups.clone(), self.levels.clone());
@@ -711,7 +711,7 @@ async fn run_manager(
     recorder: Recorder,
     name: String,
     handle: Arc<Mutex<Option<handle::Handle>>>,
-    exited: Arc<Mutex<Option<replica::Ended>>>,
+    exited: Arc<Mutex<Option<host::Ended>>>,
     tell: impl FnOnce(&server::Running),
 ) {
     match starting.await {
@@ -739,7 +739,7 @@ async fn run_manager(
             let reason = error.to_string();
             set_shared(
                 &exited,
-                Some(replica::Ended {
+                Some(host::Ended {
                     reason,
                     poisoned: true,
                 }),

@@ -1,7 +1,7 @@
 //! A manager as one process: listeners, replica, HTTP API and manager task.
 //!
 //! Reading order: [`start`], which the program and the simulator call; then what it starts:
-//! [`replica::prepare`], [`api::serve`], [`manager::run`], [`handle::key_distribution::run`],
+//! [`control::prepare`], [`api::serve`], [`manager::run`], [`handle::key_distribution::run`],
 //! [`handle::certificates::run`], [`broker::ClusterBroker`] with [`kafka::Server`],
 //! [`site::run`] and [`etcd::serve`].
 
@@ -13,11 +13,13 @@ use base::config::{Config, Level};
 use base::knobs::Knobs;
 use base::types::Consistency;
 use broker::ClusterBroker;
+use control::Prepared;
+use control::Setup;
 use handle::backup::SnapshotReader;
 use handle::{Condition, Handle, Status};
+pub use host::Ended;
+use host::Groups;
 use kafka::server::{Context, Limits};
-pub use replica::Ended;
-use replica::{Groups, Prepared, Setup};
 use rt::budget::Budget;
 use rt::net::Listener;
 use rt::objects::Objects;
@@ -178,7 +180,7 @@ pub async fn start_with_remote(
         vault,
         tls,
         calls,
-    } = replica::prepare(Setup {
+    } = control::prepare(Setup {
         env: env.clone(),
         config,
         knobs: knobs.clone(),

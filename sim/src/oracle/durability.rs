@@ -7,9 +7,9 @@
 
 use super::durable_logs::{DurableLog, DurableLogs};
 use base::types::{CONTROL_GROUP, Index, NodeId, Term};
+use replica::message::RaftMessage;
 use rt::Event;
 use std::collections::BTreeMap;
-use transport::wire::RaftMessage;
 
 /// Maximum number of violations reported per run: a node that never syncs causes one with every
 /// message.

@@ -5,6 +5,7 @@
 
 use crate::trace::Recorder;
 use bytes::BytesMut;
+use replica::message::RaftMessage;
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Net, Stream};
 use std::io;
@@ -13,7 +14,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use transport::wire::frame;
 use transport::wire::frame::{Frame, Kind};
-use transport::wire::{Hello, RaftMessage, Reject};
+use transport::wire::{Hello, Reject};
 
 /// Longest frame, in bytes: practically unlimited.
 const FRAME_BYTES_MAX: usize = 256 << 20;

@@ -9,6 +9,7 @@
 use super::data_dir::flipped;
 use base::types::{CONTROL_GROUP, NODE_GROUP};
 use bytes::{Bytes, BytesMut};
+use replica::message::RaftMessage;
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Net, Stream};
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ use tokio::sync::mpsc;
 use transport::wire::frame;
 use transport::wire::frame::Kind;
 use transport::wire::request::{Forward, ForwardReply, WireAnswer, WireAsk};
-use transport::wire::{Hello, Purpose, RaftMessage, Welcome};
+use transport::wire::{Hello, Purpose, Welcome};
 
 /// Buffer of a proxy in each direction, in bytes.
 const PIPE_BYTES: usize = 64 << 10;

@@ -5,9 +5,10 @@ use crate::trace::micros;
 use base::types::{CONTROL_GROUP, NODE_GROUP};
 use bytes::BytesMut;
 use raft::eraftpb::MessageType;
+use replica::message::RaftMessage;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-use transport::wire::{Frame, Kind, RaftMessage, frame};
+use transport::wire::{Frame, Kind, frame};
 
 const PEER_PORT: u16 = 7000;
 /// Bytes of a message that are searched for text.

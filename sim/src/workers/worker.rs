@@ -17,7 +17,7 @@ use base::feature_level::Release;
 use base::knobs::Knobs;
 use fleet::Command;
 use fleet::command::MachineInfo;
-use replica::Ended;
+use host::Ended;
 use rt::Net;
 use scenarios::{Action, Crash};
 use service::spec::Amounts;

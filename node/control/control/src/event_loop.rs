@@ -1,28 +1,29 @@
 //! The event loop: takes one input, then does everything that follows from it.
 
-use super::Host;
-use super::disk::{DiskState, DiskUse};
-use super::group::{Group, GroupResult};
-use super::group_set::GroupSet;
-use super::groups_log::{GroupsLog, NotOpened, OpenedLog};
-use super::hosted_group::GroupEvent;
-use super::inputs::LoopInput;
-use super::log_writer::{LogTrimmed, LogWriter, Persisted, WriteResult};
-use super::snapshot_files::{Owner, SnapshotFiles};
-use super::stall::{ANNOUNCEMENT, SLOW};
+use crate::Shared;
+use crate::control::Control;
 use crate::control::control_state::{ControlState, StoreThreads};
-use crate::control::{Control, PendingRequest};
-use crate::datadir::Dirs;
-use crate::groups::GroupRequest;
-use crate::host::applier::{Applier, Batch};
-use crate::replica::{self, DiskReport, Input, Replica};
+use crate::inputs::LoopInput;
 use crate::startup::StartupState;
-use crate::{Ended, Shared};
 use base::error::{Code, Error};
-use base::types::{CONTROL_GROUP, GroupId};
+use base::types::CONTROL_GROUP;
 use fleet::access::AuthMode;
 use handle::Request;
+use host::Ended;
+use host::applier::{Applier, Batch};
+use host::datadir::Dirs;
+use host::group::Group;
+use host::groups::GroupRequest;
+use host::groups::hosted::GroupEvent;
+use host::groups::log::{GroupsLog, NotOpened};
+use host::groups::set::GroupSet;
+use host::limits::disk::DiskState;
+use host::limits::stall::{ANNOUNCEMENT, SLOW};
+use host::log_writer::{LogTrimmed, LogWriter, Persisted, WriteResult};
+use host::snapshots::files::SnapshotFiles;
+use host::{Host, TaskResult};
 use rand_core::RngCore;
+use replica::{DiskReport, Input, Replica};
 use rt::clock::{Deadline, Sleep};
 use rt::{Event, Instant};
 use std::sync::{Arc, Mutex};
@@ -43,33 +44,6 @@ const APPLY_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// Results of tasks that may wait for the event loop.
 const RESULTS_LEN_MAX: usize = 64;
-
-/// Result of a task that the event loop has started.
-pub(crate) enum TaskResult {
-    /// A result for a group.
-    Group(GroupId, GroupResult),
-    /// A result for one replica, and not for a later one of the same group.
-    Replica(Owner, GroupResult),
-    /// The running batch of this group's applier has ended. Not for the control group.
-    BatchEnded(GroupId),
-    /// The log of this group removed segments, or failed to.
-    LogTrimmed(GroupId, Result<LogTrimmed, String>),
-    /// The log of all groups besides the control group was opened, or not.
-    GroupsLogOpened(Box<Result<OpenedLog, NotOpened>>),
-    /// The space of the disk, if known.
-    DiskChecked(Option<DiskUse>),
-    /// The same for a volume that only groups besides the control group use.
-    GroupsDiskChecked(Option<store::DiskSpace>),
-    /// An attempt to free the space of deleted records has ended.
-    SpaceReclaimed {
-        took: Duration,
-        result: Result<Reclaimed, String>,
-    },
-    /// A forwarded request that was certainly not executed: retry it.
-    Retry(PendingRequest),
-    /// An older cluster counts this node as a member: what that means, and what to do.
-    OlderCluster(String),
-}
 
 /// The loop that owns the groups of a node and what they share.
 pub(crate) struct EventLoop {
@@ -99,16 +73,16 @@ impl EventLoop {
         group_requests: mpsc::Receiver<GroupRequest>,
         inbox: mpsc::Receiver<Inbound>,
     ) -> Result<Self, String> {
-        let clock = shared.env.clock.clone();
-        let (now, timing) = (clock.now(), shared.config.profile.timing());
+        let clock = shared.host.env.clock.clone();
+        let (now, timing) = (clock.now(), shared.host.config.profile.timing());
         let incarnation = started.identity.incarnation;
-        let rngs = &shared.env.rngs;
+        let rngs = &shared.host.env.rngs;
         let last = started.log.last().0;
         let setup = replica::Setup {
             group: CONTROL_GROUP,
             id: started.identity.id,
-            profile: shared.config.profile,
-            knobs: shared.knobs.clone(),
+            profile: shared.host.config.profile,
+            knobs: shared.host.knobs.clone(),
             log: started.log,
             applied: started.applied,
             has_state: true,
@@ -129,7 +103,7 @@ impl EventLoop {
         };
         let effects = replica.step(Input::DiskChecked(report), now);
         assert!(effects.is_empty(), "the replica knows no snapshot yet");
-        shared.env.journal.record(Event::Started {
+        shared.host.env.journal.record(Event::Started {
             id: started.identity.id,
             cluster: started.identity.cluster_id,
             incarnation,
@@ -137,14 +111,14 @@ impl EventLoop {
             last,
             term: started.term,
         });
-        let spare_thread = shared.env.io_threads.open("spare");
+        let spare_thread = shared.host.env.io_threads.open("spare");
         let writer = LogWriter::new(started.wal, started.wal_thread, spare_thread, clock.clone());
-        let dirs = Dirs::new(&shared.config.data_dir);
+        let dirs = Dirs::new(&shared.host.config.data_dir);
         let verification = started.store.verification();
-        let threads = StoreThreads::open(&shared.env.io_threads);
-        let state = ControlState::new(started.store, dirs.store, threads, &shared.knobs);
+        let threads = StoreThreads::open(&shared.host.env.io_threads);
+        let state = ControlState::new(started.store, dirs.store, threads, &shared.host.knobs);
         let groups_volume = started.volumes.groups.clone();
-        shared.groups_volume.send_replace(groups_volume);
+        shared.host.groups_volume.send_replace(groups_volume);
         let disk = DiskState::new(now, state.space_keeper(), started.volumes);
         let (result_sender, results) = mpsc::channel(RESULTS_LEN_MAX);
         let group = Group {
@@ -154,22 +128,25 @@ impl EventLoop {
                 Arc::new(Mutex::new(state)),
                 started.store_thread,
                 clock.clone(),
-                &shared.knobs,
+                &shared.host.knobs,
             ),
             failure: None,
             files: SnapshotFiles::new(dirs.snapshots),
         };
-        let groups_log = GroupsLog::new(&shared, &started.identity, started.groups);
+        let groups_log = GroupsLog::new(&shared.host, &started.identity);
         let mut host = Host::new(
-            shared,
+            shared.host.clone(),
             started.identity,
             writer,
             groups_log,
             disk,
             result_sender,
         );
-        host.open_used_groups_log(started.has_groups_log);
+        if started.has_groups_log {
+            host.open_groups_log();
+        }
         let control = Control::new(
+            shared,
             group,
             &mut host,
             started.founders,
@@ -259,6 +236,7 @@ impl EventLoop {
             LoopInput::Applied(Err(reason)) => host.fail(&format!("store: {reason}")),
             LoopInput::Served(served) => Control::on_served(host, served),
             LoopInput::Result(result) => self.on_result(result),
+            LoopInput::ControlResult(result) => control.on_result(result),
             LoopInput::Continue => {}
             LoopInput::HandlesDropped => {
                 control.stop(host, "all handles of the node were dropped".to_owned());
@@ -346,7 +324,7 @@ impl EventLoop {
             self.groups.check(host, yield_reason);
             let leaderless = control.group.replica.leaderless_since(SLOW, now);
             // Without a leader, this node cannot confirm the keys of producers.
-            let needs_leader = || host.shared.fleet.fleet().access.mode == AuthMode::Required;
+            let needs_leader = || control.shared.fleet.fleet().access.mode == AuthMode::Required;
             if control.cannot_call_leader(now) || leaderless.is_some() && needs_leader() {
                 self.groups.on_control_stalled(host, Instant::default());
             } else if let Some(since) = control.group.applier.stalled_since(now) {
@@ -394,12 +372,23 @@ impl EventLoop {
         // Order: first publish the fleet, so that clients find the results of their requests; then
         // respond; then wake the subscribers.
         let fleet = batch.0.changes.fleet.take();
-        let published = fleet.map(|fleet| host.shared.fleet.publish(fleet));
+        let published = fleet.map(|fleet| {
+            let setting = fleet
+                .access
+                .is_set
+                .then_some(fleet.access.requires_certificates);
+            let update = |known: &mut _| std::mem::replace(known, setting) != setting;
+            control
+                .shared
+                .requires_certificates
+                .send_if_modified(update);
+            control.shared.fleet.publish(fleet)
+        });
         let input = control.group.on_applied(batch, host);
         control.step(host, input);
         control.finish_loading(host);
         if let Some(published) = published {
-            host.shared.fleet.notify(published);
+            control.shared.fleet.notify(published);
         }
     }
 
@@ -458,14 +447,13 @@ impl EventLoop {
                     control.step(host, Input::TakeSnapshot);
                 }
             }
-            TaskResult::Retry(request) => control.retry(request),
-            TaskResult::OlderCluster(reason) => control.on_older_cluster(host, reason),
         }
     }
 
     /// Responds to all pending requests and closes the store.
     async fn finish(mut self, end: Ended) -> Ended {
         let error = if end.poisoned {
+            self.control.shared.publish_failure(&end);
             Error::new(
                 Code::Poisoned,
                 format!("this node has failed: {}", end.reason),

@@ -6,20 +6,18 @@
 //! campaigns against a healthy leader. Appends are refused only if the log in memory becomes too
 //! long.
 
-use super::applier::Batch;
-use super::event_loop::{EventLoop, TaskResult};
-use super::log_writer::WriteResult;
-use super::stall::{Pace, SLOW};
-use crate::control::ReadsDone;
 use crate::control::control_state::ControlState;
-use crate::groups::GroupRequest;
-use base::error::{Code, Error};
+use crate::control::{ControlResult, ReadsDone};
+use crate::event_loop::EventLoop;
 use base::types::CONTROL_GROUP;
 use handle::Request;
-use state::MemberChange;
+use host::TaskResult;
+use host::applier::Batch;
+use host::groups::GroupRequest;
+use host::limits::stall::{Pace, SLOW};
+use host::log_writer::WriteResult;
 use tokio::sync::watch;
 use transport::Inbound;
-use transport::wire::PeerRequest;
 
 /// An input of the event loop.
 pub(super) enum LoopInput {
@@ -43,6 +41,7 @@ pub(super) enum LoopInput {
     Served(ReadsDone),
     /// A task that the event loop has started has a result.
     Result(TaskResult),
+    ControlResult(ControlResult),
     /// The last iteration left work behind.
     Continue,
     /// All handles of the node were dropped.
@@ -64,13 +63,14 @@ impl EventLoop {
             biased;
             () = &mut self.tick => LoopInput::Tick,
             () = self.commit_due.passed() => LoopInput::CommitDue,
-            Some(stop) = stop_request(&mut self.host.shared.stop), if awaits_stop => {
+            Some(stop) = stop_request(&mut self.control.shared.stop), if awaits_stop => {
                 LoopInput::Requests(vec![stop])
             }
             written = self.host.writer.ended() => LoopInput::Written(written),
             written = self.host.groups_log.ended() => LoopInput::GroupsWritten(written),
             applied = self.control.group.applier.ended() => LoopInput::Applied(applied),
             Some(result) = self.results.recv() => LoopInput::Result(result),
+            Some(result) = self.control.results.recv() => LoopInput::ControlResult(result),
             served = self.control.reads.ended() => LoopInput::Served(served),
             _ = self.inbox.recv_many(&mut inbound, batch_len_max) => LoopInput::Inbound(inbound),
             () = std::future::ready(()), if self.has_more => LoopInput::Continue,
@@ -156,11 +156,16 @@ impl EventLoop {
                 return self.groups.on_snapshot_request(host, from, request, reply);
             }
             Inbound::Forward {
-                ask: PeerRequest::Group(command),
+                group,
+                request,
                 deadline,
                 reply,
                 ..
-            } => return self.groups.on_forward(host, command, deadline, reply),
+            } if group != CONTROL_GROUP => {
+                return self
+                    .groups
+                    .on_forward(host, group, request, deadline, reply);
+            }
             other => other,
         };
         if let Inbound::Unreachable { peer } = &inbound {
@@ -184,22 +189,6 @@ impl EventLoop {
                     messages,
                     read_only,
                 }
-            }
-            // It needs no entry, and is the remedy for a leader that is behind.
-            transfer @ Inbound::Forward {
-                ask: PeerRequest::Change(MemberChange::Transfer { .. }),
-                ..
-            } => transfer,
-            Inbound::Forward {
-                ask: PeerRequest::Propose(_) | PeerRequest::Change(_),
-                reply,
-                ..
-            } if !backlog.accepts_commands(knobs) => {
-                let error =
-                    Error::new(Code::Overloaded, "the leader is behind in applying entries")
-                        .hint("the command was not executed; retry in a moment");
-                // The requester may have given up.
-                return drop(reply.send(Err(error)));
             }
             other => other,
         };

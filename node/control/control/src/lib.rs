@@ -1,42 +1,9 @@
-//! Raft groups, and the host that runs them on a node.
+//! The control group: the Raft group that every manager has, with the duties of a manager, and the
+//! event loop that drives it and the other groups of the `host`.
 //!
-//! A [`replica`] is one node's member of a Raft group: a pure state machine that turns inputs into
-//! effects. The host is the loop that carries the effects out, with one set of connections for all
-//! groups of the node. The control group, which every manager has, adds the duties of a manager:
-//! requests of clients, members, leases, status. All other groups are created, used and removed
-//! through [`Groups`] while the node runs. They share one log and one set of I/O threads, apart
-//! from those of the control group.
-//!
-//! # Append, sync, send, apply, answer
-//!
-//! ```text
-//!  clients ──▶ api ──▶ Handle ──▶ requests ┐
-//!  peers ────▶ transport ────▶ inbound ────┤
-//!  clock ─────────────────────▶ tick ──────┼──▶ event loop: owns the replicas, LogWriter, Appliers
-//!  I/O threads ──▶ written, applied ───────┘        │
-//!                                                   ▼
-//! Replica.step ──▶ Send ─────▶ transport (a leader's entries overlap its own sync)
-//!              ──▶ Persist ──▶ LogWriter (thread "wal": append, sync) ──▶ Input::Persisted
-//!                                 ──▶ Send what waited for it
-//!              ──▶ Apply ────▶ Applier (thread "store") ──▶ Input::Applied ──▶ Answer
-//!              ──▶ ReadsReady ──▶ (thread "read") ──▶ responses
-//! ```
-//!
-//! `replica/ready.rs` decides this order and says why. The host adds:
-//! - *The next batch is collected during a sync*: one `fdatasync` covers everything that arrived
-//!   meanwhile, of all groups (group commit).
-//! - *The commit index is sent with the next append*, or in a message of its own after 1 ms: this
-//!   saves a message and a response for each follower.
-//! - *On a leader, applying overlaps with the next write.* A follower waits for the current sync (5
-//!   ms at most), which the leader waits for, too.
-//! - *Applied records are written to the disk in the background* (thread "flush"). A crash loses
-//!   those after the last flush, so the log on disk keeps their entries.
-//!
-//! Reading order: [`raft`], the pure core around raft-rs; [`replica`], one member of a group, with
-//! scripts that show what it does; [`state_machine`], what a group replicates; `host`, the event
-//! loop and what all groups share; `control`, the control group; [`groups`], the interface of all
-//! others. `startup`, startup and recovery, with `datadir`, `bootstrap`, `join_certificate` and
-//! `recovered_log`. [`restore`] creates a cluster from the state of another one.
+//! Reading order: [`prepare`], here; [`startup`], how a node finds its identity and its cluster;
+//! `event_loop` with `inputs`, their order; `control`, requests of clients, members, leases and
+//! status; [`forwarded`], what followers ask the leader.
 //!
 //! # Limitations
 //!
@@ -44,60 +11,31 @@
 //! majority, but each member's incarnation must be known, because the protection against lost disks
 //! depends on it.)
 
-mod bootstrap;
-#[cfg(test)]
-mod cluster_tests;
 mod control;
-mod datadir;
+mod event_loop;
+pub mod forwarded;
+mod inputs;
+pub mod startup;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
-mod full_disk_tests;
-#[cfg(test)]
-mod group_tests;
-pub mod groups;
-mod host;
-mod join_certificate;
-#[cfg(test)]
-mod large_state_tests;
-mod level;
-#[cfg(test)]
-mod level_tests;
-#[cfg(test)]
-mod loop_tests;
-#[cfg(test)]
-mod lost_founder_tests;
-pub mod raft;
-mod recovered_log;
-#[cfg(test)]
-mod removal_tests;
-pub mod replica;
-pub mod restore;
-#[cfg(test)]
-mod snapshot_tests;
-mod startup;
-pub mod state_machine;
-#[cfg(test)]
-mod stuck;
-#[cfg(test)]
-mod testing;
-#[cfg(test)]
-mod text_map;
+mod tests;
 
-pub use groups::Groups;
-pub use startup::BOOTSTRAP_POSITION;
+pub use control::control_state;
 
 use base::config::{Config, is_unspecified_address};
 use base::knobs::Knobs;
 use base::types::{ClusterId, Incarnation, Index, NodeId, Revision, Role, Term};
 use fleet::publisher::Publisher;
-use groups::{GroupRequest, GroupRoles};
 use handle::certificates::Issuer;
 use handle::vault::Vault;
 use handle::{Condition, Handle, QueuedCall, Request, Status};
+use host::groups::GroupRequest;
+use host::{Ended, Groups, datadir};
 use identity::Peer;
-use join_certificate::JoinIssuer;
 use rt::net::Listener;
-use rt::{Env, Event, TaskGroup};
-use std::collections::BTreeSet;
+use rt::{Env, TaskGroup};
+use startup::join_certificate::{self, JoinIssuer};
 use std::sync::Arc;
 use std::time::Duration;
 use telemetry::Metrics;
@@ -108,40 +46,20 @@ use transport::{Addresses, Inbound, MembershipPolicy, Security, Transport};
 /// Time for clients to get the answers to their last requests when the node stops.
 const LAST_ANSWERS_MAX: Duration = Duration::from_secs(1);
 
-/// How a node ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ended {
-    pub reason: String,
-    /// True after a failure (disk failure, broken invariant); false after a graceful shutdown.
-    pub poisoned: bool,
-}
-
 /// Everything that the parts of a node share.
 #[derive(Clone)]
 struct Shared {
-    env: Env,
-    config: Arc<Config>,
-    knobs: Knobs,
-    tasks: TaskGroup,
+    host: host::Shared,
     /// Decides which peers may connect.
     peer_policy: Arc<MembershipPolicy>,
     tls: Tls,
-    /// Connections to peers.
-    transport: Transport,
-    metrics: Metrics,
+    /// Tells the transport what the applied state says about certificates.
+    requires_certificates: watch::Sender<Option<bool>>,
     status: Arc<watch::Sender<Status>>,
     /// Publishes the fleet in the applied state.
     fleet: Arc<Publisher>,
     /// Calls for the manager.
     manager: mpsc::Sender<QueuedCall>,
-    /// Publishes the roles of this node in its groups, except the control group.
-    roles: Arc<watch::Sender<GroupRoles>>,
-    /// Publishes the managers whose heartbeats arrive, without this one.
-    live_peers: watch::Sender<BTreeSet<NodeId>>,
-    /// Publishes the free disk space that the control group needs for copies of its state, bytes.
-    reserved_bytes: watch::Sender<u64>,
-    /// Publishes a directory on the volume of the other groups.
-    groups_volume: watch::Sender<std::path::PathBuf>,
     /// The reason, once a shutdown was requested.
     stop: watch::Receiver<Option<String>>,
 }
@@ -172,17 +90,19 @@ impl Shared {
 
     /// Records that the node has failed.
     fn record_failure(&self, reason: &str) -> Ended {
-        let reason = reason.to_owned();
-        self.env.journal.record(Event::Poisoned {
-            reason: reason.clone(),
-        });
-        self.set_condition(Condition::Poisoned {
-            reason: reason.clone(),
-        });
-        Ended {
-            reason,
-            poisoned: true,
-        }
+        let ended = self.host.record_failure(reason);
+        self.publish_failure(&ended);
+        ended
+    }
+
+    fn publish_failure(&self, ended: &Ended) {
+        let reason = ended.reason.clone();
+        self.set_condition(Condition::Poisoned { reason });
+    }
+
+    /// The error for requests, if this node was removed from the cluster.
+    fn removed_error(&self) -> Option<base::error::Error> {
+        self.status.borrow().removed_error()
     }
 }
 
@@ -230,10 +150,7 @@ pub fn prepare(setup: Setup) -> Prepared {
     let (status, status_receiver) = watch::channel(initial_status(&config));
     let (fleet, fleet_receiver) = Publisher::new();
     let (requests, request_queue) = mpsc::channel(knobs.request_queue_len_max);
-    let (group_requests, group_request_queue) = mpsc::channel(knobs.request_queue_len_max);
     let (inbound, inbox) = mpsc::channel(knobs.inbox_len_max);
-    let (roles, role_receiver) = watch::channel(GroupRoles::new());
-    let (live_peers, live_peers_receiver) = watch::channel(BTreeSet::new());
     let text = metrics.clone();
     let applied = fleet_receiver.fleet.clone();
     let handle = Handle::new(
@@ -249,9 +166,10 @@ pub fn prepare(setup: Setup) -> Prepared {
     let tls = Tls::new(env.clock.clone(), Arc::new(is_revoked));
     let vault = Vault::new(&env, config.data_dir.clone());
     let handle = handle.with_vault(vault.clone()).with_tls(tls.clone());
+    let requires_certificates = watch::Sender::new(None);
     let security = Security {
         tls: tls.clone(),
-        fleet: applied,
+        requires_certificates: requires_certificates.subscribe(),
         issuer: Arc::new(JoinIssuer(Issuer::new(&handle, vault.clone()))),
     };
     let peer_policy = Arc::new(MembershipPolicy::default());
@@ -265,34 +183,33 @@ pub fn prepare(setup: Setup) -> Prepared {
         inbound,
         advertise: advertised_addresses(&config),
     });
-    let reserved_bytes = watch::Sender::new(0);
-    let groups_volume = watch::Sender::new(config.data_dir.clone());
-    let groups = Groups::new(
-        group_requests,
-        role_receiver,
-        (live_peers_receiver, reserved_bytes.subscribe()),
-        transport.clone(),
-        (&config.data_dir, groups_volume.subscribe()),
-        env.clock.clone(),
-        &knobs,
-    );
     let (manager, calls) = mpsc::channel(knobs.request_queue_len_max);
-    let shared = Shared {
+    let describe_group = move |group| {
+        let fleet = applied.borrow();
+        let partition = fleet.streams.partitions.get(&group)?;
+        Some(format!(
+            "partition {} of the topic {}",
+            partition.number, partition.topic
+        ))
+    };
+    let host = host::Shared::new(host::Setup {
         env,
-        config: Arc::new(config),
+        config,
         knobs,
         tasks,
-        peer_policy,
-        tls: tls.clone(),
         transport,
         metrics,
+        describe_group: Arc::new(describe_group),
+    });
+    let (groups, group_request_queue) = Groups::new(&host);
+    let shared = Shared {
+        host,
+        peer_policy,
+        tls: tls.clone(),
+        requires_certificates,
         status: Arc::new(status),
         fleet: Arc::new(fleet),
         manager,
-        roles: Arc::new(roles),
-        live_peers,
-        reserved_bytes,
-        groups_volume,
         stop: handle.subscribe_stop(),
     };
     let replica = Unstarted {
@@ -320,9 +237,9 @@ impl Unstarted {
             group_requests,
             inbox,
         } = self;
-        let (tasks, clock) = (shared.tasks.clone(), shared.env.clock.clone());
+        let (tasks, clock) = (shared.host.tasks.clone(), shared.host.env.clock.clone());
         let status = Arc::clone(&shared.status);
-        let claimed = datadir::lock_data_dir(&shared).await;
+        let claimed = datadir::lock_data_dir(&shared.host).await;
         let end = match &claimed {
             Ok(_) => {
                 join_certificate::use_saved(&shared).await;
@@ -359,7 +276,7 @@ async fn run_node(
         Err(startup::StartupAborted::Failed(reason)) => return shared.record_failure(&reason),
     };
     let event_loop =
-        host::event_loop::EventLoop::new(shared.clone(), booted, requests, group_requests, inbox);
+        event_loop::EventLoop::new(shared.clone(), booted, requests, group_requests, inbox);
     match event_loop {
         Ok(run) => run.run().await,
         Err(reason) => shared.record_failure(&reason),

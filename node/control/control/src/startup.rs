@@ -11,34 +11,36 @@
 //! next to the remains of an old cluster a new one would look like the old one without its data.
 //! `docs/internals/formats/identity.md` describes the rule.
 
-use super::Shared;
-use super::bootstrap::{ClusterIdentity, find_cluster};
-use super::datadir::{
+pub mod bootstrap;
+pub(crate) mod join_certificate;
+
+use crate::Shared;
+use base::files::sync_dir;
+use base::member::Member;
+use base::types::{CONTROL_GROUP, ClusterOrigin, Incarnation, Index, NodeId, Term};
+use bootstrap::{ClusterIdentity, find_cluster};
+use handle::Request;
+use host::BOOTSTRAP_POSITION;
+use host::datadir::{
     DataLoss, Dirs, FORMAT, IdentityFile, Volumes, abandon_member_data, check_format,
     find_lost_entries, find_member_traces, is_log_unusable, move_former_groups, read_identity_file,
-    rename_foreign_snapshots, sync_dir, write_identity_file,
+    rename_foreign_snapshots, write_identity_file,
 };
-use crate::host::groups_log;
-use crate::raft::Log;
-use crate::recovered_log::{ControlLog, continues_snapshot, last_index, term_at};
-use base::types::{CONTROL_GROUP, ClusterOrigin, GroupId, Incarnation, Index, NodeId, Term};
-use handle::Request;
+use host::groups::log as groups_log;
+use host::log_writer::wal_options;
+use host::recovered_log::{ControlLog, continues_snapshot, last_index, term_at};
 use prost::Message;
 use raft::eraftpb::ConfState;
 use rand_core::RngCore;
+use replica::raft::Log;
 use rt::{Event, IoThread};
 use state::Genesis;
-use state::command::{Limits, Member};
-use std::collections::BTreeMap;
+use state::command::Limits;
 use store::Store;
 use store::snapshot;
 use tokio::sync::mpsc;
 use transport::{Identity, Inbound};
 use wal::{GroupLog, Record, Wal};
-
-/// Index and term of the bootstrap entry in every log. Not zero, so that a node that joins with an
-/// empty log gets a snapshot.
-pub const BOOTSTRAP_POSITION: (Index, Term) = (Index(1), Term(1));
 
 /// Why the startup ended without a running node.
 pub(crate) enum StartupAborted {
@@ -52,8 +54,6 @@ pub(crate) enum StartupAborted {
 pub(crate) struct StartupState {
     pub identity: Identity,
     pub wal: Wal,
-    /// Other groups in this log, as in older data directories. They have their own now.
-    pub groups: BTreeMap<GroupId, GroupLog>,
     /// Whether the data directory has a log for other groups.
     pub has_groups_log: bool,
     pub volumes: Volumes,
@@ -126,18 +126,13 @@ enum OpenedDir {
 }
 
 /// Data of a member.
-pub(crate) struct MemberData {
+pub struct MemberData {
     /// The log on disk.
-    pub(crate) wal: Wal,
+    pub wal: Wal,
     /// Contents of the log.
-    pub(crate) recovered: wal::Recovered,
+    pub recovered: wal::Recovered,
     /// First record of the log: the member's identity.
-    pub(crate) genesis: wal::Genesis,
-}
-
-/// Options of the log. Segments consist of sectors; a size drawn in simulation may not.
-pub(crate) fn wal_options(knobs: &base::knobs::Knobs) -> wal::Options {
-    wal::Options::new((knobs.segment_bytes / 512 * 512).max(8 << 10))
+    pub genesis: wal::Genesis,
 }
 
 /// Runs the startup; returns everything that the replica needs.
@@ -146,21 +141,21 @@ pub(crate) async fn start_up(
     requests: &mut mpsc::Receiver<Request>,
     inbox: &mut mpsc::Receiver<Inbound>,
 ) -> Result<StartupState, StartupAborted> {
-    let wal_thread = shared.env.io_threads.open("wal");
-    let store_thread = shared.env.io_threads.open("store");
-    let dirs = Dirs::new(&shared.config.data_dir);
-    let fresh_incarnation = Incarnation(shared.env.rngs.stream("incarnation").next_u64() | 1);
-    let options = wal_options(&shared.knobs);
+    let wal_thread = shared.host.env.io_threads.open("wal");
+    let store_thread = shared.host.env.io_threads.open("store");
+    let dirs = Dirs::new(&shared.host.config.data_dir);
+    let fresh_incarnation = Incarnation(shared.host.env.rngs.stream("incarnation").next_u64() | 1);
+    let options = wal_options(&shared.host.knobs);
     let closed = |closed: rt::io_thread::Closed| StartupAborted::Failed(closed.to_string());
     let mut opened = {
-        let (dirs, name) = (dirs.clone(), shared.config.name.clone());
-        let alone = is_single_node(&shared.config);
-        let level_max = shared.knobs.feature_level_max;
+        let (dirs, name) = (dirs.clone(), shared.host.config.name.clone());
+        let alone = is_single_node(&shared.host.config);
+        let level_max = shared.host.knobs.feature_level_max;
         // Far more than the store keeps only in memory, so that it needs no earlier entries.
-        let tail_bytes = shared.knobs.snapshot_log_bytes * 2;
+        let tail_bytes = shared.host.knobs.snapshot_log_bytes * 2;
         wal_thread
             .run(move || {
-                crate::level::check(&dirs, level_max)?;
+                host::datadir::level::check(&dirs, level_max)?;
                 open(
                     &dirs,
                     &name,
@@ -178,7 +173,7 @@ pub(crate) async fn start_up(
             OpenedDir::Existing(known) => known,
             OpenedDir::New { incarnation, lost } => {
                 let identity = find_cluster(shared, incarnation, lost, requests, inbox).await?;
-                let (dirs, name) = (dirs.clone(), shared.config.name.clone());
+                let (dirs, name) = (dirs.clone(), shared.host.config.name.clone());
                 let founds = (!identity.joined).then(|| Event::ClusterCreated {
                     cluster: identity.cluster,
                     by: identity.origin.by.clone(),
@@ -191,15 +186,15 @@ pub(crate) async fn start_up(
                     .await;
                 let settled = settled.map_err(closed)?.map_err(StartupAborted::Failed)?;
                 if let Some(founds) = founds {
-                    shared.env.journal.record(founds);
+                    shared.host.env.journal.record(founds);
                 }
                 Box::new(settled)
             }
         };
         let member = (&known.genesis).into();
         let build = {
-            let (dirs, knobs) = (dirs.clone(), shared.knobs.clone());
-            let journal = shared.env.journal.clone();
+            let (dirs, knobs) = (dirs.clone(), shared.host.knobs.clone());
+            let journal = shared.host.env.journal.clone();
             store_thread
                 .run(move || recover(&dirs, &knobs, *known, &journal))
                 .await
@@ -207,11 +202,11 @@ pub(crate) async fn start_up(
         match build.map_err(closed)? {
             Ok(rebuilt) => {
                 let mut booted = rebuilt.into_startup_state(shared, wal_thread, store_thread);
-                booted.identity.name.clone_from(&shared.config.name);
+                booted.identity.name.clone_from(&shared.host.config.name);
                 return Ok(booted);
             }
             Err(RecoveryError::Failed(reason)) => return Err(StartupAborted::Failed(reason)),
-            Err(RecoveryError::Lost(reason)) if is_single_node(&shared.config) => {
+            Err(RecoveryError::Lost(reason)) if is_single_node(&shared.host.config) => {
                 return Err(StartupAborted::Failed(format!(
                     "{reason}; {NO_OTHER_MEMBER}"
                 )));
@@ -220,7 +215,7 @@ pub(crate) async fn start_up(
             // one whose log is damaged. A directory of a new incarnation has no state to lose, so
             // this happens only once.
             Err(RecoveryError::Lost(reason)) => {
-                let (dirs, name) = (dirs.clone(), shared.config.name.clone());
+                let (dirs, name) = (dirs.clone(), shared.host.config.name.clone());
                 let loss = DataLoss {
                     reason,
                     member: Some(member),
@@ -252,7 +247,7 @@ fn is_single_node(config: &base::config::Config) -> bool {
 }
 
 /// Why the state could not be restored.
-pub(crate) enum RecoveryError {
+pub enum RecoveryError {
     /// The state is lost on this node; other members have it.
     Lost(String),
     /// Another failure: a retry may help.
@@ -260,7 +255,7 @@ pub(crate) enum RecoveryError {
 }
 
 impl RecoveryError {
-    pub(crate) fn reason(self) -> String {
+    pub fn reason(self) -> String {
         match self {
             RecoveryError::Lost(reason) | RecoveryError::Failed(reason) => reason,
         }
@@ -340,7 +335,7 @@ fn open(
 }
 
 /// The log's genesis record, if it has one. Its format counts if `identity.json` is missing.
-pub(crate) fn checked_genesis(
+pub fn checked_genesis(
     dirs: &Dirs,
     recovered: &wal::Recovered,
 ) -> Result<Option<wal::Genesis>, String> {
@@ -374,7 +369,7 @@ fn recorded_name(genesis: &wal::Genesis) -> Option<String> {
 
 /// Makes the new identity durable: from now on the directory belongs to a member. The log of a
 /// member that did not join begins after `first`.
-pub(crate) fn persist_identity(
+pub fn persist_identity(
     dirs: &Dirs,
     name: &str,
     options: wal::Options,
@@ -441,19 +436,17 @@ pub(crate) fn persist_identity(
 }
 
 /// The restored data of a member.
-pub(crate) struct RecoveredData {
+pub struct RecoveredData {
     /// The log on disk.
     wal: Wal,
-    /// Other groups in this log.
-    groups: BTreeMap<GroupId, GroupLog>,
     has_groups_log: bool,
     volumes: Volumes,
     /// The log of the control group as Raft reads it.
-    pub(crate) log: Log,
+    pub log: Log,
     /// The applied state.
-    pub(crate) store: Store,
+    pub store: Store,
     /// Last entry in `store`.
-    pub(crate) applied: Index,
+    pub applied: Index,
     /// The member's identity.
     genesis: wal::Genesis,
     /// How the node became a member.
@@ -466,7 +459,7 @@ pub(crate) struct RecoveredData {
 }
 
 /// Opens the state, or rebuilds it from the newest snapshot; then builds the log after it.
-pub(crate) fn recover(
+pub fn recover(
     dirs: &Dirs,
     knobs: &base::knobs::Knobs,
     known: MemberData,
@@ -496,7 +489,8 @@ pub(crate) fn recover(
     let meta = state::meta(&store).map_err(to_text)?;
     // The identity file lacks the level if it was damaged.
     let level = meta.as_ref().map_or(1, |meta| meta.level());
-    crate::level::record(&dirs.store, level).map_err(|error| excuse(&store, error.to_string()))?;
+    host::datadir::level::record(&dirs.store, level)
+        .map_err(|error| excuse(&store, error.to_string()))?;
     let members = match &meta {
         Some(_) => state::members(&store).map_err(to_text)?,
         None => founding.members.clone(),
@@ -513,7 +507,6 @@ pub(crate) fn recover(
     let next_id = meta.map_or(newest.unwrap_or(0) + 1, |meta| meta.next_node_id);
     Ok(RecoveredData {
         wal,
-        groups: recovered.groups,
         has_groups_log: groups_log::is_used(dirs),
         volumes: Volumes::find(dirs).map_err(|error| excuse(&store, error))?,
         log,
@@ -715,7 +708,7 @@ impl RecoveredData {
             cluster_id: self.genesis.cluster_id,
             id: self.genesis.node_id,
             incarnation: self.genesis.incarnation,
-            name: shared.config.name.clone(),
+            name: shared.host.config.name.clone(),
         };
         shared.peer_policy.set_identity(identity.clone());
         let origin = self.founding.origin();
@@ -723,7 +716,6 @@ impl RecoveredData {
         StartupState {
             identity,
             wal: self.wal,
-            groups: self.groups,
             has_groups_log: self.has_groups_log,
             volumes: self.volumes,
             log: self.log,

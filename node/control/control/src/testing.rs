@@ -1,17 +1,19 @@
-//! Runs a replica without HTTP API and manager, for tests of this crate.
+//! Runs a replica without HTTP API and manager, for tests.
+#![allow(clippy::unwrap_used, reason = "only tests use it")]
 
-use super::{Ended, Groups, Prepared, Setup, prepare};
+use super::{Prepared, Setup, prepare};
 use base::config::Config;
 use base::knobs::Knobs;
 use handle::Handle;
+use host::{Ended, Groups};
 use rt::{Env, TaskGroup};
 use state::command::{Command, Op, Put};
 use telemetry::Metrics;
 use tokio::sync::oneshot;
 
-pub(super) struct Running {
-    pub(super) handle: Handle,
-    pub(super) groups: Groups,
+pub struct Running {
+    pub handle: Handle,
+    pub groups: Groups,
     tasks: TaskGroup,
     ended: oneshot::Receiver<Ended>,
 }
@@ -19,18 +21,18 @@ pub(super) struct Running {
 impl Running {
     /// Ends all connections and tasks at once, as a crash does. The event loop itself goes on, but
     /// reaches nobody.
-    pub(super) async fn crash(self) {
+    pub async fn crash(self) {
         self.tasks.stop().await;
     }
 
     /// Waits until the replica has ended.
-    pub(super) async fn ended(self) -> Ended {
+    pub async fn ended(self) -> Ended {
         self.ended.await.unwrap()
     }
 }
 
 /// Starts a replica that listens at `config.listen.peer`.
-pub(super) async fn start(env: Env, config: Config, knobs: Knobs) -> std::io::Result<Running> {
+pub async fn start(env: Env, config: Config, knobs: Knobs) -> std::io::Result<Running> {
     let peer_listener = env.net.listen(&config.listen.peer).await?;
     let tasks = env.tasks();
     let Prepared {
@@ -61,7 +63,7 @@ pub(super) async fn start(env: Env, config: Config, knobs: Knobs) -> std::io::Re
 }
 
 /// A put of an empty value, for tests that only need an entry in the log.
-pub(super) fn put_command() -> Command {
+pub fn put_command() -> Command {
     let put = Put {
         key: "a".into(),
         ..Put::default()

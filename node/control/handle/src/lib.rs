@@ -37,6 +37,7 @@ use crate::vault::Vault;
 use base::error::Refusal;
 use base::error::{Code, Error, Leader};
 use base::feature_level::Release;
+use base::member::Member;
 use base::types::Consistency;
 use base::types::{
     ClusterId, ClusterOrigin, Incarnation, Index, LeaseId, NodeId, Revision, Role, Term,
@@ -49,7 +50,7 @@ use rt::Reply;
 use rt::budget::Reservation;
 use rt::{Clock, Instant};
 use serde::Serialize;
-use state::command::{Command, Done, FleetCommand, Get, GetDone, Member, Op, Outcome, Refused};
+use state::command::{Command, Done, FleetCommand, Get, GetDone, Op, Outcome, Refused};
 use state::site::{Feed, FeedQuery};
 use state::{HistoryQuery, MemberChange, WatchBatch};
 use std::sync::{Arc, Mutex};

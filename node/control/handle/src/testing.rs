@@ -6,8 +6,8 @@ pub use clock::env;
 
 use super::{Condition, MemberStatus, Status};
 use base::feature_level::Release;
+use base::member::Member;
 use base::types::{ClusterId, ClusterOrigin, Incarnation, Index, NodeId, Revision, Role, Term};
-use state::command::Member;
 
 /// The status of a healthy leader. Its addresses are invalid on purpose: a client under test
 /// follows them, and must not reach a real server on this machine.

@@ -1,11 +1,12 @@
 //! Founding state, Raft configuration, members and shared limits.
 
 use super::apply::{Abort, Batch, refuse};
-use super::command::{Done, Limits, Member, Nothing, Outcome};
+use super::command::{Done, Limits, Nothing, Outcome};
 use super::keys;
 use super::record::{Meta, decode, encode, fetch};
 use base::error::Refusal;
 use base::feature_level;
+use base::member::Member;
 use base::types::{ClusterId, Index, NodeId, Term};
 use base::view::{Applied, FORMAT};
 use base::view::{Error, View};

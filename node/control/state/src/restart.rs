@@ -10,8 +10,8 @@
 //! its session in the second one, so each gap also has a random part.
 
 use super::apply::Batch;
-use super::command::Member;
 use super::conf::members;
+use base::member::Member;
 use base::types::{ClusterId, Index, NodeId, Term};
 use base::view::Writes;
 use base::view::{Error, View};

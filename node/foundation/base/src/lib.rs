@@ -8,7 +8,7 @@
 //! [`format_version`], refusing what this version cannot read; [`disk_error`], kinds of file system
 //! errors; [`files`], durable changes; [`permissions`], files that only this user may read;
 //! [`browsers`], requests that web pages of other sites must not make; [`time`] and [`rng`],
-//! what pure code knows of clocks and random numbers.
+//! what pure code knows of clocks and random numbers; [`journal`], events; [`member`], a manager.
 //!
 //! Nothing here uses a clock, a disk (except [`files`] and [`permissions`]) or the network.
 
@@ -19,9 +19,11 @@ pub mod error;
 pub mod feature_level;
 pub mod files;
 pub mod format_version;
+pub mod journal;
 pub mod json_text;
 pub mod knobs;
 pub mod map;
+pub mod member;
 pub mod permissions;
 pub mod rng;
 pub mod time;

@@ -11,7 +11,7 @@
 //! [`seed`], its keys for a standby site; [`fetched`], what a restore starts from.
 //!
 //! This crate talks to no cluster: `operator::backups` gets the snapshot from a manager, and
-//! `replica::restore` creates a cluster from it.
+//! the crate `restore` creates a cluster from it.
 
 pub mod archive;
 pub mod fetched;

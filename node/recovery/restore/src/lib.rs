@@ -14,26 +14,24 @@ mod replay;
 mod source;
 mod unfinished;
 
-pub use recover::{Candidate, PossibleLoss, RecoverySource, SurvivingReplica, compare};
+pub use recover::{Candidate, PossibleLoss, RecoverySource, compare};
 use replay::Replay;
 pub use replay::{Replayed, RestoreEnd};
-pub use unfinished::{GROUP_POSITION, RECOVERY_FILE, Unfinished};
+pub use unfinished::Unfinished;
 
-use crate::bootstrap::ClusterIdentity;
-use crate::datadir::{
-    DirLock, Dirs, entry_names, find_member_traces, lock_dir, read_identity_file,
-};
 use base::config::Config;
 use base::knobs::Knobs;
+use base::member::Member;
 use base::types::{CONTROL_GROUP, ClusterId, ClusterOrigin, Incarnation, Index, NodeId, Term};
+use control::startup::bootstrap::ClusterIdentity;
 use fleet::access::AuthMode;
 use fleet::backup::RestoredFrom;
 use fleet::secret::Holder;
+use host::datadir::{DirLock, Dirs, entry_names, find_member_traces, lock_dir, read_identity_file};
 use raft::eraftpb::Entry;
 use rand_core::RngCore;
 use secrets::keyfile;
 use secrets::seal::{DataKey, KEY_BYTES, SealContext, seal_for};
-use state::command::Member;
 use state::{Gaps, Restart, Restarted};
 use std::path::Path;
 use store::{Store, snapshot};
@@ -172,7 +170,7 @@ fn give_to_owner(dir: &Path) -> Result<(), String> {
 
 /// Refuses a state that this version does not read completely.
 fn check_level(level: u32, knobs: &Knobs) -> Result<(), String> {
-    let checked = crate::level::check_state(level, knobs.feature_level_max);
+    let checked = host::datadir::level::check_state(level, knobs.feature_level_max);
     checked.map_err(|error| error.to_string())
 }
 
@@ -253,7 +251,7 @@ fn begin<R: RngCore>(
         identity,
         incarnation,
         level,
-        options: crate::startup::wal_options(new.knobs),
+        options: host::log_writer::wal_options(new.knobs),
         _lock: lock,
     })
 }
@@ -293,28 +291,6 @@ fn members(config: &Config, incarnation: Incarnation) -> Vec<Member> {
         ..member(me)
     };
     std::iter::once(first).chain(others.map(member)).collect()
-}
-
-/// Creates a cluster without topics.
-#[cfg(test)]
-pub(crate) fn from_snapshot<R: RngCore>(
-    file: &Path,
-    log: ArchivedLog<'_>,
-    new: NewCluster<'_, R>,
-) -> Result<(Created, Replayed), String> {
-    let (unfinished, replayed) = begin_from_snapshot(file, log, new)?;
-    Ok((unfinished.finish()?, replayed))
-}
-
-/// For a restore without an archived log.
-#[cfg(test)]
-pub(crate) fn no_log(
-    parts: &mut dyn Iterator<Item = Result<Vec<Entry>, String>>,
-) -> ArchivedLog<'_> {
-    ArchivedLog {
-        parts,
-        end: RestoreEnd::default(),
-    }
 }
 
 #[cfg(test)]

@@ -10,14 +10,16 @@
 
 use super::source::{Source, salvage};
 use super::{NewCluster, RECOVERY_FILE, Unfinished, begin, check_level, claim, give_to_owner};
-use crate::datadir::{
-    DirLock, Dirs, MemberRef, former_data, is_log_unusable, lock_dir, read_identity_file,
-};
-use crate::host::groups_log;
-use crate::host::log_writer::from_wal;
-use crate::startup::{MemberData, recover, wal_options};
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId, Term};
+use control::startup::{MemberData, recover};
+use host::datadir::{
+    DirLock, Dirs, MemberRef, former_data, is_log_unusable, lock_dir, read_identity_file,
+};
+use host::groups::log as groups_log;
+use host::groups::restore::SurvivingReplica;
+use host::log_writer::from_wal;
+use host::log_writer::wal_options;
 use raft::eraftpb::Entry;
 use rand_core::RngCore;
 use secrets::keyfile;
@@ -53,20 +55,6 @@ pub struct PossibleLoss {
     /// Number of later entries in the best log. They are applied, but may never have been
     /// committed.
     pub uncertain_entries: u64,
-}
-
-/// A replica of a group besides the control group, in one of the data directories.
-pub struct SurvivingReplica {
-    pub member: NodeId,
-    /// False if the control log or state beside it is unusable: the disk may have lost writes.
-    pub counts_for_majority: bool,
-    /// The directories with its files, and with its snapshots.
-    pub dir: PathBuf,
-    pub snapshots: PathBuf,
-    /// Term and index of the last entry.
-    pub last: (Term, Index),
-    /// Its log, committed or not.
-    pub entries: Vec<Entry>,
 }
 
 /// The data directories of a cluster, compared.
@@ -392,7 +380,7 @@ fn open_damaged(dir: &Path, knobs: &Knobs) -> Option<(DamagedDir, DirLock)> {
     if !is_of_manager(&dirs) {
         return None;
     }
-    crate::level::check(&dirs, knobs.feature_level_max).ok()?;
+    host::datadir::level::check(&dirs, knobs.feature_level_max).ok()?;
     let lock = lock_dir(dir).ok()?;
     let identity = read_identity_file(&dirs).ok()?;
     if let Some(incarnation) = identity.as_ref().and_then(|file| file.unused_incarnation()) {
@@ -476,7 +464,7 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
         return Err("it has no log: it is not the data directory of a manager".to_owned());
     }
     let lock = lock_dir(dir)?;
-    crate::level::check(&dirs, knobs.feature_level_max)?;
+    host::datadir::level::check(&dirs, knobs.feature_level_max)?;
     // A log that was moved aside may be well-formed, but lack acknowledged entries. The files that
     // record this stay behind.
     let identity = read_identity_file(&dirs)?
@@ -493,7 +481,7 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
         }
         Err(error) => return Err(error.to_string()),
     };
-    let genesis = crate::startup::checked_genesis(&dirs, &recovered)?.ok_or(no_log)?;
+    let genesis = control::startup::checked_genesis(&dirs, &recovered)?.ok_or(no_log)?;
     if is_log_unusable(&dirs, Some(&identity), genesis.incarnation)? {
         return Err("its log lacks entries that it had acknowledged".to_owned());
     }
@@ -576,7 +564,7 @@ mod tests {
                 state: wal::HardState::default(),
             },
         ];
-        crate::datadir::create_dir_durably(&dirs.groups).unwrap();
+        host::datadir::create_dir_durably(&dirs.groups).unwrap();
         let (mut log, _) = Wal::open(&dirs.groups_log, wal_options(&knobs)).unwrap();
         log.append_and_sync(&records).unwrap();
         drop(log);

@@ -1,8 +1,8 @@
 //! Applies entries of another cluster's log to a restored state: of a data directory, or of an
 //! archive after a backup.
 
-use crate::control::control_state::{BATCH_BYTES_MAX, conf_entry};
 use base::types::{Index, Term};
+use control::control_state::{BATCH_BYTES_MAX, conf_entry};
 use prost::Message;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType};
 use state::Batch;
@@ -147,8 +147,9 @@ fn apply(batch: &mut Batch<'_>, entry: &Entry, conf: &ConfState) -> Result<(), s
 mod tests {
     use super::*;
     use base::knobs::Knobs;
+    use base::member::Member;
     use base::types::ClusterId;
-    use state::command::{Compare, Limits, Member, Op, Put, Relation, Target, Txn};
+    use state::command::{Compare, Limits, Op, Put, Relation, Target, Txn};
 
     fn member(id: u64) -> Member {
         Member {

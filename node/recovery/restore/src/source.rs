@@ -5,12 +5,13 @@
 //! that this member had at an earlier time.
 
 use super::replay::{Replay, RestoreEnd, change_conf, time_of};
-use crate::datadir::{Dirs, MemberRef};
-use crate::host::log_writer::from_wal;
-use crate::recovered_log::{continues_snapshot, term_at};
-use crate::startup::{RecoveredData, wal_options};
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, ClusterId, Index, NodeId, Term};
+use control::startup::RecoveredData;
+use host::datadir::{Dirs, MemberRef};
+use host::log_writer::from_wal;
+use host::log_writer::wal_options;
+use host::recovered_log::{continues_snapshot, term_at};
 use raft::eraftpb::{ConfState, Entry};
 use std::path::PathBuf;
 use store::{Store, snapshot};

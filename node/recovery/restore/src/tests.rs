@@ -2,15 +2,15 @@
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
 use super::{ArchivedLog, NewCluster, RestoreEnd, Unfinished, compare, from_snapshot, no_log};
-use crate::datadir::{Dirs, read_identity_file, write_identity_file};
-use crate::host::groups_log::{NotOpened, is_used, open_as};
-use crate::testing::{Running, start};
 use base::config::Config;
 use base::feature_level::MAX;
 use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, Role, Term};
+use control::testing::{Running, start};
 use handle::Handle;
+use host::datadir::{Dirs, read_identity_file, write_identity_file};
+use host::groups::log::{NotOpened, is_used, open_as};
 use prost::Message;
 use raft::eraftpb::{ConfChange, Entry, EntryType};
 use rand_chacha::ChaCha8Rng;
@@ -243,7 +243,7 @@ async fn without_a_majority_the_loss_begins_after_the_last_committed_entry() {
         context: bytes::Bytes::new(),
         data: change.encode_to_vec().into(),
     }];
-    let options = crate::startup::wal_options(&knobs);
+    let options = host::log_writer::wal_options(&knobs);
     let (mut log, _) = wal::Wal::open(&Dirs::new(&dirs[0]).wal, options).unwrap();
     let group = CONTROL_GROUP;
     log.append_and_sync(&[wal::Record::Entries { group, entries }])
@@ -400,7 +400,7 @@ async fn older_copies_do_not_hide_the_best_damaged_directory() {
             ..wal::Entry::default()
         };
         let (group, entries) = (CONTROL_GROUP, (1..=100u64).map(entry).collect());
-        let options = crate::startup::wal_options(&knobs);
+        let options = host::log_writer::wal_options(&knobs);
         let (mut log, _) = wal::Wal::open(&dir(name).join("wal"), options).unwrap();
         log.append_and_sync(&[wal::Record::Entries { group, entries }])
             .unwrap();
@@ -589,7 +589,7 @@ fn the_first_start_after_a_restore_misses_the_volume_of_the_partitions() {
     };
     unfinished.finish().unwrap();
     let (dirs, volume) = (Dirs::new(&config.data_dir), home.path().join("volume"));
-    let open = || open_as(&dirs, me.clone(), &BTreeMap::new());
+    let open = || open_as(&dirs, me.clone(), &[]);
     std::fs::rename(&dirs.groups, &volume).unwrap();
     assert!(is_used(&dirs));
     assert!(matches!(open(), Err(NotOpened::Lost(_))));
@@ -636,9 +636,27 @@ fn a_member_that_returns_after_a_restore_misses_the_log_of_its_partitions() {
         incarnation: base::types::Incarnation(1),
         name: config.name.clone(),
     };
-    open_as(&dirs, former.clone(), &none).unwrap();
+    open_as(&dirs, former.clone(), &[]).unwrap();
     std::fs::remove_dir_all(&dirs.groups).unwrap();
     begin_with_partition(&config, GroupId(5)).finish().unwrap();
-    let opened = open_as(&dirs, former, &none);
+    let opened = open_as(&dirs, former, &[]);
     assert!(matches!(opened, Err(NotOpened::Lost(_))));
+}
+
+/// Creates a cluster without topics.
+fn from_snapshot<R: RngCore>(
+    file: &Path,
+    log: ArchivedLog<'_>,
+    new: NewCluster<'_, R>,
+) -> Result<(Created, Replayed), String> {
+    let (unfinished, replayed) = begin_from_snapshot(file, log, new)?;
+    Ok((unfinished.finish()?, replayed))
+}
+
+/// For a restore without an archived log.
+fn no_log(parts: &mut dyn Iterator<Item = Result<Vec<Entry>, String>>) -> ArchivedLog<'_> {
+    ArchivedLog {
+        parts,
+        end: RestoreEnd::default(),
+    }
 }

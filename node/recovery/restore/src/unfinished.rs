@@ -2,25 +2,21 @@
 //! and the owner of the other groups writes theirs. No manager starts from such a directory.
 
 use super::{Created, give_to_owner};
-use crate::bootstrap::ClusterIdentity;
-use crate::datadir::{
-    DirLock, Dirs, IdentityFile, create_dir_durably, sync_dir, write_identity_file,
-};
-use crate::host::groups_log::write_owner;
-use crate::startup::{BOOTSTRAP_POSITION, persist_identity};
+use base::files::sync_dir;
+use base::knobs::Knobs;
 use base::types::{GroupId, Incarnation, Index, NodeId, Term};
+use broker::restore::{Restorer, Target};
+use control::startup::bootstrap::ClusterIdentity;
+use control::startup::persist_identity;
 use fleet::streams::Streams;
+use host::BOOTSTRAP_POSITION;
+use host::datadir::RECOVERY_FILE;
+use host::datadir::{DirLock, Dirs, IdentityFile, create_dir_durably, write_identity_file};
+use host::groups::log::write_owner;
+use host::groups::restore::RESTORED_POSITION;
 use std::io::ErrorKind;
-use std::path::PathBuf;
 use store::Store;
 use wal::{HardState, Record, SnapshotMark, Wal};
-
-/// The entry at which the saved state of a restored group must be. It is after the beginning of new
-/// groups, so that a manager never takes a missing state for an empty one.
-pub const GROUP_POSITION: (Index, Term) = (Index(BOOTSTRAP_POSITION.0.0 + 1), BOOTSTRAP_POSITION.1);
-
-/// The file in the data directory that says what a forced recovery may have lost.
-pub const RECOVERY_FILE: &str = "recovery.json";
 
 pub struct Unfinished {
     pub created: Created,
@@ -36,11 +32,15 @@ pub struct Unfinished {
 }
 
 impl Unfinished {
-    /// Creates the directory for the files of `group`.
-    pub fn group_dir(&self, group: GroupId) -> Result<PathBuf, String> {
-        let dir = self.dirs.of_group(group);
-        create_dir_durably(&dir).map_err(|error| format!("creating {}: {error}", dir.display()))?;
-        Ok(dir)
+    /// What writes the partitions.
+    pub fn restorer(&self, knobs: &Knobs) -> Restorer {
+        let target = Target {
+            dirs: self.dirs.clone(),
+            streams: self.streams.clone(),
+            former_streams: self.former_streams.clone(),
+            time_ms: self.created.from.time_ms,
+        };
+        Restorer::new(target, knobs)
     }
 
     /// Writes [`RECOVERY_FILE`], durably.
@@ -92,7 +92,7 @@ impl Unfinished {
         let (name, position) = (&self.created.members[0].name, self.created.position);
         // First the level: a version that does not read it must refuse the directory.
         write_identity_file(dirs, &IdentityFile::fresh(name, incarnation))?;
-        crate::level::record(&dirs.store, self.level).map_err(|error| error.to_string())?;
+        host::datadir::level::record(&dirs.store, self.level).map_err(|error| error.to_string())?;
         let identity = &self.identity;
         persist_identity(dirs, name, self.options, incarnation, identity, position)?;
         give_to_owner(&dirs.root)?;
@@ -100,7 +100,7 @@ impl Unfinished {
     }
 
     fn write_groups_log(&self) -> Result<(), String> {
-        let (index, term) = GROUP_POSITION;
+        let (index, term) = RESTORED_POSITION;
         let mark = SnapshotMark { index, term };
         let state = HardState {
             term,

@@ -3,9 +3,9 @@
 //! While one batch is being applied, the next one is collected. Entries, snapshots to install and
 //! snapshots to take share one queue, so that each is applied to exactly the entries before it.
 
-use super::stall::{Pace, StallTimer};
-use crate::state_machine::{Applied, Committed, StateMachine};
+use crate::limits::stall::{Pace, StallTimer};
 use base::knobs::Knobs;
+use replica::state_machine::{Applied, Committed, StateMachine};
 use rt::net::BoxFuture;
 use rt::{Clock, Instant, IoThread};
 use std::collections::VecDeque;
@@ -17,7 +17,7 @@ use std::time::Duration;
 const SHORTAGE_PAUSE: Duration = Duration::from_millis(200);
 
 /// A task for a state machine.
-pub(crate) enum ApplyTask<M: StateMachine> {
+pub enum ApplyTask<M: StateMachine> {
     /// Applies an entry.
     Entry(Committed),
     /// Replaces the whole state by a snapshot file.
@@ -41,12 +41,12 @@ impl<M: StateMachine> ApplyTask<M> {
 }
 
 /// A completed batch, and how long it took.
-pub(crate) type Batch<M> = (Applied<M>, Duration);
+pub type Batch<M> = (Applied<M>, Duration);
 
 /// A batch that is being applied.
 type RunningBatch<M> = BoxFuture<'static, Result<Batch<M>, String>>;
 
-pub(crate) struct Applier<M: StateMachine> {
+pub struct Applier<M: StateMachine> {
     /// At most one job on the I/O thread locks it at a time.
     machine: Arc<Mutex<M>>,
     io_thread: IoThread,
@@ -81,12 +81,7 @@ pub(crate) struct Applier<M: StateMachine> {
 
 impl<M: StateMachine> Applier<M> {
     /// Applies to `machine` on `io_thread`.
-    pub(crate) fn new(
-        machine: Arc<Mutex<M>>,
-        io_thread: IoThread,
-        clock: Clock,
-        knobs: &Knobs,
-    ) -> Self {
+    pub fn new(machine: Arc<Mutex<M>>, io_thread: IoThread, clock: Clock, knobs: &Knobs) -> Self {
         Applier {
             machine,
             install_thread: io_thread.clone(),
@@ -109,7 +104,7 @@ impl<M: StateMachine> Applier<M> {
 
     /// Installs snapshots on another thread. That takes minutes for a large state, and other groups
     /// need the first thread meanwhile.
-    pub(super) fn installing_on(self, install_thread: IoThread) -> Self {
+    pub(crate) fn installing_on(self, install_thread: IoThread) -> Self {
         Applier {
             install_thread,
             ..self
@@ -117,17 +112,17 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Whether the queued tasks wait for the installation of a snapshot.
-    pub(super) fn is_installing(&self) -> bool {
+    pub(crate) fn is_installing(&self) -> bool {
         self.installing.is_some() || matches!(self.queue.front(), Some(ApplyTask::Install(_)))
     }
 
     /// After the applier is dropped, this is alive until no installation writes files any more.
-    pub(super) fn install_job(&self) -> Weak<()> {
+    pub(crate) fn install_job(&self) -> Weak<()> {
         Arc::downgrade(&self.install_job)
     }
 
     /// The state is lost: nothing may follow before [`Applier::restart`].
-    pub(crate) fn stop(&mut self) {
+    pub fn stop(&mut self) {
         self.failed = true;
         self.is_stale = true;
         self.stall.cancel();
@@ -136,13 +131,13 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// A snapshot will replace the lost state. An installation that still runs does not count.
-    pub(crate) fn restart(&mut self) {
+    pub fn restart(&mut self) {
         self.stop();
         self.installing = None;
         self.failed = false;
     }
 
-    pub(crate) fn push(&mut self, task: ApplyTask<M>) {
+    pub fn push(&mut self, task: ApplyTask<M>) {
         if self.failed {
             return;
         }
@@ -154,20 +149,20 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Number of queued tasks, and their bytes.
-    pub(crate) fn backlog(&self) -> (usize, u64) {
+    pub fn backlog(&self) -> (usize, u64) {
         (self.queue.len(), self.bytes)
     }
 
     /// True if nothing is queued or being applied.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.queue.is_empty() && !self.is_running()
     }
 
-    pub(crate) fn pace(&self, now: Instant) -> Pace {
+    pub fn pace(&self, now: Instant) -> Pace {
         self.stall.pace(now)
     }
 
-    pub(crate) fn stalled_since(&self, now: Instant) -> Option<Instant> {
+    pub fn stalled_since(&self, now: Instant) -> Option<Instant> {
         self.stall.stalled_since(now)
     }
 
@@ -176,7 +171,7 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Starts the next batch if none is running.
-    pub(crate) fn start(&mut self) {
+    pub fn start(&mut self) {
         if self.is_running() || self.queue.is_empty() || self.failed {
             return;
         }
@@ -214,7 +209,7 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Waits for the running batch; never returns if there is none.
-    pub(crate) async fn ended(&mut self) -> Result<Batch<M>, String> {
+    pub async fn ended(&mut self) -> Result<Batch<M>, String> {
         let Some(running) = &mut self.running else {
             return std::future::pending().await;
         };
@@ -231,7 +226,7 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Handles the result of the batch that was running.
-    pub(crate) fn end(&mut self, mut result: Result<Batch<M>, String>) -> Result<Batch<M>, String> {
+    pub fn end(&mut self, mut result: Result<Batch<M>, String>) -> Result<Batch<M>, String> {
         assert!(self.is_running(), "the result of a batch arrives twice");
         self.running = None;
         self.is_taken = false;
@@ -282,7 +277,7 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// The state machine, to read or close it on an I/O thread.
-    pub(crate) fn machine(&self) -> Arc<Mutex<M>> {
+    pub fn machine(&self) -> Arc<Mutex<M>> {
         Arc::clone(&self.machine)
     }
 
@@ -302,7 +297,7 @@ impl<M: StateMachine> Applier<M> {
 }
 
 /// A job that panics ends the process, so the lock is never poisoned.
-pub(crate) fn lock<M>(machine: &Mutex<M>) -> MutexGuard<'_, M> {
+pub fn lock<M>(machine: &Mutex<M>) -> MutexGuard<'_, M> {
     machine
         .lock()
         .expect("no job panics while it holds the state machine")
@@ -335,10 +330,10 @@ fn apply_batch<M: StateMachine>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state_machine::SnapshotTarget;
-    use crate::text_map::TextMap;
     use base::types::{ClusterId, Index, Term};
     use raft::eraftpb::{ConfState, Entry};
+    use replica::state_machine::SnapshotTarget;
+    use replica::text_map::TextMap;
     use rt::real;
 
     fn entry(index: u64) -> ApplyTask<TextMap> {

@@ -2,19 +2,19 @@
 //!
 //! [`Group::carry_out`] does what the replica wants, in the order of its effects.
 
-use super::Host;
-use super::applier::{Applier, ApplyTask, Batch};
-use super::backlog::Backlog;
-use super::snapshot_fetch::Offer;
-use super::snapshot_files::{FetchResult, SnapshotFiles, TakenSnapshot};
-use crate::replica::{Effect, Input, NotTaken, Notice, Replica};
-use crate::state_machine::StateMachine;
+use crate::Host;
+use crate::applier::{Applier, ApplyTask, Batch};
+use crate::limits::backlog::Backlog;
+use crate::snapshots::fetch::Offer;
+use crate::snapshots::files::{FetchResult, SnapshotFiles, TakenSnapshot};
 use base::types::{CONTROL_GROUP, GroupId, Index};
 use raft::eraftpb::Entry;
+use replica::state_machine::StateMachine;
+use replica::{Effect, Input, NotTaken, Notice, Replica};
 use store::snapshot;
 
 /// Result of a task that a group has started.
-pub(crate) enum GroupResult {
+pub enum GroupResult {
     /// A snapshot file was written, or not.
     SnapshotTaken(Result<TakenSnapshot, snapshot::Error>),
     /// This snapshot could not be read for a follower.
@@ -31,20 +31,20 @@ pub(crate) enum GroupResult {
     StateDamaged(u64, String),
 }
 
-pub(crate) struct Group<M: StateMachine> {
-    pub(crate) id: GroupId,
-    pub(crate) replica: Replica<M>,
-    pub(crate) applier: Applier<M>,
-    pub(crate) files: SnapshotFiles,
+pub struct Group<M: StateMachine> {
+    pub id: GroupId,
+    pub replica: Replica<M>,
+    pub applier: Applier<M>,
+    pub files: SnapshotFiles,
     /// Why this node's member of the group cannot go on, until the owner of the group handles it.
     /// Never set for the control group.
-    pub(crate) failure: Option<String>,
+    pub failure: Option<String>,
 }
 
 impl<M: StateMachine> Group<M> {
     /// Handles damage that was found in the state. Returns whether this member stops because of it.
     /// If nobody else has the state, a damaged one is better than none.
-    pub(super) fn on_damage(&mut self, host: &mut Host, found: &str) -> bool {
+    pub(crate) fn on_damage(&mut self, host: &mut Host, found: &str) -> bool {
         // More damage in a lost state is not another loss, which would double the pause.
         if self.files.is_state_lost() {
             return false;
@@ -70,7 +70,7 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// Carries out an effect of the replica. Returns what the owner of the group must learn.
-    pub(crate) fn carry_out(&mut self, effect: Effect<M>, host: &mut Host) -> Option<Notice<M>> {
+    pub fn carry_out(&mut self, effect: Effect<M>, host: &mut Host) -> Option<Notice<M>> {
         if cfg!(debug_assertions) {
             self.check_effect(&effect);
         }
@@ -145,14 +145,14 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// Tells the replica whether its log is behind. Must precede messages of peers.
-    pub(super) fn check_log(&mut self, host: &Host) {
+    pub fn check_log(&mut self, host: &Host) {
         let bytes = host.log_of(self.id).map_or(0, |log| log.unsynced_bytes());
         let bytes_max = host.shared.knobs.uncommitted_bytes_max;
         self.replica.set_log_behind(bytes > bytes_max);
     }
 
     /// How far the state is behind the log.
-    pub(super) fn backlog(&self) -> Backlog {
+    pub fn backlog(&self) -> Backlog {
         let (len, bytes) = self.applier.backlog();
         let raft = self.replica.raft();
         let log_bytes = raft.log().memory_bytes();
@@ -165,7 +165,7 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// Handles a completed batch of the applier; returns the input that reports it.
-    pub(crate) fn on_applied(&mut self, (applied, took): Batch<M>, host: &Host) -> Input<M> {
+    pub fn on_applied(&mut self, (applied, took): Batch<M>, host: &Host) -> Input<M> {
         if !applied.entries.is_empty() {
             host.shared.metrics.observe_storage("apply", "ok", took);
         }
@@ -176,7 +176,7 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// Handles the result of a task of this group; returns the input that reports it.
-    pub(crate) fn on_result(&mut self, result: GroupResult, host: &mut Host) -> Option<Input<M>> {
+    pub fn on_result(&mut self, result: GroupResult, host: &mut Host) -> Option<Input<M>> {
         let now = host.now();
         Some(match result {
             GroupResult::SnapshotTaken(Ok(taken)) => {

@@ -1,54 +1,77 @@
-//! The host of a node's groups: what they share, and the event loop that drives them.
+//! Runs the Raft groups of a node: carries out the effects of their replicas, on one set of
+//! connections. It knows no state machine.
 //!
-//! Reading order: [`Host`], here; `event_loop`; `inputs`, the order of its inputs; `log_writer`;
-//! `group`, a replica with its `applier` and `snapshot_files`; `group_set` with `hosted_group` and
-//! `restore`, the groups besides the control group; `groups_log`, their log; `node_heartbeats`,
-//! which lets them be quiet; `backlog`, `fetch_queue`, `send_queue`, `disk` and `stall`, the
-//! limits.
+//! The control group has a log and I/O threads of its own; its owner (the crate `control`) also
+//! runs the event loop. All other groups are created, used and removed through [`Groups`] while the
+//! node runs. They share a second log.
+//!
+//! # Append, sync, send, apply, answer
+//!
+//! ```text
+//!  clients ──▶ api ──▶ Handle ──▶ requests ┐
+//!  peers ────▶ transport ────▶ inbound ────┤
+//!  clock ─────────────────────▶ tick ──────┼──▶ event loop: owns the replicas, LogWriter, Appliers
+//!  I/O threads ──▶ written, applied ───────┘        │
+//!                                                   ▼
+//! Replica.step ──▶ Send ─────▶ transport (a leader's entries overlap its own sync)
+//!              ──▶ Persist ──▶ LogWriter (thread "wal": append, sync) ──▶ Input::Persisted
+//!                                 ──▶ Send what waited for it
+//!              ──▶ Apply ────▶ Applier (thread "store") ──▶ Input::Applied ──▶ Answer
+//!              ──▶ ReadsReady ──▶ (thread "read") ──▶ responses
+//! ```
+//!
+//! `ready.rs` in `replica` decides this order and says why. The host adds:
+//! - *The next batch is collected during a sync*: one `fdatasync` covers everything that arrived
+//!   meanwhile, of all groups (group commit).
+//! - *The commit index is sent with the next append*, or in a message of its own after 1 ms: this
+//!   saves a message and a response for each follower.
+//! - *On a leader, applying overlaps with the next write.* A follower waits for the current sync (5
+//!   ms at most), which the leader waits for, too.
+//! - *Applied records are written to the disk in the background* (thread "flush"). A crash loses
+//!   those after the last flush, so the log on disk keeps their entries.
+//!
+//! Reading order: [`Host`], here; [`log_writer`], where entries and votes become durable;
+//! [`group`], a replica with its [`applier`] and [`snapshots`]; [`groups`], all groups besides the
+//! control group; [`limits`], what happens when memory or disk run short; [`datadir`], the data
+//! directory and its owner; [`recovered_log`], a log at the start.
 
-pub(crate) mod applier;
-pub(crate) mod backlog;
-mod disk;
-pub(crate) mod event_loop;
-mod fetch_queue;
-pub(crate) mod group;
-pub(crate) mod group_set;
-pub(crate) mod groups_log;
-pub(crate) mod hosted_group;
-pub(crate) mod inputs;
-pub(crate) mod log_writer;
-mod node_heartbeats;
-pub(crate) mod restore;
-mod send_queue;
-mod snapshot_fetch;
-mod snapshot_files;
-mod snapshot_transfer;
-pub(crate) mod stall;
+pub mod applier;
+pub mod datadir;
+mod failure;
+pub mod group;
+pub mod groups;
+pub mod limits;
+pub mod log_writer;
+pub mod recovered_log;
+mod shared;
+pub mod snapshots;
 
-use crate::{Ended, Shared, datadir};
+pub use failure::failure_error;
+pub use groups::Groups;
+pub use shared::{Setup, Shared};
+
 use base::disk_error::is_shortage;
 use base::error::{Code, Error};
-use base::types::{CONTROL_GROUP, GroupId, Index, NodeId};
-use disk::DiskState;
-use event_loop::TaskResult;
-use fetch_queue::FetchQueue;
+use base::types::{CONTROL_GROUP, GroupId, Index, NodeId, Term};
 use group::GroupResult;
-use groups_log::{GroupsLog, NotOpened};
-use handle::LogEntries;
+use groups::log::{GroupsLog, NotOpened, OpenedLog};
+use limits::disk::{DiskState, DiskUse};
+use log_writer::LogTrimmed;
 use log_writer::LogWriter;
-use prost::Message as _;
 use raft::eraftpb::{Entry, Message};
-use rt::Reply;
 use rt::{Event, Instant, IoThread};
-use send_queue::SendQueue;
+use snapshots::fetch_queue::FetchQueue;
+use snapshots::files::Owner;
+use snapshots::send_queue::SendQueue;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use store::Reclaimed;
 use tokio::sync::mpsc;
 use transport::Identity;
 
 /// Part of a frame that is kept for the leader's additions to a command, and for the headers of its
 /// entry and message. They need less than 300 bytes.
-pub(crate) const APPEND_OVERHEAD_BYTES: usize = 1 << 10;
+pub const APPEND_OVERHEAD_BYTES: usize = 1 << 10;
 /// Pause between attempts to record that this node's log must not be used again.
 const RECORD_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -56,46 +79,78 @@ const RECORD_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// time a whole segment is read.
 const READ_MESSAGES: u64 = 4;
 
-/// Bytes of entries that an archive gets at a time.
-const ARCHIVE_BYTES: u64 = 4 << 20;
+/// Index and term of the bootstrap entry in every log. Not zero, so that a node that joins with an
+/// empty log gets a snapshot.
+pub const BOOTSTRAP_POSITION: (Index, Term) = (Index(1), Term(1));
+
+/// How a node ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ended {
+    pub reason: String,
+    /// True after a failure (disk failure, broken invariant); false after a graceful shutdown.
+    pub poisoned: bool,
+}
+
+/// Result of a task that the event loop has started.
+pub enum TaskResult {
+    /// A result for a group.
+    Group(GroupId, GroupResult),
+    /// A result for one replica, and not for a later one of the same group.
+    Replica(Owner, GroupResult),
+    /// The running batch of this group's applier has ended. Not for the control group.
+    BatchEnded(GroupId),
+    /// The log of this group removed segments, or failed to.
+    LogTrimmed(GroupId, Result<LogTrimmed, String>),
+    /// The log of all groups besides the control group was opened, or not.
+    GroupsLogOpened(Box<Result<OpenedLog, NotOpened>>),
+    /// The space of the disk, if known.
+    DiskChecked(Option<DiskUse>),
+    /// The same for a volume that only groups besides the control group use.
+    GroupsDiskChecked(Option<store::DiskSpace>),
+    /// An attempt to free the space of deleted records has ended.
+    SpaceReclaimed {
+        took: Duration,
+        result: Result<Reclaimed, String>,
+    },
+}
 
 /// What the groups of a node share.
-pub(crate) struct Host {
-    pub(crate) shared: Shared,
-    pub(crate) identity: Identity,
+pub struct Host {
+    pub shared: Shared,
+    pub identity: Identity,
     /// Writes the log of the control group.
-    pub(crate) writer: LogWriter,
+    pub writer: LogWriter,
     /// The log of all other groups.
-    pub(crate) groups_log: GroupsLog,
+    pub groups_log: GroupsLog,
     /// Why that log must be closed, until the event loop does it.
-    pub(super) groups_fault: Option<NotOpened>,
-    pub(crate) disk: DiskState,
+    pub groups_fault: Option<NotOpened>,
+    pub disk: DiskState,
     /// I/O thread that writes and checks whole snapshot files of the control group.
-    pub(crate) snapshot_thread: IoThread,
+    pub snapshot_thread: IoThread,
     /// The same for all other groups: their files may be large, and must not delay those above.
     /// It also installs them.
-    pub(super) groups_snapshot_thread: IoThread,
+    pub(crate) groups_snapshot_thread: IoThread,
     /// I/O thread for short jobs that must not wait for whole files: chunks, free space, the
     /// identity file.
-    pub(crate) files_thread: IoThread,
+    pub files_thread: IoThread,
     /// The same for groups besides the control group: their volume may hang, and they may queue
     /// thousands of reads.
-    pub(super) groups_files_thread: IoThread,
+    pub(crate) groups_files_thread: IoThread,
     /// Groups that wait until they may fetch a snapshot.
     fetch_queue: FetchQueue,
     /// Groups that have a snapshot file for followers, or wait until they may write one.
-    send_queue: SendQueue,
+    pub send_queue: SendQueue,
     /// Results of tasks that the host or a group has started.
-    pub(crate) results: mpsc::Sender<TaskResult>,
+    pub results: mpsc::Sender<TaskResult>,
     /// Why this node's log must not be used again; none if it can be.
     lost_entries: Option<String>,
     /// Set when the node must end.
-    pub(crate) end: Option<Ended>,
+    pub end: Option<Ended>,
 }
 
 impl Host {
     /// Opens I/O threads for files.
-    pub(crate) fn new(
+    pub fn new(
         shared: Shared,
         identity: Identity,
         writer: LogWriter,
@@ -122,28 +177,23 @@ impl Host {
         }
     }
 
-    pub(crate) fn now(&self) -> Instant {
+    pub fn now(&self) -> Instant {
         self.shared.env.clock.now()
     }
 
-    pub(crate) fn record(&self, event: Event) {
+    pub fn record(&self, event: Event) {
         self.shared.env.journal.record(event);
     }
 
-    /// The error for requests, if this node was removed from the cluster.
-    pub(crate) fn removed_error(&self) -> Option<Error> {
-        self.shared.status.borrow().removed_error()
-    }
-
     /// Ends the node after a failure.
-    pub(crate) fn fail(&mut self, reason: &str) {
+    pub fn fail(&mut self, reason: &str) {
         if self.end.is_none() {
             self.end = Some(self.shared.record_failure(reason));
         }
     }
 
     /// I/O thread that writes and checks the snapshot files of a group.
-    pub(super) fn snapshot_thread_of(&self, group: GroupId) -> &IoThread {
+    pub fn snapshot_thread_of(&self, group: GroupId) -> &IoThread {
         match group {
             CONTROL_GROUP => &self.snapshot_thread,
             _ => &self.groups_snapshot_thread,
@@ -151,7 +201,7 @@ impl Host {
     }
 
     /// I/O thread for short jobs on the files of a group.
-    pub(super) fn files_thread_of(&self, group: GroupId) -> &IoThread {
+    pub(crate) fn files_thread_of(&self, group: GroupId) -> &IoThread {
         match group {
             CONTROL_GROUP => &self.files_thread,
             _ => &self.groups_files_thread,
@@ -159,7 +209,7 @@ impl Host {
     }
 
     /// Sends `messages` of a group, grouped by receiver, in order.
-    pub(crate) fn send(&self, group: GroupId, messages: Vec<Message>) {
+    pub fn send(&self, group: GroupId, messages: Vec<Message>) {
         let mut by_peer: BTreeMap<u64, Vec<Message>> = BTreeMap::new();
         for message in messages {
             by_peer.entry(message.to).or_default().push(message);
@@ -188,7 +238,7 @@ impl Host {
 
     /// Refuses a command of `bytes` that no frame could take to a follower. Its entry would never
     /// commit, and neither would any after it.
-    pub(crate) fn check_command_size(&self, bytes: usize) -> Result<(), Error> {
+    pub fn check_command_size(&self, bytes: usize) -> Result<(), Error> {
         let bytes_max = (self.shared.knobs.frame_bytes_max).saturating_sub(APPEND_OVERHEAD_BYTES);
         if bytes <= bytes_max {
             return Ok(());
@@ -201,7 +251,7 @@ impl Host {
     }
 
     /// Reads entries of a group from the log on disk, for followers.
-    pub(crate) fn read_entries(&self, group: GroupId, range: (Index, Index)) {
+    pub fn read_entries(&self, group: GroupId, range: (Index, Index)) {
         let bytes_max = self.shared.knobs.append_bytes_max * READ_MESSAGES;
         let files_thread = self.files_thread_of(group).clone();
         let Some(log) = self.log_of(group) else {
@@ -218,38 +268,9 @@ impl Host {
         });
     }
 
-    /// Reads entries of the control group for an archive.
-    pub(crate) fn read_log(&self, range: (Index, Index), reply: Reply<LogEntries>) {
-        let files_thread = self.files_thread.clone();
-        let read = self
-            .writer
-            .read_entries(CONTROL_GROUP, range, ARCHIVE_BYTES, files_thread);
-        self.shared.tasks.spawn(async move {
-            let answer = match read.await {
-                Ok(entries) => {
-                    let mut encoded = Vec::new();
-                    for entry in entries {
-                        let written = entry.encode_length_delimited(&mut encoded);
-                        written.expect("a vector grows as needed");
-                    }
-                    Ok(LogEntries {
-                        encoded,
-                        applied: range.1,
-                    })
-                }
-                Err(reason) => {
-                    let message = format!("the log cannot be read: {reason}");
-                    Err(Error::new(Code::Internal, message))
-                }
-            };
-            // The requester may have given up.
-            drop(reply.send(answer));
-        });
-    }
-
     /// Handles the loss of acknowledged entries of a group. Without those of the control group, the
     /// node sends no further messages, and ends. Otherwise it closes the log of all other groups.
-    pub(crate) fn exclude(&mut self, group: GroupId, found: &str) {
+    pub fn exclude(&mut self, group: GroupId, found: &str) {
         if group != CONTROL_GROUP {
             let reason = format!("group {group}: {found}");
             return self.groups_fault = Some(NotOpened::Lost(reason));
@@ -263,7 +284,7 @@ impl Host {
     /// Records that the log must not be used again, if that is why the node has failed. The log
     /// looks intact, so the next start would vote with it. Therefore the node does not end before
     /// this is recorded.
-    pub(crate) async fn record_lost_entries(&mut self) {
+    pub async fn record_lost_entries(&mut self) {
         let Some(reason) = self.lost_entries.take() else {
             return;
         };

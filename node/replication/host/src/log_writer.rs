@@ -5,9 +5,9 @@
 //! as durable before its sync has ended. If the disk is full, or file descriptors or memory run
 //! out, the writer waits; any other error stops the node.
 
-use crate::replica::Write;
 use base::types::{CONTROL_GROUP, GroupId, Index, NodeId, Term};
 use raft::eraftpb::{Entry, HardState};
+use replica::Write;
 use rt::IoThread;
 use rt::clock::{Clock, Instant};
 use rt::net::BoxFuture;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use wal::{Record, SlowEntries, SlowGroups, SnapshotMark, Wal};
 
 /// Number of the write that removes a group, which is its last one.
-pub(super) const REMOVAL: u64 = u64::MAX;
+pub(crate) const REMOVAL: u64 = u64::MAX;
 
 /// Memory of a write with entries besides them, bytes: mostly the response that waits for it.
 const WRITE_OVERHEAD: usize = 1 << 10;
@@ -33,7 +33,7 @@ struct PendingWrite {
 }
 
 /// Result of a batch that became durable.
-pub(crate) struct Persisted {
+pub struct Persisted {
     /// Number of the last durable write of each group that waits for it.
     pub numbers: BTreeMap<GroupId, u64>,
     /// Time from the start of the write to the end of the sync.
@@ -41,7 +41,7 @@ pub(crate) struct Persisted {
 }
 
 /// Result of a write.
-pub(crate) enum WriteResult {
+pub enum WriteResult {
     Done(Persisted),
     /// The disk is full; the batch is kept and retried.
     DiskFull,
@@ -51,11 +51,11 @@ pub(crate) enum WriteResult {
 
 /// Result of a trim.
 #[derive(Default)]
-pub(crate) struct LogTrimmed {
+pub struct LogTrimmed {
     /// Groups that keep old segments alive until they have a new snapshot.
-    pub(crate) held_by: Vec<GroupId>,
+    pub held_by: Vec<GroupId>,
     /// Size of the log, bytes.
-    pub(crate) log_bytes: u64,
+    pub log_bytes: u64,
 }
 
 /// A running write. Returns its batch, which is written again if the disk is full.
@@ -71,7 +71,7 @@ struct Synced {
     after_mark: (Index, u64),
 }
 
-pub(crate) struct LogWriter {
+pub struct LogWriter {
     /// The log; at most one job on the I/O thread locks it at a time.
     wal: Arc<Mutex<Wal>>,
     /// I/O thread for appends.
@@ -112,7 +112,7 @@ const FULL_PAUSE: Duration = Duration::from_millis(200);
 
 impl LogWriter {
     /// Writes to `wal` on `io_thread`; spare segments are filled on `spare_thread`.
-    pub(crate) fn new(wal: Wal, io_thread: IoThread, spare_thread: IoThread, clock: Clock) -> Self {
+    pub fn new(wal: Wal, io_thread: IoThread, spare_thread: IoThread, clock: Clock) -> Self {
         LogWriter {
             io_thread,
             spare_thread,
@@ -136,7 +136,7 @@ impl LogWriter {
     }
 
     /// Queues a write of a replica.
-    pub(crate) fn write(&mut self, group: GroupId, write: Write) {
+    pub fn write(&mut self, group: GroupId, write: Write) {
         check_write(&write);
         let mut records = Vec::new();
         if let Some((index, term)) = write.snapshot {
@@ -175,7 +175,7 @@ impl LogWriter {
 
     /// Queues the beginning of a new group's log: the entry at `position`, which all founding
     /// members have. Durable before anything that the group writes later.
-    pub(super) fn found_group(&mut self, group: GroupId, (index, term): (Index, Term)) {
+    pub(crate) fn found_group(&mut self, group: GroupId, (index, term): (Index, Term)) {
         let mark = SnapshotMark { index, term };
         let state = wal::HardState {
             term,
@@ -194,7 +194,7 @@ impl LogWriter {
 
     /// Queues the end of `group`. Its replica must write nothing afterwards. When the removal is
     /// durable, [`REMOVAL`] is reported as the number of its last write.
-    pub(super) fn remove_group(&mut self, group: GroupId) {
+    pub(crate) fn remove_group(&mut self, group: GroupId) {
         self.queue.push_back(PendingWrite {
             group,
             number: REMOVAL,
@@ -202,44 +202,41 @@ impl LogWriter {
         });
     }
 
-    /// Queues the removal of a group's records that are in another log now.
-    pub(super) fn forget_group(&mut self, group: GroupId) {
-        self.queue.push_back(PendingWrite {
-            group,
-            number: 0,
-            records: vec![Record::Removal { group }],
-        });
+    /// The log, as a running job has it.
+    #[cfg(feature = "testing")]
+    pub fn shared_wal(&self) -> Arc<Mutex<Wal>> {
+        Arc::clone(&self.wal)
     }
 
     /// The log itself. Whoever opens its directory again must retire it first.
-    pub(super) fn into_wal(self) -> Arc<Mutex<Wal>> {
+    pub(crate) fn into_wal(self) -> Arc<Mutex<Wal>> {
         self.is_retired.store(true, Ordering::Relaxed);
         self.wal
     }
 
     /// Whether the last write has found the disk full.
-    pub(super) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.full_warned
     }
 
     /// True if nothing is queued or being written.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.running.is_none()
     }
 
     /// Memory of the entries that are not durable yet, bytes.
-    pub(super) fn unsynced_bytes(&self) -> u64 {
+    pub(crate) fn unsynced_bytes(&self) -> u64 {
         self.queued_bytes + self.running_bytes
     }
 
     /// Duration of the running write so far.
-    pub(crate) fn running_for(&self, now: Instant) -> Option<Duration> {
+    pub fn running_for(&self, now: Instant) -> Option<Duration> {
         self.running.as_ref().map(|_| now.since(self.write_started))
     }
 
     /// Starts the next batch if none is running. If there is nothing to write, returns the result
     /// immediately.
-    pub(crate) fn start(&mut self) -> Option<Persisted> {
+    pub fn start(&mut self) -> Option<Persisted> {
         if self.running.is_some() || self.queue.is_empty() || self.has_failed {
             return None;
         }
@@ -295,7 +292,7 @@ impl LogWriter {
     }
 
     /// Waits for the running batch; never returns if there is none.
-    pub(crate) async fn ended(&mut self) -> WriteResult {
+    pub async fn ended(&mut self) -> WriteResult {
         let Some(running) = &mut self.running else {
             return std::future::pending().await;
         };
@@ -332,7 +329,7 @@ impl LogWriter {
 
     /// Reads entries of `group` from `first` to `last`, or as many as `bytes_max` allows. Reads on
     /// `files_thread`; the log itself only says where they are.
-    pub(crate) fn read_entries(
+    pub fn read_entries(
         &self,
         group: GroupId,
         range: (Index, Index),
@@ -357,7 +354,7 @@ impl LogWriter {
     /// Removes entries of `group` up to `index`, which a snapshot covers, and segments that are no
     /// longer needed. No append waits until the entries of slow groups in them are read. Long
     /// entries that are written again may use `space_bytes` of the disk.
-    pub(crate) fn release(
+    pub fn release(
         &self,
         group: GroupId,
         index: Index,
@@ -398,14 +395,14 @@ impl LogWriter {
 
     /// True if there is no spare segment and none is being created: call
     /// [`LogWriter::create_spare`].
-    pub(crate) fn needs_spare_segment(&self) -> bool {
+    pub fn needs_spare_segment(&self) -> bool {
         self.bare && !self.creating_spare.load(Ordering::Relaxed)
     }
 
     /// Creates a spare segment; fills and syncs it on an I/O thread of its own, so that no append
     /// waits. If this fails, the segment is created when it is needed, or the append returns the
     /// error.
-    pub(crate) fn create_spare(&mut self) -> BoxFuture<'static, ()> {
+    pub fn create_spare(&mut self) -> BoxFuture<'static, ()> {
         self.creating_spare.store(true, Ordering::Relaxed);
         // Until the next batch reports otherwise.
         self.bare = false;
@@ -419,12 +416,12 @@ impl LogWriter {
 
     /// The snapshot mark of the control group, and the bytes of this log after that entry, as of
     /// the last batch.
-    pub(super) fn control_bytes_after_mark(&self) -> (Index, u64) {
+    pub(crate) fn control_bytes_after_mark(&self) -> (Index, u64) {
         self.after_mark
     }
 
     /// Size and number of segments, as of the last change.
-    pub(crate) fn stats(&self) -> Option<wal::Stats> {
+    pub fn stats(&self) -> Option<wal::Stats> {
         // None while a batch is being written: the caller asks again later.
         self.wal.try_lock().ok().map(|wal| wal.stats())
     }
@@ -451,7 +448,7 @@ fn trim(wal: &mut Wal, slow: SlowEntries) -> Result<LogTrimmed, String> {
 }
 
 /// A job that panics ends the process, so the lock is never poisoned.
-pub(super) fn lock(wal: &Mutex<Wal>) -> MutexGuard<'_, Wal> {
+pub fn lock(wal: &Mutex<Wal>) -> MutexGuard<'_, Wal> {
     wal.lock().expect("no job panics while it holds the log")
 }
 
@@ -517,7 +514,7 @@ fn to_wal(entry: Entry) -> wal::Entry {
 }
 
 /// Converts an entry from the WAL.
-pub(crate) fn from_wal(entry: wal::Entry) -> Entry {
+pub fn from_wal(entry: wal::Entry) -> Entry {
     Entry {
         index: entry.index.0,
         term: entry.term.0,
@@ -546,16 +543,14 @@ pub(crate) fn hard_state_from_wal(state: wal::HardState) -> HardState {
     }
 }
 
+/// Options of the log. Segments consist of sectors; a size drawn in simulation may not.
+pub fn wal_options(knobs: &base::knobs::Knobs) -> wal::Options {
+    wal::Options::new((knobs.segment_bytes / 512 * 512).max(8 << 10))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    impl LogWriter {
-        /// The log, as a running job has it.
-        pub(in crate::host) fn shared_wal(&self) -> Arc<Mutex<Wal>> {
-            Arc::clone(&self.wal)
-        }
-    }
 
     /// Writes what is queued. Returns the numbers that are reported.
     async fn write_all(writer: &mut LogWriter) -> BTreeMap<GroupId, u64> {
@@ -571,16 +566,15 @@ mod tests {
 
     #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
     #[tokio::test]
-    async fn a_group_that_is_forgotten_or_removed_leaves_the_log_before_the_writer_is_idle() {
+    async fn a_group_that_is_removed_leaves_the_log_before_the_writer_is_idle() {
         let (env, dir) = (rt::real::env("n1").unwrap(), tempfile::tempdir().unwrap());
         let open = || Wal::open(dir.path(), wal::Options::new(64 << 10)).unwrap();
         let thread = env.io_threads.open("wal");
         let mut writer = LogWriter::new(open().0, thread.clone(), thread, env.clock);
-        for group in [1, 2, 3] {
+        for group in [2, 3] {
             writer.found_group(GroupId(group), (Index(1), Term(1)));
         }
         assert_eq!(write_all(&mut writer).await, [].into());
-        writer.forget_group(GroupId(1));
         writer.remove_group(GroupId(2));
         assert_eq!(write_all(&mut writer).await, [(GroupId(2), REMOVAL)].into());
         lock(&writer.into_wal()).retire();

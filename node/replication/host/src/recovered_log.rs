@@ -1,22 +1,22 @@
 //! The log of a group as the WAL returns it at startup, and what Raft reads of it.
 
-use crate::host::log_writer::{from_wal, hard_state_from_wal};
-use crate::raft::Log;
+use crate::log_writer::{from_wal, hard_state_from_wal};
 use base::types::{CONTROL_GROUP, Index, Term};
 use raft::eraftpb::{ConfState, HardState};
+use replica::raft::Log;
 use wal::{GroupLog, SkippedEntry, Wal};
 
 /// The log of the control group. If it is long, only its last entries are in memory at first.
-pub(crate) struct ControlLog<'a> {
-    pub(crate) wal: &'a Wal,
-    pub(crate) group: GroupLog,
+pub struct ControlLog<'a> {
+    pub wal: &'a Wal,
+    pub group: GroupLog,
     /// The entries right before those in `group`.
-    pub(crate) skipped: Vec<SkippedEntry>,
+    pub skipped: Vec<SkippedEntry>,
 }
 
 impl ControlLog<'_> {
     /// Reads the entries from `from` on into memory. Blocks on the disk.
-    pub(crate) fn load_from(&mut self, from: Index) -> Result<(), String> {
+    pub fn load_from(&mut self, from: Index) -> Result<(), String> {
         let end = self.group.entries.first().map_or(0, |first| first.index.0);
         let count = end.saturating_sub(from.0).min(self.skipped.len() as u64);
         if count == 0 {
@@ -37,20 +37,20 @@ impl ControlLog<'_> {
     }
 
     /// As [`build_log`]. The entry `applied` must be in memory, unless all are.
-    pub(crate) fn build(self, applied: (Index, Term), conf: ConfState) -> Log {
+    pub fn build(self, applied: (Index, Term), conf: ConfState) -> Log {
         build_with_skipped(&self.skipped, self.group, applied, conf)
     }
 }
 
 /// Last entry of the log, or the last one that a snapshot covers.
-pub(crate) fn last_index(group: &GroupLog) -> Index {
+pub fn last_index(group: &GroupLog) -> Index {
     let mark = group.snapshot.unwrap_or_default().index;
     let last = group.entries.last();
     last.map_or(mark, |entry| entry.index).max(mark)
 }
 
 /// Term of the log's entry at `index`; none if the log does not contain it.
-pub(crate) fn term_at(group: &GroupLog, index: Index) -> Option<Term> {
+pub fn term_at(group: &GroupLog, index: Index) -> Option<Term> {
     let mark = group.snapshot.unwrap_or_default();
     if index == mark.index {
         return Some(mark.term);
@@ -63,7 +63,7 @@ pub(crate) fn term_at(group: &GroupLog, index: Index) -> Option<Term> {
 /// True if the log continues a snapshot whose last entry, `index` of `term`, is not in the log, as
 /// after a snapshot from a leader. Two snapshots of one cluster never differ in that entry, because
 /// it is committed.
-pub(crate) fn continues_snapshot(group: &GroupLog, index: Index, term: Term) -> bool {
+pub fn continues_snapshot(group: &GroupLog, index: Index, term: Term) -> bool {
     let first = group.entries.first();
     first.is_some_and(|first| first.index.0 == index.0 + 1 && first.term >= term)
 }

@@ -7,12 +7,15 @@
 //! right before `step`.
 //!
 //! `MsgPropose` and `MsgTransferLeader` are neither sent nor accepted, although raft-rs knows them:
-//! these requests are sent as [`super::Forward`] (and raft-rs 0.7.0 panics when a follower that
+//! these requests are sent as forwarded requests (and raft-rs 0.7.0 panics when a follower that
 //! knows a leader receives a `MsgTransferLeader`). Negative priorities are refused too, because a
 //! node with term zero would panic on them.
 //!
 //! The contents of a snapshot are never part of a Raft message: `Snapshot.data` is an encoded
 //! [`SnapshotFile`], with which the receiver fetches the file over a separate connection.
+
+#[cfg(test)]
+mod tests;
 
 use base::types::{GroupId, NodeId};
 use bytes::Bytes;

@@ -19,7 +19,7 @@ use store::snapshot::{Description, SnapshotInfo};
 type Records = BTreeMap<Bytes, Bytes>;
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct TextMap {
+pub struct TextMap {
     cluster_id: ClusterId,
     /// Shared with views, and copied before the next write then.
     records: Arc<Records>,
@@ -48,17 +48,17 @@ impl PartialEq for Pause {
 }
 
 /// The map at one moment.
-pub(crate) struct TextMapView(TextMap);
+pub struct TextMapView(TextMap);
 
 impl TextMapView {
-    pub(crate) fn map(&self) -> &TextMap {
+    pub fn map(&self) -> &TextMap {
         &self.0
     }
 }
 
 impl TextMap {
     /// An empty map after the entry `applied`.
-    pub(crate) fn new(cluster_id: ClusterId, applied: (Index, Term), conf: ConfState) -> Self {
+    pub fn new(cluster_id: ClusterId, applied: (Index, Term), conf: ConfState) -> Self {
         TextMap {
             cluster_id,
             applied,
@@ -68,7 +68,7 @@ impl TextMap {
     }
 
     /// The next task that only reads the map lacks a file descriptor.
-    pub(crate) fn fail_next_read(&mut self) {
+    pub fn fail_next_read(&mut self) {
         self.is_unreadable = true;
     }
 
@@ -80,19 +80,19 @@ impl TextMap {
     }
 
     /// The next `tasks` that change the map are refused because the disk is full.
-    pub(crate) fn lack_space(&mut self, tasks: u32) {
+    pub fn lack_space(&mut self, tasks: u32) {
         self.shortages = tasks;
     }
 
     /// The next installation waits twice at the barrier: to show that it has begun, and to go on.
-    pub(crate) fn pause_install(&mut self) -> Arc<Barrier> {
+    pub fn pause_install(&mut self) -> Arc<Barrier> {
         let barrier = Arc::new(Barrier::new(2));
         self.install_pause = Some(Pause(Arc::clone(&barrier)));
         barrier
     }
 
     /// This map as the state that was saved before a start.
-    pub(crate) fn saved(self) -> Self {
+    pub fn saved(self) -> Self {
         TextMap {
             is_saved: true,
             ..self
@@ -100,16 +100,16 @@ impl TextMap {
     }
 
     /// Last applied entry, and its term.
-    pub(crate) fn applied(&self) -> (Index, Term) {
+    pub fn applied(&self) -> (Index, Term) {
         self.applied
     }
 
     /// Configuration at that entry.
-    pub(crate) fn conf(&self) -> &ConfState {
+    pub fn conf(&self) -> &ConfState {
         &self.conf
     }
 
-    pub(crate) fn get(&self, key: &str) -> Option<Bytes> {
+    pub fn get(&self, key: &str) -> Option<Bytes> {
         self.records.get(key.as_bytes()).cloned()
     }
 

@@ -8,9 +8,10 @@ use base::types::{GroupId, NodeId};
 use bytes::BytesMut;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use raft::eraftpb::{Entry, Message, MessageType};
+use replica::message::RaftMessage;
+use replica::message::to_wire;
 use std::hint::black_box;
-use transport::wire::raft::to_wire;
-use transport::wire::{Kind, RaftMessage, frame};
+use transport::wire::{Kind, frame};
 
 const ENTRIES: u64 = 64;
 /// Bytes of data of each entry.

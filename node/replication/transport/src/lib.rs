@@ -49,16 +49,14 @@ pub use peer_policy::{Identity, MembershipPolicy, PeerPolicy, TlsCalls};
 pub use security::{Issuer, Security};
 pub use snapshot::{FetchError, ReadPiece, SnapshotSource};
 
-use crate::wire::{
-    Hello, Join, Joined, PeerRequest, PeerResponse, Probe, ProbeAnswer, Purpose, Reject,
-    SnapshotFile, SnapshotRequest,
-};
+use crate::wire::{Hello, Join, Joined, Probe, ProbeAnswer, Purpose, Reject, SnapshotRequest};
 use base::error::Error;
 use base::feature_level::Release;
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, GroupId, Incarnation, NODE_GROUP, NodeId};
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use replica::message::SnapshotFile;
 use rt::clock::Sleep;
 use rt::net::{BoxFuture, Listener};
 use rt::{Env, Event, Instant, TaskGroup};
@@ -76,7 +74,7 @@ pub enum Inbound {
     Raft {
         from: NodeId,
         group: GroupId,
-        /// At least one message. Each must pass [`crate::wire::raft::admit`] before `step`.
+        /// At least one message. Each must pass [`replica::message::admit`] before `step`.
         messages: Vec<Message>,
         /// True if the sender refuses writes because its disk is nearly full, as of the last
         /// message.
@@ -90,10 +88,11 @@ pub enum Inbound {
     /// outcome.
     Forward {
         from: NodeId,
-        ask: PeerRequest,
+        group: GroupId,
+        request: Bytes,
         /// The peer waits no longer than this.
         deadline: Instant,
-        reply: oneshot::Sender<Result<PeerResponse, Error>>,
+        reply: oneshot::Sender<Result<Bytes, Error>>,
     },
     /// A peer requests a snapshot file.
     Snapshot {
@@ -354,10 +353,11 @@ impl Transport {
     pub fn forward(
         &self,
         to: NodeId,
-        ask: PeerRequest,
+        group: GroupId,
+        request: Bytes,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<PeerResponse, Error>> {
-        Box::pin(rpc::forward(&self.shared, to, ask, deadline))
+    ) -> BoxFuture<'static, Result<Bytes, Error>> {
+        Box::pin(rpc::forward(&self.shared, to, group, request, deadline))
     }
 
     /// Asks the node at `address`, whichever it is, whether there is a cluster already.

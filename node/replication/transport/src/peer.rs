@@ -12,10 +12,10 @@
 
 use super::dial::{self, Connection, Pauses};
 use super::{PeerAddress, Shared};
-use crate::wire::raft::to_wire;
 use crate::wire::{Kind, Purpose, frame};
 use base::types::{GroupId, NodeId};
 use raft::eraftpb::{Message, MessageType};
+use replica::message::to_wire;
 use rt::Event;
 use rt::clock::Deadline;
 use std::collections::VecDeque;

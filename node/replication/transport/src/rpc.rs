@@ -6,9 +6,10 @@
 
 use super::dial::{self, Connection, Pauses};
 use super::{PeerAddress, Shared};
-use crate::wire::{Forward, ForwardReply, Kind, PeerRequest, PeerResponse, Purpose, frame};
+use crate::wire::{Forward, ForwardReply, Kind, Purpose, frame};
 use base::error::{Code, Error};
-use base::types::NodeId;
+use base::types::{GroupId, NodeId};
+use bytes::Bytes;
 use rt::Instant;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -18,12 +19,13 @@ use tokio::sync::{mpsc, oneshot};
 
 /// A request that waits to be sent.
 pub(super) struct PendingRequest {
-    ask: PeerRequest,
+    group: GroupId,
+    request: Bytes,
     /// The caller waits no longer than this.
     deadline: Instant,
     /// Taken by the task that sends the request, or by the caller if it gives up first.
     claim: Claim,
-    reply: oneshot::Sender<Result<PeerResponse, Error>>,
+    reply: oneshot::Sender<Result<Bytes, Error>>,
 }
 
 /// A flag that can be taken once.
@@ -37,17 +39,19 @@ impl Claim {
     }
 }
 
-/// Queues `ask` for `to` immediately. The future waits for the response until `deadline`.
+/// Queues `request` for `to` immediately. The future waits for the response until `deadline`.
 pub(super) fn forward(
     shared: &Arc<Shared>,
     to: NodeId,
-    ask: PeerRequest,
+    group: GroupId,
+    request: Bytes,
     deadline: Instant,
-) -> impl Future<Output = Result<PeerResponse, Error>> + Send + 'static + use<> {
+) -> impl Future<Output = Result<Bytes, Error>> + Send + 'static + use<> {
     let (reply, answer) = oneshot::channel();
     let claim = Claim::default();
     let call = PendingRequest {
-        ask,
+        group,
+        request,
         deadline,
         claim: claim.clone(),
         reply,
@@ -149,15 +153,12 @@ fn fail_all(
 }
 
 /// Delivers a response. The caller may have given up.
-fn send_reply(
-    to: oneshot::Sender<Result<PeerResponse, Error>>,
-    answer: Result<PeerResponse, Error>,
-) {
+fn send_reply(to: oneshot::Sender<Result<Bytes, Error>>, answer: Result<Bytes, Error>) {
     to.send(answer).ok();
 }
 
 /// Receivers of the responses to sent requests, by request number.
-type Receivers = BTreeMap<u64, oneshot::Sender<Result<PeerResponse, Error>>>;
+type Receivers = BTreeMap<u64, oneshot::Sender<Result<Bytes, Error>>>;
 
 /// Runs the requests on one connection.
 struct RpcStream<'a> {
@@ -273,7 +274,12 @@ impl<'a> RpcStream<'a> {
         }
         let left = call.deadline.since(now).as_millis();
         let left_ms = u64::try_from(left).unwrap_or(u64::MAX);
-        let forward = Forward::new(self.next, left_ms, call.ask);
+        let forward = Forward {
+            id: self.next,
+            left_ms,
+            group: call.group.0,
+            request: call.request,
+        };
         if let Err(error) = self.connection.writer.push(Kind::Forward, &forward) {
             return send_reply(
                 call.reply,

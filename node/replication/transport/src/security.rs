@@ -12,7 +12,6 @@
 use crate::wire::{Join, Reason, Reject};
 use base::error::Error as ClientError;
 use base::types::NodeId;
-use fleet::Fleet;
 use identity::{Peer, Subject};
 use rt::Stream;
 use rt::net::BoxFuture;
@@ -33,8 +32,8 @@ pub trait Issuer: Send + Sync {
 #[derive(Clone)]
 pub struct Security {
     pub tls: Tls,
-    /// The applied fleet, which has the auth mode.
-    pub fleet: watch::Receiver<Arc<Fleet>>,
+    /// Whether members need certificates; none until the applied state says so.
+    pub requires_certificates: watch::Receiver<Option<bool>>,
     pub issuer: Arc<dyn Issuer>,
 }
 
@@ -55,8 +54,8 @@ impl Security {
     /// Whether members need certificates. A node that has one, but no state yet that says so,
     /// requires them: it joins, or has just been started.
     fn is_required(&self) -> bool {
-        let access = Arc::clone(&self.fleet.borrow().access);
-        access.requires_certificates || !access.is_set && self.tls.has_certificate()
+        let is_required = *self.requires_certificates.borrow();
+        is_required.unwrap_or_else(|| self.tls.has_certificate())
     }
 
     /// Whether this node can verify `to`.
@@ -116,9 +115,9 @@ impl Security {
     /// Resolves when this connection is not accepted any more: it has no TLS, and auth becomes
     /// `required`.
     pub(super) async fn until_refused(&self, caller: &Caller) {
-        let mut fleet = self.fleet.clone();
-        let is_required = |fleet: &Arc<Fleet>| fleet.access.requires_certificates;
-        let is_over = caller.peer.is_none() && fleet.wait_for(is_required).await.is_ok();
+        let mut setting = self.requires_certificates.clone();
+        let required = setting.wait_for(|is_required| *is_required == Some(true));
+        let is_over = caller.peer.is_none() && required.await.is_ok();
         if !is_over {
             std::future::pending::<()>().await;
         }

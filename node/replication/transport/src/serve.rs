@@ -8,9 +8,9 @@ use super::accept::Error;
 use super::dial::Connection;
 use super::{Inbound, Shared};
 use crate::wire::request::{LEFT_MS_MAX, error_to_json};
-use crate::wire::{Forward, ForwardReply, Join, JoinAnswer, Joined, Kind, PeerResponse};
+use crate::wire::{Forward, ForwardReply, Join, JoinAnswer, Joined, Kind};
 use base::error::{Code, Error as ClientError};
-use base::types::NodeId;
+use base::types::{GroupId, NodeId};
 use futures::stream::{FuturesUnordered, StreamExt};
 use rt::{Clock, Instant};
 use std::future::Future;
@@ -173,20 +173,14 @@ async fn request(
     let left = Duration::from_millis(forward.left_ms.min(LEFT_MS_MAX));
     let clock = shared.env.clock.clone();
     let deadline = clock.now().plus(left);
-    let (reply, answer) = oneshot::channel::<Result<PeerResponse, ClientError>>();
-    match forward.open() {
-        Ok(ask) => {
-            let request = Inbound::Forward {
-                from,
-                ask,
-                deadline,
-                reply,
-            };
-            deliver(shared, request).await?;
-        }
-        Err(error) => reply
-            .send(Err(error))
-            .expect("this function holds the receiver"),
-    }
+    let (reply, answer) = oneshot::channel();
+    let request = Inbound::Forward {
+        from,
+        group: GroupId(forward.group),
+        request: forward.request,
+        deadline,
+        reply,
+    };
+    deliver(shared, request).await?;
     Ok(async move { ForwardReply::new(id, wait(&clock, answer, deadline).await) })
 }

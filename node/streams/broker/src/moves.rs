@@ -9,8 +9,8 @@ use base::error::Error;
 use base::types::{GroupId, Index, NodeId, Term};
 use fleet::Command;
 use fleet::streams::{Partition, Streams};
+use host::groups::GroupStatus;
 use raft::eraftpb::{ConfChange, ConfChangeType};
-use replica::groups::GroupStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -271,7 +271,7 @@ fn next_step(
 mod tests {
     use super::*;
     use base::types::Role;
-    use replica::groups::GroupPeer;
+    use host::groups::GroupPeer;
 
     const ME: NodeId = NodeId(1);
 

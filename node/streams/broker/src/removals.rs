@@ -3,7 +3,7 @@
 
 use base::error::Error;
 use base::types::GroupId;
-use replica::groups::Removal;
+use host::groups::Removal;
 use rt::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;

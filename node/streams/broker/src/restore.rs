@@ -11,10 +11,11 @@ use crate::files;
 use crate::machine::{self, Failure, Saved};
 use base::knobs::Knobs;
 use base::types::{GroupId, NodeId};
-use fleet::streams::{OFFSETS, Partition};
+use fleet::streams::{OFFSETS, Partition, Streams};
+use host::datadir::Dirs;
+use host::groups::restore::{RESTORED_POSITION, SurvivingReplica};
 use kafka::Broker;
 use raft::eraftpb::ConfState;
-use replica::restore::{Created, GROUP_POSITION, SurvivingReplica, Unfinished};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -62,9 +63,31 @@ pub struct PartitionLoss {
     pub contents: Contents,
 }
 
+/// The cluster that is being created.
+#[derive(Clone)]
+pub struct Target {
+    /// The data directory of its first manager.
+    pub dirs: Dirs,
+    /// Its topics, and as they were in the old cluster.
+    pub streams: Streams,
+    pub former_streams: Streams,
+    /// The time of the restore, milliseconds since the Unix epoch.
+    pub time_ms: u64,
+}
+
+impl Target {
+    /// Creates the directory for the files of `group`.
+    fn group_dir(&self, group: GroupId) -> Result<PathBuf, String> {
+        let dir = self.dirs.of_group(group);
+        host::datadir::create_dir_durably(&dir)
+            .map_err(|error| format!("creating {}: {error}", dir.display()))?;
+        Ok(dir)
+    }
+}
+
 /// Takes the partitions one after the other, the one of the committed offsets first.
 pub struct Restorer {
-    new: Unfinished,
+    new: Target,
     options: stream_log::Options,
     now_ms: i64,
     /// The records of the current partition.
@@ -75,9 +98,9 @@ pub struct Restorer {
 }
 
 impl Restorer {
-    pub fn new(new: Unfinished, knobs: &Knobs) -> Restorer {
+    pub fn new(new: Target, knobs: &Knobs) -> Restorer {
         Restorer {
-            now_ms: i64::try_from(new.created.from.time_ms).unwrap_or(i64::MAX),
+            now_ms: i64::try_from(new.time_ms).unwrap_or(i64::MAX),
             new,
             options: stream_log::Options {
                 segment_bytes: knobs.stream_segment_bytes,
@@ -157,19 +180,8 @@ impl Restorer {
         Ok(unusable)
     }
 
-    /// The cluster that is being created.
-    pub fn unfinished(&self) -> &Unfinished {
-        &self.new
-    }
-
-    /// Creates no cluster, and removes what was written.
-    pub fn cancel(self) -> Result<(), String> {
-        drop(self.log);
-        self.new.cancel()
-    }
-
-    /// Creates the remaining partitions without records, and makes the data directory usable.
-    pub fn finish(mut self) -> Result<(Created, Vec<RestoredPartition>), String> {
+    /// Creates the remaining partitions without records. Then each has a durable state.
+    pub fn finish(mut self) -> Result<Vec<RestoredPartition>, String> {
         let offsets = self.new.streams.offsets().map(|(group, _)| group);
         for group in self.groups() {
             if !self.done.contains_key(&group) && Some(group) != offsets {
@@ -189,7 +201,7 @@ impl Restorer {
             let saved = self.save(group, checkpoint, contents);
             saved.map_err(|failure| self.describe(group, &failure))?;
         }
-        Ok((self.new.finish()?, self.done.into_values().collect()))
+        Ok(self.done.into_values().collect())
     }
 
     fn rank<'a>(
@@ -285,8 +297,8 @@ impl Restorer {
         };
         let voters: Vec<u64> = new.founders.iter().map(|node| node.0).collect();
         let saved = Saved {
-            index: GROUP_POSITION.0.0,
-            term: GROUP_POSITION.1.0,
+            index: RESTORED_POSITION.0.0,
+            term: RESTORED_POSITION.1.0,
             conf: ConfState::from((voters, Vec::new())),
             partition,
             offsets: checkpoint.offsets,

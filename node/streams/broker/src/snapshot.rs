@@ -228,7 +228,7 @@ pub(crate) mod tests {
             unsaved_bytes_max: Arc::new(usize::MAX.into()),
             install_reserve: Arc::default(),
         };
-        let founded = (replica::BOOTSTRAP_POSITION, ConfState::default());
+        let founded = (host::BOOTSTRAP_POSITION, ConfState::default());
         let local = Arc::new(LocalPartition::default());
         let shared = Arc::clone(&local);
         let mut machine = Machine::new(ClusterId(7), dir, sizes, founded, shared, Arc::default());

@@ -6,7 +6,7 @@ use crate::{files, machine};
 use base::knobs::Knobs;
 use base::types::GroupId;
 use fleet::streams::{Partition, Streams};
-use replica::Groups;
+use host::Groups;
 use rt::IoThread;
 use std::collections::BTreeSet;
 use std::sync::Arc;

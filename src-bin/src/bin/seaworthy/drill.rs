@@ -12,7 +12,7 @@ use cli::args::Output;
 use cli::backups::loss::Loss;
 use cli::{Error, Exit, table};
 use handle::Handle;
-use replica::restore::Created;
+use restore::Created;
 use serde_json::json;
 use state::command::{Command, Get, Op, Put};
 use std::time::Duration;

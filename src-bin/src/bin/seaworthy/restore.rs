@@ -16,7 +16,7 @@ use cli::backups::loss::Loss;
 use cli::cluster::args::Recover;
 use cli::{Error, Exit, table};
 use fleet::access::AuthMode;
-use replica::restore::{
+use restore::{
     ArchivedLog, Created, NewCluster, RECOVERY_FILE, RecoverySource, Replayed, RestoreEnd,
     Unfinished, begin_from_snapshot, compare,
 };

@@ -5,7 +5,7 @@ use backup::topics::StoredTopics;
 use broker::restore::{Contents, PartitionLoss, RestoredPartition, Restorer};
 use cli::Error;
 use fleet::streams::OFFSETS;
-use replica::restore::Created;
+use restore::Created;
 use rt::IoThread;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,16 +1,17 @@
 //! The state machine of the control group: keys, leases, members and the fleet, in the store.
 
-use crate::level;
-use crate::state_machine::{Applied, AppliedEntry, Committed, SnapshotTarget, StateMachine};
 use base::knobs::Knobs;
+use base::member::Member;
 use base::types::{Index, LeaseId, NodeId, Revision, Term};
 use base::view::View;
 use bytes::Bytes;
 use fleet::Fleet;
+use host::datadir::level;
 use prost::Message;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry};
+use replica::state_machine::{Applied, AppliedEntry, Committed, SnapshotTarget, StateMachine};
 use rt::{IoThread, IoThreads};
-use state::command::{Command, Done, Member, Op, Outcome};
+use state::command::{Command, Done, Op, Outcome};
 use state::{Batch, ConfEntry};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use store::snapshot::SnapshotInfo;
 use store::{SpaceKeeper, Store, StoreView};
 
 /// Memory of one batch, bytes. A batch ends when its entries use more.
-pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;
+pub const BATCH_BYTES_MAX: usize = 16 << 20;
 
 /// What a batch changed, besides the outcomes of its commands.
 #[derive(Default)]
@@ -467,7 +468,7 @@ fn shortage(error: &dyn std::error::Error) -> Applied<ControlState> {
 
 /// The change of `entry`, with the configuration after it and the record of the member that it adds
 /// or removes.
-pub(crate) fn conf_entry(entry: &Entry, conf: ConfState) -> Result<ConfEntry, store::Error> {
+pub fn conf_entry(entry: &Entry, conf: ConfState) -> Result<ConfEntry, store::Error> {
     let change = <ConfChange as Message>::decode(entry.data.clone());
     let change = change.map_err(|error| store::Error::Failed {
         what: "apply an entry to",

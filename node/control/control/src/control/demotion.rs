@@ -5,14 +5,14 @@
 
 use super::Control;
 use super::members::conf_change;
-use super::responder::failure_error;
-use crate::host::Host;
-use crate::raft::core::Progress;
-use crate::replica::{Failure, Input};
 use base::error::{Code, Error};
+use base::member::Member;
 use base::types::{Index, NodeId};
+use host::Host;
+use host::failure_error;
 use raft::eraftpb::{ConfChange, ConfChangeType};
-use state::command::Member;
+use replica::raft::core::Progress;
+use replica::{Failure, Input};
 use std::collections::BTreeMap;
 
 impl Control {

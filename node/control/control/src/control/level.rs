@@ -6,10 +6,11 @@
 //! the meantime. While such an entry is not applied yet, no member is admitted.
 
 use super::{Changes, Control};
-use crate::host::Host;
 use base::error::{Code, Error};
+use base::member::Member;
 use base::types::{Index, NodeId};
-use state::command::{Command, Member, Op, RaiseLevel};
+use host::Host;
+use state::command::{Command, Op, RaiseLevel};
 use state::level::{behind_message, workers_behind};
 use transport::wire::Join;
 
@@ -79,7 +80,7 @@ impl Control {
             Some(format!("manager {} ({text})", one.name))
         };
         let mut behind: Vec<String> = self.members.all.iter().filter_map(missing).collect();
-        behind.extend(workers_behind(&host.shared.fleet.fleet(), level));
+        behind.extend(workers_behind(&self.shared.fleet.fleet(), level));
         if !behind.is_empty() {
             return Err(Error::new(Code::Conflict, behind_message(level, &behind))
                 .hint("install the new version there, or remove these nodes from the cluster"));

@@ -6,12 +6,12 @@ use super::reads::{
     HistoryRead, Read, ReadResponse, current_view, execute_history_query, execute_read,
 };
 use super::{Control, respond_error};
-use crate::host::Host;
-use crate::host::event_loop::TaskResult;
-use crate::host::group::GroupResult;
 use base::error::{Code, Error};
 use base::types::{GroupId, LeaseId};
 use handle::LeaseStatus;
+use host::Host;
+use host::TaskResult;
+use host::group::GroupResult;
 use rt::Reply;
 use rt::{Instant, IoThread, IoThreads};
 use state::ReadError;
@@ -200,7 +200,7 @@ impl Control {
         reply: Reply<T>,
         read: impl FnOnce(&StoreView) -> Result<T, ReadError> + Send + 'static,
     ) {
-        if let Some(error) = host.removed_error() {
+        if let Some(error) = self.shared.removed_error() {
             return respond_error(reply, error);
         }
         let Ok(place) = Arc::clone(&self.reads.threads.permits).try_acquire_owned() else {
@@ -301,8 +301,8 @@ fn too_many() -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster_tests::wait_for_status;
-    use crate::stuck::stuck;
+    use crate::tests::cluster::wait_for_status;
+    use crate::tests::stuck::stuck;
     use base::config::Config;
     use base::knobs::Knobs;
     use base::types::Consistency;

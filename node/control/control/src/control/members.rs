@@ -3,7 +3,7 @@
 //!
 //! Membership changes are made one at a time, each as an entry. The next one is proposed, and the
 //! change is reported as done, when a majority of the voters has durably recorded that it is
-//! committed ([`Core::is_change_confirmed`](crate::raft::Core::is_change_confirmed)). A change that
+//! committed ([`Core::is_change_confirmed`](replica::raft::Core::is_change_confirmed)). A change that
 //! would break the quorum is refused with the reason. Ids are never reused: a node that returns
 //! with another incarnation joins as a learner with a new id; once it has caught up, its old id is
 //! removed and the new one becomes a voter, without an operator. On another machine it needs a
@@ -19,19 +19,22 @@ mod older_cluster;
 mod promotion_tests;
 
 use super::Control;
-use super::responder::{Responder, failure_error, respond_with_error};
-use crate::host::Host;
-use crate::raft::core::Progress;
-use crate::replica::{Failure, Input};
+use super::responder::{Responder, respond_with_error};
+use crate::Shared;
 use base::error::{Code, Error};
+use base::member::Member;
 use base::types::{Incarnation, NodeId, Role};
 use fleet::access::AuthMode;
 use fleet::token_hash;
+use host::Host;
+use host::failure_error;
 use prost::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeType};
+use replica::raft::core::Progress;
+use replica::{Failure, Input};
 use rt::Instant;
 use state::MemberChange;
-use state::command::{FleetCommand, Member, Op};
+use state::command::{FleetCommand, Op};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,7 +111,7 @@ impl Control {
         let incarnations = members
             .iter()
             .map(|one| (NodeId(one.id), Incarnation(one.incarnation)));
-        host.shared
+        self.shared
             .peer_policy
             .set_members(incarnations.collect(), NodeId(self.members.next_id));
         let own = host.shared.config.as_member();
@@ -379,7 +382,7 @@ impl Control {
                 let error = Error::new(Code::Conflict, message).hint("use that name");
                 return drop(reply.send(Err(error)));
             }
-            let created = host.shared.status.borrow().created.clone();
+            let created = self.shared.status.borrow().created.clone();
             let created = created.unwrap_or_default();
             let joined = Joined {
                 cluster_id: host.identity.cluster_id.0,
@@ -389,7 +392,7 @@ impl Control {
                 created_by: created.by,
                 certificate: String::new(),
                 // Until the new member has applied the log, it follows this.
-                requires_auth: requires_auth(host),
+                requires_auth: requires_auth(&self.shared),
             };
             return drop(reply.send(Ok(joined)));
         }
@@ -406,7 +409,7 @@ impl Control {
     pub(super) fn run_membership_tasks(&mut self, host: &mut Host, now: Instant) {
         if self.raft().role() != Role::Leader || self.stopping.is_some() {
             self.members.waiting.clear();
-            return self.forget_older_cluster(host);
+            return self.forget_older_cluster();
         }
         self.advance_joins(host);
         self.promote_learners(host, now);
@@ -464,9 +467,9 @@ impl Control {
         self.check_joiner(join)?;
         check_lengths(&join.name, &join.peer, &join.http)?;
         let deadline = host.now().plus(OWN_CHANGE_TIMEOUT);
-        if host.shared.fleet.fleet().access.requires_certificates {
+        if self.shared.fleet.fleet().access.requires_certificates {
             // Also for an expected member, and for one that lost its disk: it gets a certificate.
-            check_token(host, join)?;
+            check_token(&self.shared, join)?;
         }
         let expected = self
             .members
@@ -503,9 +506,9 @@ impl Control {
                 .hint("two nodes are configured with the same name"));
         }
         let token = if named().any(|one| one.peer == join.peer) {
-            if host.shared.fleet.fleet().access.mode != AuthMode::Off {
+            if self.shared.fleet.fleet().access.mode != AuthMode::Off {
                 // A name and an address are no secrets, and a member can create any key.
-                check_token(host, join)?;
+                check_token(&self.shared, join)?;
             }
             // A node that lost its disk before it became a voter still becomes one.
             let earlier = named().map(|one| one.token).find(|token| *token != 0);
@@ -562,12 +565,12 @@ impl Control {
     /// Returns the token of `join` once the log has recorded its use; proposes that if necessary.
     fn admission(&mut self, host: &mut Host, join: &Join) -> Result<Option<u64>, Error> {
         let (hash, incarnation) = (token_hash(&join.token), Incarnation(join.incarnation));
-        let fleet = host.shared.fleet.fleet();
+        let fleet = self.shared.fleet.fleet();
         if let Some(token) = fleet.admission(&hash, &join.name, incarnation) {
             return Ok(Some(token));
         }
         // The entry decides, but what is refused here would be refused there, too.
-        check_token(host, join)?;
+        check_token(&self.shared, join)?;
         let admission = fleet::Command::ManagerJoin {
             name: join.name.clone(),
             incarnation,
@@ -635,9 +638,9 @@ impl Control {
 
 /// Whether the cluster requires authentication. Until that is in its state, the configuration with
 /// which it was created decides.
-fn requires_auth(host: &Host) -> bool {
-    let access = Arc::clone(&host.shared.fleet.fleet().access);
-    let created = host.shared.status.borrow().created.clone();
+fn requires_auth(shared: &Shared) -> bool {
+    let access = Arc::clone(&shared.fleet.fleet().access);
+    let created = shared.status.borrow().created.clone();
     match access.is_set {
         true => access.mode == AuthMode::Required,
         false => created.is_some_and(|created| created.requires_auth),
@@ -659,9 +662,9 @@ fn check_lengths(name: &str, peer: &str, http: &str) -> Result<(), Error> {
 }
 
 /// Checks that a node has a valid manager token, as far as this leader knows.
-fn check_token(host: &Host, join: &Join) -> Result<(), Error> {
-    let fleet = host.shared.fleet.fleet();
-    let now_ms = host.shared.env.clock.wall_ms().max(fleet.newest_ms());
+fn check_token(shared: &Shared, join: &Join) -> Result<(), Error> {
+    let fleet = shared.fleet.fleet();
+    let now_ms = shared.host.env.clock.wall_ms().max(fleet.newest_ms());
     let (hash, incarnation) = (token_hash(&join.token), Incarnation(join.incarnation));
     let checked = fleet.may_join(&join.name, incarnation, &hash, now_ms);
     checked

@@ -5,7 +5,7 @@
 //! `responder`; `reads` and `long_reads`; `members` with `demotion` and `removal`; `leases` and
 //! `periodic`; `status`; `repair`.
 
-pub(crate) mod control_state;
+pub mod control_state;
 mod demotion;
 mod leases;
 mod level;
@@ -20,31 +20,33 @@ mod responder;
 mod status;
 
 pub(crate) use reads::{Reads, ReadsDone};
-pub(crate) use requests::PendingRequest;
-pub(crate) use responder::failure_error;
 
-use crate::host::Host;
-use crate::host::applier::{ApplyTask, lock};
-use crate::host::group::Group;
-use crate::host::group_set::GroupSet;
-use crate::raft::Core;
-use crate::replica::{Answer, DiskReport, Effect, Input, Notice};
+use crate::Shared;
 use base::error::{Error, Leader};
+use base::member::Member;
 use base::types::{CONTROL_GROUP, NodeId, Revision, Role, Term};
 use control_state::{Changes, ControlState, Question};
 use handle::Condition;
+use host::Host;
+use host::applier::{ApplyTask, lock};
+use host::failure_error;
+use host::group::Group;
+use host::groups::set::GroupSet;
 use leases::Leases;
 use level::FeatureLevel;
 use members::Members;
 use prost::Message as _;
 use removal::Refusals;
-use requests::Requests;
+use replica::raft::Core;
+use replica::{Answer, DiskReport, Effect, Input, Notice};
+use requests::{PendingRequest, Requests};
 use responder::{refusal, respond_with_error, respond_with_outcome};
 use rt::Reply;
 use rt::{Event, Instant};
-use state::command::{Command, Member, Op, WRITER};
+use state::command::{Command, Op, WRITER};
 use status::StatusPublisher;
 use store::Store;
+use tokio::sync::mpsc;
 
 /// A graceful shutdown in progress.
 struct Stopping {
@@ -53,8 +55,22 @@ struct Stopping {
     deadline: Instant,
 }
 
+/// Results of tasks that may wait for the event loop.
+const RESULTS_LEN_MAX: usize = 64;
+
+/// Result of a task that the control group has started.
+pub(crate) enum ControlResult {
+    /// A forwarded request that was certainly not executed: retry it.
+    Retry(PendingRequest),
+    /// An older cluster counts this node as a member: what that means, and what to do.
+    OlderCluster(String),
+}
+
 /// The control group, and everything that only this group has.
 pub(crate) struct Control {
+    pub(crate) shared: Shared,
+    result_sender: mpsc::Sender<ControlResult>,
+    pub(crate) results: mpsc::Receiver<ControlResult>,
     pub(crate) group: Group<ControlState>,
     requests: Requests,
     pub(crate) reads: Reads,
@@ -79,13 +95,18 @@ pub(crate) struct Control {
 impl Control {
     /// `members` and `next_member_id` as far as known.
     pub(crate) fn new(
+        shared: Shared,
         group: Group<ControlState>,
         host: &mut Host,
         founders: Vec<Member>,
         members: Vec<Member>,
         next_member_id: u64,
     ) -> Self {
+        let (result_sender, results) = mpsc::channel(RESULTS_LEN_MAX);
         let mut control = Control {
+            shared,
+            result_sender,
+            results,
             group,
             requests: Requests::new(),
             reads: Reads::new(&host.shared.env.io_threads),
@@ -101,7 +122,7 @@ impl Control {
             is_loading: true,
             stopping: None,
         };
-        host.shared.set_condition(Condition::Starting {
+        control.shared.set_condition(Condition::Starting {
             waiting_for: "its log to be applied".to_owned(),
         });
         control.set_members(host, members);
@@ -177,19 +198,21 @@ impl Control {
     pub(crate) fn finish_loading(&mut self, host: &Host) {
         if self.is_loading && self.group.replica.has_applied_known_commit() {
             self.is_loading = false;
-            host.shared.fleet.set_loaded();
+            self.shared.fleet.set_loaded();
             if self.stopping.is_none() {
                 // Other threads read the rest of the status as soon as they see the condition.
                 self.publish_status(host);
-                host.shared.set_condition(Condition::Running);
+                self.shared.set_condition(Condition::Running);
                 self.check_membership(host, host.now());
             }
         }
     }
 
-    /// Adds a forwarded request that was certainly not executed: it is retried.
-    pub(crate) fn retry(&mut self, request: PendingRequest) {
-        self.requests.retry(request);
+    pub(crate) fn on_result(&mut self, result: ControlResult) {
+        match result {
+            ControlResult::Retry(request) => self.requests.retry(request),
+            ControlResult::OlderCluster(reason) => self.on_older_cluster(reason),
+        }
     }
 
     /// Asks the state machine; the answer follows the entries that are queued now.
@@ -284,7 +307,7 @@ impl Control {
         let wall_ms = host.shared.env.clock.wall_ms();
         command.time_ms = wall_ms;
         if let Some(Op::Fleet(_) | Op::Site(_)) = command.op {
-            let least_ms = wall_ms.max(host.shared.fleet.fleet().newest_ms());
+            let least_ms = wall_ms.max(self.shared.fleet.fleet().newest_ms());
             command.time_ms = next_timestamp(&mut self.timestamp_base, host.now(), least_ms);
         }
         command
@@ -298,7 +321,7 @@ impl Control {
         host.record(Event::Stopping {
             reason: reason.clone(),
         });
-        host.shared.set_condition(Condition::Stopping);
+        self.shared.set_condition(Condition::Stopping);
         let deadline = host.now().plus(host.shared.knobs.stop_timeout);
         if let Some(target) = self.group.replica.best_transfer_target(host.now()) {
             self.step(host, Input::Transfer(target));

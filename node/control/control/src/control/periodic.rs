@@ -3,10 +3,10 @@
 
 use super::Control;
 use super::control_state::Question;
-use crate::host::Host;
-use crate::host::stall::{Pace, STALLED};
-use crate::replica::Input;
 use base::types::{CONTROL_GROUP, Role};
+use host::Host;
+use host::limits::stall::{Pace, STALLED};
+use replica::Input;
 use rt::Instant;
 use state::command::{Compact, LeaseExpire, Op};
 
@@ -298,7 +298,7 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
     #[tokio::test]
     async fn a_contested_leader_expires_no_leases() {
-        let mut node = crate::host::event_loop::tests::ManualNode::start().await;
+        let mut node = crate::event_loop::tests::ManualNode::start().await;
         let due = [crate::control::control_state::LeaseChange {
             id: base::types::LeaseId(1),
             alive: Some((Duration::ZERO, 0)),
@@ -309,9 +309,9 @@ mod tests {
             control.leases.update(&due, false, now);
             control.expire_leases(host, now);
             node.settle().await;
-            let (control, host) = node.parts();
+            let (control, _) = node.parts();
             assert_eq!(control.raft().commit() > before, expires);
-            control.on_older_cluster(host, "n2 calls".to_owned());
+            control.on_older_cluster("n2 calls".to_owned());
         }
     }
 }

@@ -3,15 +3,15 @@
 use super::control_state::ControlState;
 use super::long_reads::{DamageReporter, ReadThreads};
 use super::{Control, respond_error};
-use crate::host::Host;
-use crate::host::applier::lock;
-use crate::host::stall::Pace;
-use crate::replica::{Input, RequestId};
 use base::error::{Code, Error, Leader};
 use base::types::Consistency;
 use base::types::Role;
 use handle::ReadFreshness;
 use handle::memory::cover;
+use host::Host;
+use host::applier::lock;
+use host::limits::stall::Pace;
+use replica::{Input, RequestId};
 use rt::Reply;
 use rt::budget::Reservation;
 use rt::net::BoxFuture;
@@ -147,7 +147,7 @@ impl Control {
         memory: Option<Reservation>,
         deadline: Instant,
     ) {
-        if let Some(error) = host.removed_error() {
+        if let Some(error) = self.shared.removed_error() {
             return respond_error(reply, error);
         }
         let request = self.requests.next_id();
@@ -201,7 +201,7 @@ impl Control {
 
     /// Returns an error if this node cannot know whether there are newer revisions.
     fn stale_history_error(&self, host: &Host) -> Option<Error> {
-        if let Some(error) = host.removed_error() {
+        if let Some(error) = self.shared.removed_error() {
             return Some(error);
         }
         // A silent peer is given up after this time; the others may then need an election.

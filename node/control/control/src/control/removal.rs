@@ -10,9 +10,9 @@
 //! (`docs/internals/architecture.md`, "A change of membership").
 
 use super::Control;
-use crate::host::Host;
 use base::types::{NodeId, Role};
 use handle::Condition;
+use host::Host;
 use rt::Instant;
 use std::time::Duration;
 use transport::wire::{Reason, Reject};
@@ -54,13 +54,13 @@ impl Control {
         let is_refused =
             self.raft().role() != Role::Leader && self.refusals.count(leader_contact, now, timeout);
         let is_removed = is_refused || self.is_unlisted(host);
-        let condition = host.shared.status.borrow().condition.clone();
+        let condition = self.shared.status.borrow().condition.clone();
         match condition {
             Condition::Running if is_removed => {
-                host.shared.set_condition(Condition::Removed);
+                self.shared.set_condition(Condition::Removed);
                 self.fail_waiting(host);
             }
-            Condition::Removed if !is_removed => host.shared.set_condition(Condition::Running),
+            Condition::Removed if !is_removed => self.shared.set_condition(Condition::Running),
             _ => {}
         }
     }
@@ -73,7 +73,7 @@ impl Control {
     /// Fails the requests that wait for entries or confirmations, which this node no longer gets.
     /// Forwarded requests still get the leader's response.
     fn fail_waiting(&mut self, host: &Host) {
-        if let Some(error) = host.removed_error() {
+        if let Some(error) = self.shared.removed_error() {
             self.fail_all(host, &error);
         }
     }

@@ -3,12 +3,12 @@
 use super::reads::current_view;
 use super::responder::Responder;
 use super::{Control, respond_error};
-use crate::host::Host;
-use crate::replica::Input;
 use base::error::{Code, Error};
 use base::types::{NodeId, Role};
 use base::view::View;
 use handle::repair::{RepairRequest, StateHashes};
+use host::Host;
+use replica::Input;
 use rt::Reply;
 use state::ReadError;
 use std::sync::Arc;
@@ -103,8 +103,9 @@ fn check_records(view: &dyn View) -> Result<(), base::view::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base::member::Member;
     use base::types::{ClusterId, Index, Term};
-    use state::command::{Limits, Member};
+    use state::command::Limits;
 
     /// N-F11.
     #[test]

@@ -5,18 +5,20 @@ mod retry_tests;
 
 use super::level::FeatureLevel;
 use super::responder::{Responder, respond_with_error};
-use super::{Control, respond_error};
-use crate::host::Host;
-use crate::host::event_loop::TaskResult;
-use crate::host::group::GroupResult;
-use crate::replica::{Input, RequestId};
+use super::{Control, ControlResult, respond_error};
+use crate::forwarded::{PeerRequest, PeerResponse};
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, Index, NodeId, Role};
+use bytes::Bytes;
 use fleet::worker_protocol::Call;
 use handle::{LogEntries, QueuedCall, Request};
+use host::Host;
+use host::group::GroupResult;
 use prost::Message as _;
+use replica::{Input, RequestId};
 use rt::Instant;
 use rt::Reply;
+use state::MemberChange;
 use state::command::{Command, Op, WRITER};
 use state::is_readable;
 use std::collections::BTreeMap;
@@ -24,7 +26,7 @@ use std::time::Duration;
 use store::snapshot::SnapshotInfo;
 use tokio::sync::watch;
 use transport::Inbound;
-use transport::wire::{PeerRequest, PeerResponse, ProbeAnswer};
+use transport::wire::ProbeAnswer;
 
 /// Ticks that a former leader has to answer forwarded requests after its successor is known; 50 ms
 /// in the profile `lan`.
@@ -37,6 +39,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(30);
 /// interval of the periodic tasks: a requester that gives up first cannot know that the command was
 /// not executed.
 const RESPONSE_TIME: Duration = Duration::from_millis(200);
+
+/// Bytes of entries that an archive gets at a time.
+const ARCHIVE_BYTES: u64 = 4 << 20;
 
 /// A request that waits for a leader.
 pub(crate) struct PendingRequest {
@@ -184,11 +189,11 @@ impl Control {
             Inbound::Unreachable { peer } => self.step(host, Input::Unreachable(peer)),
             Inbound::Rejected { by, reject } => self.on_rejected(host, by, &reject),
             Inbound::Forward {
-                ask,
+                request,
                 deadline,
                 reply,
                 ..
-            } => self.on_forward(host, ask, deadline, reply),
+            } => self.on_forward(host, request, deadline, reply),
             Inbound::Snapshot {
                 from,
                 request,
@@ -229,7 +234,27 @@ impl Control {
             let error = Error::new(Code::Compacted, message);
             return respond_error(reply, error.hint("a backup has them"));
         }
-        host.read_log((from, applied), reply);
+        let files_thread = host.files_thread.clone();
+        let read =
+            (host.writer).read_entries(CONTROL_GROUP, (from, applied), ARCHIVE_BYTES, files_thread);
+        host.shared.tasks.spawn(async move {
+            let answer = match read.await {
+                Ok(entries) => {
+                    let mut encoded = Vec::new();
+                    for entry in entries {
+                        let written = entry.encode_length_delimited(&mut encoded);
+                        written.expect("a vector grows as needed");
+                    }
+                    Ok(LogEntries { encoded, applied })
+                }
+                Err(reason) => {
+                    let message = format!("the log cannot be read: {reason}");
+                    Err(Error::new(Code::Internal, message))
+                }
+            };
+            // The requester may have given up.
+            drop(reply.send(answer));
+        });
     }
 
     /// Handles an operator's request for a snapshot.
@@ -279,15 +304,24 @@ impl Control {
     fn on_forward(
         &mut self,
         host: &mut Host,
-        ask: PeerRequest,
+        request: Bytes,
         deadline: Instant,
-        reply: tokio::sync::oneshot::Sender<Result<PeerResponse, Error>>,
+        reply: Reply<Bytes>,
     ) {
         let responder = Responder::Remote(reply);
-        if let PeerRequest::Dispatch(call) = ask {
-            return self.call_manager(host, *call, responder);
+        let ask = match PeerRequest::decode(request) {
+            Ok(PeerRequest::Dispatch(call)) => return self.call_manager(*call, responder),
+            Ok(ask) => ask,
+            Err(error) => return respond_with_error(responder, error),
+        };
+        // A transfer needs no entry, and is the remedy for a leader that is behind.
+        let is_transfer = matches!(ask, PeerRequest::Change(MemberChange::Transfer { .. }));
+        if !is_transfer && !self.group.backlog().accepts_commands(&host.shared.knobs) {
+            let error = Error::new(Code::Overloaded, "the leader is behind in applying entries")
+                .hint("the command was not executed; retry in a moment");
+            return respond_with_error(responder, error);
         }
-        // Earlier versions forward whatever fits into a frame.
+        // The sender may allow larger frames than this node.
         if let PeerRequest::Propose(command) = &ask
             && let Err(error) = host.check_command_size(command.encoded_len())
         {
@@ -316,7 +350,7 @@ impl Control {
                 .hint("use another node of the cluster");
             return respond_with_error(responder, error);
         }
-        if let Some(error) = host.removed_error() {
+        if let Some(error) = self.shared.removed_error() {
             return respond_with_error(responder, error);
         }
         let leader = self.raft().leader();
@@ -350,11 +384,7 @@ impl Control {
             PeerRequest::Change(change) => {
                 self.propose_member_change(host, change, responder, deadline)
             }
-            PeerRequest::Dispatch(call) => self.call_manager(host, *call, responder),
-            PeerRequest::Group(_) => {
-                let error = Error::new(Code::InvalidArgument, "this is the control group");
-                respond_with_error(responder, error);
-            }
+            PeerRequest::Dispatch(call) => self.call_manager(*call, responder),
         }
     }
 
@@ -374,21 +404,21 @@ impl Control {
                 self.handle_as_leader(host, ask, responder, deadline)
             }
             Some(to) => {
-                let answer = host.shared.transport.forward(to, ask, deadline);
+                let answer = send_to_peer(host, to, ask, deadline);
                 (host.shared.tasks).spawn(async move { responder.respond(answer.await) });
             }
         }
     }
 
     /// Passes a worker's call to this node's manager.
-    fn call_manager(&mut self, host: &mut Host, call: Call, responder: Responder) {
+    fn call_manager(&self, call: Call, responder: Responder) {
         let answer =
             move |reply: Result<_, Error>| responder.respond(reply.map(PeerResponse::Dispatch));
         let asked = QueuedCall {
             call,
             answer: Box::new(answer),
         };
-        if let Err(full) = host.shared.manager.try_send(asked) {
+        if let Err(full) = self.shared.manager.try_send(asked) {
             let error = Error::new(
                 Code::Overloaded,
                 "too many calls of workers are waiting for this manager",
@@ -462,8 +492,8 @@ impl Control {
         if let Err(error) = prepare_forward(&self.level, &mut ask) {
             return respond_with_error(responder, error);
         }
-        let answer = host.shared.transport.forward(leader, ask.clone(), deadline);
-        let (results, clock) = (host.results.clone(), host.shared.env.clock.clone());
+        let answer = send_to_peer(host, leader, ask.clone(), deadline);
+        let (results, clock) = (self.result_sender.clone(), host.shared.env.clock.clone());
         let successor = successor(self.requests.leader.subscribe(), leader);
         let timing = host.shared.config.profile.timing();
         let grace = timing.tick * SUCCESSOR_TICKS;
@@ -491,7 +521,7 @@ impl Control {
                     };
                     // If the replica has ended, `responder` is dropped, which informs the
                     // requester.
-                    drop(results.send(TaskResult::Retry(parked)).await);
+                    drop(results.send(ControlResult::Retry(parked)).await);
                 }
                 answer => responder.respond(answer),
             }
@@ -501,7 +531,7 @@ impl Control {
     /// Retries the requests that wait for a leader.
     pub(super) fn retry_pending(&mut self, host: &mut Host, now: Instant) {
         let limit = host.shared.knobs.request_queue_len_max;
-        let is_removed = host.removed_error().is_some();
+        let is_removed = self.shared.removed_error().is_some();
         for (place, parked) in std::mem::take(&mut self.requests.pending)
             .into_iter()
             .enumerate()
@@ -520,6 +550,17 @@ impl Control {
             }
         }
     }
+}
+
+/// Queues the request at once. The future waits for the response until `deadline`.
+fn send_to_peer(
+    host: &Host,
+    to: NodeId,
+    request: PeerRequest,
+    deadline: Instant,
+) -> impl Future<Output = Result<PeerResponse, Error>> + use<> {
+    let response = (host.shared.transport).forward(to, CONTROL_GROUP, request.encode(), deadline);
+    async move { PeerResponse::decode(response.await?) }
 }
 
 /// Adds the version of this member. Refuses a command that the feature level does not allow: a

@@ -1,13 +1,12 @@
 //! The receivers of responses, and the errors that they get.
 
-use crate::raft;
-use crate::replica::Failure;
+use crate::forwarded::PeerResponse;
 use base::error::{Code, Error, Leader};
 use base::types::NodeId;
+use bytes::Bytes;
+use replica::raft;
 use rt::Reply;
 use state::command::Outcome;
-use tokio::sync::oneshot;
-use transport::wire::PeerResponse;
 
 /// The receiver of a response.
 pub(super) enum Responder {
@@ -18,9 +17,9 @@ pub(super) enum Responder {
     /// A worker that waits for a call.
     Dispatch(Reply<fleet::worker_protocol::Reply>),
     /// A peer that forwarded a client's request.
-    Remote(oneshot::Sender<Result<PeerResponse, Error>>),
+    Remote(Reply<Bytes>),
     /// A peer that forwarded a change of this member.
-    RemoteChange(NodeId, oneshot::Sender<Result<PeerResponse, Error>>),
+    RemoteChange(NodeId, Reply<Bytes>),
 }
 
 impl Responder {
@@ -37,7 +36,9 @@ impl Responder {
     pub(super) fn succeed(self) {
         match self {
             Responder::Change(id, reply) => drop(reply.send(Ok(id))),
-            Responder::RemoteChange(id, reply) => drop(reply.send(Ok(PeerResponse::Member(id)))),
+            Responder::RemoteChange(id, reply) => {
+                drop(reply.send(Ok(PeerResponse::Member(id).encode())))
+            }
             Responder::Command(_) | Responder::Dispatch(_) | Responder::Remote(_) => {}
         }
     }
@@ -57,7 +58,7 @@ impl Responder {
             (Responder::Dispatch(reply), Ok(PeerResponse::Dispatch(answer))) => {
                 drop(reply.send(Ok(answer)))
             }
-            (Responder::Remote(reply), Ok(answer)) => drop(reply.send(Ok(answer))),
+            (Responder::Remote(reply), Ok(answer)) => drop(reply.send(Ok(answer.encode()))),
             (responder, Ok(_)) => respond_with_error(responder, odd()),
         }
     }
@@ -85,7 +86,9 @@ pub(super) fn respond_with_outcome(responder: Responder, outcome: Option<Outcome
     });
     match responder {
         Responder::Change(id, reply) => drop(reply.send(Ok(id))),
-        Responder::RemoteChange(id, reply) => drop(reply.send(Ok(PeerResponse::Member(id)))),
+        Responder::RemoteChange(id, reply) => {
+            drop(reply.send(Ok(PeerResponse::Member(id).encode())))
+        }
         other => other.respond(answer),
     }
 }
@@ -118,50 +121,5 @@ pub(super) fn refusal(
         _ => Error::new(Code::Overloaded, error.to_string())
             .leader(leader)
             .hint("the command was not executed; retry in a moment"),
-    }
-}
-
-/// The error of a proposal that got no outcome.
-pub(crate) fn failure_error(failure: Failure, leader: Option<Leader>) -> Error {
-    match failure {
-        Failure::Superseded => Error::new(
-            Code::NotLeader,
-            "leadership changed before the command was committed",
-        )
-        .hint("the command was not executed; send it again"),
-        Failure::Covered => {
-            let message = "leadership changed, and a snapshot replaced the entries since then";
-            Error::new(Code::NotLeader, message).with_unknown_outcome().hint(
-                "the command may have been executed; read before you send it again, or use a session",
-            )
-        }
-        Failure::Unconfirmed => {
-            let message = "the change was made, but a majority of the members has not confirmed it";
-            Error::new(Code::Timeout, message)
-                .with_unknown_outcome()
-                .leader(leader)
-                .hint("run `seaworthy cluster members`, and do not stop any member before it shows the change")
-        }
-        Failure::TimedOut => Error::new(Code::Timeout, "no majority confirmed the command in time")
-            .with_unknown_outcome()
-            .leader(leader)
-            .hint("the command may still be executed; read before you send it again, or use a session"),
-        Failure::Ended => {
-            Error::new(Code::ShuttingDown, "this node is stopping").with_unknown_outcome()
-        }
-    }
-}
-
-#[test]
-fn only_a_superseded_proposal_was_certainly_not_executed() {
-    let unknown = |failure| failure_error(failure, None).outcome_unknown;
-    assert!(!unknown(Failure::Superseded) && failure_error(Failure::Superseded, None).retryable);
-    for failure in [
-        Failure::Covered,
-        Failure::TimedOut,
-        Failure::Unconfirmed,
-        Failure::Ended,
-    ] {
-        assert!(unknown(failure), "{failure:?}");
     }
 }

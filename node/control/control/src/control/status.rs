@@ -2,10 +2,10 @@
 //! metrics.
 
 use super::Control;
-use crate::host::Host;
-use crate::host::stall::SLOW;
 use base::types::{Index, NodeId, Revision, Role, Term};
 use handle::MemberStatus;
+use host::Host;
+use host::limits::stall::SLOW;
 use rt::Instant;
 use std::time::Duration;
 
@@ -79,7 +79,7 @@ impl Control {
         );
         let no_snapshot = self.group.files.recent_error(now);
         let no_snapshot = no_snapshot.or_else(|| host.copy_problem(now));
-        host.shared.status.send_if_modified(|status| {
+        self.shared.status.send_if_modified(|status| {
             let before = (
                 status.role,
                 status.term,
@@ -167,7 +167,7 @@ impl Control {
     /// Updates the metrics that follow from the status.
     fn publish_metrics(&self, host: &Host) {
         let metrics = &host.shared.metrics;
-        host.shared.status.borrow().report(metrics);
+        self.shared.status.borrow().report(metrics);
         if let (Some(own), Some(others)) = (host.writer.stats(), host.groups_log.stats()) {
             let segments = own.segments + others.segments;
             metrics.set_wal(own.bytes + others.bytes, segments as u64);

@@ -5,21 +5,23 @@
 mod stalls;
 
 use super::*;
-use crate::cluster_tests::WAIT_TIMEOUT;
-use crate::groups::{GroupCall, GroupStatus};
-use crate::host::group::GroupResult;
-use crate::host::send_queue::Turn;
-use crate::host::snapshot_files::FetchResult;
-use crate::replica::SnapshotDemand;
-use crate::state_machine::{SnapshotTarget, StateMachine};
-use crate::text_map::TextMap;
-use crate::{BOOTSTRAP_POSITION, Groups, Setup, prepare, startup};
+use crate::tests::cluster::WAIT_TIMEOUT;
+use crate::{Setup, prepare, startup};
 use base::config::Config;
 use base::knobs::Knobs;
 use base::types::Consistency;
-use base::types::{NodeId, Role};
+use base::types::{GroupId, NodeId, Role};
 use handle::Handle;
+use host::group::GroupResult;
+use host::groups::{GroupCall, GroupStatus};
+use host::limits::disk::DiskUse;
+use host::snapshots::files::FetchResult;
+use host::snapshots::send_queue::Turn;
+use host::{BOOTSTRAP_POSITION, Groups};
 use raft::eraftpb::{ConfState, Entry, Message, MessageType};
+use replica::SnapshotDemand;
+use replica::state_machine::{SnapshotTarget, StateMachine};
+use replica::text_map::TextMap;
 use rt::clock::ClockDriver;
 use rt::{Clock, real};
 use std::collections::BTreeSet;
@@ -86,7 +88,9 @@ impl ManualNode {
             metrics: Metrics::new(),
         });
         let (mut node, (peers, mut inbox)) = (prepared.replica, mpsc::channel(1));
-        let _lock = crate::datadir::lock_data_dir(&node.shared).await.unwrap();
+        let _lock = host::datadir::lock_data_dir(&node.shared.host)
+            .await
+            .unwrap();
         let started = startup::start_up(&node.shared, &mut node.requests, &mut inbox).await;
         let started = started.ok().expect("the node starts");
         *clock.stopped_at.lock().unwrap() = Some(clock.real.now());
@@ -356,7 +360,7 @@ async fn a_fetch_removes_the_files_after_the_log() {
     let last = node.append(3, false).await;
     let host = &node.inner.host;
     let target = SnapshotTarget {
-        dir: crate::datadir::Dirs::new(&host.shared.config.data_dir).snapshots_of(GROUP),
+        dir: host::datadir::Dirs::new(&host.shared.config.data_dir).snapshots_of(GROUP),
         group: GROUP,
         time_ms: 0,
         spare: 0,
@@ -369,7 +373,7 @@ async fn a_fetch_removes_the_files_after_the_log() {
     }
     let mut offer = message(MessageType::MsgSnapshot, 2);
     let (snapshot, size, checksum) = (offer.snapshot.get_or_insert_default(), 1_000, 0);
-    snapshot.data = transport::wire::SnapshotFile { size, checksum }.to_data();
+    snapshot.data = replica::message::SnapshotFile { size, checksum }.to_data();
     let meta = snapshot.mut_metadata();
     (meta.index, meta.term, meta.conf_state) = (20, TERM, Some(conf));
     node.receive(offer);

@@ -1,18 +1,18 @@
 //! How a node becomes a member: it bootstraps a cluster together with the other founding members,
 //! or joins an existing one.
 
-use super::Shared;
-use crate::join_certificate::PendingCertificate;
+use crate::Shared;
+use crate::startup::join_certificate::PendingCertificate;
 use crate::startup::{BootstrapRecord, StartupAborted};
 use base::config::MemberConfig;
 use base::error::{Code, Error};
 use base::feature_level::Release;
+use base::member::Member;
 use base::types::{ClusterId, ClusterOrigin, Incarnation, NodeId};
 use handle::{Condition, Request};
 use identity::JoinToken;
 use prost::Message;
 use rt::Event;
-use state::command::Member;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -23,7 +23,7 @@ use transport::{Identity, Inbound};
 const PROBE_PAUSE: Duration = Duration::from_millis(200);
 
 /// What to do with a node that started without data, and that an older cluster calls.
-pub(super) const HOW_TO_REJOIN: &str = "If this node has lost its disk: stop it, list the other managers in cluster.members, set cluster.join = true, \
+pub(crate) const HOW_TO_REJOIN: &str = "If this node has lost its disk: stop it, list the other managers in cluster.members, set cluster.join = true, \
      and start it, with a token if their cluster requires authentication (seaworthy cluster token create --role manager). \
      If it has created a new cluster meanwhile, save what was written there before the stop, and move its data directory away before the start. \
      If other founding members have lost their disks too, stop all of them before you start the first";
@@ -36,21 +36,21 @@ const OLD_CLUSTER: &str = "the cluster that this node may belong to";
 type Listings = BTreeMap<String, Option<ClusterId>>;
 
 /// The identity of a node in a cluster.
-pub(super) struct ClusterIdentity {
-    pub(super) cluster: ClusterId,
+pub struct ClusterIdentity {
+    pub cluster: ClusterId,
     /// Id of the node in the cluster.
-    pub(super) id: NodeId,
+    pub id: NodeId,
     /// Members at that time: the founding members, or those of the cluster that the node joined.
-    pub(super) members: Vec<Member>,
+    pub members: Vec<Member>,
     /// True if the node joined an existing cluster.
-    pub(super) joined: bool,
+    pub joined: bool,
     /// When and by whom the cluster was bootstrapped.
-    pub(super) origin: ClusterOrigin,
+    pub origin: ClusterOrigin,
 }
 
 /// Bootstraps a cluster with the other founding members, or joins one. Meanwhile answers probes and
 /// rejects requests.
-pub(super) async fn find_cluster(
+pub(crate) async fn find_cluster(
     shared: &Shared,
     incarnation: Incarnation,
     lost: Option<String>,
@@ -58,8 +58,8 @@ pub(super) async fn find_cluster(
     inbox: &mut mpsc::Receiver<Inbound>,
 ) -> Result<ClusterIdentity, StartupAborted> {
     if let Some(reason) = &lost {
-        shared.metrics.data_lost.set(1.0);
-        shared.env.journal.record(Event::Recovered {
+        shared.host.metrics.data_lost.set(1.0);
+        shared.host.env.journal.record(Event::Recovered {
             detail: reason.clone(),
         });
         shared.set_condition(Condition::Rejoining {
@@ -77,9 +77,9 @@ pub(super) async fn find_cluster(
         answer
     };
     // An answer lets the other founding members bootstrap, so it waits for calls as they do.
-    let clock = &shared.env.clock;
+    let clock = &shared.host.env.clock;
     let is_one_of_several = early.founders.len() > 1 && lost.is_none();
-    let answers_from = clock.now().plus(shared.knobs.reconnect_max);
+    let answers_from = clock.now().plus(shared.host.knobs.reconnect_max);
     let seek = bootstrap_or_join(shared, incarnation, lost, &listings);
     tokio::pin!(seek);
     loop {
@@ -105,12 +105,12 @@ async fn bootstrap_or_join(
     lost: Option<String>,
     listings: &watch::Sender<Listings>,
 ) -> Result<ClusterIdentity, String> {
-    let config = &shared.config;
-    let me = shared.config.as_member();
+    let config = &shared.host.config;
+    let me = shared.host.config.as_member();
     let founders = founding_members(shared);
     let others: Vec<&MemberConfig> = founders.iter().filter(|one| one.name != me.name).collect();
     let wait = caller_timeout(shared, &others);
-    let mut founds_from = shared.env.clock.now().plus(wait);
+    let mut founds_from = shared.host.env.clock.now().plus(wait);
     let mut has_tls_call = false;
     loop {
         let callers = callers(shared, &others);
@@ -177,11 +177,11 @@ async fn bootstrap_or_join(
         // One TLS call may be the check of a load balancer. A member repeats it in this time.
         if others.is_empty() && !has_tls_call && shared.peer_policy.tls_calls().count > 0 {
             has_tls_call = true;
-            founds_from = shared.env.clock.now().plus(wait * 2);
+            founds_from = shared.host.env.clock.now().plus(wait * 2);
         }
         let old_cluster = sign_of_old_cluster(shared, &listings.borrow());
-        if may_found && old_cluster.is_none() && shared.env.clock.now() >= founds_from {
-            let now_ms = shared.env.clock.wall_ms();
+        if may_found && old_cluster.is_none() && shared.host.env.clock.now() >= founds_from {
+            let now_ms = shared.host.env.clock.wall_ms();
             let mut identity = compute_identity(&founders, &me.name, incarnation, &answers, now_ms);
             identity.origin.requires_auth = config.requires_auth();
             return Ok(identity);
@@ -199,7 +199,7 @@ async fn bootstrap_or_join(
                 reason: format!("{reason}; waiting for {waiting_for}"),
             },
         });
-        shared.env.clock.sleep(PROBE_PAUSE).await;
+        shared.host.env.clock.sleep(PROBE_PAUSE).await;
     }
 }
 
@@ -207,9 +207,9 @@ async fn bootstrap_or_join(
 /// cluster that grew may all have lost their disks. The other members call them all the time.
 fn caller_timeout(shared: &Shared, others: &[&MemberConfig]) -> Duration {
     match others.is_empty() {
-        true => shared.knobs.connect_timeout + shared.knobs.reconnect_max,
+        true => shared.host.knobs.connect_timeout + shared.host.knobs.reconnect_max,
         // A call to any of them is enough, and each answers probes only after this time.
-        false => shared.knobs.reconnect_max,
+        false => shared.host.knobs.reconnect_max,
     }
 }
 
@@ -248,7 +248,9 @@ fn is_listed_elsewhere(shared: &Shared, listings: &Listings, cluster: ClusterId)
 /// Callers besides the other founding members, which may spell their addresses differently.
 fn outside_callers(shared: &Shared) -> Vec<MemberConfig> {
     let founders = founding_members(shared);
-    let others = founders.iter().filter(|one| one.name != shared.config.name);
+    let others = founders
+        .iter()
+        .filter(|one| one.name != shared.host.config.name);
     let others: Vec<&MemberConfig> = others.collect();
     let mut callers = callers(shared, &others);
     callers.retain(|caller| !others.iter().any(|one| one.name == caller.name));
@@ -259,7 +261,7 @@ fn outside_callers(shared: &Shared) -> Vec<MemberConfig> {
 /// can call, so a node that requires authentication must be able to verify that cluster.
 fn may_join_callers(shared: &Shared) -> bool {
     let token = config_token(shared).parse::<JoinToken>();
-    !shared.config.requires_auth() || token.is_ok_and(|token| token.authority().is_some())
+    !shared.host.config.requires_auth() || token.is_ok_and(|token| token.authority().is_some())
 }
 
 fn needs_token(caller: &MemberConfig) -> String {
@@ -286,7 +288,7 @@ fn callers(shared: &Shared, others: &[&MemberConfig]) -> Vec<MemberConfig> {
 /// Checks whether members of an older cluster still call this node, although it bootstrapped a new
 /// cluster of `founders`. Returns what that means and what to do. It happens if their disks were
 /// lost and the other members started later.
-pub(super) async fn find_older_cluster(
+pub(crate) async fn find_older_cluster(
     shared: &Shared,
     me: &Identity,
     founders: &[Member],
@@ -319,10 +321,14 @@ pub(super) async fn find_older_cluster(
 /// The founding members in this node's configuration, including this node unless it is configured
 /// to join.
 fn founding_members(shared: &Shared) -> Vec<MemberConfig> {
-    let cluster = &shared.config.cluster;
+    let cluster = &shared.host.config.cluster;
     let mut founders = cluster.members.clone();
-    if !cluster.join && !founders.iter().any(|one| one.name == shared.config.name) {
-        founders.push(shared.config.as_member());
+    if !cluster.join
+        && !founders
+            .iter()
+            .any(|one| one.name == shared.host.config.name)
+    {
+        founders.push(shared.host.config.as_member());
     }
     founders
 }
@@ -374,7 +380,7 @@ fn no_member_with_data() -> String {
 }
 
 /// Describes what a node without a cluster waits for.
-pub(super) fn waiting_for(silent: &[String], refusals: &[String]) -> String {
+pub(crate) fn waiting_for(silent: &[String], refusals: &[String]) -> String {
     match (silent, refusals) {
         // All members report the same, because the leader decides.
         (_, [.., last]) => format!("a member that admits it; {last}"),
@@ -388,7 +394,7 @@ pub(super) fn waiting_for(silent: &[String], refusals: &[String]) -> String {
 
 /// Probes another founding member.
 async fn probe(shared: &Shared, other: &MemberConfig) -> Result<ProbeAnswer, Error> {
-    shared.transport.probe(&other.peer).await
+    shared.host.transport.probe(&other.peer).await
 }
 
 /// The identity that the founding map has for this data directory.
@@ -400,15 +406,15 @@ fn own_identity(
     let own = answer
         .founders
         .iter()
-        .find(|one| one.name == shared.config.name && one.incarnation == incarnation.0)?;
+        .find(|one| one.name == shared.host.config.name && one.incarnation == incarnation.0)?;
     Some(ClusterIdentity {
         cluster: ClusterId(answer.cluster_id),
         id: NodeId(own.id),
         members: answer.founders.clone(),
         joined: false,
         origin: ClusterOrigin {
-            requires_auth: shared.config.requires_auth(),
-            ..origin_of(&answer.founders, shared.env.clock.wall_ms())
+            requires_auth: shared.host.config.requires_auth(),
+            ..origin_of(&answer.founders, shared.host.env.clock.wall_ms())
         },
     })
 }
@@ -423,15 +429,15 @@ fn origin_of(members: &[Member], at_ms: u64) -> ClusterOrigin {
 }
 
 /// Asks to join the cluster through `address`.
-pub(super) async fn join(
+pub(crate) async fn join(
     shared: &Shared,
     incarnation: Incarnation,
     address: &str,
 ) -> Result<ClusterIdentity, Error> {
     // In the spelling that the members have recorded, if this node was a member: otherwise it does
     // not get its place back.
-    let me = shared.config.as_member();
-    let release = Release::own(shared.knobs.feature_level_max);
+    let me = shared.host.config.as_member();
+    let release = Release::own(shared.host.knobs.feature_level_max);
     let token = config_token(shared);
     let certificate = PendingCertificate::new(shared, &token);
     let signing_request = certificate.as_ref().map(|pending| pending.request.clone());
@@ -445,8 +451,13 @@ pub(super) async fn join(
         level_max: release.level_max,
         signing_request: signing_request.unwrap_or_default(),
     };
-    let deadline = shared.env.clock.now().plus(shared.knobs.request_timeout);
-    let joined = shared.transport.join(address, join, deadline).await?;
+    let deadline = shared
+        .host
+        .env
+        .clock
+        .now()
+        .plus(shared.host.knobs.request_timeout);
+    let joined = shared.host.transport.join(address, join, deadline).await?;
     if let Some(certificate) = certificate {
         certificate.accept(shared, &joined).await?;
     }
@@ -465,7 +476,7 @@ pub(super) async fn join(
 
 /// The configured token; empty if there is none.
 fn config_token(shared: &Shared) -> String {
-    let token = shared.config.cluster.token.as_ref();
+    let token = shared.host.config.cluster.token.as_ref();
     token.map(|text| text.0.clone()).unwrap_or_default()
 }
 
@@ -519,7 +530,7 @@ fn compute_identity(
 }
 
 /// Rejects a request that arrives during startup.
-pub(super) fn reject_during_startup(request: Option<Request>) -> Result<(), StartupAborted> {
+pub(crate) fn reject_during_startup(request: Option<Request>) -> Result<(), StartupAborted> {
     let error = || {
         Error::new(Code::NoLeader, "this node is still starting")
             .hint("/health shows what it waits for")
@@ -557,12 +568,12 @@ fn startup_probe_answer(
         http: one.http,
         ..Member::default()
     };
-    let founders = match shared.config.cluster.join {
+    let founders = match shared.host.config.cluster.join {
         true => Vec::new(),
         false => founding_members(shared),
     };
     ProbeAnswer {
-        name: shared.config.name.clone(),
+        name: shared.host.config.name.clone(),
         incarnation: incarnation.0,
         founders: founders.into_iter().map(founder).collect(),
         lost: lost.unwrap_or_default().to_owned(),

@@ -2,7 +2,7 @@
 //! ([`handle::certificates`]), but for that it needs the log, which it gets only with a
 //! certificate.
 
-use super::Shared;
+use crate::Shared;
 use base::error::{Code, Error};
 use base::types::{Incarnation, NodeId};
 use bytes::Bytes;
@@ -13,12 +13,12 @@ use rt::net::BoxFuture;
 use transport::wire::{Join, Joined};
 
 /// Issues certificates for nodes that this manager admits.
-pub(super) struct JoinIssuer(pub(super) Issuer);
+pub(crate) struct JoinIssuer(pub(crate) Issuer);
 
 /// A request for a certificate, and its private key.
-pub(super) struct PendingCertificate {
+pub(crate) struct PendingCertificate {
     key: PrivateKey,
-    pub(super) request: Bytes,
+    pub(crate) request: Bytes,
 }
 
 impl transport::Issuer for JoinIssuer {
@@ -34,9 +34,9 @@ impl transport::Issuer for JoinIssuer {
 }
 
 /// Uses the certificate of an earlier run, before other members may connect.
-pub(super) async fn use_saved(shared: &Shared) {
-    let dir = shared.config.data_dir.clone();
-    let thread = shared.env.io_threads.open("certificate");
+pub(crate) async fn use_saved(shared: &Shared) {
+    let dir = shared.host.config.data_dir.clone();
+    let thread = shared.host.env.io_threads.open("certificate");
     let loaded = thread.run(move || credentials_file::load(&dir)).await;
     // `handle::certificates` logs why a file is unusable, and replaces it.
     if let Ok(Ok(Some(credentials))) = loaded {
@@ -64,23 +64,23 @@ fn check_admission(fleet: &Fleet, join: &Join, id: NodeId, wall_ms: u64) -> Resu
 
 impl PendingCertificate {
     /// Makes a private key and the request for its certificate; none if `token` names no authority.
-    pub(super) fn new(shared: &Shared, token: &str) -> Option<Self> {
+    pub(crate) fn new(shared: &Shared, token: &str) -> Option<Self> {
         token.parse::<JoinToken>().ok()?.authority()?;
-        let key = PrivateKey::generate(&mut shared.env.rngs.stream("certificate"));
-        let me = shared.config.as_member();
+        let key = PrivateKey::generate(&mut shared.host.env.rngs.stream("certificate"));
+        let me = shared.host.config.as_member();
         let request = SigningRequest::create(&key, &hosts(&me.name, &me.http)).into();
         Some(PendingCertificate { key, request })
     }
 
     /// Saves the certificate, and uses it from now on.
-    pub(super) async fn accept(self, shared: &Shared, joined: &Joined) -> Result<(), Error> {
+    pub(crate) async fn accept(self, shared: &Shared, joined: &Joined) -> Result<(), Error> {
         let broken = |reason: String| Error::new(Code::Internal, reason);
         let credentials = Credentials::from_answer(self.key, &joined.certificate);
         let credentials = credentials.map_err(|error| broken(error.to_string()))?;
         let installed = shared.tls.install(&credentials);
         installed.map_err(|error| broken(error.to_string()))?;
-        let dir = shared.config.data_dir.clone();
-        let thread = shared.env.io_threads.open("certificate");
+        let dir = shared.host.config.data_dir.clone();
+        let thread = shared.host.env.io_threads.open("certificate");
         let saving = thread.run(move || credentials_file::save(&dir, &credentials));
         let saved = saving.await.map_err(|closed| broken(closed.to_string()))?;
         saved.map_err(|error| broken(format!("cannot save this manager's certificate: {error}")))

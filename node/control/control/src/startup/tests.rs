@@ -7,10 +7,10 @@
 mod interrupted;
 
 use super::*;
-use crate::datadir::{lock_dir, mark_log_unusable};
 use base::knobs::Knobs;
 use base::types::{ClusterId, ClusterOrigin, GroupId};
 use base::view::Memory;
+use host::datadir::{lock_dir, mark_log_unusable};
 use rt::Journal;
 use rt::journal::JournalSink;
 use std::fs::{self, Permissions};

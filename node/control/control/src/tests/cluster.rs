@@ -5,7 +5,6 @@
     reason = "tests build their runtime, and remove directories"
 )]
 
-use crate::restore::{NewCluster, from_snapshot, no_log};
 use crate::testing::put_command;
 use crate::testing::{self, Running};
 use base::config::{Config, MemberConfig};
@@ -14,6 +13,7 @@ use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::{NodeId, Revision, Role};
 use handle::{Condition, Status};
+use restore::{ArchivedLog, NewCluster, RestoreEnd, begin_from_snapshot};
 use rt::{TaskGroup, real};
 use state::command::Get;
 use state::{HistoryQuery, MemberChange};
@@ -22,9 +22,9 @@ use std::time::Duration;
 use transport::wire::{FrameReader, FrameWriter, Kind, Reason, Reject};
 
 /// Longer than any step here takes.
-pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) fn founder(name: &str, peer: &str) -> MemberConfig {
+pub(crate) fn founder(name: &str, peer: &str) -> MemberConfig {
     MemberConfig {
         name: name.to_owned(),
         peer: peer.to_owned(),
@@ -33,12 +33,12 @@ pub(super) fn founder(name: &str, peer: &str) -> MemberConfig {
 }
 
 /// An unused address.
-pub(super) fn free() -> String {
+pub(crate) fn free() -> String {
     test_ports::address().to_string()
 }
 
 /// Starts the node called `name` in `home`, with its peer listener at `peer`.
-pub(super) async fn start(
+pub(crate) async fn start(
     home: &Path,
     (name, peer): (&str, &str),
     members: &[MemberConfig],
@@ -47,7 +47,7 @@ pub(super) async fn start(
     start_with(home, (name, peer), members, joins, Knobs::default()).await
 }
 
-pub(super) async fn start_with(
+pub(crate) async fn start_with(
     home: &Path,
     (name, peer): (&str, &str),
     members: &[MemberConfig],
@@ -70,14 +70,14 @@ pub(super) async fn start_with(
 }
 
 /// Waits until the status of `node` matches `wanted`.
-pub(super) async fn wait_for_status(node: &Running, wanted: impl FnMut(&Status) -> bool) -> Status {
+pub(crate) async fn wait_for_status(node: &Running, wanted: impl FnMut(&Status) -> bool) -> Status {
     let mut status = node.handle.subscribe_status();
     let clock = real::env("until").unwrap().clock;
     let met = clock.timeout(WAIT_TIMEOUT, status.wait_for(wanted)).await;
     met.expect("the status is reached in time").unwrap().clone()
 }
 
-pub(super) async fn stop(node: Running) {
+pub(crate) async fn stop(node: Running) {
     node.handle.stop("test").await;
     node.ended().await;
 }
@@ -182,7 +182,12 @@ async fn a_restored_cluster_next_to_the_old_one_accepts_writes() {
         adopts_workers: false,
         rng: env.rngs.stream("test"),
     };
-    from_snapshot(&old.join(taken.file), no_log(&mut std::iter::empty()), new).unwrap();
+    let log = ArchivedLog {
+        parts: &mut std::iter::empty(),
+        end: RestoreEnd::default(),
+    };
+    let (unfinished, _) = begin_from_snapshot(&old.join(taken.file), log, new).unwrap();
+    unfinished.finish().unwrap();
 
     let n1 = start(home.path(), ("n1", &first), &[], false).await;
     wait_for_status(&n1, |status| status.role == Role::Leader).await;

@@ -6,16 +6,16 @@
     reason = "mounts a small disk, fills it, and damages files on purpose"
 )]
 
-use crate::BOOTSTRAP_POSITION;
 use crate::testing::Running;
-use crate::text_map::TextMap;
 use base::config::Config;
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::{GroupId, Role};
 use handle::Handle;
+use host::BOOTSTRAP_POSITION;
 use raft::eraftpb::ConfState;
+use replica::text_map::TextMap;
 use rt::real;
 use state::command::{Command, Compact, Delete, Get, Op, Outcome, Put};
 use std::fs;

@@ -4,10 +4,8 @@
 mod entry_size;
 mod install;
 
-use crate::BOOTSTRAP_POSITION;
-use crate::cluster_tests::{WAIT_TIMEOUT, founder, free, start_with, stop, wait_for_status};
 use crate::testing::Running;
-use crate::text_map::TextMap;
+use crate::tests::cluster::{WAIT_TIMEOUT, founder, free, start_with, stop, wait_for_status};
 use base::config::MemberConfig;
 use base::error::{Code, Error};
 use base::knobs::Knobs;
@@ -15,7 +13,9 @@ use base::types::Consistency;
 use base::types::{CONTROL_GROUP, GroupId, NodeId, Role};
 use bytes::Bytes;
 use handle::Status;
+use host::BOOTSTRAP_POSITION;
 use raft::eraftpb::ConfState;
+use replica::text_map::TextMap;
 use rt::real;
 use state::command::{Command, Delete, Op, Put};
 use std::path::Path;

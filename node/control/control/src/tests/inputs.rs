@@ -1,7 +1,7 @@
 //! Tests that no input of the event loop keeps the others waiting.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
-use crate::cluster_tests::{WAIT_TIMEOUT, stop, wait_for_status};
+use crate::tests::cluster::{WAIT_TIMEOUT, stop, wait_for_status};
 use crate::{Setup, prepare, testing};
 use base::config::Config;
 use base::error::Code;

@@ -1,8 +1,8 @@
 //! A manager whose state is larger than the bound of its log. Real files.
 #![expect(clippy::disallowed_methods, reason = "reads and removes files")]
 
-use crate::cluster_tests::{WAIT_TIMEOUT, free, start_with, stop, wait_for_status};
 use crate::testing::Running;
+use crate::tests::cluster::{WAIT_TIMEOUT, free, start_with, stop, wait_for_status};
 use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::Role;

@@ -2,8 +2,8 @@
 //! it, and a version that does not read it refuses the data.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
-use crate::cluster_tests::{WAIT_TIMEOUT, founder, free, start_with, stop, wait_for_status};
 use crate::testing::Running;
+use crate::tests::cluster::{WAIT_TIMEOUT, founder, free, start_with, stop, wait_for_status};
 use base::config::MemberConfig;
 use base::error::{Code, Error};
 use base::feature_level::MAX;

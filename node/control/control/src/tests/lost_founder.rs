@@ -2,15 +2,15 @@
 //! other node. The tests play their callers, which they cannot tell from strangers.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
-use crate::cluster_tests::{founder, free, stop, wait_for_status};
 use crate::testing::{self, Running};
+use crate::tests::cluster::{founder, free, stop, wait_for_status};
 use base::config::{Config, NewClusterAuth, TokenText};
 use base::knobs::Knobs;
+use base::member::Member;
 use base::types::Role;
 use handle::{Condition, Status};
 use identity::{JoinToken, PrivateKey};
 use rt::{TaskGroup, real};
-use state::command::Member;
 use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -2,8 +2,8 @@
 //! and the shutdown of a leader.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
-use crate::cluster_tests::{WAIT_TIMEOUT, founder, free, stop, wait_for_status};
 use crate::testing::{self, Running};
+use crate::tests::cluster::{WAIT_TIMEOUT, founder, free, stop, wait_for_status};
 use base::config::{Config, MemberConfig};
 use base::error::{Code, Error};
 use base::knobs::Knobs;

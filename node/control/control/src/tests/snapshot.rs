@@ -1,9 +1,9 @@
 //! A manager with a damaged snapshot, a damaged store or a full disk. Real files.
 #![expect(clippy::disallowed_methods, reason = "damages files on purpose")]
 
-use crate::cluster_tests::free;
-use crate::stuck::stuck;
 use crate::testing::Running;
+use crate::tests::cluster::free;
+use crate::tests::stuck::stuck;
 use base::config::{Config, MemberConfig};
 use base::error::{Code, Error};
 use base::knobs::Knobs;

@@ -6,7 +6,7 @@ use rt::{IoThread, IoThreads};
 use std::sync::{Arc, Mutex};
 
 /// Returns `io_threads`, except that the one called `name` accepts jobs and never runs them.
-pub(super) fn stuck(io_threads: IoThreads, name: &'static str) -> IoThreads {
+pub(crate) fn stuck(io_threads: IoThreads, name: &'static str) -> IoThreads {
     IoThreads::new(Stuck { io_threads, name })
 }
 

@@ -16,6 +16,7 @@ use super::command::*;
 use super::*;
 use base::error::Code;
 use base::error::Refusal;
+use base::member::Member;
 use base::types::{ClusterId, Index, LeaseId, NodeId, Revision, Term};
 use base::view::Error;
 use base::view::{Memory, Writes, applied, full_hash};

@@ -1,5 +1,6 @@
 //! Errors, crashes and mount points for the [`Step`]s of a test's data directory.
 #![expect(clippy::disallowed_methods, reason = "undoes renames")]
+#![allow(clippy::unwrap_used, reason = "only tests use it")]
 
 use super::Step;
 use std::io::{self, ErrorKind};
@@ -7,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     /// The step fails, and changes nothing.
     Error,
     /// The step fails after its change, as if its sync had failed.
@@ -19,7 +20,7 @@ pub(crate) enum Fault {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Faults(Arc<Mutex<State>>);
+pub struct Faults(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -32,18 +33,18 @@ struct State {
 }
 
 impl Faults {
-    pub(crate) fn mount(&self, dir: PathBuf) {
+    pub fn mount(&self, dir: PathBuf) {
         self.0.lock().unwrap().mount_points.push(dir);
     }
 
     /// Counts steps from now on.
-    pub(crate) fn plan(&self, step: usize, fault: Fault) {
+    pub fn plan(&self, step: usize, fault: Fault) {
         let mut state = self.0.lock().unwrap();
         (state.planned, state.steps) = (Some((step, fault)), 0);
     }
 
     /// Ends the planned fault. Returns whether its step was reached.
-    pub(crate) fn end(&self) -> bool {
+    pub fn end(&self) -> bool {
         let mut state = self.0.lock().unwrap();
         let (step, fault) = state.planned.take().unwrap();
         let unsynced = std::mem::take(&mut state.unsynced);

@@ -6,7 +6,7 @@ use base::{feature_level, view};
 use std::path::Path;
 
 /// Refuses a data directory with a feature level that this version does not read.
-pub(crate) fn check(dirs: &Dirs, level_max: u32) -> Result<(), String> {
+pub fn check(dirs: &Dirs, level_max: u32) -> Result<(), String> {
     let level = read_identity_file(dirs)?.map_or(1, |file| file.feature_level.max(1));
     let data = format!("the data directory {}", dirs.root.display());
     match feature_level::refusal(&data, level, feature_level::MIN, level_max) {
@@ -16,7 +16,7 @@ pub(crate) fn check(dirs: &Dirs, level_max: u32) -> Result<(), String> {
 }
 
 /// Refuses a state with a feature level that this version does not read.
-pub(crate) fn check_state(level: u32, level_max: u32) -> Result<(), view::Error> {
+pub fn check_state(level: u32, level_max: u32) -> Result<(), view::Error> {
     match (feature_level::MIN..=level_max).contains(&level) {
         true => Ok(()),
         false => Err(view::Error::FeatureLevel {
@@ -29,7 +29,7 @@ pub(crate) fn check_state(level: u32, level_max: u32) -> Result<(), view::Error>
 
 /// Records the feature level of the state in the directory of `store`, before anything is written
 /// at that level. Runs on the store's I/O thread.
-pub(crate) fn record(store: &Path, level: u32) -> Result<(), store::Error> {
+pub fn record(store: &Path, level: u32) -> Result<(), store::Error> {
     let root = store.parent().unwrap_or(store);
     let dirs = Dirs::new(root);
     let recorded = read_identity_file(&dirs).and_then(|file| match file {

@@ -16,7 +16,7 @@ use store::snapshot;
 
 /// Moves the log aside, and then all that belongs to it. `incarnation` is the new one of the
 /// directory.
-pub(super) fn begin(dirs: &Dirs, incarnation: Incarnation) -> io::Result<()> {
+pub(crate) fn begin(dirs: &Dirs, incarnation: Incarnation) -> io::Result<()> {
     let aside = aside_in(&dirs.root, incarnation);
     create_aside(dirs, &dirs.root, &aside)?;
     move_part(dirs, &dirs.wal, incarnation)?;
@@ -25,7 +25,7 @@ pub(super) fn begin(dirs: &Dirs, incarnation: Incarnation) -> io::Result<()> {
 
 /// Moves what [`begin`] has left in a directory without a log. Does nothing if it was not called
 /// with `incarnation`.
-pub(super) fn finish(dirs: &Dirs, incarnation: Incarnation) -> io::Result<()> {
+pub(crate) fn finish(dirs: &Dirs, incarnation: Incarnation) -> io::Result<()> {
     if !aside_in(&dirs.root, incarnation).try_exists()? {
         return Ok(());
     }
@@ -37,7 +37,7 @@ pub(super) fn finish(dirs: &Dirs, incarnation: Incarnation) -> io::Result<()> {
 
 /// Moves the partitions of a former member aside, before the directory joins as `incarnation`. The
 /// new member would delete them, and they may be the only replicas. Can be repeated.
-pub(crate) fn move_former_groups(dirs: &Dirs, incarnation: Incarnation) -> Result<(), String> {
+pub fn move_former_groups(dirs: &Dirs, incarnation: Incarnation) -> Result<(), String> {
     let names = entry_names(&dirs.groups)?;
     if names.iter().all(|name| name.starts_with(QUARANTINE_PREFIX)) {
         return Ok(());
@@ -61,7 +61,7 @@ pub(crate) fn move_former_groups(dirs: &Dirs, incarnation: Incarnation) -> Resul
 
 /// The paths of the data that [`begin`] was called for with `incarnation`, whether it was moved or
 /// not. Files in the root, such as the keys, are never moved.
-pub(crate) fn former_data(dirs: &Dirs, incarnation: Incarnation) -> Dirs {
+pub fn former_data(dirs: &Dirs, incarnation: Incarnation) -> Dirs {
     let find = |part: &Path| {
         let name = part.file_name().expect("the parts have names");
         let moved = [
@@ -143,7 +143,7 @@ fn move_contents(dirs: &Dirs, volume: &Path, incarnation: Incarnation) -> io::Re
 
 /// Renames snapshots of other clusters, so that they are neither loaded, sent nor counted. A
 /// snapshot of another format is an error.
-pub(crate) fn rename_foreign_snapshots(
+pub fn rename_foreign_snapshots(
     dirs: &Dirs,
     genesis: &wal::Genesis,
     journal: &rt::Journal,

@@ -8,22 +8,22 @@ use std::path::{Path, PathBuf};
 
 /// For each part, a directory on its volume. Parts on one volume have the same one.
 #[derive(Clone)]
-pub(crate) struct Volumes {
+pub struct Volumes {
     wal: PathBuf,
     store: PathBuf,
     snapshots: PathBuf,
-    pub(crate) groups: PathBuf,
+    pub groups: PathBuf,
 }
 
 /// Free space on the volumes, bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct FreeSpace {
+pub struct FreeSpace {
     /// For the store and its snapshots: the lower one.
-    pub(crate) state: u64,
+    pub state: u64,
     /// For the log of the control group; none if it is on the volume of the store.
-    pub(crate) log: Option<u64>,
+    pub log: Option<u64>,
     /// For the other groups; none if there is only one volume, or theirs has failed.
-    pub(crate) groups: Option<u64>,
+    pub groups: Option<u64>,
 }
 
 impl Volumes {
@@ -32,7 +32,7 @@ impl Volumes {
         clippy::disallowed_methods,
         reason = "runs on an I/O thread, inside the data directory"
     )]
-    pub(crate) fn find(dirs: &Dirs) -> Result<Self, String> {
+    pub fn find(dirs: &Dirs) -> Result<Self, String> {
         let mut by_device = BTreeMap::new();
         let mut find = |dir: &PathBuf| match std::fs::metadata(dir) {
             Ok(found) => Ok(by_device.entry(found.dev()).or_insert(dir.clone()).clone()),
@@ -67,10 +67,7 @@ impl Volumes {
     /// The free space, and the size of the volume that has the least. Reads each volume of the
     /// control group once. A volume that only other groups use may hang: `groups` is its last known
     /// space. Blocks on the disk.
-    pub(crate) fn free_space(
-        &self,
-        groups: Option<store::DiskSpace>,
-    ) -> io::Result<(FreeSpace, u64)> {
+    pub fn free_space(&self, groups: Option<store::DiskSpace>) -> io::Result<(FreeSpace, u64)> {
         let mut spaces: BTreeMap<&Path, store::DiskSpace> = BTreeMap::new();
         for dir in [&self.wal, &self.store, &self.snapshots] {
             if !spaces.contains_key(dir.as_path()) {

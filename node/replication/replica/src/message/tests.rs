@@ -1,7 +1,7 @@
-//! Tests of [`super::raft`]: messages of a correct node are converted unchanged, and raft-rs never
+//! Messages of a correct node are converted unchanged, and raft-rs never
 //! panics on any converted message.
 
-use super::raft::{Invalid, RaftMessage, SnapshotFile, WireEntry, WireSnapshot, admit, to_wire};
+use super::{Invalid, RaftMessage, SnapshotFile, WireEntry, WireSnapshot, admit, to_wire};
 use base::types::{GroupId, NodeId};
 use bytes::Bytes;
 use proptest::prelude::*;

@@ -244,8 +244,8 @@ impl Core {
     }
 
     /// Checks a message against this node's own state, before [`Core::step`].
-    pub fn validate(&self, message: &Message) -> Result<(), transport::wire::Invalid> {
-        transport::wire::raft::admit(message, &self.raw)
+    pub fn validate(&self, message: &Message) -> Result<(), crate::message::Invalid> {
+        crate::message::admit(message, &self.raw)
     }
 
     /// Processes a validated message from a peer.

@@ -18,8 +18,8 @@ use super::Replica;
 use super::retention::{is_large, may_hold_log};
 use crate::raft::core::Progress;
 use crate::state_machine::StateMachine;
+use base::time::Instant;
 use base::types::{Index, NodeId};
-use rt::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,14 +1,15 @@
 //! The inputs of a [`Replica`](super::Replica), and the effects that follow from them.
 
+use crate::message::SnapshotFile;
 use crate::raft;
 use crate::state_machine::{Applied, Committed, StateMachine};
 use ::raft::eraftpb::{ConfChange, Entry, HardState, Message};
+use base::journal::Event;
+use base::time::Instant;
 use base::types::Consistency;
 use base::types::{Index, NodeId, Role, Term};
-use rt::{Event, Instant};
 use std::time::Duration;
 use store::snapshot;
-use transport::wire::SnapshotFile;
 
 /// Identifies a request of the host. Never reused while the node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,8 +8,9 @@
 
 use super::Replica;
 use crate::state_machine::StateMachine;
+use base::journal::Event;
+use base::time::Instant;
 use base::types::{CONTROL_GROUP, Index, NodeId, Term};
-use rt::{Event, Instant};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -39,7 +39,9 @@ pub use snapshots::turns::SnapshotDemand;
 use crate::raft::core::{Progress, Settings};
 use crate::raft::{Core, Log};
 use crate::state_machine::StateMachine;
+use base::journal::Event;
 use base::knobs::{Knobs, Profile};
+use base::time::Instant;
 use base::types::{GroupId, Index, NodeId, Role, Term};
 use catch_up::CatchUps;
 use leader_transfer::TransferAttempts;
@@ -50,7 +52,6 @@ use rand_chacha::ChaCha8Rng;
 use reads::Reads;
 use ready::Unsynced;
 use rejoin::Rejoins;
-use rt::{Event, Instant};
 use snapshots::Snapshots;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -296,7 +297,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// The last contact with a leader, if there was none for `span`. None on a leader.
-    pub(crate) fn leaderless_since(&self, span: Duration, now: Instant) -> Option<Instant> {
+    pub fn leaderless_since(&self, span: Duration, now: Instant) -> Option<Instant> {
         // After a leader has stepped down, the next `Ready` sets the time.
         let leads = self.leads() || self.role.0 == Role::Leader;
         let since = self.last_leader_contact;

@@ -9,8 +9,8 @@
 use super::{Answer, Effect, Failure, Notice, RequestId};
 use crate::raft::core::{decode_context, encode_context};
 use crate::state_machine::{AppliedEntry, StateMachine};
+use base::time::Instant;
 use base::types::Index;
-use rt::Instant;
 use std::collections::BTreeMap;
 
 /// A proposal in progress.

@@ -12,9 +12,9 @@
 
 use super::{Effect, Replica};
 use crate::state_machine::StateMachine;
+use base::time::Instant;
 use base::types::NodeId;
 use raft::eraftpb::{Message, MessageType};
-use rt::Instant;
 
 /// Context of a heartbeat that asks a member to be quiet. A member that does not agree answers it.
 const REQUEST: &[u8] = b"quiet";

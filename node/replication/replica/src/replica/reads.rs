@@ -10,10 +10,10 @@
 use super::{Effect, Failure, Notice, RequestId};
 use crate::raft::core::{decode_context, encode_context};
 use crate::state_machine::StateMachine;
+use base::time::Instant;
 use base::types::Consistency;
 use base::types::Index;
 use bytes::Bytes;
-use rt::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -14,10 +14,11 @@
 use super::{Effect, MEMORY_SHARE, Notice, Replica, Write};
 use crate::raft::Ready;
 use crate::state_machine::{Applied, Committed, StateMachine};
+use base::journal::Event;
+use base::time::Instant;
 use base::types::{Index, NodeId, Term};
 use raft::ReadState;
 use raft::eraftpb::{ConfChange, Entry, EntryType, Message, MessageType};
-use rt::{Event, Instant};
 
 /// Writes without records that a member queues during one sync. They only keep the order of its
 /// messages, and each heartbeat causes one.

@@ -14,8 +14,8 @@
 use super::io::DiskReport;
 use crate::raft::Log;
 use base::knobs::Knobs;
+use base::time::Instant;
 use base::types::{Index, NodeId};
-use rt::Instant;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

@@ -18,16 +18,17 @@ use super::retention::{
     compactable_index, is_due, is_large, is_large_due,
 };
 use super::{Effect, Failure, Replica};
+use crate::message::SnapshotFile;
 use crate::raft::core::Progress;
 use crate::state_machine::StateMachine;
+use base::journal::Event;
+use base::time::Instant;
 use base::types::{Index, NodeId, Term};
 use raft::Storage as _;
 use raft::eraftpb::{Message, Snapshot};
-use rt::{Event, Instant};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use store::snapshot::Meta;
-use transport::wire::SnapshotFile;
 use turns::needs_snapshot;
 
 /// Pause after a snapshot could not be taken: the disk is full, or there is no memory or file

@@ -9,12 +9,13 @@
 use super::*;
 use crate::Store;
 use base::knobs::Knobs;
+use base::member::Member;
 use base::types::{ClusterId, GroupId, Index, Term};
 use base::view::View;
 use base::view::{Memory, Writes, full_hash};
 use proptest::prelude::*;
 use prost::Message;
-use state::command::{Command, Get, LeaseGrant, Limits, Member, Op, Put, SessionOpen};
+use state::command::{Command, Get, LeaseGrant, Limits, Op, Put, SessionOpen};
 use state::{Batch, Entry, Genesis};
 use std::fs;
 

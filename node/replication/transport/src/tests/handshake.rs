@@ -201,7 +201,7 @@ async fn new_connection_replaces_the_previous_one() {
         to: 1,
         ..heartbeat(1)
     };
-    let wire = crate::wire::raft::to_wire(GROUP, &back).unwrap();
+    let wire = replica::message::to_wire(GROUP, &back).unwrap();
     crate::wire::frame::encode(&mut bytes, Kind::Raft, &wire, 1 << 20).unwrap();
     newer.write_all(&bytes).await.unwrap();
     assert!(matches!(one.next().await, Inbound::Raft { .. }));

@@ -14,11 +14,9 @@ use ::identity::Peer;
 use ::tls::Tls;
 use base::error::Code;
 use base::types::ClusterId;
-use fleet::Fleet;
 use raft::eraftpb::MessageType;
 use rt::journal::JournalSink;
 use rt::{Journal, Net};
-use state::command::{Command, Outcome};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -46,7 +44,7 @@ struct Node {
     env: Env,
     listens: String,
     /// Has the auth mode.
-    fleet: watch::Sender<Arc<Fleet>>,
+    requires_certificates: watch::Sender<Option<bool>>,
     tls: Tls,
 }
 
@@ -128,10 +126,10 @@ async fn start_as(
         NodeId(0),
     );
     let tasks = TaskGroup::default();
-    let (fleet, applied) = watch::channel(Arc::default());
+    let (requires_certificates, applied) = watch::channel(None);
     let security = Security {
         tls: Tls::new(env.clock.clone(), Arc::new(|_: &Peer| false)),
-        fleet: applied,
+        requires_certificates: applied,
         issuer: Arc::new(tls::TestIssuer),
     };
     let tls = security.tls.clone();
@@ -153,7 +151,7 @@ async fn start_as(
         record,
         env,
         listens,
-        fleet,
+        requires_certificates,
         tls,
     }
 }
@@ -210,24 +208,23 @@ impl Node {
         self.env.clock.now().plus(Duration::from_millis(ms))
     }
 
-    fn ask(&self, seq: u64) -> BoxFuture<'static, Result<PeerResponse, Error>> {
-        self.transport
-            .forward(NodeId(2), propose(seq), self.deadline(2_000))
+    fn ask(&self, seq: u64) -> BoxFuture<'static, Result<Bytes, Error>> {
+        self.transport.forward(
+            NodeId(2),
+            CONTROL_GROUP,
+            numbered(seq),
+            self.deadline(2_000),
+        )
     }
 }
 
-fn propose(seq: u64) -> PeerRequest {
-    PeerRequest::Propose(Command {
-        seq,
-        ..Command::default()
-    })
+fn numbered(seq: u64) -> Bytes {
+    seq.to_string().into()
 }
 
-fn outcome(revision: u64) -> Result<PeerResponse, Error> {
-    Ok(PeerResponse::Outcome(Outcome {
-        revision,
-        ..Outcome::default()
-    }))
+/// Peers answer a request with its own bytes.
+fn outcome(seq: u64) -> Result<Bytes, Error> {
+    Ok(numbered(seq))
 }
 
 /// A heartbeat from 1 to 2, identified by its term.

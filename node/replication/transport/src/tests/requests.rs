@@ -5,24 +5,17 @@
 )]
 
 use super::*;
-use state::MemberChange;
-use state::command::{Done, FleetDone, Op, Put};
 
 /// Responds to each request with its sequence number, in reverse order.
 async fn answer_backwards(two: &mut Node, count: usize) {
     let mut asked = Vec::new();
     while asked.len() < count {
-        if let Inbound::Forward {
-            ask: PeerRequest::Propose(command),
-            reply,
-            ..
-        } = two.next().await
-        {
-            asked.push((command.seq, reply));
+        if let Inbound::Forward { request, reply, .. } = two.next().await {
+            asked.push((request, reply));
         }
     }
-    for (seq, reply) in asked.into_iter().rev() {
-        reply.send(outcome(seq)).unwrap();
+    for (request, reply) in asked.into_iter().rev() {
+        reply.send(Ok(request)).unwrap();
     }
 }
 
@@ -49,20 +42,12 @@ async fn large_requests_and_large_responses_pass_each_other() {
     one.call(2);
     // Four times what the network holds in one direction.
     let large = Bytes::from(vec![0; 256 << 10]);
-    let put = Put {
-        value: large.clone(),
-        ..Put::default()
-    };
-    let request = PeerRequest::Propose(Command {
-        op: Some(Op::Put(put)),
-        ..Command::default()
-    });
-    let response = Ok(PeerResponse::Outcome(Outcome {
-        done: Some(Done::Fleet(FleetDone { json: large })),
-        ..Outcome::default()
-    }));
+    let (request, response) = (large.clone(), Ok(large));
     let deadline = one.deadline(60_000);
-    let ask = |_| one.transport.forward(NodeId(2), request.clone(), deadline);
+    let ask = |_| {
+        one.transport
+            .forward(NodeId(2), CONTROL_GROUP, request.clone(), deadline)
+    };
     let asked: Vec<_> = (0..8).map(ask).collect();
     for _ in &asked {
         let Inbound::Forward { reply, .. } = two.next().await else {
@@ -76,21 +61,22 @@ async fn large_requests_and_large_responses_pass_each_other() {
 }
 
 #[tokio::test]
-async fn changes_and_errors_come_back() {
+async fn requests_reach_their_group_and_errors_come_back() {
     let (_net, one, mut two) = pair().await;
-    let promote = PeerRequest::Change(MemberChange::Promote { id: NodeId(5) });
-    let change = one
-        .transport
-        .forward(NodeId(2), promote.clone(), one.deadline(1_000));
+    let asked = (one.transport).forward(NodeId(2), GroupId(7), numbered(5), one.deadline(1_000));
     let Inbound::Forward {
-        ask, reply, from, ..
+        from,
+        group,
+        request,
+        reply,
+        ..
     } = two.next().await
     else {
         panic!()
     };
-    assert_eq!((ask, from), (promote, NodeId(1)));
-    reply.send(Ok(PeerResponse::Member(NodeId(5)))).unwrap();
-    assert_eq!(change.await, Ok(PeerResponse::Member(NodeId(5))));
+    assert_eq!((from, group, request), (NodeId(1), GroupId(7), numbered(5)));
+    reply.send(outcome(6)).unwrap();
+    assert_eq!(asked.await, outcome(6));
     let asked = one.ask(1);
     let Inbound::Forward { reply, .. } = two.next().await else {
         panic!()
@@ -118,7 +104,7 @@ async fn unsent_request_has_a_known_outcome() {
     net.hang(&address(2));
     let late = one
         .transport
-        .forward(NodeId(2), propose(3), one.deadline(50))
+        .forward(NodeId(2), CONTROL_GROUP, numbered(3), one.deadline(50))
         .await;
     let error = late.unwrap_err();
     assert_eq!((error.code, error.outcome_unknown), (Code::Timeout, false));
@@ -168,7 +154,7 @@ async fn late_response_means_an_unknown_outcome() {
     assert_eq!(asked.await, outcome(1));
     let late = one
         .transport
-        .forward(NodeId(2), propose(2), one.deadline(60));
+        .forward(NodeId(2), CONTROL_GROUP, numbered(2), one.deadline(60));
     let held = two.next().await;
     let error = late.await.unwrap_err();
     assert_eq!((error.code, error.outcome_unknown), (Code::Timeout, true));
@@ -180,7 +166,7 @@ async fn requests_to_a_dead_peer_time_out() {
     let (net, one, mut two) = pair().await;
     let asked = one
         .transport
-        .forward(NodeId(2), propose(1), one.deadline(60_000));
+        .forward(NodeId(2), CONTROL_GROUP, numbered(1), one.deadline(60_000));
     let held = two.next().await;
     net.silence(&address(2));
     let error = one
@@ -198,7 +184,10 @@ async fn requests_to_a_dead_peer_time_out() {
 async fn expired_request_is_not_sent() {
     let (_net, one, mut two) = pair().await;
     let over = one.env.clock.now();
-    let error = one.transport.forward(NodeId(2), propose(1), over).await;
+    let error = one
+        .transport
+        .forward(NodeId(2), CONTROL_GROUP, numbered(1), over)
+        .await;
     let error = error.unwrap_err();
     assert_eq!((error.code, error.outcome_unknown), (Code::Timeout, false));
     one.env.clock.sleep(Duration::from_millis(20)).await;
@@ -258,15 +247,10 @@ async fn requests_in_progress_are_limited() {
         } else {
             two.next().await
         };
-        let Inbound::Forward {
-            ask: PeerRequest::Propose(command),
-            reply,
-            ..
-        } = next
-        else {
+        let Inbound::Forward { request, reply, .. } = next else {
             panic!()
         };
-        reply.send(outcome(command.seq)).unwrap();
+        reply.send(Ok(request)).unwrap();
     }
     for (asked, seq) in asked.into_iter().zip(1..) {
         assert_eq!(asked.await, outcome(seq));

@@ -11,7 +11,6 @@ use ::identity::{
     Subject,
 };
 use base::types::WorkerId;
-use fleet::access::AuthMode;
 use rand_chacha::ChaCha8Rng;
 use rt::Rngs;
 use secrets::seal::DataKey;
@@ -66,14 +65,8 @@ impl TestAuthority {
     }
 }
 
-fn set_mode(node: &Node, mode: AuthMode) {
-    node.fleet.send_modify(|fleet| {
-        let mut changed = Fleet::clone(fleet);
-        let access = Arc::make_mut(&mut changed.access);
-        access.is_set = true;
-        access.requires_certificates = mode == AuthMode::Required;
-        *fleet = Arc::new(changed);
-    });
+fn require_certificates(node: &Node, is_required: bool) {
+    node.requires_certificates.send_replace(Some(is_required));
 }
 
 fn call_two(node: &Node) {
@@ -131,7 +124,7 @@ async fn required_accepts_members_with_their_own_certificate_only() {
     let mut one = start(&net, 1, knobs(), 64).await;
     let mut two = start(&net, 2, knobs(), 64).await;
     authority.install(&two, Subject::Manager(NodeId(2)));
-    set_mode(&two, AuthMode::Required);
+    require_certificates(&two, true);
     call_two(&one);
     let reject = wait_for_refusal(&mut one).await;
     assert_eq!(reject.reason(), Reason::NotProven, "{}", reject.text);
@@ -156,8 +149,8 @@ async fn cluster_moves_to_tls_without_an_interruption() {
     let mut authority = TestAuthority::new();
     let one = start(&net, 1, knobs(), 64).await;
     let mut two = start(&net, 2, knobs(), 64).await;
-    set_mode(&one, AuthMode::Warn);
-    set_mode(&two, AuthMode::Warn);
+    require_certificates(&one, false);
+    require_certificates(&two, false);
     call_two(&one);
     assert!(reaches(&one, &mut two).await, "without certificates");
     authority.install(&one, Subject::Manager(NodeId(1)));
@@ -165,8 +158,8 @@ async fn cluster_moves_to_tls_without_an_interruption() {
     assert!(reaches(&one, &mut two).await, "node 2 has none yet");
     authority.install(&two, Subject::Manager(NodeId(2)));
     let before = net.made("node2:1");
-    set_mode(&one, AuthMode::Required);
-    set_mode(&two, AuthMode::Required);
+    require_certificates(&one, true);
+    require_certificates(&two, true);
     assert!(reaches(&one, &mut two).await, "with TLS");
     one.env.clock.sleep(Duration::from_millis(50)).await;
     assert!(net.made("node2:1") > before, "the old connection has ended");
@@ -184,7 +177,7 @@ async fn starting_node_with_a_certificate_requires_them() {
     call_two(&one);
     let reject = wait_for_refusal(&mut one).await;
     assert_eq!(reject.reason(), Reason::NotProven, "{}", reject.text);
-    set_mode(&two, AuthMode::Warn);
+    require_certificates(&two, false);
     assert!(reaches(&one, &mut two).await);
 }
 
@@ -193,7 +186,7 @@ async fn required_refuses_join_tokens_on_connections_without_tls() {
     let net = TestNet::default();
     let one = start(&net, 1, knobs(), 64).await;
     let two = start(&net, 2, knobs(), 64).await;
-    set_mode(&two, AuthMode::Required);
+    require_certificates(&two, true);
     let joining = one
         .transport
         .join("node2:1", Join::default(), one.deadline(1_000));
@@ -214,7 +207,7 @@ async fn a_node_that_a_member_cannot_verify_learns_who_calls_it() {
         let one = start_as(on, &address(1), 1, patient_knobs(), 64, advertise).await;
         let two = start(&net, 2, patient_knobs(), 64).await;
         TestAuthority::new().install(&one, Subject::Manager(NodeId(1)));
-        set_mode(&one, AuthMode::Required);
+        require_certificates(&one, true);
         two.policy.reset();
         if has_cluster {
             two.policy.set_identity(Identity {
@@ -222,7 +215,7 @@ async fn a_node_that_a_member_cannot_verify_learns_who_calls_it() {
                 ..identity(1, 99)
             });
             TestAuthority::with_seed(4).install(&two, Subject::Manager(NodeId(1)));
-            set_mode(&two, AuthMode::Required);
+            require_certificates(&two, true);
         }
         call_two(&one);
         let clock = &one.env.clock;
@@ -250,7 +243,7 @@ async fn a_node_that_requires_certificates_notes_a_caller_of_another_cluster_wit
         cluster_id: ClusterId(0xdef),
         ..identity(1, 99)
     });
-    set_mode(&two, AuthMode::Required);
+    require_certificates(&two, true);
     call_two(&one);
     let reject = wait_for_refusal(&mut one).await;
     assert_eq!(reject.reason(), Reason::NotProven, "{}", reject.text);

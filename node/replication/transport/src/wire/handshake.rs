@@ -5,10 +5,10 @@
 //! accepted.
 
 use base::feature_level::Release;
+use base::member::Member;
 use base::types::{ClusterId, Incarnation, NodeId};
 use bytes::Bytes;
 use prost::{Enumeration, Message};
-use state::command::Member;
 
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]

@@ -5,12 +5,12 @@
 //! Their calls stop writes only where anybody may write. Otherwise they cause a warning.
 
 use super::requires_auth;
-use crate::bootstrap::{HOW_TO_REJOIN, find_older_cluster};
 use crate::control::Control;
-use crate::host::Host;
-use crate::host::event_loop::TaskResult;
+use crate::control::ControlResult;
+use crate::startup::bootstrap::{HOW_TO_REJOIN, find_older_cluster};
 use base::types::Role;
 use handle::Condition;
+use host::Host;
 use rt::Instant;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ impl Control {
     /// by calls of unrelated nodes, and neither is one that an operator has restored beside the old
     /// one.
     pub(super) fn check_older_cluster(&mut self, host: &mut Host, now: Instant) {
-        let created = host.shared.status.borrow().created.clone();
+        let created = self.shared.status.borrow().created.clone();
         let created_ms = created.map_or(0, |created| created.at_ms);
         let age_ms = host.shared.env.clock.wall_ms().saturating_sub(created_ms);
         let (founders, all) = (&self.members.founders, &self.members.all);
@@ -38,10 +38,10 @@ impl Control {
             .iter()
             .map(|one| one.id)
             .eq(founders.iter().map(|one| one.id))
-            && host.shared.fleet.fleet().backup.restored.is_none()
+            && self.shared.fleet.fleet().backup.restored.is_none()
             && u128::from(age_ms) < NEW_CLUSTER_AGE_MAX.as_millis();
         if !is_new || self.members.older_cluster.is_some() {
-            return host.shared.set_older_cluster_warning(None);
+            return self.shared.set_older_cluster_warning(None);
         }
         // A new leader has a pending change until it has applied its log, with the auth mode.
         if now < self.members.next_caller_check || self.raft().has_pending_change() {
@@ -50,20 +50,20 @@ impl Control {
         self.members.next_caller_check = now.plus(CHECK_INTERVAL);
         // Several founding members call each other before all have their certificates.
         let is_alone = self.members.founders.len() == 1;
-        let tls_warning = self.check_tls_calls(host).filter(|_| is_alone);
-        if host.shared.peer_policy.callers().is_empty() {
-            return host.shared.set_older_cluster_warning(tls_warning);
+        let tls_warning = self.check_tls_calls().filter(|_| is_alone);
+        if self.shared.peer_policy.callers().is_empty() {
+            return self.shared.set_older_cluster_warning(tls_warning);
         }
         let (shared, me, results) = (
-            host.shared.clone(),
+            self.shared.clone(),
             host.identity.clone(),
-            host.results.clone(),
+            self.result_sender.clone(),
         );
         let founders = self.members.founders.clone();
         host.shared.tasks.spawn(async move {
             match find_older_cluster(&shared, &me, &founders).await {
                 // The replica may have ended.
-                Some(reason) => drop(results.send(TaskResult::OlderCluster(reason)).await),
+                Some(reason) => drop(results.send(ControlResult::OlderCluster(reason)).await),
                 None => shared.set_older_cluster_warning(tls_warning),
             }
         });
@@ -71,37 +71,37 @@ impl Control {
 
     /// Handles a caller that says that its cluster has this node as a member. That cluster would
     /// not get what is written here.
-    pub(crate) fn on_older_cluster(&mut self, host: &mut Host, reason: String) {
+    pub(crate) fn on_older_cluster(&mut self, reason: String) {
         if self.raft().role() != Role::Leader || self.stopping.is_some() {
             return;
         }
-        if requires_auth(host) {
+        if requires_auth(&self.shared) {
             let warning = format!("accepts writes, because it cannot verify this report: {reason}");
-            return host.shared.set_older_cluster_warning(Some(warning));
+            return self.shared.set_older_cluster_warning(Some(warning));
         }
         self.members.older_cluster = Some(reason.clone());
-        host.shared.set_condition(Condition::Contested { reason });
+        self.shared.set_condition(Condition::Contested { reason });
     }
 
     /// Only a leader checks, and only it refuses writes. A new leader checks at once.
-    pub(super) fn forget_older_cluster(&mut self, host: &Host) {
-        host.shared.set_older_cluster_warning(None);
+    pub(super) fn forget_older_cluster(&mut self) {
+        self.shared.set_older_cluster_warning(None);
         // It may still lead, and its condition must stay.
         if self.stopping.is_some() {
             return;
         }
         self.members.next_caller_check = Instant::default();
         self.members.older_cluster = None;
-        let condition = host.shared.status.borrow().condition.clone();
+        let condition = self.shared.status.borrow().condition.clone();
         if matches!(condition, Condition::Contested { .. }) {
-            host.shared.set_condition(Condition::Running);
+            self.shared.set_condition(Condition::Running);
         }
     }
 
     /// A warning if callers keep expecting another certificate. That is all that this node sees of
     /// members of an earlier version that require TLS.
-    fn check_tls_calls(&mut self, host: &Host) -> Option<String> {
-        let calls = host.shared.peer_policy.tls_calls();
+    fn check_tls_calls(&mut self) -> Option<String> {
+        let calls = self.shared.peer_policy.tls_calls();
         let before = std::mem::replace(&mut self.members.tls_calls, calls.count);
         (calls.count - before >= TLS_CALLS_MIN).then(|| {
             let caller = &calls.last_host;
@@ -118,17 +118,17 @@ impl Control {
 #[expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 mod tests {
     use super::*;
-    use crate::host::event_loop::tests::ManualNode;
-    use crate::replica::Input;
+    use crate::event_loop::tests::ManualNode;
     use base::types::NodeId;
     use raft::eraftpb::{Message, MessageType};
+    use replica::Input;
     use transport::PeerPolicy;
 
     #[tokio::test]
     async fn only_a_leader_is_contested() {
         let mut node = ManualNode::start().await;
         let (control, host) = node.parts();
-        control.on_older_cluster(host, "n2 calls".to_owned());
+        control.on_older_cluster("n2 calls".to_owned());
         control.run_membership_tasks(host, host.now());
         assert!(control.members.check_uncontested().is_err());
         let mut heartbeat = Message {
@@ -147,21 +147,21 @@ mod tests {
         assert_eq!(control.raft().role(), Role::Follower);
         control.run_membership_tasks(host, host.now());
         // The result of a check that it began as the leader.
-        control.on_older_cluster(host, "n2 calls".to_owned());
+        control.on_older_cluster("n2 calls".to_owned());
         assert_eq!(control.members.check_uncontested(), Ok(()));
-        assert_eq!(host.shared.status.borrow().condition, Condition::Running);
+        assert_eq!(control.shared.status.borrow().condition, Condition::Running);
     }
 
     #[tokio::test]
     async fn a_caller_cannot_stop_the_writes_of_a_cluster_that_requires_auth() {
         let mut node = ManualNode::start().await;
         let (control, host) = node.parts();
-        host.shared.status.send_modify(|status| {
+        control.shared.status.send_modify(|status| {
             status.created.get_or_insert_default().requires_auth = true;
         });
-        control.on_older_cluster(host, "n2 calls".to_owned());
+        control.on_older_cluster("n2 calls".to_owned());
         assert_eq!(control.members.check_uncontested(), Ok(()));
-        let status = host.shared.status.borrow().clone();
+        let status = control.shared.status.borrow().clone();
         assert!(!matches!(status.condition, Condition::Contested { .. }));
         assert!(status.older_cluster.unwrap().contains("n2 calls"));
     }
@@ -172,9 +172,12 @@ mod tests {
         for (calls, warns) in [(1, false), (TLS_CALLS_MIN, true), (0, false)] {
             let now = node.pass(CHECK_INTERVAL);
             let (control, host) = node.parts();
-            (0..calls).for_each(|_| host.shared.peer_policy.note_tls_call("n2:1"));
+            (0..calls).for_each(|_| control.shared.peer_policy.note_tls_call("n2:1"));
             control.check_older_cluster(host, now);
-            assert_eq!(host.shared.status.borrow().older_cluster.is_some(), warns);
+            assert_eq!(
+                control.shared.status.borrow().older_cluster.is_some(),
+                warns
+            );
             assert_eq!(control.members.check_uncontested(), Ok(()));
         }
     }

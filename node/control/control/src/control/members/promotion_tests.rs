@@ -2,7 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
 use super::*;
-use crate::host::event_loop::tests::ManualNode;
+use crate::event_loop::tests::ManualNode;
 use raft::eraftpb::{Message, MessageType};
 
 /// The member `id` has the whole log.

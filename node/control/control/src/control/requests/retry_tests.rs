@@ -2,7 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
 use super::*;
-use crate::host::event_loop::tests::ManualNode;
+use crate::event_loop::tests::ManualNode;
 use state::command::Outcome;
 use tokio::sync::oneshot;
 
@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 fn park(node: &mut ManualNode, timeout: Duration) -> oneshot::Receiver<Result<Outcome, Error>> {
     let command = crate::testing::put_command();
     let ((control, host), (reply, response)) = (node.parts(), oneshot::channel());
-    control.retry(PendingRequest {
+    control.requests.retry(PendingRequest {
         request: PeerRequest::Propose(command),
         responder: Responder::Command(reply),
         deadline: host.now().plus(timeout),

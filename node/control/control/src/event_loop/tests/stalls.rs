@@ -1,11 +1,11 @@
 //! What the event loop does if an I/O thread hangs, or if it is never idle.
 
 use super::*;
-use crate::host::applier::ApplyTask;
-use crate::host::stall::STALLED;
-use crate::stuck::stuck;
+use crate::tests::stuck::stuck;
 use base::types::Index;
 use futures::FutureExt;
+use host::applier::ApplyTask;
+use host::limits::stall::STALLED;
 use std::pin::pin;
 
 const LONG: Duration = Duration::from_secs(5);
@@ -32,7 +32,8 @@ async fn a_leader_that_is_behind_considers_a_forwarded_transfer() {
     let transfer = state::MemberChange::Transfer { to: NodeId(0) };
     node.inner.handle_inbound(Inbound::Forward {
         from: NodeId(2),
-        ask: transport::wire::PeerRequest::Change(transfer),
+        group: CONTROL_GROUP,
+        request: crate::forwarded::PeerRequest::Change(transfer).encode(),
         deadline: node.clock.now().plus(WAIT_TIMEOUT),
         reply,
     });

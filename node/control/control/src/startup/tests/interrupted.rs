@@ -1,9 +1,10 @@
 //! A member gives up its data, with a fault at each step; and damage to the identity file.
 
 use super::*;
-use crate::datadir::entry_names;
-use crate::datadir::faults::Fault;
-use crate::host::groups_log::{NotOpened, open_as};
+use host::datadir::entry_names;
+use host::datadir::faults::Fault;
+use host::groups::log::{NotOpened, open_as};
+use std::collections::BTreeMap;
 
 const FAULTS: [Fault; 4] = [
     Fault::Error,
@@ -45,7 +46,11 @@ fn full_member(has_volumes: bool) -> TestDir {
     let (dirs, starts) = (Dirs::new(dir.path()), 1);
     let dir = TestDir { dir, dirs, starts };
     dir.become_member(Incarnation(1), 1, false);
-    open_as(&dir.dirs, me(Incarnation(1)), &partitions()).unwrap();
+    let votes = partitions().into_iter().filter_map(|(group, log)| {
+        let state = log.hard_state?;
+        Some(wal::Record::HardState { group, state })
+    });
+    open_as(&dir.dirs, me(Incarnation(1)), &Vec::from_iter(votes)).unwrap();
     for file in FILES.map(|file| dir.dirs.root.join(file)) {
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, "").unwrap();
@@ -90,10 +95,9 @@ fn check_quarantine(has_volumes: bool, step: usize, fault: Fault) -> bool {
     let is_reached = dir.dirs.faults.end();
     // The disk can read the log again.
     flip_log(&dir.dirs);
-    let none = BTreeMap::new();
     match dir.start().unwrap() {
         OpenedDir::Existing(known) => {
-            let groups = open_as(&dir.dirs, me(known.genesis.incarnation), &none);
+            let groups = open_as(&dir.dirs, me(known.genesis.incarnation), &[]);
             assert_eq!(groups.unwrap(), partitions(), "{case}");
             assert_eq!(files_in_place(&dir.dirs), FILES.len(), "{case}");
         }
@@ -103,8 +107,8 @@ fn check_quarantine(has_volumes: bool, step: usize, fault: Fault) -> bool {
             assert_eq!(dir.start_without_data().0, incarnation, "{case}");
             dir.become_member(incarnation, 4, true);
             assert_eq!(dir.start_as_member(), incarnation, "{case}");
-            let groups = open_as(&dir.dirs, me(incarnation), &none);
-            assert_eq!(groups.unwrap(), none, "{case}");
+            let groups = open_as(&dir.dirs, me(incarnation), &[]);
+            assert!(groups.unwrap().is_empty(), "{case}");
         }
     }
     is_reached
@@ -129,7 +133,7 @@ fn a_member_whose_log_is_moved_back_misses_the_log_of_its_partitions() {
     fs::rename(aside, &dir.dirs.wal).unwrap();
     flip_log(&dir.dirs);
     let old = me(dir.start_as_member());
-    let groups = open_as(&dir.dirs, old, &BTreeMap::new());
+    let groups = open_as(&dir.dirs, old, &[]);
     assert!(matches!(groups, Err(NotOpened::Lost(_))));
 }
 
@@ -168,30 +172,30 @@ fn a_join_keeps_the_partitions_of_a_member_whose_log_is_missing() {
     dir.remove("wal");
     let (incarnation, _) = dir.start_without_data();
     dir.become_member(incarnation, 4, true);
-    open_as(&dir.dirs, me(incarnation), &BTreeMap::new()).unwrap();
+    open_as(&dir.dirs, me(incarnation), &[]).unwrap();
     let aside = dir.dirs.root.join(format!("damaged-{incarnation}/groups"));
     assert_eq!(entry_names(&aside).unwrap(), ["5", "log"]);
 }
 
 #[test]
 fn a_member_that_returns_after_a_join_misses_the_log_of_its_partitions_until_that_returns() {
-    let (mut dir, none) = (full_member(false), BTreeMap::new());
+    let mut dir = full_member(false);
     let elsewhere = dir.dirs.root.join("elsewhere");
     fs::rename(&dir.dirs.wal, &elsewhere).unwrap();
     let (new, _) = dir.start_without_data();
     dir.become_member(new, 4, true);
-    open_as(&dir.dirs, me(new), &none).unwrap();
+    open_as(&dir.dirs, me(new), &[]).unwrap();
     dir.remove("wal");
     fs::rename(elsewhere, &dir.dirs.wal).unwrap();
     let old = dir.start_as_member();
-    let is_lost = |who| matches!(open_as(&dir.dirs, me(who), &none), Err(NotOpened::Lost(_)));
+    let is_lost = |who| matches!(open_as(&dir.dirs, me(who), &[]), Err(NotOpened::Lost(_)));
     assert!(is_lost(old) && is_lost(old));
     assert!(!is_lost(new), "its log stays");
 
     dir.remove("groups");
     let aside = dir.dirs.root.join(format!("damaged-{new}/groups"));
     fs::rename(aside, &dir.dirs.groups).unwrap();
-    assert_eq!(open_as(&dir.dirs, me(old), &none).unwrap(), partitions());
+    assert_eq!(open_as(&dir.dirs, me(old), &[]).unwrap(), partitions());
     assert!(is_lost(new));
 }
 
@@ -343,7 +347,7 @@ fn an_unusable_log_stays_so_without_the_identity_file() {
 #[test]
 fn the_feature_level_outlives_the_data() {
     let mut dir = full_member(false);
-    crate::level::record(&dir.dirs.store, 2).unwrap();
+    host::datadir::level::record(&dir.dirs.store, 2).unwrap();
     mark_log_unusable(&dir.dirs, &me(Incarnation(1)), "it lost entry 9").unwrap();
     dir.start_without_data();
     assert_eq!(dir.note().feature_level, 2);

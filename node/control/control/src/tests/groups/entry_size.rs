@@ -1,7 +1,7 @@
 //! Commands of about the size of a frame.
 
 use super::*;
-use crate::host::APPEND_OVERHEAD_BYTES;
+use host::APPEND_OVERHEAD_BYTES;
 
 #[tokio::test]
 async fn a_command_is_refused_unless_its_entry_fits_into_a_frame() {

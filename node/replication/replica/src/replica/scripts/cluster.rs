@@ -6,12 +6,12 @@ use crate::replica::{DiskReport, Effect, Input, RemovedBefore, Replica, RequestI
 use crate::state_machine::{Applied, Committed, StateMachine};
 use crate::text_map::{TextMap, TextMapView};
 use base::knobs::{Knobs, Profile};
+use base::time::Instant;
 use base::types::Consistency;
 use base::types::{ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, HardState, Message};
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
-use rt::Instant;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use store::snapshot::Meta;

@@ -167,7 +167,7 @@ fn offer(term: u64, index: u64) -> Message {
     message.set_msg_type(MessageType::MsgSnapshot);
     let snapshot = message.snapshot.get_or_insert_default();
     let (size, checksum) = (SNAPSHOT_BYTES, 0);
-    snapshot.data = transport::wire::SnapshotFile { size, checksum }.to_data();
+    snapshot.data = crate::message::SnapshotFile { size, checksum }.to_data();
     let meta = snapshot.mut_metadata();
     (meta.index, meta.term) = (index, 2);
     meta.set_conf_state(voters());

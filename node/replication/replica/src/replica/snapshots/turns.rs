@@ -3,8 +3,8 @@
 use crate::raft::core::Progress;
 use crate::replica::Replica;
 use crate::state_machine::StateMachine;
+use base::time::Instant;
 use base::types::{Index, NodeId};
-use rt::Instant;
 
 /// What a group that saves its state itself needs for the snapshot of a follower.
 #[derive(Clone, Copy, Debug)]

@@ -3,15 +3,20 @@
 //! [`Groups`] creates, uses and removes groups while the node runs. Who decides which groups exist
 //! (for partitions `broker`, by the control group's state) opens each of them on each of its
 //! members, after every start of the node. The host remembers only logs, not state machines.
+//!
+//! Behind it: [`set`], the running groups; [`hosted`], one of them; [`restore`], its start;
+//! [`log`], their log; `heartbeats`, which lets them be quiet.
 
-pub use crate::replica::RemovedBefore;
+mod heartbeats;
+pub mod hosted;
+pub mod log;
+pub mod restore;
+pub mod set;
 
 use crate::Shared;
 use crate::datadir::Dirs;
-use crate::host::hosted_group::{HostedGroup, TypedGroup};
-use crate::host::restore::{NotRestored, StoredGroup, VerifiedFiles, restore};
-use crate::replica::{self, Replica};
-use crate::state_machine::StateMachine;
+use crate::groups::hosted::{HostedGroup, TypedGroup};
+use crate::groups::restore::{NotRestored, StoredGroup, VerifiedFiles, restore};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::Consistency;
@@ -19,6 +24,8 @@ use base::types::{GroupId, Index, NodeId, Role, Term};
 use bytes::Bytes;
 use raft::eraftpb::ConfChange;
 use rand_core::RngCore;
+use replica::state_machine::StateMachine;
+use replica::{RemovedBefore, Replica};
 use rt::Reply;
 use rt::{Clock, Instant, IoThread};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +34,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::snapshot;
 use tokio::sync::{mpsc, oneshot, watch};
-use transport::wire::{GroupCommand, PeerRequest, PeerResponse};
 use transport::{Identity, Transport};
 
 /// One group may have this fraction of the log that all groups may hold in memory together: one in
@@ -35,7 +41,7 @@ use transport::{Identity, Transport};
 const LOG_SHARE: u64 = 16;
 
 /// A request to the event loop.
-pub(crate) enum GroupRequest {
+pub enum GroupRequest {
     /// Returns what is needed to restore a group.
     Open(GroupId, Option<RemovedBefore>, Reply<Opening>),
     /// Returns the groups whose log this node has.
@@ -55,7 +61,7 @@ pub(crate) enum GroupRequest {
 }
 
 /// A request to the replica of a group.
-pub(crate) enum GroupCall {
+pub enum GroupCall {
     Propose {
         command: Vec<u8>,
         deadline: Instant,
@@ -85,7 +91,7 @@ pub(crate) enum GroupCall {
 
 impl GroupCall {
     /// Responds that the request was not executed.
-    pub(crate) fn refuse(self, error: Error) {
+    pub fn refuse(self, error: Error) {
         match self {
             GroupCall::Propose { reply, .. } => drop(reply.send(Err(error))),
             GroupCall::Change { reply, .. } | GroupCall::Read { reply, .. } => {
@@ -101,23 +107,23 @@ impl GroupCall {
 }
 
 /// What is needed to restore a group.
-pub(crate) struct Opening {
-    pub(crate) shared: Shared,
-    pub(crate) identity: Identity,
-    pub(crate) stored: StoredGroup,
+pub struct Opening {
+    pub shared: Shared,
+    pub identity: Identity,
+    pub stored: StoredGroup,
     /// I/O thread of the state machines.
-    pub(crate) io_thread: IoThread,
+    pub io_thread: IoThread,
     /// I/O thread that installs their snapshots.
     pub(crate) install_thread: IoThread,
 }
 
 /// A group that is restored, but does not run yet.
-pub(crate) struct StartingGroup {
-    pub(crate) group: Box<dyn HostedGroup>,
+pub struct StartingGroup {
+    pub group: Box<dyn HostedGroup>,
     /// Its snapshot files, newest first.
-    pub(crate) snapshots: Vec<snapshot::Meta>,
+    pub snapshots: Vec<snapshot::Meta>,
     /// True if this node founds the group now.
-    pub(crate) is_new: bool,
+    pub is_new: bool,
 }
 
 /// This node's role in a group.
@@ -189,27 +195,22 @@ pub struct Groups {
 }
 
 impl Groups {
-    pub(crate) fn new(
-        requests: mpsc::Sender<GroupRequest>,
-        roles: watch::Receiver<GroupRoles>,
-        (live_peers, reserved_bytes): (watch::Receiver<BTreeSet<NodeId>>, watch::Receiver<u64>),
-        transport: Transport,
-        (data_dir, volume): (&Path, watch::Receiver<PathBuf>),
-        clock: Clock,
-        knobs: &Knobs,
-    ) -> Self {
-        Groups {
+    /// The groups of the host with `shared`, and the queue of their requests for its event loop.
+    pub fn new(shared: &Shared) -> (Self, mpsc::Receiver<GroupRequest>) {
+        let (requests, queue) = mpsc::channel(shared.knobs.request_queue_len_max);
+        let groups = Groups {
             requests,
-            roles,
-            live_peers,
-            reserved_bytes,
-            transport,
-            data_dir: Arc::from(data_dir),
-            volume,
-            clock,
-            timeout: knobs.request_timeout,
+            roles: shared.roles.subscribe(),
+            live_peers: shared.live_peers.subscribe(),
+            reserved_bytes: shared.reserved_bytes.subscribe(),
+            transport: shared.transport.clone(),
+            data_dir: Arc::from(shared.config.data_dir.as_path()),
+            volume: shared.groups_volume.subscribe(),
+            clock: shared.env.clock.clone(),
+            timeout: shared.knobs.request_timeout,
             verified: Arc::default(),
-        }
+        };
+        (groups, queue)
     }
 
     /// Runs `group` on this node; creates it if the node does not have it yet.
@@ -406,17 +407,11 @@ impl Groups {
     pub async fn forward(
         &self,
         leader: NodeId,
-        GroupId(group): GroupId,
+        group: GroupId,
         command: Vec<u8>,
     ) -> Result<Bytes, Error> {
-        let ask = PeerRequest::Group(GroupCommand { group, command });
-        match self.transport.forward(leader, ask, self.deadline()).await? {
-            PeerResponse::Group(result) => Ok(result.into()),
-            _ => {
-                let error = Error::new(Code::Internal, "the leader sent an unexpected response");
-                Err(error.with_unknown_outcome())
-            }
-        }
+        let forwarded = (self.transport).forward(leader, group, command.into(), self.deadline());
+        forwarded.await
     }
 
     /// Like [`Groups::propose`], for callers whose order counts: the order of the calls is the

@@ -8,15 +8,15 @@
 //! If all snapshots of a member are damaged, its log is still intact. So it keeps its vote and what
 //! it has acknowledged, and requests a snapshot from the leader.
 
-use super::applier::lock;
-use super::snapshot_files::existing_snapshots;
+use crate::BOOTSTRAP_POSITION;
+use crate::applier::lock;
 use crate::datadir::create_dir_durably;
-use crate::raft::Log;
 use crate::recovered_log::{build_log, continues_snapshot, last_index, term_at};
-use crate::startup::BOOTSTRAP_POSITION;
-use crate::state_machine::{NotLoaded, Position, StateMachine};
+use crate::snapshots::files::existing_snapshots;
 use base::types::{ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::ConfState;
+use replica::raft::Log;
+use replica::state_machine::{NotLoaded, Position, StateMachine};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -24,13 +24,13 @@ use store::snapshot;
 use wal::{GroupLog, HardState, SnapshotMark};
 
 /// What is on disk of a group.
-pub(crate) struct StoredGroup {
-    pub(crate) id: GroupId,
-    pub(crate) cluster: ClusterId,
+pub struct StoredGroup {
+    pub id: GroupId,
+    pub cluster: ClusterId,
     /// Contents of the log; none if this node does not have the group yet.
-    pub(crate) log: Option<GroupLog>,
+    pub log: Option<GroupLog>,
     /// Directory of the group's snapshots.
-    pub(crate) snapshots: PathBuf,
+    pub snapshots: PathBuf,
 }
 
 /// Snapshot files that were intact, and whose installation then had a shortage. The next attempt
@@ -40,17 +40,17 @@ pub(crate) type VerifiedFiles = Mutex<BTreeSet<PathBuf>>;
 /// A group that can start.
 pub(crate) struct RestoredGroup {
     /// The log as Raft reads it.
-    pub(crate) log: Log,
+    pub log: Log,
     /// Last entry in the state. If the state is lost, the entry before the log.
-    pub(crate) applied: Index,
+    pub applied: Index,
     /// False if the state is lost: the leader must send it.
-    pub(crate) has_state: bool,
+    pub has_state: bool,
     /// Why the state is lost; empty if it is not.
     pub(crate) lost_reason: String,
     /// The snapshot files, newest first.
-    pub(crate) snapshots: Vec<snapshot::Meta>,
+    pub snapshots: Vec<snapshot::Meta>,
     /// True if this node founds the group now. Then its log on disk must begin with a mark.
-    pub(crate) is_new: bool,
+    pub is_new: bool,
 }
 
 /// Why a group cannot start.
@@ -225,11 +225,30 @@ fn first_position(log: &GroupLog, founders: &[NodeId]) -> Result<Position, Strin
     ))
 }
 
+/// The entry at which the saved state of a restored group must be. It is after the beginning of new
+/// groups, so that a manager never takes a missing state for an empty one.
+pub const RESTORED_POSITION: (Index, Term) =
+    (Index(BOOTSTRAP_POSITION.0.0 + 1), BOOTSTRAP_POSITION.1);
+
+/// A replica of a group besides the control group, in the data directory of a stopped node.
+pub struct SurvivingReplica {
+    pub member: NodeId,
+    /// False if the control log or state beside it is unusable: the disk may have lost writes.
+    pub counts_for_majority: bool,
+    /// The directories with its files, and with its snapshots.
+    pub dir: PathBuf,
+    pub snapshots: PathBuf,
+    /// Term and index of the last entry.
+    pub last: (Term, Index),
+    /// Its log, committed or not.
+    pub entries: Vec<raft::eraftpb::Entry>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state_machine::SnapshotTarget;
-    use crate::text_map::TextMap;
+    use replica::state_machine::SnapshotTarget;
+    use replica::text_map::TextMap;
 
     const CLUSTER: ClusterId = ClusterId(7);
     const GROUP: GroupId = GroupId(5);
@@ -415,7 +434,7 @@ mod tests {
             data: "a=intact".into(),
             ..Default::default()
         };
-        let committed = crate::state_machine::Committed { entry, conf: None };
+        let committed = replica::state_machine::Committed { entry, conf: None };
         machine.apply(vec![committed]).unwrap();
         let target = SnapshotTarget {
             dir: dir.path().to_owned(),

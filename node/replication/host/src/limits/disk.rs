@@ -12,12 +12,12 @@
 #[cfg(test)]
 mod space_tests;
 
-use super::Host;
-use super::event_loop::TaskResult;
+use crate::Host;
+use crate::TaskResult;
 use crate::datadir::{Dirs, Volumes};
-use crate::replica::DiskReport;
 use base::knobs::Profile;
 use base::types::{CONTROL_GROUP, GroupId};
+use replica::DiskReport;
 use rt::{Event, Instant};
 use std::time::Duration;
 use store::snapshot::{self, SnapshotSpace};
@@ -41,7 +41,7 @@ const LONG_LOG_FACTOR: u64 = 4;
 
 /// Use of a disk, bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct DiskUse {
+pub struct DiskUse {
     /// Free space for the store and its snapshots.
     free: u64,
     /// Free space for the log of the control group, and for the other groups, if it may differ.
@@ -56,6 +56,15 @@ pub(crate) struct DiskUse {
 }
 
 impl DiskUse {
+    /// A disk without any state.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn with_free(free: u64) -> Self {
+        DiskUse {
+            free,
+            ..DiskUse::default()
+        }
+    }
+
     /// The use of the disk, and its size. None if it cannot be read. Blocks on the disk.
     fn read(
         dirs: &Dirs,
@@ -100,16 +109,16 @@ impl DiskUse {
     }
 }
 
-pub(crate) struct DiskState {
+pub struct DiskState {
     /// True while writes are refused because the disk is nearly full.
-    pub(crate) read_only: bool,
+    pub read_only: bool,
     volumes: Volumes,
     /// Free space of the control group at the last check, bytes.
     free: Option<u64>,
     /// The same for the other groups, if there are several volumes.
     groups_free: Option<u64>,
     /// Space that must become free before a read-only node accepts writes, bytes.
-    pub(crate) missing: u64,
+    pub missing: u64,
     /// True while a check is running.
     is_checking: bool,
     /// The same for a volume that only the other groups use, and the last result.
@@ -135,7 +144,7 @@ pub(crate) struct DiskState {
 }
 
 impl DiskState {
-    pub(super) fn new(now: Instant, keeper: SpaceKeeper, volumes: Volumes) -> Self {
+    pub fn new(now: Instant, keeper: SpaceKeeper, volumes: Volumes) -> Self {
         DiskState {
             read_only: false,
             volumes,
@@ -158,17 +167,17 @@ impl DiskState {
     }
 
     /// Records whether the last batch of the applier could not read the store.
-    pub(super) fn set_reads_short(&mut self, is_short: bool, now: Instant) {
+    pub fn set_reads_short(&mut self, is_short: bool, now: Instant) {
         self.reads_short_since = is_short.then(|| self.reads_short_since.unwrap_or(now));
     }
 
     /// Free space of the fullest volume at the last check, bytes.
-    pub(crate) fn free(&self) -> Option<u64> {
+    pub fn free(&self) -> Option<u64> {
         self.free.min(self.groups_free())
     }
 
     /// Free space for groups besides the control group at the last check, bytes.
-    pub(super) fn groups_free(&self) -> Option<u64> {
+    pub(crate) fn groups_free(&self) -> Option<u64> {
         self.groups_free.or(self.free)
     }
 
@@ -200,7 +209,7 @@ fn is_slow(took: Duration, profile: Profile) -> bool {
 
 impl Host {
     /// Starts a check of the free disk space if it is time, unless one is running.
-    pub(super) fn check_disk(&mut self, now: Instant) {
+    pub fn check_disk(&mut self, now: Instant) {
         if now < self.disk.next_check {
             return;
         }
@@ -245,7 +254,7 @@ impl Host {
         });
     }
 
-    pub(super) fn on_groups_disk_checked(&mut self, found: Option<DiskSpace>) {
+    pub fn on_groups_disk_checked(&mut self, found: Option<DiskSpace>) {
         self.disk.is_checking_groups = false;
         self.disk.groups_space = found;
         self.disk.groups_free = found.map(|space| space.free);
@@ -254,7 +263,7 @@ impl Host {
     /// Enters or leaves read-only mode. Leaves it only with some space to spare, to avoid frequent
     /// changes. Returns whether an old snapshot and its log must make room: nothing else can free
     /// more space, or that needs space itself.
-    pub(super) fn on_disk_checked(&mut self, found: Option<DiskUse>) -> bool {
+    pub fn on_disk_checked(&mut self, found: Option<DiskUse>) -> bool {
         self.disk.is_checking = false;
         let Some(found) = found else { return false };
         self.disk.free = Some(found.free.min(found.log_free.unwrap_or(u64::MAX)));
@@ -287,7 +296,7 @@ impl Host {
     }
 
     /// What the control group uses of the disk.
-    pub(super) fn disk_report(&self, found: DiskUse) -> DiskReport {
+    pub fn disk_report(&self, found: DiskUse) -> DiskReport {
         let (marked, log_bytes) = self.writer.control_bytes_after_mark();
         let least = (self.shared.knobs.disk_low_bytes).saturating_mul(LONG_LOG_FACTOR);
         DiskReport {
@@ -299,14 +308,14 @@ impl Host {
     }
 
     /// Handles a write that failed because the disk is full.
-    pub(super) fn on_disk_full(&mut self) {
+    pub fn on_disk_full(&mut self) {
         let low = self.shared.knobs.disk_low_bytes;
         (self.disk.free, self.disk.missing) = (Some(0), low + low / 4);
         self.set_read_only(true);
     }
 
     /// The same for a write to the log of the control group.
-    pub(super) fn on_log_disk_full(&mut self) {
+    pub fn on_log_disk_full(&mut self) {
         if self.disk.volumes.is_log_with_groups() {
             self.disk.groups_free = Some(0);
         }
@@ -334,11 +343,7 @@ impl Host {
         });
     }
 
-    pub(super) fn on_space_reclaimed(
-        &mut self,
-        took: Duration,
-        result: &Result<Reclaimed, String>,
-    ) {
+    pub fn on_space_reclaimed(&mut self, took: Duration, result: &Result<Reclaimed, String>) {
         let pause = match result {
             Ok(Reclaimed::All) => took * (RECLAIM_SHARE - 1),
             Ok(Reclaimed::Nothing | Reclaimed::Some) => Duration::ZERO,
@@ -367,34 +372,34 @@ impl Host {
 
     /// Whether the nearly full disk of `group` has space for commands that free space: a quarter of
     /// `disk_low_bytes` is never used for them.
-    pub(crate) fn has_reserve_space(&self, group: GroupId) -> bool {
+    pub fn has_reserve_space(&self, group: GroupId) -> bool {
         let least = self.shared.knobs.disk_low_bytes / 4;
         self.disk.free_for(group).is_some_and(|free| free >= least)
     }
 
     /// Disk space that all groups leave to the control group, bytes: a leader of streams accepts no
     /// records below twice `disk_low_bytes`, and a follower no entries below this.
-    pub(super) fn control_reserve(&self) -> u64 {
+    pub(crate) fn control_reserve(&self) -> u64 {
         let low = self.shared.knobs.disk_low_bytes;
         low + low / 2 + *self.shared.reserved_bytes.borrow()
     }
 
     /// Whether the log of the other groups must not grow for followers that are behind.
-    pub(super) fn is_short_for_groups(&self) -> bool {
+    pub(crate) fn is_short_for_groups(&self) -> bool {
         let least = (self.shared.knobs.disk_low_bytes).saturating_mul(LONG_LOG_FACTOR);
         let reserved = *self.shared.reserved_bytes.borrow();
         (self.disk.groups_free()).is_some_and(|free| free.saturating_sub(reserved) < least)
     }
 
     /// Disk space for a copy of entries that hold back a log, bytes. The trim frees more than that.
-    pub(super) fn space_for_trim(&self, group: GroupId) -> u64 {
+    pub(crate) fn space_for_trim(&self, group: GroupId) -> u64 {
         let least = self.shared.knobs.disk_low_bytes / 2;
         let free = self.disk.free_for(group);
         free.unwrap_or(u64::MAX).saturating_sub(least)
     }
 
     /// Whether there is space for entries of groups besides the control group.
-    pub(super) fn accepts_entries(&self) -> bool {
+    pub(crate) fn accepts_entries(&self) -> bool {
         self.disk
             .groups_free()
             .is_none_or(|free| free >= self.control_reserve())
@@ -402,13 +407,13 @@ impl Host {
 
     /// Disk space that a snapshot must leave free, bytes. A read-only node uses most of its reserve
     /// for a snapshot, because only then can its log shrink.
-    pub(super) fn free_bytes_min(&self) -> u64 {
+    pub(crate) fn free_bytes_min(&self) -> u64 {
         let low = self.shared.knobs.disk_low_bytes;
         if self.disk.read_only { low / 4 } else { low }
     }
 
     /// Why this node should not lead; none if it may.
-    pub(crate) fn unhealthy_reason(&self, now: Instant) -> Option<&'static str> {
+    pub fn unhealthy_reason(&self, now: Instant) -> Option<&'static str> {
         let timeout = self.shared.config.profile.election_max();
         let running = self.writer.running_for(now);
         if self.disk.read_only {
@@ -423,24 +428,24 @@ impl Host {
     }
 
     /// Why this node should lead no group besides the control group; none if it may.
-    pub(super) fn groups_unhealthy_reason(&self, now: Instant) -> Option<&'static str> {
+    pub fn groups_unhealthy_reason(&self, now: Instant) -> Option<&'static str> {
         let timeout = self.shared.config.profile.election_max();
         let own = || self.groups_log.unhealthy_reason(now, timeout);
         self.unhealthy_reason(now).or_else(own)
     }
 
     /// Whether a write to one of the logs takes far too long.
-    pub(crate) fn is_log_stalled(&self, now: Instant) -> bool {
+    pub fn is_log_stalled(&self, now: Instant) -> bool {
         let logs = [Some(&self.writer), self.groups_log.writer()];
         let mut running = logs
             .into_iter()
             .flatten()
             .filter_map(|log| log.running_for(now));
-        running.any(|time| time >= crate::host::stall::SLOW)
+        running.any(|time| time >= crate::limits::stall::SLOW)
     }
 
     /// Logs a warning if the disk is too slow for the profile.
-    pub(super) fn warn_if_slow(&mut self, took: Duration) {
+    pub fn warn_if_slow(&mut self, took: Duration) {
         let (now, profile) = (self.now(), self.shared.config.profile);
         let warned = self.disk.slow_warned_at;
         let is_recent = warned.is_some_and(|at| now.since(at) < SLOW_PAUSE);

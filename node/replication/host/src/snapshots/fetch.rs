@@ -1,34 +1,34 @@
 //! The task that fetches a snapshot for a replica: it waits in the node's queue, receives the file,
 //! and keeps its disk space claimed until the snapshot is installed.
 
-use super::Host;
-use super::fetch_queue::{FetchQueue, Permit, Space};
-use super::group::GroupResult;
-use super::snapshot_files::{FetchResult, Owner};
-use super::snapshot_transfer::{ReceiveTarget, receive};
+use crate::Host;
+use crate::group::GroupResult;
+use crate::snapshots::fetch_queue::{FetchQueue, Permit, Space};
+use crate::snapshots::files::{FetchResult, Owner};
+use crate::snapshots::transfer::{ReceiveTarget, receive};
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::Message;
+use replica::message::SnapshotFile;
 use rt::{Clock, Instant, IoThread};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use store::snapshot;
 use tokio::sync::watch;
 use transport::Transport;
-use transport::wire::SnapshotFile;
 
 /// The offer of a snapshot by a leader.
 #[derive(Clone)]
-pub(super) struct Offer {
+pub(crate) struct Offer {
     from: NodeId,
     file: SnapshotFile,
-    pub(super) message: Message,
+    pub message: Message,
     received_at: Instant,
     /// Disk space that must stay free, bytes.
     spare: u64,
 }
 
 impl Offer {
-    pub(super) fn new(
+    pub(crate) fn new(
         host: &Host,
         group: GroupId,
         from: NodeId,
@@ -48,7 +48,7 @@ impl Offer {
     }
 }
 
-pub(super) struct Fetch {
+pub(crate) struct Fetch {
     cluster: ClusterId,
     group: GroupId,
     /// The directory of the group's snapshots.
@@ -65,7 +65,7 @@ pub(super) struct Fetch {
 }
 
 impl Fetch {
-    pub(super) fn new(
+    pub(crate) fn new(
         host: &Host,
         group: GroupId,
         dir: PathBuf,
@@ -86,7 +86,7 @@ impl Fetch {
     }
 
     /// Fetches the file for `owner`, and reports the result.
-    pub(super) async fn run(self, mut owner: Owner) {
+    pub(crate) async fn run(self, mut owner: Owner) {
         let mut offer = self.offers.borrow().clone();
         let (result, permit) = match self.group {
             CONTROL_GROUP => (self.receive(&offer, 0).await, None),

@@ -4,25 +4,25 @@
 //! duties of a manager: it passes inputs to the replica, carries out the effects, and answers the
 //! requests.
 
-use super::Host;
-use super::applier::{Applier, ApplyTask, Batch};
-use super::backlog::{Backlog, accepts_while_installing};
-use super::event_loop::TaskResult;
-use super::group::{Group, GroupResult};
-use super::send_queue::Turn;
-use super::snapshot_files::SnapshotFiles;
-use super::stall::{ANNOUNCEMENT, Pace, STALLED};
+use crate::Host;
 use crate::Shared;
-use crate::control::failure_error;
+use crate::TaskResult;
+use crate::applier::{Applier, ApplyTask, Batch};
 use crate::datadir::Dirs;
+use crate::failure_error;
+use crate::group::{Group, GroupResult};
 use crate::groups::{GroupCall, GroupPeer, GroupRole, GroupRoles, GroupStatus};
-use crate::raft::core::Progress;
-use crate::replica::{Answer, Effect, Input, Notice, Replica, RequestId};
-use crate::state_machine::StateMachine;
+use crate::limits::backlog::{Backlog, accepts_while_installing};
+use crate::limits::stall::{ANNOUNCEMENT, Pace, STALLED};
+use crate::snapshots::files::SnapshotFiles;
+use crate::snapshots::send_queue::Turn;
 use base::error::{Code, Error};
 use base::types::{GroupId, Index, NodeId, Role};
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use replica::raft::core::Progress;
+use replica::state_machine::StateMachine;
+use replica::{Answer, Effect, Input, Notice, Replica, RequestId};
 use rt::Reply;
 use rt::{Instant, IoThread};
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ use transport::wire::SnapshotRequest;
     clippy::large_enum_variant,
     reason = "an event is handled at once and never stored"
 )]
-pub(crate) enum GroupEvent {
+pub enum GroupEvent {
     /// The group starts, with these snapshot files, newest first.
     Started(Vec<snapshot::Meta>),
     /// One tick of the profile's clock.
@@ -87,7 +87,7 @@ pub(crate) enum GroupEvent {
 }
 
 /// A running group with any state machine.
-pub(crate) trait HostedGroup: Send {
+pub trait HostedGroup: Send {
     fn id(&self) -> GroupId;
 
     fn handle(&mut self, host: &mut Host, event: GroupEvent);
@@ -159,7 +159,7 @@ pub(crate) struct TypedGroup<M: StateMachine> {
     /// When each other member was last up to date, on a leader, with the commit index that this
     /// was compared with.
     current: (Index, BTreeMap<NodeId, Instant>),
-    roles: Arc<watch::Sender<GroupRoles>>,
+    roles: watch::Sender<GroupRoles>,
     /// The last change of the role, the term or the leader.
     role_since: Instant,
 }
@@ -192,7 +192,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             paused_until: Instant::default(),
             has_warned: false,
             current: Default::default(),
-            roles: Arc::clone(&shared.roles),
+            roles: shared.roles.clone(),
             role_since: Instant::default(),
         }
     }
@@ -721,11 +721,11 @@ fn failed_error(group: GroupId, reason: &str) -> Error {
 }
 
 /// The error of a proposal that Raft refused. Nothing was proposed.
-fn refusal(error: &crate::raft::core::Error) -> Error {
+fn refusal(error: &replica::raft::core::Error) -> Error {
     let code = match error {
-        crate::raft::core::Error::NotLeader => Code::NotLeader,
-        crate::raft::core::Error::Dropped => Code::Overloaded,
-        crate::raft::core::Error::Refused(_) => Code::Conflict,
+        replica::raft::core::Error::NotLeader => Code::NotLeader,
+        replica::raft::core::Error::Dropped => Code::Overloaded,
+        replica::raft::core::Error::Refused(_) => Code::Conflict,
     };
     Error::new(code, error.to_string()).hint("nothing was changed; retry in a moment")
 }

@@ -7,12 +7,12 @@
 //! whose space this node may need for a fetch or an installation: two nodes can need copies from
 //! each other.
 
-use super::Host;
-use super::fetch_queue::FETCHES_MAX;
-use super::snapshot_transfer::SPACE_ADVICE;
-use crate::replica::SnapshotDemand;
+use crate::Host;
+use crate::snapshots::fetch_queue::FETCHES_MAX;
+use crate::snapshots::transfer::SPACE_ADVICE;
 use base::types::{GroupId, NodeId};
 use rand_core::RngCore;
+use replica::SnapshotDemand;
 use rt::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,7 +41,7 @@ const NO_SPACE_TIMEOUTS: u32 = 6;
 
 /// What a group may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Turn {
+pub enum Turn {
     Waiting,
     Granted,
     /// It must remove its file, and wait again.
@@ -61,7 +61,7 @@ struct Ticket {
     is_current: bool,
 }
 
-pub(super) struct SendQueue {
+pub struct SendQueue {
     /// `Knobs::snapshot_timeout`.
     timeout: Duration,
     tickets: BTreeMap<GroupId, Ticket>,
@@ -83,7 +83,7 @@ pub(super) struct SendQueue {
 }
 
 impl SendQueue {
-    pub(super) fn new(timeout: Duration) -> Self {
+    pub(crate) fn new(timeout: Duration) -> Self {
         SendQueue {
             timeout,
             tickets: BTreeMap::new(),
@@ -100,12 +100,12 @@ impl SendQueue {
     }
 
     /// This node could not fetch a snapshot. It may lack the space that its own files use.
-    pub(super) fn on_fetch_failed(&mut self, now: Instant) {
+    pub(crate) fn on_fetch_failed(&mut self, now: Instant) {
         self.fetch_failed_at = Some(now);
     }
 
     /// Records the result of the fetch of a partition.
-    pub(super) fn on_fetched(&mut self, group: GroupId, error: Option<&String>, now: Instant) {
+    pub(crate) fn on_fetched(&mut self, group: GroupId, error: Option<&String>, now: Instant) {
         self.no_space.take_if(|(last, ..)| *last == group);
         if let Some(error) = error.filter(|error| error.ends_with(SPACE_ADVICE)) {
             self.no_space = Some((group, error.clone(), now));
@@ -121,7 +121,7 @@ impl SendQueue {
 
     /// Records what `group` needs, and when a follower has last read its file. A group keeps its
     /// place by doing so in each round.
-    pub(super) fn report(
+    pub(crate) fn report(
         &mut self,
         group: GroupId,
         demand: SnapshotDemand,
@@ -255,7 +255,7 @@ impl SendQueue {
 
 impl Host {
     /// Gives turns to write snapshots, after all groups have reported what they need.
-    pub(super) fn admit_snapshots(&mut self) {
+    pub(crate) fn admit_snapshots(&mut self) {
         let (now, reserve) = (self.now(), self.control_reserve());
         let free = self.disk.groups_free().unwrap_or(u64::MAX);
         let (rngs, me) = (&self.shared.env.rngs, self.identity.id);
@@ -271,7 +271,7 @@ impl Host {
 
     /// The installation of a snapshot of `group` had a shortage, and is repeated. It counts as a
     /// failed fetch: the fetches behind it wait for its space, and do not fail themselves.
-    pub(super) fn on_install_failed(&mut self, group: GroupId, reason: &str) {
+    pub(crate) fn on_install_failed(&mut self, group: GroupId, reason: &str) {
         let (name, now) = (self.describe_group(group), self.now());
         let error = format!(
             "{name}: its snapshot cannot be installed: {reason}. If the disk is full, \
@@ -282,16 +282,13 @@ impl Host {
     }
 
     /// Why a partition lacks a replica until the operator makes space on this node.
-    pub(crate) fn copy_problem(&self, now: Instant) -> Option<&str> {
+    pub fn copy_problem(&self, now: Instant) -> Option<&str> {
         self.send_queue.problem(now)
     }
 
     /// A group as operators know it.
-    pub(super) fn describe_group(&self, group: GroupId) -> String {
-        match self.shared.fleet.fleet().streams.partitions.get(&group) {
-            Some(one) => format!("partition {} of the topic {}", one.number, one.topic),
-            None => format!("group {group}"),
-        }
+    pub fn describe_group(&self, group: GroupId) -> String {
+        (self.shared.describe_group)(group).unwrap_or_else(|| format!("group {group}"))
     }
 }
 

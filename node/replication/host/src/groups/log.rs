@@ -9,19 +9,20 @@
 //! has promised, it must never be used again: the groups stay closed on this node. A file outside
 //! their directory says which member has a log, so a missing one is noticed, too.
 
-use super::Host;
-use super::event_loop::TaskResult;
-use super::log_writer::{LogWriter, Persisted, WriteResult, lock};
-use crate::datadir::{Dirs, create_dir_durably, sync_dir};
-use crate::startup::wal_options;
+use crate::Host;
+use crate::TaskResult;
+use crate::datadir::{Dirs, create_dir_durably};
+use crate::log_writer::wal_options;
+use crate::log_writer::{LogWriter, Persisted, WriteResult, lock};
 use base::disk_error::is_unreadable;
-use base::types::{CONTROL_GROUP, GroupId, Incarnation, Index, Term};
+use base::files::sync_dir;
+use base::types::{CONTROL_GROUP, GroupId, Incarnation};
 use rt::{Instant, IoThread};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use transport::Identity;
-use wal::{GroupLog, Record, SnapshotMark, Wal};
+use wal::{GroupLog, Record, Wal};
 
 /// Pause before the log is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
@@ -40,17 +41,15 @@ struct LogLocation {
 }
 
 /// An opened log.
-pub(crate) struct OpenedLog {
+pub struct OpenedLog {
     wal: Wal,
     /// Its groups.
-    pub(super) groups: BTreeMap<GroupId, GroupLog>,
-    /// Groups that were in the control group's log before, as in older data directories.
-    pub(super) moved: Vec<GroupId>,
+    pub groups: BTreeMap<GroupId, GroupLog>,
 }
 
 /// Why the log is not open.
 #[derive(Clone, Debug)]
-pub(crate) enum NotOpened {
+pub enum NotOpened {
     /// It can be tried again.
     Failed(String),
     /// The log must never be used again.
@@ -66,11 +65,9 @@ enum State {
     Closed(NotOpened),
 }
 
-pub(crate) struct GroupsLog {
+pub struct GroupsLog {
     state: State,
     place: LogLocation,
-    /// Groups in the control group's log.
-    earlier: Arc<BTreeMap<GroupId, GroupLog>>,
     /// Why this log must not be used again, until it is moved aside.
     lost: Option<String>,
     /// I/O thread for appends, and one that fills spare segments; opened with the log.
@@ -78,12 +75,7 @@ pub(crate) struct GroupsLog {
 }
 
 impl GroupsLog {
-    /// `earlier` are the groups that the control group's log has besides its own.
-    pub(super) fn new(
-        shared: &crate::Shared,
-        me: &Identity,
-        earlier: BTreeMap<GroupId, GroupLog>,
-    ) -> Self {
+    pub fn new(shared: &crate::Shared, me: &Identity) -> Self {
         GroupsLog {
             state: State::Unused,
             place: LogLocation {
@@ -91,35 +83,34 @@ impl GroupsLog {
                 options: wal_options(&shared.knobs),
                 me: me.clone(),
             },
-            earlier: Arc::new(earlier),
             lost: None,
             threads: None,
         }
     }
 
-    pub(super) fn is_unused(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         matches!(self.state, State::Unused)
     }
 
     /// Whether requests that concern groups must wait.
-    pub(super) fn is_opening(&self) -> bool {
+    pub fn is_opening(&self) -> bool {
         matches!(self.state, State::Opening)
     }
 
     /// Whether the log has lost something, and is not moved aside yet.
-    pub(super) fn is_giving_up(&self) -> bool {
+    pub fn is_giving_up(&self) -> bool {
         self.lost.is_some()
     }
 
     /// The writer, if the log is open.
-    pub(super) fn writer(&self) -> Option<&LogWriter> {
+    pub fn writer(&self) -> Option<&LogWriter> {
         match &self.state {
             State::Open(writer) => Some(writer),
             _ => None,
         }
     }
 
-    pub(super) fn writer_mut(&mut self) -> Option<&mut LogWriter> {
+    pub fn writer_mut(&mut self) -> Option<&mut LogWriter> {
         match &mut self.state {
             State::Open(writer) => Some(writer),
             _ => None,
@@ -127,7 +118,7 @@ impl GroupsLog {
     }
 
     /// Why the log cannot be used.
-    pub(super) fn fault(&self) -> Option<&NotOpened> {
+    pub fn fault(&self) -> Option<&NotOpened> {
         match &self.state {
             State::Closed(fault) => Some(fault),
             _ => None,
@@ -135,7 +126,7 @@ impl GroupsLog {
     }
 
     /// Waits for the running batch; never returns if there is none.
-    pub(super) async fn ended(&mut self) -> WriteResult {
+    pub async fn ended(&mut self) -> WriteResult {
         match self.writer_mut() {
             Some(writer) => writer.ended().await,
             None => std::future::pending().await,
@@ -143,18 +134,18 @@ impl GroupsLog {
     }
 
     /// Starts the next batch if none is running.
-    pub(super) fn start(&mut self) -> Option<Persisted> {
+    pub fn start(&mut self) -> Option<Persisted> {
         self.writer_mut()?.start()
     }
 
     /// Whether nothing more will be written soon.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         let writer = self.writer();
         writer.is_none_or(|writer| writer.is_idle() || writer.is_full())
     }
 
     /// Size and number of segments; none while a batch is being written.
-    pub(crate) fn stats(&self) -> Option<wal::Stats> {
+    pub fn stats(&self) -> Option<wal::Stats> {
         match self.writer() {
             Some(writer) => writer.stats(),
             None => Some(wal::Stats::default()),
@@ -162,7 +153,7 @@ impl GroupsLog {
     }
 
     /// Why this node should lead none of these groups; none if it may.
-    pub(super) fn unhealthy_reason(&self, now: Instant, timeout: Duration) -> Option<&'static str> {
+    pub fn unhealthy_reason(&self, now: Instant, timeout: Duration) -> Option<&'static str> {
         let writer = self.writer()?;
         let running = writer.running_for(now);
         if writer.is_full() {
@@ -176,21 +167,14 @@ impl GroupsLog {
 }
 
 impl Host {
-    /// Opens the log of the other groups, if this node has had some.
-    pub(super) fn open_used_groups_log(&mut self, is_used: bool) {
-        if is_used || !self.groups_log.earlier.is_empty() {
-            self.open_groups_log();
-        }
-    }
-
     /// Opens the log of the other groups; they wait for it.
-    pub(super) fn open_groups_log(&mut self) {
+    pub fn open_groups_log(&mut self) {
         self.groups_log.state = State::Opening;
         self.start_opening(Duration::ZERO, None);
     }
 
     /// The log of the other groups has failed. Unless it has lost something, it is opened again.
-    pub(super) fn close_groups_log(&mut self, fault: NotOpened) {
+    pub(crate) fn close_groups_log(&mut self, fault: NotOpened) {
         let pause = match &fault {
             NotOpened::Failed(reason) => {
                 tracing::error!(%reason, "the log of this node's partitions has failed; trying again");
@@ -219,10 +203,7 @@ impl Host {
             )
         });
         let (io_thread, spare_thread) = threads.clone();
-        let (place, earlier) = (
-            self.groups_log.place.clone(),
-            Arc::clone(&self.groups_log.earlier),
-        );
+        let place = self.groups_log.place.clone();
         let lost = self.groups_log.lost.clone();
         let (results, clock) = (self.results.clone(), self.shared.env.clock.clone());
         self.shared.tasks.spawn(async move {
@@ -234,7 +215,7 @@ impl Host {
             clock.sleep(pause).await;
             let job = io_thread.run(move || match lost {
                 Some(reason) => Err(give_up(&place, reason)),
-                None => open(&place, &earlier),
+                None => open(&place),
             });
             // A closed I/O thread, or an ended event loop: the node is stopping.
             if let Ok(opened) = job.await {
@@ -245,11 +226,11 @@ impl Host {
     }
 
     /// The log was opened. Returns its groups; none if it cannot be used.
-    pub(super) fn on_groups_log_opened(
+    pub fn on_groups_log_opened(
         &mut self,
         opened: Result<OpenedLog, NotOpened>,
     ) -> Option<BTreeMap<GroupId, GroupLog>> {
-        let OpenedLog { wal, groups, moved } = match opened {
+        let OpenedLog { wal, groups } = match opened {
             Ok(opened) => opened,
             Err(NotOpened::Failed(reason)) => {
                 tracing::warn!(%reason, "the log of this node's partitions cannot be opened now; trying again");
@@ -265,10 +246,6 @@ impl Host {
                 return None;
             }
         };
-        self.groups_log.earlier = Arc::default();
-        for group in moved {
-            self.writer.forget_group(group);
-        }
         let (io_thread, spare_thread) = self.groups_log.threads.clone()?;
         let clock = self.shared.env.clock.clone();
         self.groups_log.state = State::Open(LogWriter::new(wal, io_thread, spare_thread, clock));
@@ -276,14 +253,14 @@ impl Host {
     }
 
     /// The log of a group; none if it is closed. Then the group does not run any more.
-    pub(super) fn log_of(&self, group: GroupId) -> Option<&LogWriter> {
+    pub(crate) fn log_of(&self, group: GroupId) -> Option<&LogWriter> {
         match group {
             CONTROL_GROUP => Some(&self.writer),
             _ => self.groups_log.writer(),
         }
     }
 
-    pub(super) fn log_of_mut(&mut self, group: GroupId) -> Option<&mut LogWriter> {
+    pub(crate) fn log_of_mut(&mut self, group: GroupId) -> Option<&mut LogWriter> {
         match group {
             CONTROL_GROUP => Some(&mut self.writer),
             _ => self.groups_log.writer_mut(),
@@ -292,8 +269,8 @@ impl Host {
 }
 
 /// Whether the data directory has, or should have, such a log. Blocks on the disk.
-pub(crate) fn is_used(dirs: &Dirs) -> bool {
-    dirs.groups_log.exists() || dirs.groups_log_owner.exists() || dirs.old_groups_log_owner.exists()
+pub fn is_used(dirs: &Dirs) -> bool {
+    dirs.groups_log.exists() || dirs.groups_log_owner.exists()
 }
 
 /// Moves aside a log that must not be used again. Then the next start finds that it is missing.
@@ -315,10 +292,7 @@ fn give_up(place: &LogLocation, reason: String) -> NotOpened {
 }
 
 /// Opens the log, or creates it. Blocks on the disk.
-fn open(
-    place: &LogLocation,
-    earlier: &BTreeMap<GroupId, GroupLog>,
-) -> Result<OpenedLog, NotOpened> {
+fn open(place: &LogLocation) -> Result<OpenedLog, NotOpened> {
     let LogLocation { dirs, options, me } = place;
     let (path, incarnation) = (&dirs.groups_log, me.incarnation.to_string());
     let failed = |error: std::io::Error| NotOpened::Failed(format!("{}: {error}", path.display()));
@@ -374,9 +348,6 @@ fn open(
             remove_log(dirs).map_err(failed)?;
             (wal, _) = Wal::open(path, *options).map_err(unusable)?;
         }
-        for (group, log) in earlier {
-            wal.append_and_sync(&copy(*group, log)).map_err(unusable)?;
-        }
         // It completes the log.
         let genesis = wal::Genesis {
             cluster_id: me.cluster_id,
@@ -386,7 +357,7 @@ fn open(
         };
         wal.append_and_sync(&[Record::Genesis(genesis)])
             .map_err(unusable)?;
-        recovered.groups.clone_from(earlier);
+        recovered.groups.clear();
     }
     sync_dir(&dirs.groups).map_err(failed)?;
     if !is_own || !dirs.groups_log_owner.exists() {
@@ -395,51 +366,27 @@ fn open(
     Ok(OpenedLog {
         wal,
         groups: recovered.groups,
-        // Also if a crash has interrupted that.
-        moved: earlier.keys().copied().collect(),
     })
 }
 
-/// The groups that the member `me` would find in its log.
-#[cfg(test)]
-pub(crate) fn open_as(
+/// Opens the log as the member `me`, appends `records`, and returns the groups that it had before.
+#[cfg(any(test, feature = "testing"))]
+pub fn open_as(
     dirs: &Dirs,
     me: Identity,
-    earlier: &BTreeMap<GroupId, GroupLog>,
+    records: &[Record],
 ) -> Result<BTreeMap<GroupId, GroupLog>, NotOpened> {
     let (dirs, options) = (dirs.clone(), wal::Options::new(16 << 10));
-    open(&LogLocation { dirs, options, me }, earlier).map(|opened| opened.groups)
-}
-
-/// The records of a group from another log.
-fn copy(group: GroupId, log: &GroupLog) -> Vec<Record> {
-    let mut records = Vec::new();
-    let first = log.entries.first().map_or(0, |entry| entry.index.0);
-    let is_whole = log.snapshot.is_none_or(|mark| mark.index.0 + 1 == first);
-    if first > 1 && !is_whole {
-        // Entries must follow a mark.
-        let mark = SnapshotMark {
-            index: Index(first - 1),
-            term: Term(0),
-        };
-        records.push(Record::SnapshotMark { group, mark });
+    let mut opened = open(&LogLocation { dirs, options, me })?;
+    if !records.is_empty() {
+        let written = opened.wal.append_and_sync(records);
+        written.map_err(|error| NotOpened::Failed(error.to_string()))?;
     }
-    let entries = log.entries.clone();
-    let entries = (!entries.is_empty()).then_some(Record::Entries { group, entries });
-    let mark = log
-        .snapshot
-        .map(|mark| Record::SnapshotMark { group, mark });
-    match is_whole {
-        true => records.extend(mark.into_iter().chain(entries)),
-        false => records.extend(entries.into_iter().chain(mark)),
-    }
-    let state = log.hard_state;
-    records.extend(state.map(|state| Record::HardState { group, state }));
-    records
+    Ok(opened.groups)
 }
 
 /// Records, durably, that the member `incarnation` has a log here. That log must be durable.
-pub(crate) fn write_owner(dirs: &Dirs, incarnation: Incarnation) -> std::io::Result<()> {
+pub fn write_owner(dirs: &Dirs, incarnation: Incarnation) -> std::io::Result<()> {
     replace_owner(dirs, read_owner(dirs)?, incarnation)
 }
 
@@ -465,14 +412,11 @@ fn replace_owner(
     reason = "runs on an I/O thread, inside the data directory"
 )]
 fn read_owner(dirs: &Dirs) -> std::io::Result<Option<String>> {
-    for path in [&dirs.groups_log_owner, &dirs.old_groups_log_owner] {
-        match std::fs::read(path) {
-            Ok(bytes) => return Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
+    match std::fs::read(&dirs.groups_log_owner) {
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
     }
-    Ok(None)
 }
 
 #[expect(
@@ -504,64 +448,33 @@ mod tests {
         }
     }
 
-    fn log(entries: std::ops::RangeInclusive<u64>, mark: u64) -> GroupLog {
-        let entry = |index| wal::Entry {
-            index: Index(index),
-            term: Term(3),
-            ..wal::Entry::default()
-        };
-        GroupLog {
-            hard_state: Some(wal::HardState {
-                term: Term(4),
-                vote: NodeId(2),
-                commit: Index(*entries.end()),
-            }),
-            snapshot: Some(SnapshotMark {
-                index: Index(mark),
-                term: Term(3),
-            }),
-            entries: entries.map(entry).collect(),
-        }
-    }
-
-    /// Older data directories have them in the log of the control group.
-    #[test]
-    fn groups_move_to_their_own_log() {
-        let dir = tempfile::tempdir().unwrap();
-        let place = place(dir.path(), 5);
-        let earlier = BTreeMap::from([
-            (GroupId(1), log(10..=20, 15)),
-            (GroupId(2), log(16..=20, 15)),
-            (GroupId(3), log(2..=9, 1)),
-        ]);
-        let opened = open(&place, &earlier).unwrap_or_else(|fault| panic!("{fault:?}"));
-        assert_eq!((opened.groups, opened.moved.len()), (earlier.clone(), 3));
-        drop(opened.wal);
-        // The control group's log may still have them after a crash.
-        let again = open(&place, &earlier).unwrap_or_else(|fault| panic!("{fault:?}"));
-        assert_eq!((again.groups, again.moved.len()), (earlier, 3));
-    }
-
     #[test]
     #[expect(clippy::disallowed_methods, reason = "damages files on purpose")]
     fn a_damaged_owner_file_costs_no_log_and_a_missing_directory_is_noticed() {
         let dir = tempfile::tempdir().unwrap();
-        let (place, none) = (place(dir.path(), 5), BTreeMap::new());
-        let groups = BTreeMap::from([(GroupId(1), log(2..=9, 1))]);
-        assert!(open(&place, &groups).is_ok());
+        let place = place(dir.path(), 5);
+        let (group, state) = (GroupId(1), wal::HardState::default());
+        open_as(
+            &place.dirs,
+            place.me.clone(),
+            &[Record::HardState { group, state }],
+        )
+        .unwrap();
+        let groups = open(&place).unwrap().groups;
+        assert_eq!(groups.len(), 1);
         for damaged in [&b"5\n"[..], b"", b"4", b"\xff"] {
             std::fs::write(&place.dirs.groups_log_owner, damaged).unwrap();
-            assert!(open(&place, &none).is_ok_and(|opened| opened.groups == groups));
+            assert!(open(&place).is_ok_and(|opened| opened.groups == groups));
         }
         // A read of this file fails with EIO.
         std::fs::remove_file(&place.dirs.groups_log_owner).unwrap();
         std::os::unix::fs::symlink("/proc/self/mem", &place.dirs.groups_log_owner).unwrap();
         let other = self::place(dir.path(), 6);
-        assert!(matches!(open(&other, &none), Err(NotOpened::Failed(_))));
-        assert!(open(&place, &none).is_ok_and(|opened| opened.groups == groups));
+        assert!(matches!(open(&other), Err(NotOpened::Failed(_))));
+        assert!(open(&place).is_ok_and(|opened| opened.groups == groups));
         std::fs::remove_dir_all(&place.dirs.groups).unwrap();
         assert!(is_used(&place.dirs));
-        assert!(matches!(open(&place, &none), Err(NotOpened::Lost(_))));
+        assert!(matches!(open(&place), Err(NotOpened::Lost(_))));
     }
 
     #[test]
@@ -569,32 +482,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (old, new) = (place(dir.path(), 5), place(dir.path(), 6));
         assert!(!is_used(&old.dirs));
-        let none = BTreeMap::new();
-        assert!(open(&old, &none).is_ok() && is_used(&old.dirs));
+        assert!(open(&old).is_ok() && is_used(&old.dirs));
         for _ in 0..2 {
             assert!(matches!(give_up(&old, "x".to_owned()), NotOpened::Lost(_)));
-            assert!(matches!(open(&old, &none), Err(NotOpened::Lost(_))));
+            assert!(matches!(open(&old), Err(NotOpened::Lost(_))));
         }
         for _ in 0..2 {
-            assert!(open(&new, &none).is_ok());
+            assert!(open(&new).is_ok());
         }
-    }
-
-    #[test]
-    #[expect(clippy::disallowed_methods, reason = "moves files on purpose")]
-    fn the_owner_file_of_an_older_directory_is_read_and_written_again() {
-        let dir = tempfile::tempdir().unwrap();
-        let (place, none) = (place(dir.path(), 5), BTreeMap::new());
-        let (owner, old) = (
-            &place.dirs.groups_log_owner,
-            dir.path().join("groups/member"),
-        );
-        assert!(open(&place, &none).is_ok());
-        std::fs::rename(owner, &old).unwrap();
-        assert!(open(&place, &none).is_ok() && owner.exists());
-        std::fs::remove_file(owner).unwrap();
-        remove_log(&place.dirs).unwrap();
-        assert!(is_used(&place.dirs));
-        assert!(matches!(open(&place, &none), Err(NotOpened::Lost(_))));
     }
 }

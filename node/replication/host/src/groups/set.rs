@@ -3,19 +3,20 @@
 //! Only groups that got an input are looked at in an iteration of the event loop, and quiet groups
 //! get no ticks, so that a node can have many groups.
 
-use super::Host;
-use super::backlog::Backlogs;
-use super::groups_log::NotOpened;
-use super::hosted_group::{GroupEvent, HostedGroup};
-use super::log_writer::{Persisted, REMOVAL};
-use super::node_heartbeats::NodeHeartbeats;
-use super::restore::StoredGroup;
-use super::stall::{Pace, STALLED};
+use crate::BOOTSTRAP_POSITION;
+use crate::Host;
 use crate::datadir::{Dirs, remove_group_files};
+use crate::groups::heartbeats::NodeHeartbeats;
+use crate::groups::hosted::{GroupEvent, HostedGroup};
+use crate::groups::log::NotOpened;
+use crate::groups::restore::StoredGroup;
 use crate::groups::{GroupCall, GroupRequest, Opening, StartingGroup};
-use crate::startup::BOOTSTRAP_POSITION;
+use crate::limits::backlog::Backlogs;
+use crate::limits::stall::{Pace, STALLED};
+use crate::log_writer::{Persisted, REMOVAL};
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, GroupId, Index, NODE_GROUP, NodeId};
+use bytes::Bytes;
 use raft::eraftpb::Message;
 use rt::Reply;
 use rt::{Instant, IoThread};
@@ -23,10 +24,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use tokio::sync::oneshot;
 use transport::SnapshotSource;
-use transport::wire::{GroupCommand, PeerResponse, SnapshotRequest};
+use transport::wire::SnapshotRequest;
 use wal::GroupLog;
 
-pub(crate) struct GroupSet {
+pub struct GroupSet {
     running: BTreeMap<GroupId, Box<dyn HostedGroup>>,
     /// The first request, which waits until this node has a log for groups.
     first_request: Option<GroupRequest>,
@@ -61,7 +62,7 @@ pub(crate) struct GroupSet {
 
 impl GroupSet {
     /// `start` must be new at each start of the process.
-    pub(super) fn new(start: u64) -> Self {
+    pub fn new(start: u64) -> Self {
         GroupSet {
             running: BTreeMap::new(),
             first_request: None,
@@ -82,13 +83,13 @@ impl GroupSet {
     }
 
     /// The log of the groups was opened. `stored` are the groups in it.
-    pub(super) fn on_log_opened(&mut self, host: &mut Host, stored: BTreeMap<GroupId, GroupLog>) {
+    pub fn on_log_opened(&mut self, host: &mut Host, stored: BTreeMap<GroupId, GroupLog>) {
         self.stored = stored;
         self.answer_first_request(host);
     }
 
     /// The log of the groups is open, or will never be.
-    pub(super) fn answer_first_request(&mut self, host: &mut Host) {
+    pub fn answer_first_request(&mut self, host: &mut Host) {
         if let Some(request) = self.first_request.take() {
             self.on_request(host, request);
         }
@@ -96,7 +97,7 @@ impl GroupSet {
 
     /// The log of the groups has failed: none of them may write, vote or acknowledge anything.
     /// Their owner opens them again when the log is open.
-    pub(super) fn close_all(&mut self, host: &mut Host, fault: NotOpened) {
+    pub fn close_all(&mut self, host: &mut Host, fault: NotOpened) {
         let error = log_error(&fault).with_unknown_outcome();
         self.deliver_all(host, || GroupEvent::Fail(error.clone()));
         for reply in std::mem::take(&mut self.removing).into_values().flatten() {
@@ -118,7 +119,7 @@ impl GroupSet {
         host.shared.roles.send_modify(BTreeMap::clear);
     }
 
-    pub(super) fn on_request(&mut self, host: &mut Host, request: GroupRequest) {
+    pub fn on_request(&mut self, host: &mut Host, request: GroupRequest) {
         if host.groups_log.is_unused() && matches!(request, GroupRequest::Open(..)) {
             host.open_groups_log();
             self.first_request = Some(request);
@@ -273,25 +274,20 @@ impl GroupSet {
     }
 
     /// Proposes a command that a peer has sent.
-    pub(super) fn on_forward(
+    pub fn on_forward(
         &mut self,
         host: &mut Host,
-        GroupCommand { group, command }: GroupCommand,
+        group: GroupId,
+        command: Bytes,
         deadline: Instant,
-        peer: Reply<PeerResponse>,
+        reply: Reply<Bytes>,
     ) {
-        let (reply, result) = oneshot::channel();
         let call = GroupCall::Propose {
-            command,
+            command: command.into(),
             deadline,
             reply,
         };
-        self.call(host, GroupId(group), call);
-        host.shared.tasks.spawn(async move {
-            if let Ok(result) = result.await {
-                drop(peer.send(result.map(|bytes| PeerResponse::Group(bytes.to_vec()))));
-            }
-        });
+        self.call(host, group, call);
     }
 
     fn call(&mut self, host: &mut Host, group: GroupId, call: GroupCall) {
@@ -310,7 +306,7 @@ impl GroupSet {
 
     /// Passes an event to its group. Events of groups that this node does not run are dropped: they
     /// were removed.
-    pub(super) fn deliver(&mut self, host: &mut Host, group: GroupId, event: GroupEvent) {
+    pub fn deliver(&mut self, host: &mut Host, group: GroupId, event: GroupEvent) {
         if let Some(running) = self.running.get_mut(&group) {
             running.handle(host, event);
             self.busy.insert(group);
@@ -318,7 +314,7 @@ impl GroupSet {
     }
 
     /// Passes Raft messages to their group.
-    pub(super) fn on_messages(
+    pub fn on_messages(
         &mut self,
         host: &mut Host,
         group: GroupId,
@@ -343,7 +339,7 @@ impl GroupSet {
         // for a member that only catches up.
         let has_reserve = self.full.contains(&group) && host.has_reserve_space(group);
         messages.retain(|message| {
-            let is_append = super::backlog::is_for_log(message);
+            let is_append = crate::limits::backlog::is_for_log(message);
             let last = message.entries.last().filter(|_| is_append);
             let fits =
                 last.is_none_or(|last| has_space || has_reserve && last.index > message.commit);
@@ -359,7 +355,7 @@ impl GroupSet {
     }
 
     /// Passes the request for a snapshot file to its group.
-    pub(super) fn on_snapshot_request(
+    pub fn on_snapshot_request(
         &mut self,
         host: &mut Host,
         from: NodeId,
@@ -380,12 +376,12 @@ impl GroupSet {
     }
 
     /// Messages to `peer` were lost.
-    pub(super) fn on_unreachable(&mut self, host: &mut Host, peer: NodeId) {
+    pub fn on_unreachable(&mut self, host: &mut Host, peer: NodeId) {
         self.deliver_all(host, || GroupEvent::Unreachable(peer));
     }
 
     /// A batch of the log is durable.
-    pub(super) fn on_persisted(&mut self, host: &mut Host, persisted: &Persisted) {
+    pub fn on_persisted(&mut self, host: &mut Host, persisted: &Persisted) {
         for (group, number) in &persisted.numbers {
             match *number {
                 REMOVAL => self.on_removed(host, *group),
@@ -408,7 +404,7 @@ impl GroupSet {
     }
 
     /// Handles a tick of the profile's clock. `peers` are the other managers.
-    pub(super) fn tick(&mut self, host: &mut Host, peers: impl FnOnce() -> Vec<NodeId>) {
+    pub fn tick(&mut self, host: &mut Host, peers: impl FnOnce() -> Vec<NodeId>) {
         if self.running.is_empty() {
             return;
         }
@@ -430,7 +426,7 @@ impl GroupSet {
     }
 
     /// Regular checks. `yield_reason` says why this node should lead no group.
-    pub(super) fn check(&mut self, host: &mut Host, yield_reason: Option<&'static str>) {
+    pub fn check(&mut self, host: &mut Host, yield_reason: Option<&'static str>) {
         self.shared_pace = Pace::Normal;
         if !self.backlogs.total().accepts_commands(&host.shared.knobs) {
             let now = host.now();
@@ -452,18 +448,18 @@ impl GroupSet {
     }
 
     /// The applier of the control group has made no progress `since` then.
-    pub(super) fn on_control_stalled(&mut self, host: &mut Host, since: Instant) {
+    pub fn on_control_stalled(&mut self, host: &mut Host, since: Instant) {
         self.deliver_all(host, || GroupEvent::ControlStalled { since });
     }
 
     /// Sends the commit index of all groups whose followers do not know it.
-    pub(super) fn send_commits(&mut self, host: &mut Host) {
+    pub fn send_commits(&mut self, host: &mut Host) {
         for group in std::mem::take(&mut self.unsent_commits) {
             self.deliver(host, group, GroupEvent::SendCommit);
         }
     }
 
-    pub(super) fn has_unsent_commits(&self) -> bool {
+    pub fn has_unsent_commits(&self) -> bool {
         !self.unsent_commits.is_empty()
     }
 
@@ -486,7 +482,7 @@ impl GroupSet {
 
     /// Carries out the next work of each group that may have some. Returns the number of entries to
     /// apply; none if there was no work.
-    pub(super) fn advance(&mut self, host: &mut Host) -> Option<usize> {
+    pub fn advance(&mut self, host: &mut Host) -> Option<usize> {
         let mut handed = None;
         for id in std::mem::take(&mut self.busy) {
             let Some(group) = self.running.get_mut(&id) else {
@@ -512,12 +508,12 @@ impl GroupSet {
     }
 
     /// Whether this node still leads a group that another member could lead.
-    pub(crate) fn can_transfer(&self, now: Instant) -> bool {
+    pub fn can_transfer(&self, now: Instant) -> bool {
         self.running.values().any(|group| group.can_transfer(now))
     }
 
     /// The node ends: all requests fail.
-    pub(super) fn fail_all(&mut self, host: &mut Host, error: &Error) {
+    pub fn fail_all(&mut self, host: &mut Host, error: &Error) {
         self.deliver_all(host, || GroupEvent::Fail(error.clone()));
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::{Mutex, watch};
 
 /// Snapshots that are fetched at the same time. Each one has a connection to a leader, and a share
 /// of the network.
-pub(super) const FETCHES_MAX: usize = 4;
+pub(crate) const FETCHES_MAX: usize = 4;
 
 /// What the admitted groups use.
 #[derive(Clone, Copy, Default)]
@@ -21,23 +21,23 @@ struct Usage {
 }
 
 /// Disk space for a snapshot, bytes.
-pub(super) struct Space {
+pub(crate) struct Space {
     /// For the file and its installation.
-    pub(super) needed: u64,
+    pub needed: u64,
     /// What is free, except the reserve of the control group.
-    pub(super) available: u64,
+    pub(crate) available: u64,
 }
 
 /// The queue of a node. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct FetchQueue {
+pub(crate) struct FetchQueue {
     /// Held by the first group in the queue. The lock is fair.
     first: Arc<Mutex<()>>,
     usage: Arc<watch::Sender<Usage>>,
 }
 
 /// The share of an admitted group, until this is dropped.
-pub(super) struct Permit {
+pub(crate) struct Permit {
     share: Usage,
     usage: Arc<watch::Sender<Usage>>,
 }
@@ -46,7 +46,7 @@ impl FetchQueue {
     /// Waits until a fetch may begin. `measure` returns what to fetch, and its space. It is called
     /// again after each wait. A snapshot that does not fit is admitted when no other one claims
     /// space: then the transfer reports the error.
-    pub(super) async fn admit<T, F>(&self, measure: impl Fn() -> F) -> Result<(T, Permit), String>
+    pub(crate) async fn admit<T, F>(&self, measure: impl Fn() -> F) -> Result<(T, Permit), String>
     where
         F: Future<Output = Result<(T, Space), String>>,
     {
@@ -82,7 +82,7 @@ impl FetchQueue {
 
 impl Permit {
     /// The file has arrived, so the next fetch may begin. The space stays claimed.
-    pub(super) fn end_fetch(&mut self) {
+    pub(crate) fn end_fetch(&mut self) {
         let fetches = std::mem::take(&mut self.share.fetches);
         self.usage.send_modify(|usage| usage.fetches -= fetches);
     }

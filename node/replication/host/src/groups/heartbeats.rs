@@ -24,7 +24,7 @@ struct Contact {
 }
 
 #[derive(Debug)]
-pub(super) struct NodeHeartbeats {
+pub(crate) struct NodeHeartbeats {
     /// Number of the start of this process.
     start: u64,
     /// Time of the next heartbeats.
@@ -34,7 +34,7 @@ pub(super) struct NodeHeartbeats {
 
 impl NodeHeartbeats {
     /// `start` must be new at each start of the process.
-    pub(super) fn new(start: u64) -> Self {
+    pub(crate) fn new(start: u64) -> Self {
         NodeHeartbeats {
             start,
             next: Instant::default(),
@@ -43,7 +43,7 @@ impl NodeHeartbeats {
     }
 
     /// Whether heartbeats must be sent now. If so, the next ones follow after `interval`.
-    pub(super) fn take_due(&mut self, now: Instant, interval: Duration) -> bool {
+    pub(crate) fn take_due(&mut self, now: Instant, interval: Duration) -> bool {
         let is_due = now >= self.next;
         if is_due {
             self.next = now.plus(interval);
@@ -52,7 +52,7 @@ impl NodeHeartbeats {
     }
 
     /// The heartbeat of the node `from` for the node `to`.
-    pub(super) fn message(&self, from: NodeId, to: NodeId) -> Message {
+    pub(crate) fn message(&self, from: NodeId, to: NodeId) -> Message {
         let mut message = Message {
             from: from.0,
             to: to.0,
@@ -66,7 +66,7 @@ impl NodeHeartbeats {
     }
 
     /// Handles a heartbeat. True if the node was restarted since the last one.
-    pub(super) fn on_message(&mut self, from: NodeId, message: &Message, now: Instant) -> bool {
+    pub(crate) fn on_message(&mut self, from: NodeId, message: &Message, now: Instant) -> bool {
         let Ok(start) = <[u8; 8]>::try_from(&message.context[..]) else {
             return false;
         };
@@ -80,7 +80,7 @@ impl NodeHeartbeats {
     }
 
     /// Nodes that have been silent for `timeout`. Each silence is reported once.
-    pub(super) fn newly_silent(&mut self, now: Instant, timeout: Duration) -> Vec<NodeId> {
+    pub(crate) fn newly_silent(&mut self, now: Instant, timeout: Duration) -> Vec<NodeId> {
         let mut silent = Vec::new();
         for (node, contact) in &mut self.contacts {
             if !contact.is_silent && now.since(contact.at) >= timeout {

@@ -1,15 +1,15 @@
 //! The snapshot files of a group: written, verified, fetched from a leader, and read for followers.
 
-use super::Host;
-use super::event_loop::TaskResult;
-use super::group::{Group, GroupResult};
-use super::snapshot_fetch::{Fetch, Offer};
-use super::snapshot_transfer::{FileErrorReporter, TransferProgress, open_source};
-use crate::replica::Input;
-use crate::state_machine::{SnapshotTarget, StateMachine};
+use crate::Host;
+use crate::TaskResult;
+use crate::group::{Group, GroupResult};
+use crate::snapshots::fetch::{Fetch, Offer};
+use crate::snapshots::transfer::{FileErrorReporter, TransferProgress, open_source};
 use base::error::Error;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::Message;
+use replica::Input;
+use replica::state_machine::{SnapshotTarget, StateMachine};
 use rt::{Clock, Instant};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,19 +24,19 @@ use transport::wire::SnapshotRequest;
 const ERROR_REPORT_TIME: Duration = Duration::from_secs(30);
 
 /// A snapshot that was written.
-pub(crate) struct TakenSnapshot {
+pub struct TakenSnapshot {
     /// For requests of operators.
-    pub(crate) info: SnapshotInfo,
+    pub info: SnapshotInfo,
     /// For followers.
-    pub(crate) meta: snapshot::Meta,
+    pub meta: snapshot::Meta,
 }
 
 /// Result of a fetch.
-pub(crate) struct FetchResult {
+pub struct FetchResult {
     /// The message that offered the snapshot; Raft gets it after the file has arrived.
-    pub(super) message: Message,
+    pub message: Message,
     /// The file, or why it could not be fetched.
-    pub(super) result: Result<PathBuf, String>,
+    pub result: Result<PathBuf, String>,
 }
 
 /// The installations of a replica.
@@ -51,7 +51,7 @@ struct Installs {
 /// The replica that has started a task. Its group may be removed or closed meanwhile, and opened
 /// again with another replica.
 #[derive(Clone)]
-pub(crate) struct Owner {
+pub struct Owner {
     group: GroupId,
     /// See [`SnapshotFiles::installs`].
     installs: watch::Receiver<Installs>,
@@ -60,12 +60,12 @@ pub(crate) struct Owner {
 
 impl Owner {
     /// The group of the replica; none if the replica has ended.
-    pub(super) fn running_group(&self) -> Option<GroupId> {
+    pub fn running_group(&self) -> Option<GroupId> {
         self.installs.has_changed().ok().map(|_| self.group)
     }
 
     /// Passes a result to the replica.
-    pub(super) async fn report(&self, result: GroupResult) {
+    pub async fn report(&self, result: GroupResult) {
         let result = TaskResult::Replica(self.clone(), result);
         // The event loop may have ended.
         drop(self.results.send(result).await);
@@ -73,7 +73,7 @@ impl Owner {
 
     /// Waits for the end of the installation of the snapshot at `index`. Raft may ignore the
     /// snapshot, so it must begin within `timeout`.
-    pub(super) async fn installed(&mut self, index: Index, clock: &Clock, timeout: Duration) {
+    pub async fn installed(&mut self, index: Index, clock: &Clock, timeout: Duration) {
         let begun = self.installs.wait_for(|now| now.last >= index);
         clock.timeout(timeout, begun).await.ok();
         self.installs.wait_for(|now| !now.is_running).await.ok();
@@ -89,7 +89,7 @@ impl Owner {
     }
 }
 
-pub(crate) struct SnapshotFiles {
+pub struct SnapshotFiles {
     dir: PathBuf,
     /// Fetched files that can be installed.
     fetched: BTreeMap<Index, PathBuf>,
@@ -112,7 +112,7 @@ pub(crate) struct SnapshotFiles {
 }
 
 impl SnapshotFiles {
-    pub(crate) fn new(dir: PathBuf) -> Self {
+    pub fn new(dir: PathBuf) -> Self {
         SnapshotFiles {
             dir,
             fetched: BTreeMap::new(),
@@ -137,26 +137,26 @@ impl SnapshotFiles {
 
     /// The files of `group` that exist at startup, newest first. The state is restored already: if
     /// they cannot be read now, the next snapshot only comes earlier.
-    pub(crate) fn existing(&self, host: &Host, group: GroupId) -> Vec<snapshot::Meta> {
+    pub fn existing(&self, host: &Host, group: GroupId) -> Vec<snapshot::Meta> {
         existing_snapshots(&self.dir, host.identity.cluster_id, group).unwrap_or_default()
     }
 
     /// Generation of the state: changes whenever views of it may lose their files.
-    pub(crate) fn generation(&self) -> u64 {
+    pub fn generation(&self) -> u64 {
         self.replaced.0 + self.replaced.1
     }
 
     /// Whether a read in the state of `generation` found damage in the current state: the replica
     /// could not compact its log, and would return wrong reads. False if the read was from an
     /// earlier generation, whose files are removed.
-    pub(super) fn is_damage_of(&mut self, generation: u64) -> bool {
+    pub(crate) fn is_damage_of(&mut self, generation: u64) -> bool {
         let is_current = self.replaced.0 == self.replaced.1 && generation == self.generation();
         self.is_state_damaged |= is_current;
         is_current
     }
 
     /// The damage because of which a snapshot could not be taken, if the state is damaged.
-    pub(super) fn state_damage(&mut self, error: &snapshot::Error) -> Option<String> {
+    pub(crate) fn state_damage(&mut self, error: &snapshot::Error) -> Option<String> {
         match error {
             snapshot::Error::State(error) if error.is_damage() => self
                 .is_damage_of(self.taken_from)
@@ -166,32 +166,32 @@ impl SnapshotFiles {
     }
 
     /// Whether the node ends because its state was found damaged.
-    pub(crate) fn is_state_damaged(&self) -> bool {
+    pub fn is_state_damaged(&self) -> bool {
         self.is_state_damaged
     }
 
     /// Why a snapshot could not be written or fetched recently. Both are retried soon, as long as
     /// one is needed.
-    pub(crate) fn recent_error(&self, now: Instant) -> Option<&str> {
+    pub fn recent_error(&self, now: Instant) -> Option<&str> {
         let (reason, at) = self.last_error.as_ref()?;
         (now.since(*at) < ERROR_REPORT_TIME).then_some(reason)
     }
 
     /// When a follower has last read a file, among the running transfers.
-    pub(super) fn last_read(&self) -> Option<Instant> {
+    pub(crate) fn last_read(&self) -> Option<Instant> {
         self.sending.values().map(|one| one.get().0).max()
     }
 
-    pub(super) fn set_error(&mut self, reason: String, now: Instant) {
+    pub(crate) fn set_error(&mut self, reason: String, now: Instant) {
         self.last_error = Some((reason, now));
     }
 
-    pub(super) fn clear_error(&mut self) {
+    pub(crate) fn clear_error(&mut self) {
         self.last_error = None;
     }
 
     /// The fetched file of the snapshot at `index`, which replaces the state now.
-    pub(super) fn start_install(&mut self, index: Index) -> Option<PathBuf> {
+    pub(crate) fn start_install(&mut self, index: Index) -> Option<PathBuf> {
         let file = self.fetched.get(&index).cloned()?;
         self.replaced.0 += 1;
         self.installs.send_replace(Installs {
@@ -202,7 +202,7 @@ impl SnapshotFiles {
     }
 
     /// The snapshot at `index` has replaced the state.
-    pub(super) fn installed(&mut self, index: Index) {
+    pub fn installed(&mut self, index: Index) {
         self.replaced.1 += 1;
         let is_running = self.replaced.0 > self.replaced.1;
         self.installs.send_modify(|now| now.is_running = is_running);
@@ -211,12 +211,12 @@ impl SnapshotFiles {
     }
 
     /// The replica has failed. Other groups must not wait for its installation.
-    pub(super) fn cancel_install(&self) {
+    pub(crate) fn cancel_install(&self) {
         self.installs.send_replace(Installs::default());
     }
 
     /// The state is lost. A snapshot that was to be installed is fetched again.
-    pub(super) fn lose_state(&mut self) {
+    pub(crate) fn lose_state(&mut self) {
         self.replaced.0 += 1;
         self.replaced.1 = self.replaced.0;
         self.cancel_install();
@@ -226,12 +226,12 @@ impl SnapshotFiles {
     }
 
     /// Whether the state was given up, and no snapshot has replaced it yet.
-    pub(super) fn is_state_lost(&self) -> bool {
+    pub(crate) fn is_state_lost(&self) -> bool {
         self.is_state_lost
     }
 
     /// Writes a frozen view to a file, in parallel with everything else.
-    pub(super) fn write<M: StateMachine>(
+    pub fn write<M: StateMachine>(
         &mut self,
         host: &Host,
         group: GroupId,
@@ -267,7 +267,7 @@ impl SnapshotFiles {
     }
 
     /// Removes snapshots except the newest `keep`, those in `held`, and those after `newest`.
-    pub(super) fn remove_old(
+    pub(crate) fn remove_old(
         &self,
         host: &Host,
         group: GroupId,
@@ -286,7 +286,7 @@ impl SnapshotFiles {
 
     /// Removes the complete files after the entry `last`. The same thread completes all files, so
     /// no later one is removed. A fetch does not wait for this: without space, it is repeated.
-    pub(super) fn remove_unused(&mut self, host: &Host, group: GroupId, last: Index) {
+    pub(crate) fn remove_unused(&mut self, host: &Host, group: GroupId, last: Index) {
         self.fetched.retain(|at, _| *at <= last);
         let dir = self.dir.clone();
         let removed = (host.snapshot_thread_of(group)).run(move || remove_after(&dir, last));
@@ -299,7 +299,7 @@ impl SnapshotFiles {
 
     /// Verifies the snapshot file with this index and term. Removes it if it is damaged: otherwise
     /// it would count as a kept snapshot.
-    pub(super) fn verify(&self, host: &Host, group: GroupId, (index, term): (Index, Term)) {
+    pub fn verify(&self, host: &Host, group: GroupId, (index, term): (Index, Term)) {
         let path = self.dir.join(snapshot::file_name(index.0, term.0));
         let job = host
             .snapshot_thread_of(group)
@@ -321,7 +321,7 @@ impl SnapshotFiles {
     }
 
     /// Fetches the snapshot file of an offer.
-    pub(super) fn fetch(&mut self, host: &Host, group: GroupId, offer: Offer) {
+    pub(crate) fn fetch(&mut self, host: &Host, group: GroupId, offer: Offer) {
         let offers = self.offers.insert(watch::Sender::new(offer)).subscribe();
         let owner = self.owner(group, &host.results);
         let fetch = Fetch::new(host, group, self.dir.clone(), offers).run(owner.clone());
@@ -329,7 +329,7 @@ impl SnapshotFiles {
     }
 
     /// Replaces the offer of a fetch that still waits, unless `offer` is from an earlier leader.
-    pub(super) fn update_offer(&self, offer: Offer) {
+    pub(crate) fn update_offer(&self, offer: Offer) {
         let is_current =
             |offers: &&watch::Sender<Offer>| offers.borrow().message.term <= offer.message.term;
         if let Some(offers) = self.offers.as_ref().filter(is_current) {
@@ -338,7 +338,7 @@ impl SnapshotFiles {
     }
 
     /// Handles the result of a fetch.
-    pub(super) fn on_fetched<M: StateMachine>(
+    pub(crate) fn on_fetched<M: StateMachine>(
         &mut self,
         FetchResult { message, result }: FetchResult,
         now: Instant,
@@ -362,7 +362,7 @@ impl SnapshotFiles {
 }
 
 /// The usable snapshots of `group` in `dir`, newest first. Blocks on the disk.
-pub(super) fn existing_snapshots(
+pub(crate) fn existing_snapshots(
     dir: &Path,
     cluster: ClusterId,
     group: GroupId,
@@ -400,7 +400,7 @@ fn readable(
 
 impl<M: StateMachine> Group<M> {
     /// Opens a snapshot file for the follower `from`; returns the input that reports it.
-    pub(crate) fn serve_snapshot(
+    pub fn serve_snapshot(
         &mut self,
         host: &Host,
         from: NodeId,
@@ -427,7 +427,7 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// The progress of the files that are being read for followers.
-    pub(crate) fn transfer_progress(&mut self) -> Vec<Input<M>> {
+    pub fn transfer_progress(&mut self) -> Vec<Input<M>> {
         let replica = &self.replica;
         self.files
             .sending

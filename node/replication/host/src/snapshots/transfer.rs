@@ -1,16 +1,17 @@
 //! Both ends of a snapshot transfer between nodes: the file is read and written in chunks.
 
-use super::event_loop::TaskResult;
-use super::group::GroupResult;
+use crate::TaskResult;
+use crate::group::GroupResult;
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId};
 use bytes::Bytes;
+use replica::message::SnapshotFile;
 use rt::{Clock, Instant, IoThread};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use store::snapshot;
 use tokio::sync::mpsc;
-use transport::wire::{SnapshotFile, SnapshotRequest};
+use transport::wire::SnapshotRequest;
 use transport::{ReadPiece, SnapshotSource};
 
 /// The free disk space is checked again after so many bytes of a transfer.
@@ -18,16 +19,16 @@ const SPACE_CHECK_BYTES: u64 = 4 << 20;
 
 /// What to do if the copy of a partition does not fit on a disk. The error of a fetch that ends
 /// with this shows in the node's health.
-pub(super) const SPACE_ADVICE: &str =
+pub(crate) const SPACE_ADVICE: &str =
     "enlarge this manager's disk, remove a topic, or shorten a topic's retention";
 
 /// Time of the last progress of a transfer, and whether the whole file was read. Set by the task
 /// that reads the file.
 #[derive(Clone)]
-pub(super) struct TransferProgress(Arc<Mutex<(Instant, bool)>>);
+pub(crate) struct TransferProgress(Arc<Mutex<(Instant, bool)>>);
 
 impl TransferProgress {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         TransferProgress(Arc::new(Mutex::new((now, false))))
     }
 
@@ -36,17 +37,17 @@ impl TransferProgress {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = (now, is_complete);
     }
 
-    pub(super) fn get(&self) -> (Instant, bool) {
+    pub(crate) fn get(&self) -> (Instant, bool) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Reports to the event loop that a snapshot cannot be read.
 #[derive(Clone)]
-pub(super) struct FileErrorReporter {
-    pub(super) group: GroupId,
-    pub(super) index: Index,
-    pub(super) results: mpsc::Sender<TaskResult>,
+pub(crate) struct FileErrorReporter {
+    pub group: GroupId,
+    pub index: Index,
+    pub results: mpsc::Sender<TaskResult>,
 }
 
 impl FileErrorReporter {
@@ -67,7 +68,7 @@ impl FileErrorReporter {
 }
 
 /// Opens a snapshot file for a follower.
-pub(super) async fn open_source(
+pub(crate) async fn open_source(
     io_thread: IoThread,
     path: PathBuf,
     clock: Clock,
@@ -104,18 +105,18 @@ pub(super) async fn open_source(
 }
 
 /// Where and how a snapshot is received.
-pub(super) struct ReceiveTarget {
-    pub(super) dir: PathBuf,
+pub(crate) struct ReceiveTarget {
+    pub dir: PathBuf,
     /// Disk space that must stay free, bytes.
-    pub(super) spare: u64,
+    pub spare: u64,
     /// I/O thread that verifies the whole file.
-    pub(super) io_thread: IoThread,
+    pub io_thread: IoThread,
     /// I/O thread that writes chunks.
-    pub(super) short_thread: IoThread,
+    pub(crate) short_thread: IoThread,
 }
 
 /// Receives a snapshot file and verifies it. Continues an earlier attempt if there was one.
-pub(super) async fn receive(
+pub(crate) async fn receive(
     transport: transport::Transport,
     place: ReceiveTarget,
     from: NodeId,

@@ -15,7 +15,7 @@ use rt::Instant;
 use std::time::Duration;
 
 /// Why a member whose applier has stalled gives up its leadership.
-pub(crate) const STALLED: &str = "it cannot apply entries";
+pub const STALLED: &str = "it cannot apply entries";
 
 /// Time without progress after which an applier has stalled. A legal batch can take a second.
 const STALL_MIN: Duration = Duration::from_secs(5);
@@ -23,15 +23,15 @@ const STALL_MIN: Duration = Duration::from_secs(5);
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// Time without progress after which an applier is slow. Less than [`STALL_MIN`], because followers
 /// start a batch later than their leader.
-pub(crate) const SLOW: Duration = Duration::from_millis(2_500);
+pub const SLOW: Duration = Duration::from_millis(2_500);
 /// Time for which a slow batch extends the limit of the following ones.
 const SLOW_MEMORY: Duration = Duration::from_secs(60);
 /// Time within which the control group usually applies the new leadership of a partition.
-pub(super) const ANNOUNCEMENT: Duration = Duration::from_secs(5);
+pub const ANNOUNCEMENT: Duration = Duration::from_secs(5);
 
 /// How an applier progresses, from good to bad.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Pace {
+pub enum Pace {
     #[default]
     Normal,
     /// The member must not take over leadership.
@@ -42,14 +42,14 @@ pub(crate) enum Pace {
 
 impl Pace {
     /// Whether Raft receives `message`. A leader whose target does not take over tries another one.
-    pub(super) fn accepts_message(self, message: &Message) -> bool {
+    pub fn accepts_message(self, message: &Message) -> bool {
         self == Pace::Normal || message.get_msg_type() != MessageType::MsgTimeoutNow
     }
 }
 
 /// Measures for how long an applier has made no progress.
 #[derive(Debug, Default)]
-pub(super) struct StallTimer {
+pub(crate) struct StallTimer {
     /// The first attempt of the current batch.
     since: Option<Instant>,
     /// The end of the last slow batch, and the limit that follows from the recent ones.
@@ -58,12 +58,12 @@ pub(super) struct StallTimer {
 
 impl StallTimer {
     /// A batch starts, or is repeated after a shortage.
-    pub(super) fn start(&mut self, now: Instant) {
+    pub(crate) fn start(&mut self, now: Instant) {
         self.since.get_or_insert(now);
     }
 
     /// The batch is applied.
-    pub(super) fn complete(&mut self, now: Instant) {
+    pub(crate) fn complete(&mut self, now: Instant) {
         let Some(since) = self.since.take() else {
             return;
         };
@@ -75,11 +75,11 @@ impl StallTimer {
     }
 
     /// The current batch does not count.
-    pub(super) fn cancel(&mut self) {
+    pub(crate) fn cancel(&mut self) {
         self.since = None;
     }
 
-    pub(super) fn pace(&self, now: Instant) -> Pace {
+    pub(crate) fn pace(&self, now: Instant) -> Pace {
         match self.since {
             Some(since) if now.since(since) >= self.limit(since) => Pace::Stalled,
             Some(since) if now.since(since) >= SLOW => Pace::Slow,
@@ -88,7 +88,7 @@ impl StallTimer {
     }
 
     /// The start of the current batch, if it has stalled.
-    pub(super) fn stalled_since(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn stalled_since(&self, now: Instant) -> Option<Instant> {
         self.since.filter(|_| self.pace(now) == Pace::Stalled)
     }
 

@@ -14,21 +14,21 @@ const LOG_SNAPSHOTS_MAX: u64 = 2;
 
 /// How far the state is behind the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Backlog {
+pub struct Backlog {
     /// Entries that wait until they are applied.
-    pub(super) len: usize,
+    pub len: usize,
     /// Payload bytes of these entries.
-    pub(super) bytes: u64,
+    pub bytes: u64,
     /// Size of the log in memory, bytes.
-    pub(super) log_bytes: u64,
+    pub log_bytes: u64,
     /// The part of it in members without state, which cannot release it.
-    pub(super) stateless_bytes: u64,
+    pub(crate) stateless_bytes: u64,
 }
 
 impl Backlog {
     /// The backlog of a member that installs a snapshot. Its entries wait for minutes, so they use
     /// the memory of members without state, and not the budget that commands need.
-    pub(super) fn while_installing(self) -> Backlog {
+    pub(crate) fn while_installing(self) -> Backlog {
         Backlog {
             len: 0,
             bytes: 0,
@@ -38,17 +38,17 @@ impl Backlog {
     }
 
     /// Whether new commands are accepted.
-    pub(super) fn accepts_commands(self, knobs: &Knobs) -> bool {
+    pub fn accepts_commands(self, knobs: &Knobs) -> bool {
         self.len < knobs.apply_backlog_max && self.bytes < knobs.snapshot_log_bytes
     }
 
     /// Whether members without state accept more entries.
-    pub(super) fn has_stateless_memory(self, knobs: &Knobs) -> bool {
+    pub(crate) fn has_stateless_memory(self, knobs: &Knobs) -> bool {
         self.stateless_bytes <= knobs.snapshot_log_bytes
     }
 
     /// Whether Raft receives `message`.
-    pub(super) fn accepts_message(self, knobs: &Knobs, message: &Message) -> bool {
+    pub fn accepts_message(self, knobs: &Knobs, message: &Message) -> bool {
         let has_entries = is_for_log(message) && !message.entries.is_empty();
         let is_long = self.log_bytes > knobs.snapshot_log_bytes * LOG_SNAPSHOTS_MAX;
         !has_entries || !is_long || self.accepts_commands(knobs)
@@ -57,7 +57,7 @@ impl Backlog {
 
 /// Whether the entries of `message` are for the log: those of a leader, or of a member without
 /// state for a candidate.
-pub(super) fn is_for_log(message: &Message) -> bool {
+pub(crate) fn is_for_log(message: &Message) -> bool {
     use MessageType::{MsgAppend, MsgRequestPreVoteResponse};
     matches!(
         message.get_msg_type(),
@@ -68,7 +68,7 @@ pub(super) fn is_for_log(message: &Message) -> bool {
 /// Whether a member that installs a snapshot, and has no memory for entries, receives `message`.
 /// Its log ends in `last_term`. It accepts the first entries of a new leader, which may need this
 /// member to commit them, and serves no read before that.
-pub(super) fn accepts_while_installing(message: &Message, last_term: Term) -> bool {
+pub(crate) fn accepts_while_installing(message: &Message, last_term: Term) -> bool {
     let begins_term = |term| term == message.term && term > last_term.0;
     message.get_msg_type() != MessageType::MsgAppend
         || (message.entries.last()).is_none_or(|last| begins_term(last.term))
@@ -76,14 +76,14 @@ pub(super) fn accepts_while_installing(message: &Message, last_term: Term) -> bo
 
 /// The backlogs of all groups that share a budget.
 #[derive(Debug, Default)]
-pub(super) struct Backlogs {
+pub(crate) struct Backlogs {
     groups: BTreeMap<GroupId, Backlog>,
     total: Backlog,
 }
 
 impl Backlogs {
     /// Sets the backlog of `group`.
-    pub(super) fn set(&mut self, group: GroupId, backlog: Backlog) {
+    pub(crate) fn set(&mut self, group: GroupId, backlog: Backlog) {
         self.remove(group);
         self.groups.insert(group, backlog);
         self.total.len += backlog.len;
@@ -92,7 +92,7 @@ impl Backlogs {
         self.total.stateless_bytes += backlog.stateless_bytes;
     }
 
-    pub(super) fn remove(&mut self, group: GroupId) {
+    pub(crate) fn remove(&mut self, group: GroupId) {
         if let Some(backlog) = self.groups.remove(&group) {
             self.total.len -= backlog.len;
             self.total.bytes -= backlog.bytes;
@@ -102,7 +102,7 @@ impl Backlogs {
     }
 
     /// What all groups use together.
-    pub(super) fn total(&self) -> Backlog {
+    pub(crate) fn total(&self) -> Backlog {
         self.total
     }
 }

@@ -4,18 +4,19 @@
 //! All functions block: they run on I/O threads. Only one process at a time uses a directory;
 //! damaged data is moved aside for inspection, never removed.
 
-#[cfg(test)]
-pub(crate) mod faults;
+#[cfg(any(test, feature = "testing"))]
+pub mod faults;
+pub mod level;
 mod quarantine;
 mod volumes;
 
-pub(super) use quarantine::{former_data, move_former_groups, rename_foreign_snapshots};
-pub(crate) use volumes::Volumes;
+pub use quarantine::{former_data, move_former_groups, rename_foreign_snapshots};
+pub use volumes::Volumes;
 
-use super::Shared;
+use crate::Shared;
 use crate::recovered_log::{last_index, term_at};
 use base::disk_error::is_unreadable;
-pub(super) use base::files::sync_dir;
+use base::files::sync_dir;
 use base::format_version::refusal;
 use base::types::{ClusterId, GroupId, Incarnation, Index, NodeId, Term};
 use std::path::{Path, PathBuf};
@@ -25,23 +26,21 @@ use transport::Identity;
 
 /// Paths in the data directory.
 #[derive(Clone)]
-pub(crate) struct Dirs {
+pub struct Dirs {
     pub wal: PathBuf,
     pub snapshots: PathBuf,
     pub store: PathBuf,
     /// A directory for each group except the control group.
     pub groups: PathBuf,
     /// The log of these groups, and a file with the incarnation of the member that has it.
-    pub(crate) groups_log: PathBuf,
-    pub(crate) groups_log_owner: PathBuf,
-    /// Where older data directories have that file.
-    pub(crate) old_groups_log_owner: PathBuf,
+    pub groups_log: PathBuf,
+    pub groups_log_owner: PathBuf,
     /// File with the node's name, its incarnation and the member it belongs to.
-    pub(super) identity: PathBuf,
+    pub identity: PathBuf,
     /// The data directory itself.
-    pub(crate) root: PathBuf,
-    #[cfg(test)]
-    pub(crate) faults: faults::Faults,
+    pub root: PathBuf,
+    #[cfg(any(test, feature = "testing"))]
+    pub faults: faults::Faults,
 }
 
 /// One change of the directory while a member's data is given up. Tests interrupt each of them.
@@ -72,7 +71,7 @@ impl Step<'_> {
 }
 
 impl Dirs {
-    pub(crate) fn new(root: &Path) -> Self {
+    pub fn new(root: &Path) -> Self {
         Dirs {
             wal: root.join("wal"),
             snapshots: root.join("snapshots"),
@@ -80,19 +79,18 @@ impl Dirs {
             groups: root.join("groups"),
             groups_log: root.join("groups/log"),
             groups_log_owner: root.join("groups-member"),
-            old_groups_log_owner: root.join("groups/member"),
             identity: root.join("identity.json"),
             root: root.to_owned(),
-            #[cfg(test)]
+            #[cfg(any(test, feature = "testing"))]
             faults: faults::Faults::default(),
         }
     }
 
     /// Runs `steps` in order, up to the first error.
     fn run(&self, steps: &[Step<'_>]) -> std::io::Result<()> {
-        #[cfg(test)]
+        #[cfg(any(test, feature = "testing"))]
         let run = |step| self.faults.run(step);
-        #[cfg(not(test))]
+        #[cfg(not(any(test, feature = "testing")))]
         let run = Step::run;
         steps.iter().copied().try_for_each(run)
     }
@@ -110,18 +108,18 @@ impl Dirs {
     }
 
     /// The directory of `group`, which is not the control group.
-    pub(crate) fn of_group(&self, group: GroupId) -> PathBuf {
+    pub fn of_group(&self, group: GroupId) -> PathBuf {
         self.groups.join(group.0.to_string())
     }
 
     /// The snapshots of `group`, which is not the control group.
-    pub(crate) fn snapshots_of(&self, group: GroupId) -> PathBuf {
+    pub fn snapshots_of(&self, group: GroupId) -> PathBuf {
         self.of_group(group).join("snapshots")
     }
 }
 
 /// An exclusive lock on a data directory.
-pub(crate) struct DirLock {
+pub struct DirLock {
     /// The operating system releases the lock when the process ends, however it ends.
     #[expect(
         clippy::disallowed_types,
@@ -132,7 +130,7 @@ pub(crate) struct DirLock {
 
 /// Creates and locks the data directory. Two processes with one log would overwrite each other's
 /// acknowledged entries.
-pub(crate) async fn lock_data_dir(shared: &Shared) -> Result<DirLock, String> {
+pub async fn lock_data_dir(shared: &Shared) -> Result<DirLock, String> {
     let root = shared.config.data_dir.clone();
     let claimed = shared
         .env
@@ -147,7 +145,7 @@ pub(crate) async fn lock_data_dir(shared: &Shared) -> Result<DirLock, String> {
     clippy::disallowed_types,
     reason = "runs on an I/O thread, inside the data directory"
 )]
-pub(super) fn lock_dir(root: &Path) -> Result<DirLock, String> {
+pub fn lock_dir(root: &Path) -> Result<DirLock, String> {
     let shown = root.display();
     let io = |error: std::io::Error| format!("the data directory {shown} cannot be used: {error}");
     create_dir_durably(root).map_err(io)?;
@@ -191,6 +189,9 @@ pub(crate) fn remove_group_files(dirs: &Dirs, group: GroupId) -> Result<(), Stri
     sync_dir(&dirs.groups).map_err(describe_error)
 }
 
+/// The file in the data directory that says what a forced recovery may have lost.
+pub const RECOVERY_FILE: &str = "recovery.json";
+
 /// Prefix of the directories that hold damaged data.
 const QUARANTINE_PREFIX: &str = "damaged-";
 /// Prefix of the markers of logs that have lost acknowledged entries.
@@ -211,7 +212,7 @@ fn is_own_file(name: &str) -> bool {
         "identity.json",
         "identity.json.new",
         "lock",
-        crate::restore::RECOVERY_FILE,
+        RECOVERY_FILE,
         "recovery.new",
     ];
     let keys = [secrets::keyfile::NAME, identity::credentials_file::NAME];
@@ -230,10 +231,10 @@ fn is_file_system_entry(name: &str) -> bool {
 
 /// Format of a data directory: of the names in the log's commands, in the records of the state and
 /// in `identity.json`. In format 1 they had other names, so no such directory can be used.
-pub(super) const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 2;
 
 /// Refuses a data directory with another format. Files of format 1 do not contain the number.
-pub(super) fn check_format(dirs: &Dirs, found: u32) -> Result<(), String> {
+pub fn check_format(dirs: &Dirs, found: u32) -> Result<(), String> {
     let data = format!("the data directory {}", dirs.root.display());
     match found {
         FORMAT => Ok(()),
@@ -244,27 +245,27 @@ pub(super) fn check_format(dirs: &Dirs, found: u32) -> Result<(), String> {
 /// Contents of `identity.json`. It keeps a record that the directory belonged to a member: such a
 /// directory never bootstraps a cluster, over any number of starts.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(super) struct IdentityFile {
+pub struct IdentityFile {
     /// [`FORMAT`].
     format: u32,
-    pub(super) name: String,
+    pub name: String,
     /// Incarnation of the log, or the one with which the directory asks to join.
-    pub(super) incarnation: Incarnation,
+    pub incarnation: Incarnation,
     /// True once the directory has belonged to a member.
-    pub(super) was_member: bool,
+    pub was_member: bool,
     /// The member that the directory belongs or belonged to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) member: Option<MemberRef>,
+    pub member: Option<MemberRef>,
     /// Why the member's data is lost. Cleared only when the node joins again, or the log returns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) lost: Option<String>,
+    pub lost: Option<String>,
     /// Incarnation of a log that looks intact, but lacks entries that it had acknowledged: it must
     /// never be used again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) unusable_log: Option<Incarnation>,
+    pub unusable_log: Option<Incarnation>,
     /// Highest feature level of the data; zero for level 1.
     #[serde(default, skip_serializing_if = "is_zero")]
-    pub(super) feature_level: u32,
+    pub feature_level: u32,
 }
 
 fn is_zero(number: &u32) -> bool {
@@ -273,9 +274,9 @@ fn is_zero(number: &u32) -> bool {
 
 /// Id of a member and its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(super) struct MemberRef {
-    pub(super) cluster: ClusterId,
-    pub(super) id: NodeId,
+pub struct MemberRef {
+    pub cluster: ClusterId,
+    pub id: NodeId,
 }
 
 impl From<&wal::Genesis> for MemberRef {
@@ -289,7 +290,7 @@ impl From<&wal::Genesis> for MemberRef {
 
 impl IdentityFile {
     /// For a directory that has never belonged to a member.
-    pub(super) fn fresh(name: &str, incarnation: Incarnation) -> Self {
+    pub fn fresh(name: &str, incarnation: Incarnation) -> Self {
         IdentityFile {
             format: FORMAT,
             name: name.to_owned(),
@@ -303,11 +304,7 @@ impl IdentityFile {
     }
 
     /// For a directory whose log begins with `genesis`.
-    pub(super) fn of_member(
-        name: &str,
-        genesis: &wal::Genesis,
-        before: Option<&IdentityFile>,
-    ) -> Self {
+    pub fn of_member(name: &str, genesis: &wal::Genesis, before: Option<&IdentityFile>) -> Self {
         IdentityFile {
             was_member: true,
             member: Some(genesis.into()),
@@ -318,7 +315,7 @@ impl IdentityFile {
     }
 
     /// The incarnation in this file, if the node has never run as a member with it.
-    pub(super) fn unused_incarnation(&self) -> Option<Incarnation> {
+    pub fn unused_incarnation(&self) -> Option<Incarnation> {
         let is_joining = self.lost.is_some() && self.unusable_log != Some(self.incarnation);
         let is_known = self.incarnation.0 != 0;
         (is_known && (!self.was_member || is_joining)).then_some(self.incarnation)
@@ -326,18 +323,18 @@ impl IdentityFile {
 }
 
 /// Why a member's data cannot be used.
-pub(super) struct DataLoss {
+pub struct DataLoss {
     /// The cause, for people.
-    pub(super) reason: String,
+    pub reason: String,
     /// The member that the data belonged to, if known.
-    pub(super) member: Option<MemberRef>,
+    pub member: Option<MemberRef>,
     /// True if there is a log to move aside.
-    pub(super) has_log: bool,
+    pub has_log: bool,
 }
 
 /// Looks for signs that a directory without a log belonged to a member; none for a new directory.
 /// Any sign counts: a new cluster next to the remains of an old one would silently end the old one.
-pub(super) fn find_member_traces(
+pub fn find_member_traces(
     dirs: &Dirs,
     file: Option<&IdentityFile>,
 ) -> Result<Option<DataLoss>, String> {
@@ -384,7 +381,7 @@ pub(super) fn find_member_traces(
 
 /// Gives up a member's data: the directory gets the new `incarnation`, with which it can only
 /// join. This is recorded first, so that it survives a crash.
-pub(super) fn abandon_member_data(
+pub fn abandon_member_data(
     dirs: &Dirs,
     name: &str,
     incarnation: Incarnation,
@@ -421,7 +418,7 @@ pub(super) fn abandon_member_data(
 /// Looks for entries that `store` contains and `log` has lost. Only durable entries are applied:
 /// this node has acknowledged them, and must not vote with this log. Records that, and returns the
 /// reason.
-pub(super) fn find_lost_entries(
+pub fn find_lost_entries(
     dirs: &Dirs,
     store: &Store,
     genesis: &wal::Genesis,
@@ -455,7 +452,7 @@ pub(super) fn find_lost_entries(
 
 /// Records that the log of `me` must never be used again, although it looks intact. If the record
 /// cannot be written, moves the log aside: a member without a log does not vote either.
-pub(super) fn mark_log_unusable(dirs: &Dirs, me: &Identity, reason: &str) -> Result<(), String> {
+pub fn mark_log_unusable(dirs: &Dirs, me: &Identity, reason: &str) -> Result<(), String> {
     let incarnation = me.incarnation;
     // A second record, in case the identity file is damaged, or `level::record` overwrites it.
     let marker = dirs.unusable_log_marker(incarnation);
@@ -484,7 +481,7 @@ pub(super) fn mark_log_unusable(dirs: &Dirs, me: &Identity, reason: &str) -> Res
 }
 
 /// Whether [`mark_log_unusable`] was called for the log of `incarnation`.
-pub(super) fn is_log_unusable(
+pub fn is_log_unusable(
     dirs: &Dirs,
     file: Option<&IdentityFile>,
     incarnation: Incarnation,
@@ -521,14 +518,14 @@ struct FormatField {
 
 /// Why `identity.json` was not read or written.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct IdentityError {
-    pub(super) why: String,
+pub struct IdentityError {
+    pub why: String,
     /// Disk space, memory or file descriptors ran out.
-    pub(super) is_shortage: bool,
+    pub is_shortage: bool,
 }
 
 impl IdentityError {
-    pub(super) fn io(action: &str, dirs: &Dirs, error: &std::io::Error) -> Self {
+    pub fn io(action: &str, dirs: &Dirs, error: &std::io::Error) -> Self {
         IdentityError {
             why: format!("{action} {}: {error}", dirs.identity.display()),
             is_shortage: base::disk_error::is_shortage(error),
@@ -548,7 +545,7 @@ impl From<IdentityError> for String {
     clippy::disallowed_methods,
     reason = "runs on the log's I/O thread, inside the data directory"
 )]
-pub(super) fn read_identity_file(dirs: &Dirs) -> Result<Option<IdentityFile>, IdentityError> {
+pub fn read_identity_file(dirs: &Dirs) -> Result<Option<IdentityFile>, IdentityError> {
     let damaged = |why: &dyn std::fmt::Display| IdentityFile {
         was_member: true,
         lost: Some(format!(
@@ -579,7 +576,7 @@ pub(super) fn read_identity_file(dirs: &Dirs) -> Result<Option<IdentityFile>, Id
     clippy::disallowed_methods,
     reason = "runs on the log's I/O thread, inside the data directory"
 )]
-pub(super) fn entry_names(dir: &Path) -> Result<Vec<String>, String> {
+pub fn entry_names(dir: &Path) -> Result<Vec<String>, String> {
     let describe_error = |error: std::io::Error| format!("reading {}: {error}", dir.display());
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,
@@ -597,10 +594,7 @@ pub(super) fn entry_names(dir: &Path) -> Result<Vec<String>, String> {
 }
 
 /// Writes `identity.json` atomically. Runs on the log's I/O thread.
-pub(super) fn write_identity_file(
-    dirs: &Dirs,
-    identity_file: &IdentityFile,
-) -> Result<(), IdentityError> {
+pub fn write_identity_file(dirs: &Dirs, identity_file: &IdentityFile) -> Result<(), IdentityError> {
     let json = serde_json::to_string_pretty(identity_file).expect("the file is plain data");
     let text = with_checksum(json.strip_suffix("\n}").expect("it is an object"));
     dirs.run(&[Step::Replace(&dirs.identity, text.as_bytes())])
@@ -610,7 +604,7 @@ pub(super) fn write_identity_file(
 /// Creates a directory and its missing parents, and makes each name durable: if a power loss
 /// removes the name of the data directory, everything in it is lost, even if it was synced.
 #[expect(clippy::disallowed_methods, reason = "runs in jobs of the I/O thread")]
-pub(super) fn create_dir_durably(path: &Path) -> std::io::Result<()> {
+pub fn create_dir_durably(path: &Path) -> std::io::Result<()> {
     match std::fs::metadata(path) {
         Ok(found) if found.is_dir() => return Ok(()),
         // A disk that fails does not mean that the directory is missing.
@@ -647,7 +641,7 @@ mod tests {
 
     #[test]
     fn an_unfinished_report_of_a_recovery_is_an_own_file() {
-        let temporary = Path::new(crate::restore::RECOVERY_FILE).with_extension("new");
+        let temporary = Path::new(RECOVERY_FILE).with_extension("new");
         assert!(is_own_file(temporary.to_str().unwrap()));
     }
 }

@@ -1,0 +1,18 @@
+//! One member of a Raft group, as a pure state machine: inputs in, effects out.
+//!
+//! Reading order: [`Replica`], with scripts that show what it does (`replica/scripts`); [`raft`],
+//! the core around raft-rs; [`state_machine`], what a group replicates, and [`text_map`], a small
+//! example of it; [`message`], Raft's messages on the wire.
+//!
+//! Nothing here uses a clock, a disk or the network: the crate `host` carries the effects out.
+
+pub mod message;
+pub mod raft;
+mod replica;
+pub mod state_machine;
+pub mod text_map;
+
+pub use replica::{
+    Answer, DiskReport, Effect, Failure, Input, NotTaken, Notice, RemovedBefore, Replica,
+    RequestId, Setup, SnapshotDemand, Write,
+};
