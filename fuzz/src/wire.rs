@@ -3,6 +3,7 @@
 use base::types::{GroupId, NodeId};
 use bridge::dns;
 use bytes::BytesMut;
+use control::forwarded::{PeerRequest, PeerResponse};
 use prost::Message;
 use replica::message::RaftMessage;
 use state::command::{Command, Outcome};
@@ -20,7 +21,9 @@ const ME: NodeId = NodeId(1);
 /// The input is read as frames, and as each message of peers and of the log.
 pub fn peer(input: &[u8]) -> bool {
     frames(input);
-    drop(Forward::decode(input).map(Forward::open));
+    drop(Forward::decode(input));
+    drop(PeerRequest::decode(input.to_vec().into()));
+    drop(PeerResponse::decode(input.to_vec().into()));
     drop(ForwardReply::decode(input).map(ForwardReply::open));
     drop(replica::message::SnapshotFile::from_data(input));
     wire::request::error_from_json(&String::from_utf8_lossy(input));

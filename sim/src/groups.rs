@@ -10,7 +10,6 @@
 //! a quiet group is restarted so quickly that only its start number tells the others.
 
 use crate::cluster::Cluster;
-use crate::text_map::TextMap;
 use crate::trace::Recorder;
 use base::error::Error;
 use base::types::Consistency;
@@ -21,6 +20,7 @@ use host::{BOOTSTRAP_POSITION, Groups};
 use madsim::time;
 use raft::eraftpb::ConfState;
 use rand::Rng;
+use replica::text_map::TextMap;
 use scenarios::Crash;
 use simdisk::CrashMode;
 use std::collections::{BTreeMap, BTreeSet};

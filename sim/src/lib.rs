@@ -65,12 +65,6 @@ pub mod processor;
 mod replay_command;
 pub mod replay_page;
 pub mod report;
-#[path = "../../src-bin/src/bin/seaworthy/restore.rs"]
-#[allow(dead_code, reason = "the program uses all of it")]
-#[expect(clippy::disallowed_methods, reason = "reads files on an I/O thread")]
-mod restore;
-#[path = "../../src-bin/src/bin/seaworthy/restore_topics.rs"]
-mod restore_topics;
 pub mod run;
 pub mod runner;
 pub mod save;
@@ -81,9 +75,6 @@ pub mod situations;
 pub mod streams;
 pub mod sweep;
 pub mod symptom;
-#[path = "../../node/replication/replica/src/text_map.rs"]
-#[allow(dead_code, reason = "the tests of the replica use all of it")]
-mod text_map;
 pub mod timeline;
 mod timer;
 pub mod trace;
@@ -94,9 +85,6 @@ pub mod world;
 pub use clock::SimClock;
 pub use net::{NetConfig, Network};
 pub use world::SimWorld;
-
-// `text_map` names it like this.
-use replica::state_machine;
 
 /// The simulator's allocator. A run makes some hundred thousand small allocations; the system
 /// allocator took a fifth of its time.

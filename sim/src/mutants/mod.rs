@@ -36,7 +36,7 @@ use std::path::{Path, PathBuf};
 
 /// The parts of the node, with their crates. Each of them depends on the crate `base`.
 const PARTS: [(&str, &[&str]); 5] = [
-    ("consensus", &["replica"]),
+    ("consensus", &["replica", "host", "control"]),
     ("log", &["wal"]),
     ("state", &["state", "store"]),
     ("scheduler", &["scheduler"]),

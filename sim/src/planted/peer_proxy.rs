@@ -9,6 +9,8 @@
 use super::data_dir::flipped;
 use base::types::{CONTROL_GROUP, NODE_GROUP};
 use bytes::{Bytes, BytesMut};
+use control::forwarded::{PeerRequest, PeerResponse};
+use fleet::worker_protocol::{Call, Reply};
 use replica::message::RaftMessage;
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Net, Stream};
@@ -19,7 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 use transport::wire::frame;
 use transport::wire::frame::Kind;
-use transport::wire::request::{Forward, ForwardReply, WireAnswer, WireAsk};
+use transport::wire::request::{Forward, ForwardReply, WireAnswer};
 use transport::wire::{Hello, Purpose, Welcome};
 
 /// Buffer of a proxy in each direction, in bytes.
@@ -263,8 +265,9 @@ fn close<M: prost::Message>(kind: Kind, message: &M) -> Bytes {
 
 /// Whether a frame forwards a request of a worker.
 fn is_of_a_worker(bytes: &Bytes) -> bool {
-    let asked = open::<Forward>(bytes, Kind::Forward).and_then(|forward| forward.ask);
-    matches!(asked, Some(WireAsk::Dispatch(json)) if !json.contains("\"last_seen\""))
+    let forward = open::<Forward>(bytes, Kind::Forward).filter(|forward| forward.group == 0);
+    let request = forward.and_then(|forward| PeerRequest::decode(forward.request).ok());
+    matches!(request, Some(PeerRequest::Dispatch(call)) if !matches!(*call, Call::LastSeen { .. }))
 }
 
 /// The proxy of one connection.
@@ -431,9 +434,16 @@ impl PeerProxyConnection {
         let Some(mut reply) = heard else {
             return bytes;
         };
-        match &mut reply.answer {
-            Some(WireAnswer::Dispatch(json)) if json.contains("\"last_seen\"") => {
-                r#"{"reply":"last_seen","ago_ms":[]}"#.clone_into(json);
+        let Some(WireAnswer::Response(response)) = &mut reply.answer else {
+            return bytes;
+        };
+        match PeerResponse::decode(response.clone()) {
+            Ok(PeerResponse::Dispatch(Reply::LastSeen { .. })) => {
+                let nobody = Reply::LastSeen {
+                    ago_ms: Vec::new(),
+                    fleet_index: None,
+                };
+                *response = PeerResponse::Dispatch(nobody).encode();
                 close(Kind::ForwardReply, &reply)
             }
             _ => bytes,

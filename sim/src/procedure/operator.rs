@@ -3,8 +3,8 @@
 use super::{Run, bugs};
 use crate::nemesis::CommandRun;
 use crate::operator::{HOST, NoJournal, OutputBuffer};
-use crate::restore::{self, Printer};
 use crate::trace::{Level, micros};
+use cli::backups::restore::{self, Printer};
 use cli::{Error, Exit, HostCommand};
 use rt::{Env, TaskGroup};
 use serde_json::Value;

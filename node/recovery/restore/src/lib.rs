@@ -6,14 +6,21 @@
 //! and workers of the old one are refused, whatever they still have. [`state::restart`] says which
 //! numbers continue.
 //!
-//! All functions block: call them on an I/O thread. The data directory becomes usable with the last
-//! write. An interrupted restore leaves a directory that a manager refuses to start from.
+//! Reading order: `procedures`, both from beginning to end; [`begin_from_snapshot`], here, with
+//! `replay` for the archived log; `recover` and `source`, the best data directory; `unfinished`.
+//!
+//! Functions that are not async block: call them on an I/O thread. The data directory becomes
+//! usable with the last write. After an interrupted restore, no manager starts from it.
 
+mod procedures;
 mod recover;
 mod replay;
 mod source;
 mod unfinished;
 
+pub use broker::restore::{Contents, PartitionLoss, RestoredPartition};
+pub use host::datadir::RECOVERY_FILE;
+pub use procedures::{Error, Recovered, from_backup, on_disk, recover_partitions};
 pub use recover::{Candidate, PossibleLoss, RecoverySource, compare};
 use replay::Replay;
 pub use replay::{Replayed, RestoreEnd};

@@ -9,10 +9,11 @@
 //! later ones. Then a directory with a damaged log can be the best one, too (`source`).
 
 use super::source::{Source, salvage};
-use super::{NewCluster, RECOVERY_FILE, Unfinished, begin, check_level, claim, give_to_owner};
+use super::{NewCluster, Unfinished, begin, check_level, claim, give_to_owner};
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId, Term};
 use control::startup::{MemberData, recover};
+use host::datadir::RECOVERY_FILE;
 use host::datadir::{
     DirLock, Dirs, MemberRef, former_data, is_log_unusable, lock_dir, read_identity_file,
 };
@@ -20,7 +21,6 @@ use host::groups::log as groups_log;
 use host::groups::restore::SurvivingReplica;
 use host::log_writer::from_wal;
 use host::log_writer::wal_options;
-use raft::eraftpb::Entry;
 use rand_core::RngCore;
 use secrets::keyfile;
 use secrets::seal::{DataKey, SealContext};

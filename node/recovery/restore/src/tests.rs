@@ -1,7 +1,10 @@
 //! Clusters of one manager that are created from the state of another one, on real files.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
-use super::{ArchivedLog, NewCluster, RestoreEnd, Unfinished, compare, from_snapshot, no_log};
+use super::{
+    ArchivedLog, Created, NewCluster, Replayed, RestoreEnd, Unfinished, begin_from_snapshot,
+    compare,
+};
 use base::config::Config;
 use base::feature_level::MAX;
 use base::knobs::Knobs;
@@ -14,6 +17,7 @@ use host::groups::log::{NotOpened, is_used, open_as};
 use prost::Message;
 use raft::eraftpb::{ConfChange, Entry, EntryType};
 use rand_chacha::ChaCha8Rng;
+use rand_core::RngCore;
 use rt::{Rngs, real};
 use state::command::{Command, Get, Op, Put, RaiseLevel};
 use std::collections::BTreeMap;

@@ -4,14 +4,13 @@
 use super::{Created, give_to_owner};
 use base::files::sync_dir;
 use base::knobs::Knobs;
-use base::types::{GroupId, Incarnation, Index, NodeId, Term};
+use base::types::{Incarnation, NodeId};
 use broker::restore::{Restorer, Target};
 use control::startup::bootstrap::ClusterIdentity;
 use control::startup::persist_identity;
 use fleet::streams::Streams;
-use host::BOOTSTRAP_POSITION;
 use host::datadir::RECOVERY_FILE;
-use host::datadir::{DirLock, Dirs, IdentityFile, create_dir_durably, write_identity_file};
+use host::datadir::{DirLock, Dirs, IdentityFile, write_identity_file};
 use host::groups::log::write_owner;
 use host::groups::restore::RESTORED_POSITION;
 use std::io::ErrorKind;

@@ -2,17 +2,17 @@
 //! it works, and reports recovery time and loss.
 
 use crate::drill_copy::{self, CopyDir};
-use crate::restore::{env, print, restore};
-use crate::restore_topics;
+use crate::restore::{Stdout, env};
 use crate::start::start;
 use backup::fetched::FetchedBackup;
 use base::knobs::Knobs;
 use base::types::Consistency;
 use cli::args::Output;
 use cli::backups::loss::Loss;
+use cli::backups::restore::{failed, print, topics};
 use cli::{Error, Exit, table};
 use handle::Handle;
-use restore::Created;
+use restore::{Created, from_backup};
 use serde_json::json;
 use state::command::{Command, Get, Op, Put};
 use std::time::Duration;
@@ -30,7 +30,9 @@ pub(crate) async fn run(
     let local = |error: String| Error::local(error, "");
     let home = CopyDir::create(&backup)?;
     let config = home.config();
-    let (created, partitions, replayed) = restore(&env, &config, &backup, false).await?;
+    let (created, partitions, replayed) = from_backup(&env, &config, &backup, false)
+        .await
+        .map_err(failed)?;
     let node = start(drill_copy::isolated(&env), config, Knobs::default());
     let node = node.await.map_err(|error| local(error.to_string()))?;
     let mut check = check(&node.handle, &backup, &created).await;
@@ -58,23 +60,20 @@ pub(crate) async fn run(
         ("loss if it happened now (RPO)", loss.describe()),
         ("keys", created.keys.to_string()),
         ("secrets", created.secrets.0.to_string()),
-        (
-            "topics",
-            restore_topics::names(&partitions).len().to_string(),
-        ),
+        ("topics", topics::names(&partitions).len().to_string()),
         ("result", result),
-    ]) + &restore_topics::losses(&partitions, "they are not in the backup");
+    ]) + &topics::losses(&partitions, "they are not in the backup");
     let mut json = json!({
         "backup": manifest.object_name(),
         "recovery_ms": u64::try_from(recovery.as_millis()).unwrap_or(u64::MAX),
         "keys": created.keys,
         "secrets": created.secrets.0,
-        "partitions": restore_topics::to_json(&partitions),
+        "partitions": topics::to_json(&partitions),
         "passed": passed,
         "reason": check.err(),
     });
     loss.add_to(&mut json);
-    print(output, &json, &text)?;
+    print(Stdout(output), &json, &text)?;
     Ok(if passed { Exit::Ok } else { Exit::CheckFailed })
 }
 

@@ -20,7 +20,6 @@ mod logs;
 mod profiles;
 mod restart;
 mod restore;
-mod restore_topics;
 mod server;
 mod site_drill;
 mod start;
@@ -247,7 +246,16 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
             backup,
             adopt_workers,
             output,
-        } => restore::run(restore::env()?, *config, backup, adopt_workers, output).await,
+        } => {
+            cli::backups::restore::run(
+                restore::env()?,
+                *config,
+                backup,
+                adopt_workers,
+                restore::Stdout(output),
+            )
+            .await
+        }
         HostCommand::Drill {
             backup,
             fetch_time,
@@ -258,7 +266,15 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
             config,
             options,
             output,
-        } => restore::recover(restore::env()?, *config, options, output).await,
+        } => {
+            cli::backups::restore::recover(
+                restore::env()?,
+                *config,
+                options,
+                restore::Stdout(output),
+            )
+            .await
+        }
         HostCommand::Write { dir, files } => write(&dir, &files),
     }
 }

@@ -6,14 +6,16 @@
 
 use crate::drill::{WRITE_TIMEOUT, check};
 use crate::drill_copy::{self, CopyDir};
-use crate::restore::{env, restore};
+use crate::restore::env;
 use crate::start::{Running, start};
 use base::knobs::Knobs;
+use cli::backups::restore::failed;
 use cli::{Error, Exit};
 use fleet::Fleet;
 use handle::Handle;
 use identity::{ApiKey, Grants};
 use operator::sites::drill::{Check, CopyDrill, CopyResult};
+use restore::from_backup;
 use rt::Env;
 use rt::processes::{Command, KillWith};
 use service::Desired;
@@ -34,7 +36,9 @@ pub(crate) async fn run(drill: CopyDrill) -> Result<Exit, Error> {
     let (env, backup) = (env()?, &drill.backup);
     let home = CopyDir::create(backup)?;
     let config = home.config();
-    let (created, partitions, _) = restore(&env, &config, backup, false).await?;
+    let (created, partitions, _) = from_backup(&env, &config, backup, false)
+        .await
+        .map_err(failed)?;
 
     let began = env.clock.now();
     let node = start(drill_copy::isolated(&env), config, Knobs::default()).await;

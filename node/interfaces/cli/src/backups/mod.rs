@@ -4,6 +4,7 @@
 pub mod args;
 pub mod loss;
 mod output;
+pub mod restore;
 
 #[cfg(test)]
 mod archive_tests;

@@ -1,48 +1,18 @@
-//! The topics of `backup restore` and `cluster recover`: writes them, and says what they lack.
+//! The topics of `backup restore` and `cluster recover`: what they lack.
 
-use crate::restore::on_disk;
-use backup::topics::StoredTopics;
-use broker::restore::{Contents, PartitionLoss, RestoredPartition, Restorer};
-use cli::Error;
 use fleet::streams::OFFSETS;
-use restore::Created;
-use rt::IoThread;
+use restore::{Contents, Created, PartitionLoss, RestoredPartition};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Copies the partitions from the storage, one object at a time.
-pub(crate) async fn download(
-    thread: &IoThread,
-    topics: &StoredTopics,
-    mut restorer: Restorer,
-) -> Result<Restorer, Error> {
-    for group in restorer.groups() {
-        let Some(stored) = topics.partitions.iter().find(|one| one.group == group) else {
-            continue;
-        };
-        let mut reader = topics.reader(stored);
-        while let Some(part) = reader.next_part().await.map_err(|error| {
-            let hint = "no cluster was created: empty the data directory; then try again, name an older backup, or leave the topic out with --exclude-topic";
-            Error::local(error.to_string(), hint)
-        })? {
-            let write = move || {
-                restorer.write(group, &part.batches, part.checkpoint)?;
-                Ok(restorer)
-            };
-            restorer = on_disk(thread, write).await?;
-        }
-    }
-    Ok(restorer)
-}
-
-pub(crate) fn names(partitions: &[RestoredPartition]) -> Vec<String> {
+pub fn names(partitions: &[RestoredPartition]) -> Vec<String> {
     let names = partitions.iter().map(|one| one.topic.clone());
     let names: BTreeSet<String> = names.filter(|name| name != OFFSETS).collect();
     names.into_iter().collect()
 }
 
 /// Lists the partitions that may lack records. `missing` says why some have none.
-pub(crate) fn losses(partitions: &[RestoredPartition], missing: &str) -> String {
+pub fn losses(partitions: &[RestoredPartition], missing: &str) -> String {
     let all = partitions.iter().map(|one| PartitionLoss {
         topic: one.topic.clone(),
         number: one.number,
@@ -53,7 +23,7 @@ pub(crate) fn losses(partitions: &[RestoredPartition], missing: &str) -> String 
 }
 
 /// As [`losses`], also before the partitions are written.
-pub(crate) fn describe_losses(partitions: &[PartitionLoss], missing: &str) -> String {
+pub fn describe_losses(partitions: &[PartitionLoss], missing: &str) -> String {
     let incomplete =
         "may have lost their last records: no intact majority of their replicas is left";
     let empty = format!("are empty and begin at offset 0: {missing}");
@@ -81,7 +51,7 @@ pub(crate) fn describe_losses(partitions: &[PartitionLoss], missing: &str) -> St
 }
 
 /// What the operator must do for recovered partitions that have records in remote storage.
-pub(crate) fn remote_storage(partitions: &[RestoredPartition], created: &Created) -> String {
+pub fn remote_storage(partitions: &[RestoredPartition], created: &Created) -> String {
     let remote = partitions.iter().filter(|one| one.has_remote_segments);
     let topics = names(&remote.cloned().collect::<Vec<_>>()).join(", ");
     let (old, new) = (&created.from.cluster, created.cluster);
@@ -93,7 +63,7 @@ pub(crate) fn remote_storage(partitions: &[RestoredPartition], created: &Created
     }
 }
 
-pub(crate) fn to_json(partitions: &[RestoredPartition]) -> Value {
+pub fn to_json(partitions: &[RestoredPartition]) -> Value {
     let partitions = partitions.iter().map(|one| {
         json!({
             "topic": one.topic, "partition": one.number, "contents": word(one.contents),
@@ -104,7 +74,7 @@ pub(crate) fn to_json(partitions: &[RestoredPartition]) -> Value {
     partitions.collect()
 }
 
-pub(crate) fn losses_json(losses: &[PartitionLoss]) -> Value {
+pub fn losses_json(losses: &[PartitionLoss]) -> Value {
     let to_json = |one: &PartitionLoss| {
         let contents = word(one.contents);
         json!({ "topic": one.topic, "partition": one.number, "contents": contents })

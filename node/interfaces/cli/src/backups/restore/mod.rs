@@ -1,0 +1,347 @@
+//! `backup restore` and `cluster recover`: creates a cluster from a backup or from the data
+//! directories of an old one.
+//!
+//! The work is done by the crate `restore`. These commands get their environment and their
+//! [`Printer`] from the program, or from the simulator.
+
+pub mod topics;
+
+use crate::backups::loss::Loss;
+use crate::cluster::args::Recover;
+use crate::{Error, Exit, table};
+use backup::fetched::FetchedBackup;
+use base::config::Config;
+use base::knobs::Knobs;
+use base::types::{Index, Term};
+use fleet::access::AuthMode;
+use restore::{
+    Created, NewCluster, PartitionLoss, RECOVERY_FILE, RecoverySource, RestoredPartition, compare,
+    from_backup, on_disk, recover_partitions,
+};
+use rt::Env;
+use serde_json::{Value, json};
+use std::io;
+use std::path::PathBuf;
+
+/// API keys, and topics, that are listed after a restore.
+const NAMES_SHOWN_MAX: usize = 20;
+
+const LOSS_NOT_ACCEPTED: &str = "no cluster was created; to accept this loss, add --accept-loss\n";
+
+/// Creates a cluster from a backup, in the data directory of `config`.
+pub async fn run(
+    env: Env,
+    config: Config,
+    backup: FetchedBackup,
+    adopts_workers: bool,
+    output: impl Printer,
+) -> Result<Exit, Error> {
+    let (created, partitions, replayed) = from_backup(&env, &config, &backup, adopts_workers)
+        .await
+        .map_err(failed)?;
+    let now_ms = env.clock.wall_ms();
+    let loss = Loss::new(&backup, (replayed.entries, replayed.last_ms), now_ms);
+    let mut log = match replayed.entries {
+        0 => "The state is that of the backup.\n".to_owned(),
+        count => format!(
+            "{count} archived entries follow the backup. The last write is from {}.\n",
+            table::time(replayed.last_ms)
+        ),
+    };
+    if replayed.entries > 0 && !partitions.is_empty() {
+        log += "Records of topics and offsets of consumer groups are not archived: they are those of the backup.\n";
+    }
+    log += &format!("Lost: {}.\n", loss.describe());
+    if loss.discarded_entries > 0 {
+        log += &format!(
+            "The storage has {} later entries, which cover {} s. This restore discards them; they stay in the storage.\n",
+            loss.discarded_entries,
+            loss.discarded_ms.div_ceil(1000)
+        );
+    }
+    let missing = "they were left out, or created after the backup";
+    log += &topics::losses(&partitions, missing);
+    let mut json = to_json(&created, &partitions);
+    loss.add_to(&mut json);
+    json["archived_entries"] = json!(replayed.entries);
+    json["last_write_ms"] = json!(replayed.last_ms);
+    let text = summary(&created, &partitions) + &log + &next_steps(&config, &created, &partitions);
+    print(output, &json, &text)?;
+    Ok(Exit::Ok)
+}
+
+/// Compares data directories, and creates a cluster from the best one if the operator wants it.
+pub async fn recover(
+    env: Env,
+    config: Config,
+    options: Recover,
+    output: impl Printer,
+) -> Result<Exit, Error> {
+    let dirs: Vec<PathBuf> = options.dirs.iter().map(PathBuf::from).collect();
+    if dirs.contains(&config.data_dir) {
+        let message = format!(
+            "the new data directory {} is one of the old ones",
+            config.data_dir.display()
+        );
+        return Err(Error::usage(
+            message,
+            "set another data_dir in the configuration",
+        ));
+    }
+    let journal = env.journal.clone();
+    let thread = env.io_threads.open("restore");
+    let compared = on_disk(&thread, move || compare(&dirs, &Knobs::default(), &journal));
+    let source = compared.await.map_err(failed)?;
+    let (mut json, mut text) = (comparison_json(&source), comparison(&source));
+    let refusal = match (options.yes, source.is_majority() || options.accept_loss) {
+        (false, _) => Some("no cluster was created; to create it, add --yes\n"),
+        (true, false) => Some(LOSS_NOT_ACCEPTED),
+        (true, true) => None,
+    };
+    if let Some(refusal) = refusal {
+        print(output, &json, &(text + refusal))?;
+        return Ok(if options.yes {
+            Exit::CheckFailed
+        } else {
+            Exit::Ok
+        });
+    }
+    let (rng, now_ms) = (env.rngs.stream("restore"), env.clock.wall_ms());
+    let target = config.clone();
+    let recovered = on_disk(&thread, move || {
+        let unfinished = source.begin(NewCluster {
+            config: &target,
+            knobs: &Knobs::default(),
+            now_ms,
+            data_key: None,
+            adopts_workers: false,
+            rng,
+        })?;
+        let report = |created: &Created, losses: &[PartitionLoss], unusable: &[String]| {
+            let mut report = comparison_json(&source);
+            report["cluster_id"] = json!(created.cluster);
+            report["restored_from"] = json!(created.from);
+            report["partition_losses"] = topics::losses_json(losses);
+            report["unusable_replicas"] = json!(unusable);
+            format!("{report:#}\n")
+        };
+        recover_partitions(&source, unfinished, options.accept_loss, report)
+    });
+    let recovered = recovered.await.map_err(failed)?;
+    json["partition_losses"] = topics::losses_json(&recovered.losses);
+    json["unusable_replicas"] = json!(recovered.unusable);
+    let unusable = recovered.unusable.iter();
+    let mut losses: String = unusable.map(|why| format!("not usable: {why}\n")).collect();
+    let missing = "no usable replica is in these directories; also give any damaged-* in them";
+    losses += &topics::describe_losses(&recovered.losses, missing);
+    let Some((created, partitions)) = recovered.cluster else {
+        print(output, &json, &(text + &losses + LOSS_NOT_ACCEPTED))?;
+        return Ok(Exit::CheckFailed);
+    };
+    json["created"] = to_json(&created, &partitions);
+    text += &summary(&created, &partitions);
+    text += &topics::remote_storage(&partitions, &created);
+    text += &losses;
+    let file = config.data_dir.join(RECOVERY_FILE);
+    text += &format!("What may be lost is recorded in {}.\n", file.display());
+    text += &next_steps(&config, &created, &partitions);
+    print(output, &json, &text)?;
+    Ok(Exit::Ok)
+}
+
+/// The logs in the directories, and what may be lost.
+fn comparison(source: &RecoverySource) -> String {
+    let rows = source.candidates.iter().enumerate().map(|(place, one)| {
+        let (Term(term), Index(index)) = one.last;
+        vec![
+            one.dir.display().to_string(),
+            match one.member.0 {
+                0 => "unknown".to_owned(),
+                id => id.to_string(),
+            },
+            term.to_string(),
+            index.to_string(),
+            one.committed.to_string(),
+            if place == 0 { "best" } else { "-" }.to_owned(),
+        ]
+    });
+    let heading = [
+        "directory",
+        "member",
+        "last term",
+        "last entry",
+        "committed",
+        "choice",
+    ];
+    let mut text = table::table(&heading, rows);
+    let best = &source.candidates[0];
+    if let Some(why) = &best.damage {
+        text += &format!(
+            "damaged: {}: {why}. Its newest intact store or snapshot is used, and its log up to the damage\n",
+            best.dir.display()
+        );
+    }
+    for (dir, why) in &source.unusable {
+        text += &format!("not usable: {}: {why}\n", dir.display());
+    }
+    text + &format!("\n{}\n", loss(source))
+}
+
+const TOPICS: &str = "Partitions of topics have majorities of their own. With --yes, this command lists those that may have lost records, and asks for --accept-loss.";
+
+fn loss(source: &RecoverySource) -> String {
+    let (given, voters) = (source.candidates.len(), source.voters.len());
+    let Some(loss) = source.possible_loss() else {
+        return format!(
+            "These are logs of a majority of the {voters} voters: no acknowledged write to keys or services is lost, if they are the current disks, not older copies. {TOPICS}"
+        );
+    };
+    let cause = match source.candidates[0].damage {
+        Some(_) => "the best directory has no intact log".to_owned(),
+        None => format!("{given} of {voters} voters are no majority"),
+    };
+    let mut text = format!(
+        "WARNING: {cause}. Acknowledged writes after entry {} may be lost: it is the last one that the best log knows to be committed",
+        loss.after
+    );
+    if loss.after_ms != 0 {
+        text += &format!(" ({})", table::time(loss.after_ms));
+    }
+    if loss.uncertain_entries > 0 {
+        text += &format!(
+            ". Its {} later entries are applied, but the missing managers may have committed others in their place",
+            loss.uncertain_entries
+        );
+    }
+    if given + source.unusable.len() < voters {
+        text += ". Look for the data directories of the other managers first";
+    }
+    text + &format!(". {TOPICS}")
+}
+
+fn comparison_json(source: &RecoverySource) -> Value {
+    let candidates = source.candidates.iter().map(|one| {
+        json!({
+            "dir": one.dir, "cluster": one.cluster, "member": one.member,
+            "last_term": one.last.0, "last_index": one.last.1, "committed": one.committed,
+            "damage": one.damage,
+        })
+    });
+    let unusable = source.unusable.iter();
+    let unusable = unusable.map(|(dir, why)| json!({ "dir": dir, "reason": why }));
+    let loss = source.possible_loss().map(|loss| {
+        json!({
+            "after_index": loss.after, "after_ms": loss.after_ms,
+            "uncertain_entries": loss.uncertain_entries,
+        })
+    });
+    json!({
+        "directories": candidates.collect::<Vec<Value>>(),
+        "unusable": unusable.collect::<Vec<Value>>(),
+        "voters": source.voters,
+        "majority": source.is_majority(),
+        "possible_loss": loss,
+    })
+}
+
+fn summary(created: &Created, partitions: &[RestoredPartition]) -> String {
+    let (secrets, readable) = created.secrets;
+    let secrets = match (secrets, readable) {
+        (0, _) => "none".to_owned(),
+        (count, true) => count.to_string(),
+        (count, false) => format!("{count}, but their values are lost: set them again"),
+    };
+    let from = &created.from;
+    let api_keys = created.api_keys.iter();
+    let api_keys: Vec<String> = api_keys
+        .map(|(id, user)| format!("{id} ({user})"))
+        .collect();
+    table::pairs(&[
+        ("new cluster", created.cluster.to_string()),
+        (
+            "from",
+            format!("entry {} of cluster {}", from.index, from.cluster),
+        ),
+        ("keys", created.keys.to_string()),
+        ("secrets", secrets),
+        ("topics", listed(&topics::names(partitions))),
+        ("first entry", (created.position.0.0 + 1).to_string()),
+        ("auth", created.auth.to_string()),
+        ("valid API keys", listed(&api_keys)),
+    ])
+}
+
+/// The first of these names, or `none`.
+fn listed(names: &[String]) -> String {
+    let mut shown = names.to_vec();
+    shown.truncate(NAMES_SHOWN_MAX);
+    match names.len().saturating_sub(NAMES_SHOWN_MAX) {
+        0 => {}
+        more => shown.push(format!("and {more} more")),
+    }
+    match shown.is_empty() {
+        true => "none".to_owned(),
+        false => shown.join(", "),
+    }
+}
+
+fn next_steps(config: &Config, created: &Created, partitions: &[RestoredPartition]) -> String {
+    let mut text = format!(
+        "\nStart manager {} with this configuration. Do not start managers of the old cluster.\n",
+        config.name
+    );
+    let others = created.members[1..].iter();
+    let others: Vec<&str> = others.map(|one| one.name.as_str()).collect();
+    if !others.is_empty() {
+        let names = others.join(", ");
+        text += &format!(
+            "Then start {names} with empty data directories: they copy the state and become voters.\n"
+        );
+    }
+    if !partitions.is_empty() {
+        text += "Only this manager has the topics, until `seaworthy topic ls` shows no missing replicas.\n";
+        if config.listen.kafka.is_none() {
+            text +=
+                "WARNING: it serves them, and gives them to others, only with `listen.kafka`.\n";
+        }
+    }
+    if !created.from.adopts_workers {
+        text += "Workers of the old cluster keep their tasks until you run: seaworthy backup adopt --yes\n";
+    }
+    if !created.api_keys.is_empty() {
+        text += "API keys that were revoked after this state are valid again. Revoke them: seaworthy key revoke KEY\n";
+    }
+    if created.auth != AuthMode::Required {
+        text += "WARNING: everybody who can reach the cluster controls it, as in the restored state. To change that: seaworthy cluster auth required\n";
+    }
+    text
+}
+
+fn to_json(created: &Created, partitions: &[RestoredPartition]) -> Value {
+    json!({
+        "cluster_id": created.cluster,
+        "index": created.position.0,
+        "members": created.members,
+        "keys": created.keys,
+        "secrets": created.secrets.0,
+        "secrets_readable": created.secrets.1,
+        "auth": created.auth,
+        "partitions": topics::to_json(partitions),
+        "api_keys": created.api_keys.iter().map(|(id, _)| id).collect::<Vec<_>>(),
+        "restored_from": created.from,
+    })
+}
+
+pub fn failed(error: restore::Error) -> Error {
+    Error::local(error.message, error.hint)
+}
+
+/// Where a command prints its result.
+pub trait Printer: Copy {
+    fn print(self, json: &Value, text: &str) -> io::Result<()>;
+}
+
+/// Prints a result. A closed output is not a failure.
+pub fn print(output: impl Printer, json: &Value, text: &str) -> Result<(), Error> {
+    output.print(json, text).map_err(|_| Error::OutputClosed)
+}

@@ -1,0 +1,154 @@
+//! The two procedures from their beginning to their end: the control group first, then the
+//! partitions, and last the write that makes the data directory usable.
+
+use crate::{
+    ArchivedLog, Created, NewCluster, RecoverySource, Replayed, RestoreEnd, Unfinished,
+    begin_from_snapshot,
+};
+use backup::fetched::FetchedBackup;
+use backup::log::decode_entries;
+use backup::topics::StoredTopics;
+use base::config::Config;
+use base::knobs::Knobs;
+use broker::restore::{PartitionLoss, RestoredPartition, Restorer};
+use rt::{Env, IoThread};
+use std::path::PathBuf;
+
+/// Why no cluster was created.
+#[derive(Debug)]
+pub struct Error {
+    pub message: String,
+    /// What to do. May be empty.
+    pub hint: &'static str,
+}
+
+/// What became of the partitions in a recovery.
+pub struct Recovered {
+    /// None: the operator has not accepted the losses.
+    pub cluster: Option<(Created, Vec<RestoredPartition>)>,
+    pub losses: Vec<PartitionLoss>,
+    /// Why replicas could not be used.
+    pub unusable: Vec<String>,
+}
+
+/// Creates a cluster from `backup`, in the data directory of `config`.
+pub async fn from_backup(
+    env: &Env,
+    config: &Config,
+    backup: &FetchedBackup,
+    adopts_workers: bool,
+) -> Result<(Created, Vec<RestoredPartition>, Replayed), Error> {
+    // The work does not hold the backup: if this command is interrupted, its copy is removed.
+    let (config, snapshot) = (config.clone(), backup.snapshot.clone());
+    let (files, gap, until) = (backup.log.clone(), backup.gap.clone(), backup.until);
+    let data_key = backup.data_key.clone();
+    let (rng, now_ms) = (env.rngs.stream("restore"), env.clock.wall_ms());
+    let work = move || {
+        let new = NewCluster {
+            config: &config,
+            knobs: &Knobs::default(),
+            now_ms,
+            data_key,
+            adopts_workers,
+            rng,
+        };
+        #[expect(clippy::disallowed_methods, reason = "runs on an I/O thread")]
+        let read = |file: PathBuf| {
+            let encoded = std::fs::read(&file);
+            let encoded = encoded.map_err(|error| format!("{}: {error}", file.display()))?;
+            decode_entries(&encoded)
+        };
+        let log = ArchivedLog {
+            parts: &mut files.into_iter().map(read).chain(gap.map(Err)),
+            end: RestoreEnd {
+                entry: until.entry,
+                time_ms: until.time_ms,
+            },
+        };
+        begin_from_snapshot(&snapshot, log, new)
+    };
+    let thread = env.io_threads.open("restore");
+    let (unfinished, replayed) = on_disk(&thread, work).await?;
+    let restorer = unfinished.restorer(&Knobs::default());
+    let restorer = download(&thread, &backup.topics, restorer).await?;
+    let (created, partitions) = on_disk(&thread, move || finish(restorer, unfinished)).await?;
+    Ok((created, partitions, replayed))
+}
+
+/// Copies the partitions of `source`, records what may be lost, and finishes the cluster. `report`
+/// gives that record for the losses and the unusable replicas. Blocks on the disk.
+pub fn recover_partitions(
+    source: &RecoverySource,
+    unfinished: Unfinished,
+    accepts_loss: bool,
+    report: impl FnOnce(&Created, &[PartitionLoss], &[String]) -> String,
+) -> Result<Recovered, String> {
+    let knobs = &Knobs::default();
+    let (mut restorer, mut unusable) = (unfinished.restorer(knobs), Vec::new());
+    let (losses, unread) = source.with_replicas(knobs, &mut unusable, |all| {
+        // A refusal that is certain must not cost a copy of all records.
+        let expected = restorer.expected_losses(all);
+        if !accepts_loss && !expected.is_empty() {
+            return Ok((expected, Vec::new()));
+        }
+        let unread = restorer.recover(all)?;
+        Ok::<_, String>((restorer.losses(), unread))
+    })??;
+    unusable.extend(unread);
+    let cluster = if accepts_loss || losses.is_empty() {
+        unfinished.record_recovery(&report(&unfinished.created, &losses, &unusable))?;
+        Some(finish(restorer, unfinished)?)
+    } else {
+        drop(restorer);
+        unfinished.cancel()?;
+        None
+    };
+    Ok(Recovered {
+        cluster,
+        losses,
+        unusable,
+    })
+}
+
+/// Copies the partitions from the storage, one object at a time.
+async fn download(
+    thread: &IoThread,
+    topics: &StoredTopics,
+    mut restorer: Restorer,
+) -> Result<Restorer, Error> {
+    for group in restorer.groups() {
+        let Some(stored) = topics.partitions.iter().find(|one| one.group == group) else {
+            continue;
+        };
+        let mut reader = topics.reader(stored);
+        while let Some(part) = reader.next_part().await.map_err(|error| {
+            let hint = "no cluster was created: empty the data directory; then try again, name an older backup, or leave the topic out with --exclude-topic";
+            Error { message: error.to_string(), hint }
+        })? {
+            let write = move || {
+                restorer.write(group, &part.batches, part.checkpoint)?;
+                Ok(restorer)
+            };
+            restorer = on_disk(thread, write).await?;
+        }
+    }
+    Ok(restorer)
+}
+
+/// Runs blocking work on an I/O thread.
+pub async fn on_disk<T: Send + 'static>(
+    thread: &IoThread,
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, Error> {
+    let done = thread.run(work).await;
+    let done = done.unwrap_or_else(|closed| Err(closed.to_string()));
+    done.map_err(|message| Error { message, hint: "" })
+}
+
+fn finish(
+    restorer: Restorer,
+    unfinished: Unfinished,
+) -> Result<(Created, Vec<RestoredPartition>), String> {
+    let partitions = restorer.finish()?;
+    Ok((unfinished.finish()?, partitions))
+}
