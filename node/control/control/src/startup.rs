@@ -22,8 +22,8 @@ use bootstrap::{ClusterIdentity, find_cluster};
 use handle::Request;
 use host::BOOTSTRAP_POSITION;
 use host::datadir::{
-    DataLoss, Dirs, FORMAT, IdentityFile, Volumes, abandon_member_data, check_format,
-    find_lost_entries, find_member_traces, is_log_unusable, move_former_groups, read_identity_file,
+    DataLoss, Dirs, FORMAT, IdentityFile, Volumes, abandon_member_data, check_format, check_layout,
+    find_lost_entries, find_member_traces, move_former_groups, read_identity_file, record_member,
     rename_foreign_snapshots, write_identity_file,
 };
 use host::groups::log as groups_log;
@@ -93,7 +93,7 @@ pub(super) struct BootstrapRecord {
     /// Names of the founding members.
     #[prost(string, repeated, tag = "4")]
     pub(super) created_by: Vec<String>,
-    /// Format of the data directory; zero for format 1.
+    /// Format of the data directory.
     #[prost(uint32, tag = "5")]
     pub(super) format: u32,
     /// Whether the cluster has required authentication from its first entry on.
@@ -276,7 +276,9 @@ fn open(
     fresh_incarnation: Incarnation,
     alone: bool,
 ) -> Result<OpenedDir, String> {
+    check_layout(dirs)?;
     let file = read_identity_file(dirs)?;
+    let unusable_log = file.as_ref().and_then(|file| file.unusable_log);
     snapshot::prepare(&dirs.snapshots).map_err(|error| error.to_string())?;
     let noted = file.as_ref().map(|file| file.name.as_str());
     check_owner(dirs, name, noted)?;
@@ -284,15 +286,12 @@ fn open(
     sync_dir(&dirs.root).map_err(|error| format!("syncing {}: {error}", dirs.root.display()))?;
     let loss = match opened {
         Ok((wal, recovered)) => match checked_genesis(dirs, &recovered)? {
-            Some(genesis) if !is_log_unusable(dirs, file.as_ref(), genesis.incarnation)? => {
+            Some(genesis) if unusable_log != Some(genesis.incarnation) => {
                 if noted.is_none_or(str::is_empty) {
                     check_owner(dirs, name, recorded_name(&genesis).as_deref())?;
                 }
                 // A bootstrap that was interrupted left a log, but this file was not updated.
-                let due = IdentityFile::of_member(name, &genesis, file.as_ref());
-                if file.as_ref() != Some(&due) {
-                    write_identity_file(dirs, &due)?;
-                }
+                record_member(dirs, name, &genesis)?;
                 return Ok(OpenedDir::Existing(Box::new(MemberData {
                     wal,
                     recovered,
@@ -300,11 +299,9 @@ fn open(
                 })));
             }
             Some(genesis) => Some(DataLoss {
-                reason: file
-                    .as_ref()
-                    .filter(|file| file.unusable_log == Some(genesis.incarnation))
-                    .and_then(|file| file.lost.clone())
-                    .unwrap_or_else(|| "the log lacks entries that it had acknowledged".to_owned()),
+                reason: (file.as_ref().and_then(IdentityFile::lost))
+                    .unwrap_or("the log lacks entries that it had acknowledged")
+                    .to_owned(),
                 member: Some((&genesis).into()),
                 has_log: true,
             }),
@@ -422,11 +419,7 @@ pub fn persist_identity(
     }
     wal.append_and_sync(&records).map_err(to_text)?;
     drop(wal);
-    let before = read_identity_file(dirs)?;
-    write_identity_file(
-        dirs,
-        &IdentityFile::of_member(name, &genesis, before.as_ref()),
-    )?;
+    record_member(dirs, name, &genesis)?;
     let (wal, recovered) = Wal::open(&dirs.wal, options).map_err(to_text)?;
     Ok(MemberData {
         wal,

@@ -147,6 +147,7 @@ fn replay<R: RngCore>(
 /// Locks the new data directory. Refuses one that has been used.
 fn claim(dirs: &Dirs) -> Result<DirLock, String> {
     let lock = lock_dir(&dirs.root)?;
+    host::datadir::check_layout(dirs)?;
     let file = read_identity_file(dirs)?;
     let shown = dirs.root.display();
     let advice = format!("move it away first, for example: mv {shown} {shown}.old");

@@ -14,9 +14,7 @@ use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId, Term};
 use control::startup::{MemberData, recover};
 use host::datadir::RECOVERY_FILE;
-use host::datadir::{
-    DirLock, Dirs, MemberRef, former_data, is_log_unusable, lock_dir, read_identity_file,
-};
+use host::datadir::{DirLock, Dirs, MemberRef, former_data, lock_dir, read_identity_file};
 use host::groups::log as groups_log;
 use host::groups::restore::SurvivingReplica;
 use host::log_writer::from_wal;
@@ -386,7 +384,7 @@ fn open_damaged(dir: &Path, knobs: &Knobs) -> Option<(DamagedDir, DirLock)> {
     if let Some(incarnation) = identity.as_ref().and_then(|file| file.unused_incarnation()) {
         dirs = former_data(&dirs, incarnation);
     }
-    let member = identity.and_then(|file| file.member);
+    let member = identity.and_then(|file| file.member());
     Some((DamagedDir { dirs, member }, lock))
 }
 
@@ -465,12 +463,14 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
     }
     let lock = lock_dir(dir)?;
     host::datadir::level::check(&dirs, knobs.feature_level_max)?;
-    // A log that was moved aside may be well-formed, but lack acknowledged entries. The files that
-    // record this stay behind.
+    // A log that was moved aside may be well-formed, but lack acknowledged entries. The file that
+    // records this stays behind.
     let identity = read_identity_file(&dirs)?
         .ok_or("it has no identity.json, so its log may lack acknowledged entries")?;
-    let lost = identity.lost.clone();
-    let no_log = lost.unwrap_or_else(|| "its log is missing or empty".to_owned());
+    let no_log = identity
+        .lost()
+        .unwrap_or("its log is missing or empty")
+        .to_owned();
     if !dirs.wal.is_dir() {
         return Err(no_log);
     }
@@ -482,7 +482,7 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
         Err(error) => return Err(error.to_string()),
     };
     let genesis = control::startup::checked_genesis(&dirs, &recovered)?.ok_or(no_log)?;
-    if is_log_unusable(&dirs, Some(&identity), genesis.incarnation)? {
+    if identity.unusable_log == Some(genesis.incarnation) {
         return Err("its log lacks entries that it had acknowledged".to_owned());
     }
     let group = recovered.groups.get(&CONTROL_GROUP);
@@ -530,7 +530,9 @@ mod tests {
         };
         let dirs = Dirs::new(home.path());
         assert_eq!(found(7, 2), Some(Vec::new()));
-        base::files::replace(&dirs.groups_log_owner, &home.path().join("new"), b"1").unwrap();
+        let mut file = host::datadir::IdentityFile::fresh("n1", base::types::Incarnation(1));
+        file.groups_logs.push(file.incarnation);
+        host::datadir::write_identity_file(&dirs, &file).unwrap();
         assert_eq!(found(7, 2), None, "its volume is not mounted");
         assert!(!dirs.groups_log.exists());
 

@@ -11,7 +11,6 @@ use control::startup::persist_identity;
 use fleet::streams::Streams;
 use host::datadir::RECOVERY_FILE;
 use host::datadir::{DirLock, Dirs, IdentityFile, write_identity_file};
-use host::groups::log::write_owner;
 use host::groups::restore::RESTORED_POSITION;
 use std::io::ErrorKind;
 use store::Store;
@@ -84,14 +83,17 @@ impl Unfinished {
 
     /// Makes the data directory usable. Each partition must have a durable state by now.
     pub fn finish(self) -> Result<Created, String> {
-        if !self.streams.partitions.is_empty() {
-            self.write_groups_log()?;
-        }
         let (dirs, incarnation) = (&self.dirs, self.incarnation);
         let (name, position) = (&self.created.members[0].name, self.created.position);
-        // First the level: a version that does not read it must refuse the directory.
-        write_identity_file(dirs, &IdentityFile::fresh(name, incarnation))?;
-        host::datadir::level::record(&dirs.store, self.level).map_err(|error| error.to_string())?;
+        let mut file = IdentityFile::fresh(name, incarnation);
+        // Before the log: a version that does not read the level must refuse the directory.
+        file.feature_level = self.level.max(1);
+        if !self.streams.partitions.is_empty() {
+            self.write_groups_log()?;
+            // Otherwise a first start without their volume would found empty partitions.
+            file.groups_logs.push(incarnation);
+        }
+        write_identity_file(dirs, &file)?;
         let identity = &self.identity;
         persist_identity(dirs, name, self.options, incarnation, identity, position)?;
         give_to_owner(&dirs.root)?;
@@ -120,9 +122,6 @@ impl Unfinished {
         let (mut wal, _) = Wal::open(&self.dirs.groups_log, self.options).map_err(to_text)?;
         wal.append_and_sync(&records).map_err(to_text)?;
         let dir = &self.dirs.groups;
-        sync_dir(dir).map_err(|error| format!("syncing {}: {error}", dir.display()))?;
-        // Otherwise a first start without the volume of the groups would found empty partitions.
-        write_owner(&self.dirs, self.incarnation)
-            .map_err(|error| format!("writing {}: {error}", self.dirs.groups_log_owner.display()))
+        sync_dir(dir).map_err(|error| format!("syncing {}: {error}", dir.display()))
     }
 }

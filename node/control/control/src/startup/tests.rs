@@ -230,8 +230,7 @@ fn any_trace_of_a_member_prevents_a_bootstrap() {
     // Only a directory with damaged data, and an identity file without a loss.
     let mut dir = TestDir::new();
     fs::create_dir(dir.dir.path().join("damaged-00000000000000aa")).unwrap();
-    let old = r#"{"format":2,"name":"n1","incarnation":"00000000000000aa","was_member":false}"#;
-    fs::write(&dir.dirs.identity, old).unwrap();
+    write_identity_file(&dir.dirs, &IdentityFile::fresh("n1", Incarnation(0xaa))).unwrap();
     let (_, lost) = dir.start_without_data();
     assert!(lost.contains("damaged-00000000000000aa"), "{lost}");
 
@@ -264,7 +263,7 @@ fn data_directory_of_an_older_format_is_refused_unchanged() {
     assert_eq!(fs::read_to_string(&dir.dirs.identity).unwrap(), old);
     assert_eq!(fs::read_dir(dir.dir.path()).unwrap().count(), 1);
 
-    fs::write(&dir.dirs.identity, r#"{"format":3,"made_by":"9.0"}"#).unwrap();
+    fs::write(&dir.dirs.identity, r#"{"format":4,"made_by":"9.0"}"#).unwrap();
     assert!(dir.refused().contains("run that version or a newer one"));
 }
 
@@ -340,7 +339,7 @@ fn a_bootstrap_without_its_identity_file_is_completed() {
     // The state after a crash between the log and the identity file.
     write_identity_file(&dir.dirs, &IdentityFile::fresh("n1", Incarnation(1))).unwrap();
     assert_eq!(dir.start_as_member(), Incarnation(1));
-    assert!(dir.note().was_member);
+    assert!(dir.note().member().is_some());
     // It took part in the cluster. With an empty log it must not do so with the same incarnation.
     dir.remove("wal");
     assert_ne!(dir.start_without_data().0, Incarnation(1));
@@ -356,7 +355,7 @@ fn a_log_that_was_moved_back_is_used_again() {
     fs::remove_dir_all(wal).unwrap();
     fs::rename(&elsewhere, wal).unwrap();
     assert_eq!(dir.start_as_member(), Incarnation(1));
-    assert_eq!(dir.note().lost, None);
+    assert_eq!(dir.note().lost(), None);
 }
 
 #[test]
@@ -369,7 +368,7 @@ fn a_node_that_joined_again_is_a_member_without_its_identity_file() {
     write_identity_file(&dir.dirs, &lost).unwrap();
     assert_eq!(dir.start_as_member(), incarnation);
     let note = dir.note();
-    assert_eq!((note.lost, note.member.unwrap().id), (None, NodeId(4)));
+    assert_eq!((note.lost(), note.member().unwrap().id), (None, NodeId(4)));
 }
 
 #[test]
@@ -418,7 +417,7 @@ fn a_damaged_log_is_moved_aside_with_its_snapshots() {
     for _ in 0..2 {
         let error = dir.start_as("n1", true).err().unwrap();
         assert!(error.contains("no other member is configured"), "{error}");
-        assert!(segment.exists() && dir.note().lost.is_none());
+        assert!(segment.exists() && dir.note().lost().is_none());
     }
     let (incarnation, lost) = dir.start_without_data();
     assert!(lost.contains("the log is damaged"), "{lost}");

@@ -371,7 +371,8 @@ async fn the_first_group_gets_an_error_if_the_log_is_lost() {
     let (home, peer) = (tempfile::tempdir().unwrap(), free());
     let node = start_with(home.path(), ("n1", &peer), &[], false, Knobs::default()).await;
     wait_for_status(&node, |status| status.role == Role::Leader).await;
-    std::fs::write(home.path().join("n1/groups-member"), "unreadable").unwrap();
+    // Now nothing says that this member has never had such a log.
+    std::fs::write(home.path().join("n1/identity.json"), "unreadable").unwrap();
     let clock = real::env("clock").unwrap().clock;
     let opened = clock.timeout(WAIT_TIMEOUT, try_open(&node, GroupId(1)));
     let error = opened.await.expect("there is an answer").unwrap_err();

@@ -1,13 +1,13 @@
 //! The feature level of a data directory, in its identity file: a version that does not read the
 //! level refuses the directory before it opens anything else.
 
-use crate::datadir::{Dirs, IdentityError, read_identity_file, write_identity_file};
+use super::{Dirs, IdentityError, identity_file, read_identity_file};
 use base::{feature_level, view};
 use std::path::Path;
 
 /// Refuses a data directory with a feature level that this version does not read.
 pub fn check(dirs: &Dirs, level_max: u32) -> Result<(), String> {
-    let level = read_identity_file(dirs)?.map_or(1, |file| file.feature_level.max(1));
+    let level = read_identity_file(dirs)?.map_or(1, |file| file.feature_level);
     let data = format!("the data directory {}", dirs.root.display());
     match feature_level::refusal(&data, level, feature_level::MIN, level_max) {
         Some(refusal) => Err(refusal),
@@ -32,16 +32,11 @@ pub fn check_state(level: u32, level_max: u32) -> Result<(), view::Error> {
 pub fn record(store: &Path, level: u32) -> Result<(), store::Error> {
     let root = store.parent().unwrap_or(store);
     let dirs = Dirs::new(root);
-    let recorded = read_identity_file(&dirs).and_then(|file| match file {
-        Some(mut file) if file.feature_level.max(1) < level => {
-            file.feature_level = level;
-            write_identity_file(&dirs, &file)
-        }
-        // An earlier attempt may have failed before its sync.
-        Some(_) if level > 1 => {
-            base::files::sync_dir(root).map_err(|error| IdentityError::io("syncing", &dirs, &error))
-        }
-        _ => Ok(()),
+    let recorded = identity_file::update(&dirs, |before| {
+        before.filter(|_| level > 1).map(|mut file| {
+            file.feature_level = file.feature_level.max(level);
+            file
+        })
     });
     let what = "record the feature level of";
     recorded.map_err(|IdentityError { why, is_shortage }| match is_shortage {
@@ -53,7 +48,7 @@ pub fn record(store: &Path, level: u32) -> Result<(), store::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::datadir::IdentityFile;
+    use crate::datadir::{IdentityFile, write_identity_file};
     use base::types::Incarnation;
 
     #[test]

@@ -6,19 +6,22 @@
 
 #[cfg(any(test, feature = "testing"))]
 pub mod faults;
+mod identity_file;
 pub mod level;
 mod quarantine;
 mod volumes;
 
+pub use identity_file::{
+    DirState, FORMAT, IdentityError, IdentityFile, MemberRef, check_format, read_identity_file,
+    record_groups_log, record_member, write_identity_file,
+};
 pub use quarantine::{former_data, move_former_groups, rename_foreign_snapshots};
-pub use volumes::Volumes;
+pub use volumes::{Volumes, check_layout};
 
 use crate::Shared;
 use crate::recovered_log::{last_index, term_at};
-use base::disk_error::is_unreadable;
 use base::files::sync_dir;
-use base::format_version::refusal;
-use base::types::{ClusterId, GroupId, Incarnation, Index, NodeId, Term};
+use base::types::{GroupId, Incarnation, Index, Term};
 use std::path::{Path, PathBuf};
 use store::Store;
 use store::snapshot;
@@ -32,10 +35,9 @@ pub struct Dirs {
     pub store: PathBuf,
     /// A directory for each group except the control group.
     pub groups: PathBuf,
-    /// The log of these groups, and a file with the incarnation of the member that has it.
+    /// The log of these groups.
     pub groups_log: PathBuf,
-    pub groups_log_owner: PathBuf,
-    /// File with the node's name, its incarnation and the member it belongs to.
+    /// See [`IdentityFile`].
     pub identity: PathBuf,
     /// The data directory itself.
     pub root: PathBuf,
@@ -78,7 +80,6 @@ impl Dirs {
             store: root.join("store"),
             groups: root.join("groups"),
             groups_log: root.join("groups/log"),
-            groups_log_owner: root.join("groups-member"),
             identity: root.join("identity.json"),
             root: root.to_owned(),
             #[cfg(any(test, feature = "testing"))]
@@ -93,18 +94,6 @@ impl Dirs {
         #[cfg(not(any(test, feature = "testing")))]
         let run = Step::run;
         steps.iter().copied().try_for_each(run)
-    }
-
-    /// An empty directory that says that the log of `incarnation` must never be used again.
-    fn unusable_log_marker(&self, incarnation: Incarnation) -> PathBuf {
-        self.root
-            .join(format!("{UNUSABLE_LOG_PREFIX}{incarnation}"))
-    }
-
-    /// An empty directory that says that `groups-member` has named `incarnation` before.
-    pub(crate) fn former_owner_marker(&self, incarnation: Incarnation) -> PathBuf {
-        self.root
-            .join(format!("{FORMER_OWNER_PREFIX}{incarnation}"))
     }
 
     /// The directory of `group`, which is not the control group.
@@ -194,10 +183,6 @@ pub const RECOVERY_FILE: &str = "recovery.json";
 
 /// Prefix of the directories that hold damaged data.
 const QUARANTINE_PREFIX: &str = "damaged-";
-/// Prefix of the markers of logs that have lost acknowledged entries.
-const UNUSABLE_LOG_PREFIX: &str = "unusable-log-";
-/// Prefix of the markers of members that have had a log of groups here.
-const FORMER_OWNER_PREFIX: &str = "groups-member-";
 
 /// Whether a name in a data directory is the node's own. Other files in the directory must stay as
 /// they are.
@@ -207,8 +192,6 @@ fn is_own_file(name: &str) -> bool {
         "snapshots",
         "store",
         "groups",
-        "groups-member",
-        "groups-member.new",
         "identity.json",
         "identity.json.new",
         "lock",
@@ -218,8 +201,6 @@ fn is_own_file(name: &str) -> bool {
     let keys = [secrets::keyfile::NAME, identity::credentials_file::NAME];
     parts.contains(&name)
         || name.starts_with(QUARANTINE_PREFIX)
-        || name.starts_with(UNUSABLE_LOG_PREFIX)
-        || name.starts_with(FORMER_OWNER_PREFIX)
         || keys.iter().any(|key| name.starts_with(key))
         || is_file_system_entry(name)
 }
@@ -227,99 +208,6 @@ fn is_own_file(name: &str) -> bool {
 /// Whether a name is no sign of use, because every new file system has it.
 fn is_file_system_entry(name: &str) -> bool {
     name == "lost+found"
-}
-
-/// Format of a data directory: of the names in the log's commands, in the records of the state and
-/// in `identity.json`. In format 1 they had other names, so no such directory can be used.
-pub const FORMAT: u32 = 2;
-
-/// Refuses a data directory with another format. Files of format 1 do not contain the number.
-pub fn check_format(dirs: &Dirs, found: u32) -> Result<(), String> {
-    let data = format!("the data directory {}", dirs.root.display());
-    match found {
-        FORMAT => Ok(()),
-        found => Err(refusal(&data, found.max(1), FORMAT)),
-    }
-}
-
-/// Contents of `identity.json`. It keeps a record that the directory belonged to a member: such a
-/// directory never bootstraps a cluster, over any number of starts.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct IdentityFile {
-    /// [`FORMAT`].
-    format: u32,
-    pub name: String,
-    /// Incarnation of the log, or the one with which the directory asks to join.
-    pub incarnation: Incarnation,
-    /// True once the directory has belonged to a member.
-    pub was_member: bool,
-    /// The member that the directory belongs or belonged to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub member: Option<MemberRef>,
-    /// Why the member's data is lost. Cleared only when the node joins again, or the log returns.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lost: Option<String>,
-    /// Incarnation of a log that looks intact, but lacks entries that it had acknowledged: it must
-    /// never be used again.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unusable_log: Option<Incarnation>,
-    /// Highest feature level of the data; zero for level 1.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub feature_level: u32,
-}
-
-fn is_zero(number: &u32) -> bool {
-    *number == 0
-}
-
-/// Id of a member and its cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct MemberRef {
-    pub cluster: ClusterId,
-    pub id: NodeId,
-}
-
-impl From<&wal::Genesis> for MemberRef {
-    fn from(genesis: &wal::Genesis) -> Self {
-        MemberRef {
-            cluster: genesis.cluster_id,
-            id: genesis.node_id,
-        }
-    }
-}
-
-impl IdentityFile {
-    /// For a directory that has never belonged to a member.
-    pub fn fresh(name: &str, incarnation: Incarnation) -> Self {
-        IdentityFile {
-            format: FORMAT,
-            name: name.to_owned(),
-            incarnation,
-            was_member: false,
-            member: None,
-            lost: None,
-            unusable_log: None,
-            feature_level: 0,
-        }
-    }
-
-    /// For a directory whose log begins with `genesis`.
-    pub fn of_member(name: &str, genesis: &wal::Genesis, before: Option<&IdentityFile>) -> Self {
-        IdentityFile {
-            was_member: true,
-            member: Some(genesis.into()),
-            unusable_log: before.and_then(|file| file.unusable_log),
-            feature_level: before.map_or(0, |file| file.feature_level),
-            ..IdentityFile::fresh(name, genesis.incarnation)
-        }
-    }
-
-    /// The incarnation in this file, if the node has never run as a member with it.
-    pub fn unused_incarnation(&self) -> Option<Incarnation> {
-        let is_joining = self.lost.is_some() && self.unusable_log != Some(self.incarnation);
-        let is_known = self.incarnation.0 != 0;
-        (is_known && (!self.was_member || is_joining)).then_some(self.incarnation)
-    }
 }
 
 /// Why a member's data cannot be used.
@@ -343,11 +231,11 @@ pub fn find_member_traces(
         member,
         has_log: false,
     };
-    if let Some(file) = file.filter(|file| file.was_member || file.lost.is_some()) {
+    if let Some(file) = file.filter(|file| file.state != DirState::New) {
         let gone =
             "the log of this member is missing: its data directory was emptied, at least in part";
-        let reason = file.lost.clone().unwrap_or_else(|| gone.to_owned());
-        return Ok(Some(loss(reason, file.member)));
+        let reason = file.lost().unwrap_or(gone).to_owned();
+        return Ok(Some(loss(reason, file.member())));
     }
     let mut found = entry_names(&dirs.root)?.into_iter();
     if let Some(name) = found.find(|name| name.starts_with(QUARANTINE_PREFIX)) {
@@ -388,25 +276,21 @@ pub fn abandon_member_data(
     loss: &DataLoss,
 ) -> Result<String, String> {
     let before = read_identity_file(dirs)?;
-    let known = before.as_ref().and_then(|file| file.lost.as_ref());
+    let known = before.as_ref().and_then(IdentityFile::lost);
     let reason = match loss.member {
-        Some(member) if known != Some(&loss.reason) => {
+        Some(member) if known != Some(loss.reason.as_str()) => {
             let MemberRef { cluster, id } = member;
             format!("{} (it was member {id} of cluster {cluster})", loss.reason)
         }
         _ => loss.reason.clone(),
     };
-    let file = IdentityFile {
-        was_member: true,
+    let state = DirState::Lost {
         member: loss.member,
-        lost: Some(reason.clone()),
-        unusable_log: before.as_ref().and_then(|file| file.unusable_log),
-        feature_level: before.as_ref().map_or(0, |file| file.feature_level),
-        ..IdentityFile::fresh(name, incarnation)
+        reason: reason.clone(),
     };
-    if before.as_ref() != Some(&file) {
-        write_identity_file(dirs, &file)?;
-    }
+    identity_file::update(dirs, |before| {
+        Some(IdentityFile::after(before, name, incarnation, state))
+    })?;
     let moved = match loss.has_log {
         true => quarantine::begin(dirs, incarnation),
         false => quarantine::finish(dirs, incarnation),
@@ -454,120 +338,23 @@ pub fn find_lost_entries(
 /// cannot be written, moves the log aside: a member without a log does not vote either.
 pub fn mark_log_unusable(dirs: &Dirs, me: &Identity, reason: &str) -> Result<(), String> {
     let incarnation = me.incarnation;
-    // A second record, in case the identity file is damaged, or `level::record` overwrites it.
-    let marker = dirs.unusable_log_marker(incarnation);
-    let marked = dirs.run(&[Step::CreateDir(&marker), Step::SyncDir(&dirs.root)]);
-    let marked = marked.map_err(|error| format!("creating {}: {error}", marker.display()));
-    let before = read_identity_file(dirs).ok().flatten();
-    let file = IdentityFile {
-        was_member: true,
-        member: Some(MemberRef {
-            cluster: me.cluster_id,
-            id: me.id,
-        }),
-        lost: Some(reason.to_owned()),
-        unusable_log: Some(incarnation),
-        feature_level: before.map_or(0, |file| file.feature_level),
-        ..IdentityFile::fresh(&me.name, incarnation)
+    let state = DirState::Lost {
+        member: Some(me.into()),
+        reason: reason.to_owned(),
     };
-    let Err(error) = write_identity_file(dirs, &file).map_err(String::from) else {
-        return marked;
+    let recorded = identity_file::update(dirs, |before| {
+        let mut file = IdentityFile::after(before, &me.name, incarnation, state);
+        file.unusable_log = Some(incarnation);
+        Some(file)
+    });
+    let Err(error) = recorded.map_err(String::from) else {
+        return Ok(());
     };
     let aside = dirs
         .root
         .join(format!("{QUARANTINE_PREFIX}log-{incarnation}"));
     let moved = dirs.run(&[Step::Rename(&dirs.wal, &aside), Step::SyncDir(&dirs.root)]);
     moved.map_err(|other| format!("{error}; moving the log aside: {other}"))
-}
-
-/// Whether [`mark_log_unusable`] was called for the log of `incarnation`.
-pub fn is_log_unusable(
-    dirs: &Dirs,
-    file: Option<&IdentityFile>,
-    incarnation: Incarnation,
-) -> Result<bool, String> {
-    let marker = dirs.unusable_log_marker(incarnation);
-    let is_marked = marker.try_exists();
-    let is_marked = is_marked.map_err(|error| format!("reading {}: {error}", marker.display()))?;
-    Ok(is_marked || file.is_some_and(|file| file.unusable_log == Some(incarnation)))
-}
-
-/// What precedes and follows the 16 digits of the checksum at the end of `identity.json`.
-const CHECKSUM_FIELD: (&str, &str) = (",\n  \"checksum\": \"", "\"\n}");
-
-/// The text of `identity.json`: `fields`, and their checksum as the last field.
-fn with_checksum(fields: &str) -> String {
-    let (before, after) = CHECKSUM_FIELD;
-    let checksum = xxhash_rust::xxh3::xxh3_64(fields.as_bytes());
-    format!("{fields}{before}{checksum:016x}{after}")
-}
-
-/// False for a file without a checksum, as earlier versions write it.
-fn has_wrong_checksum(bytes: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(bytes);
-    let parts = text.rsplit_once(CHECKSUM_FIELD.0);
-    parts.is_some_and(|(fields, _)| with_checksum(fields) != text.trim_end())
-}
-
-/// The field of `identity.json` that is read first.
-#[derive(serde::Deserialize)]
-struct FormatField {
-    #[serde(default)]
-    format: u32,
-}
-
-/// Why `identity.json` was not read or written.
-#[derive(Debug, PartialEq, Eq)]
-pub struct IdentityError {
-    pub why: String,
-    /// Disk space, memory or file descriptors ran out.
-    pub is_shortage: bool,
-}
-
-impl IdentityError {
-    pub fn io(action: &str, dirs: &Dirs, error: &std::io::Error) -> Self {
-        IdentityError {
-            why: format!("{action} {}: {error}", dirs.identity.display()),
-            is_shortage: base::disk_error::is_shortage(error),
-        }
-    }
-}
-
-impl From<IdentityError> for String {
-    fn from(error: IdentityError) -> Self {
-        error.why
-    }
-}
-
-/// Reads `identity.json`. An unreadable file still shows that the directory was used. A file with
-/// another format is an error.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "runs on the log's I/O thread, inside the data directory"
-)]
-pub fn read_identity_file(dirs: &Dirs) -> Result<Option<IdentityFile>, IdentityError> {
-    let damaged = |why: &dyn std::fmt::Display| IdentityFile {
-        was_member: true,
-        lost: Some(format!(
-            "there is no log, and identity.json cannot be read: {why}"
-        )),
-        ..IdentityFile::fresh("", Incarnation(0))
-    };
-    let bytes = match std::fs::read(&dirs.identity) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(error) if is_unreadable(&error) => return Ok(Some(damaged(&error))),
-        Err(error) => return Err(IdentityError::io("reading", dirs, &error)),
-    };
-    if has_wrong_checksum(&bytes) {
-        return Ok(Some(damaged(&"its checksum does not match")));
-    }
-    if let Ok(FormatField { format }) = serde_json::from_slice(&bytes) {
-        let is_shortage = false;
-        check_format(dirs, format).map_err(|why| IdentityError { why, is_shortage })?;
-    }
-    let file = serde_json::from_slice(&bytes).unwrap_or_else(|error| damaged(&error));
-    Ok(Some(file))
 }
 
 /// Names in a directory, sorted, without those that every new file system has; empty if there is no
@@ -591,14 +378,6 @@ pub fn entry_names(dir: &Path) -> Result<Vec<String>, String> {
     names.retain(|name| !is_file_system_entry(name));
     names.sort_unstable();
     Ok(names)
-}
-
-/// Writes `identity.json` atomically. Runs on the log's I/O thread.
-pub fn write_identity_file(dirs: &Dirs, identity_file: &IdentityFile) -> Result<(), IdentityError> {
-    let json = serde_json::to_string_pretty(identity_file).expect("the file is plain data");
-    let text = with_checksum(json.strip_suffix("\n}").expect("it is an object"));
-    dirs.run(&[Step::Replace(&dirs.identity, text.as_bytes())])
-        .map_err(|error| IdentityError::io("writing", dirs, &error))
 }
 
 /// Creates a directory and its missing parents, and makes each name durable: if a power loss

@@ -3,9 +3,6 @@
 //! The log of a member goes first. Until that is durable nothing else is moved, so a log that can
 //! be read again at the next start still has all that belongs to it. Afterwards the directory can
 //! only join as a new member, and each start moves what is left.
-//!
-//! `groups-member` stays. If somebody moves only the log back, it shows that the log of the other
-//! groups is missing.
 
 use super::{Dirs, QUARANTINE_PREFIX, Step, entry_names};
 use base::types::Incarnation;
@@ -105,10 +102,6 @@ fn move_part(dirs: &Dirs, part: &Path, incarnation: Incarnation) -> io::Result<(
     if !part.try_exists()? || to.try_exists()? {
         return Ok(());
     }
-    // Without the link, the new member's files would be on the volume of the root.
-    if part.is_symlink() {
-        return move_contents(dirs, part, incarnation);
-    }
     let of_a_volume = [ErrorKind::ResourceBusy, ErrorKind::CrossesDevices];
     match dirs.run(&[Step::Rename(part, &to)]) {
         Ok(()) => dirs.run(&[Step::SyncDir(&aside), Step::SyncDir(&dirs.root)]),
@@ -121,12 +114,6 @@ fn move_part(dirs: &Dirs, part: &Path, incarnation: Incarnation) -> io::Result<(
 fn move_contents(dirs: &Dirs, volume: &Path, incarnation: Incarnation) -> io::Result<()> {
     let mut names = entry_names(volume).map_err(io::Error::other)?;
     names.retain(|name| !name.starts_with(QUARANTINE_PREFIX));
-    // Only a log can share its directory: in the other parts, any name is a trace of a member.
-    if volume == dirs.wal && volume.is_symlink() {
-        names.retain(|name| {
-            name == "anchor" || matches!(name.rsplit_once('.'), Some((_, "wal" | "tmp")))
-        });
-    }
     let aside = aside_in(volume, incarnation);
     create_aside(dirs, volume, &aside)?;
     // Backwards, so that the anchor of a log goes before its segments: without it they are damage.

@@ -1,24 +1,56 @@
-//! The volumes of a data directory: each of its parts can be a mount point.
+//! The volumes of a data directory: each of the two logs, `wal` and `groups`, can be a mount point.
 
 use super::Dirs;
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// For each part, a directory on its volume. Parts on one volume have the same one.
+/// Refuses links, and volumes for anything but the logs. Blocks on the disk.
+pub fn check_layout(dirs: &Dirs) -> Result<(), String> {
+    let parts = [&dirs.wal, &dirs.groups, &dirs.store, &dirs.snapshots];
+    if let Some(link) = parts.iter().find(|part| part.is_symlink()) {
+        return Err(format!(
+            "{} is a symbolic link: replace it by the directory itself. To give wal or groups another disk, mount that there",
+            link.display()
+        ));
+    }
+    let root = device(&dirs.root)?;
+    for part in [&dirs.store, &dirs.snapshots] {
+        if device(part)?.is_some_and(|device| Some(device) != root) {
+            return Err(format!(
+                "{} is on another volume than the data directory, which only wal and groups may be: move its files there, and unmount it",
+                part.display()
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// None if `dir` does not exist.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "runs on an I/O thread, inside the data directory"
+)]
+fn device(dir: &Path) -> Result<Option<u64>, String> {
+    match std::fs::metadata(dir) {
+        Ok(found) => Ok(Some(found.dev())),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(format!("reading {}: {error}", dir.display())),
+    }
+}
+
+/// A directory on the volume of the state, and of each log; the same one for the same volume.
 #[derive(Clone)]
 pub struct Volumes {
+    state: PathBuf,
     wal: PathBuf,
-    store: PathBuf,
-    snapshots: PathBuf,
     pub groups: PathBuf,
 }
 
 /// Free space on the volumes, bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FreeSpace {
-    /// For the store and its snapshots: the lower one.
+    /// For the store and its snapshots.
     pub state: u64,
     /// For the log of the control group; none if it is on the volume of the store.
     pub log: Option<u64>,
@@ -28,24 +60,23 @@ pub struct FreeSpace {
 
 impl Volumes {
     /// A part that does not exist will be created on the volume of the root. Blocks on the disk.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "runs on an I/O thread, inside the data directory"
-    )]
     pub fn find(dirs: &Dirs) -> Result<Self, String> {
-        let mut by_device = BTreeMap::new();
-        let mut find = |dir: &PathBuf| match std::fs::metadata(dir) {
-            Ok(found) => Ok(by_device.entry(found.dev()).or_insert(dir.clone()).clone()),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(dirs.root.clone()),
-            Err(error) => Err(format!("reading {}: {error}", dir.display())),
+        let (root, log) = (device(&dirs.root)?, device(&dirs.wal)?);
+        let wal = if log.is_none() || log == root {
+            &dirs.root
+        } else {
+            &dirs.wal
         };
-        find(&dirs.root)?;
-        Ok(Volumes {
-            wal: find(&dirs.wal)?,
-            store: find(&dirs.store)?,
-            snapshots: find(&dirs.snapshots)?,
+        let groups = match device(&dirs.groups) {
+            Ok(device) if device.is_none() || device == root => &dirs.root,
+            Ok(device) if device == log => wal,
             // The control group goes on if this volume has failed.
-            groups: find(&dirs.groups).unwrap_or_else(|_| dirs.groups.clone()),
+            Ok(_) | Err(_) => &dirs.groups,
+        };
+        Ok(Volumes {
+            state: dirs.root.clone(),
+            wal: wal.clone(),
+            groups: groups.clone(),
         })
     }
 
@@ -56,7 +87,7 @@ impl Volumes {
 
     /// Whether the volume of the other groups has no part of the control group.
     pub(crate) fn are_groups_apart(&self) -> bool {
-        ![&self.wal, &self.store, &self.snapshots].contains(&&self.groups)
+        self.groups != self.state && self.groups != self.wal
     }
 
     /// The space of the other groups; none if their volume has failed. Blocks on the disk.
@@ -68,24 +99,26 @@ impl Volumes {
     /// control group once. A volume that only other groups use may hang: `groups` is its last known
     /// space. Blocks on the disk.
     pub fn free_space(&self, groups: Option<store::DiskSpace>) -> io::Result<(FreeSpace, u64)> {
-        let mut spaces: BTreeMap<&Path, store::DiskSpace> = BTreeMap::new();
-        for dir in [&self.wal, &self.store, &self.snapshots] {
-            if !spaces.contains_key(dir.as_path()) {
-                spaces.insert(dir, store::disk_space(dir)?);
-            }
-        }
-        if let Some(space) = groups {
-            spaces.entry(&self.groups).or_insert(space);
-        }
-        let free = |dir: &Path| spaces.get(dir).map(|space| space.free);
-        let state = free(&self.store).min(free(&self.snapshots));
-        let found = FreeSpace {
-            state: state.expect("both were read"),
-            log: free(&self.wal).filter(|_| self.wal != self.store),
-            groups: free(&self.groups).filter(|_| spaces.len() > 1),
+        let state = store::disk_space(&self.state)?;
+        let is_log_apart = self.wal != self.state;
+        let log = is_log_apart
+            .then(|| store::disk_space(&self.wal))
+            .transpose()?;
+        let groups = if self.are_groups_apart() {
+            groups
+        } else if self.is_log_with_groups() {
+            log
+        } else {
+            Some(state)
         };
-        let fullest = spaces.values().min_by_key(|space| space.free);
-        Ok((found, fullest.expect("there is a volume").size))
+        let found = FreeSpace {
+            state: state.free,
+            log: log.map(|space| space.free),
+            groups: groups.map(|space| space.free),
+        };
+        let spaces = log.into_iter().chain(groups);
+        let fullest = spaces.fold(state, |a, b| if b.free < a.free { b } else { a });
+        Ok((found, fullest.size))
     }
 }
 
@@ -113,8 +146,19 @@ mod tests {
         assert_eq!(is_full_with(None), [free, None, None]);
         assert_eq!(is_full_with(Some("groups")), [free, None, full]);
         assert_eq!(is_full_with(Some("wal")), [free, full, free]);
-        assert_eq!(is_full_with(Some("store")), [full, free, free]);
-        assert_eq!(is_full_with(Some("snapshots")), [full, None, free]);
+    }
+
+    #[test]
+    fn links_and_a_volume_for_the_store_are_refused() {
+        let home = tempfile::tempdir().unwrap();
+        let mut dirs = Dirs::new(home.path());
+        (dirs.wal, dirs.groups) = ("/proc".into(), "/proc".into());
+        assert_eq!(check_layout(&dirs), Ok(()));
+        dirs.store = "/proc".into();
+        assert!(check_layout(&dirs).unwrap_err().contains("another volume"));
+        let dirs = Dirs::new(home.path());
+        std::os::unix::fs::symlink(home.path(), &dirs.wal).unwrap();
+        assert!(check_layout(&dirs).unwrap_err().contains("symbolic link"));
     }
 
     #[test]

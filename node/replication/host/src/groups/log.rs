@@ -6,17 +6,16 @@
 //!
 //! If the log fails, all its groups stop on this node. After a pause it is opened again, as after a
 //! restart, and the owner of the groups opens them again. If it has lost something that this node
-//! has promised, it must never be used again: the groups stay closed on this node. A file outside
-//! their directory says which member has a log, so a missing one is noticed, too.
+//! has promised, it must never be used again: the groups stay closed on this node. The identity
+//! file says which members have had a log, so a missing one is noticed, too.
 
 use crate::Host;
 use crate::TaskResult;
-use crate::datadir::{Dirs, create_dir_durably};
+use crate::datadir::{Dirs, create_dir_durably, read_identity_file, record_groups_log};
 use crate::log_writer::wal_options;
 use crate::log_writer::{LogWriter, Persisted, WriteResult, lock};
-use base::disk_error::is_unreadable;
 use base::files::sync_dir;
-use base::types::{CONTROL_GROUP, GroupId, Incarnation};
+use base::types::{CONTROL_GROUP, GroupId};
 use rt::{Instant, IoThread};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -270,7 +269,9 @@ impl Host {
 
 /// Whether the data directory has, or should have, such a log. Blocks on the disk.
 pub fn is_used(dirs: &Dirs) -> bool {
-    dirs.groups_log.exists() || dirs.groups_log_owner.exists()
+    let has_had_one = |file: crate::datadir::IdentityFile| !file.groups_logs.is_empty();
+    dirs.groups_log.exists()
+        || read_identity_file(dirs).is_ok_and(|file| file.is_some_and(has_had_one))
 }
 
 /// Moves aside a log that must not be used again. Then the next start finds that it is missing.
@@ -294,7 +295,7 @@ fn give_up(place: &LogLocation, reason: String) -> NotOpened {
 /// Opens the log, or creates it. Blocks on the disk.
 fn open(place: &LogLocation) -> Result<OpenedLog, NotOpened> {
     let LogLocation { dirs, options, me } = place;
-    let (path, incarnation) = (&dirs.groups_log, me.incarnation.to_string());
+    let path = &dirs.groups_log;
     let failed = |error: std::io::Error| NotOpened::Failed(format!("{}: {error}", path.display()));
     let unusable = |error: wal::Error| match error {
         wal::Error::Damaged(damaged) => {
@@ -303,43 +304,18 @@ fn open(place: &LogLocation) -> Result<OpenedLog, NotOpened> {
         error => NotOpened::Failed(error.to_string()),
     };
     create_dir_durably(&dirs.groups).map_err(failed)?;
-    let (owner, unreadable) = match read_owner(dirs) {
-        Err(error) if is_unreadable(&error) => (None, Some(error)),
-        other => (other.map_err(failed)?, None),
-    };
-    let is_own = owner.as_ref() == Some(&incarnation);
-    // The file has no checksum, so it never decides against an intact log.
-    let other = owner.as_ref().filter(|_| !is_own);
-    let other = other.and_then(|text| u64::from_str_radix(text, 16).ok());
-    // The other member is a later one if this member has had a log here before.
-    let own_marker = dirs.former_owner_marker(me.incarnation);
-    let is_former = other.is_some() && !own_marker.try_exists().map_err(failed)?;
+    let file = read_identity_file(dirs).map_err(|error| NotOpened::Failed(error.into()))?;
+    // Otherwise this member has promised nothing, and whatever is here is of a former one.
+    let may_have_voted = file.is_some_and(|file| file.may_have_had_groups(me.incarnation));
     let mut opened = Wal::open(path, *options);
-    if is_former && matches!(opened, Err(wal::Error::Damaged(_))) {
+    if !may_have_voted && matches!(opened, Err(wal::Error::Damaged(_))) {
         remove_log(dirs).map_err(failed)?;
         opened = Wal::open(path, *options);
-    }
-    if let Some(error) = unreadable {
-        // Only an intact log of this member shows what the file has said.
-        let genesis = opened
-            .as_ref()
-            .ok()
-            .and_then(|(_, log)| log.genesis.as_ref());
-        if genesis.is_none_or(|one| one.incarnation != me.incarnation) {
-            let file = dirs.groups_log_owner.display();
-            let log = match opened {
-                Ok(_) => "it is missing".to_owned(),
-                Err(error) => error.to_string(),
-            };
-            return Err(NotOpened::Failed(format!(
-                "{file}: {error}; this manager's log: {log}. If you can fix the log's error, such as a wrong permission, do that first. Do not delete {file}: {REPLACE}"
-            )));
-        }
     }
     let (mut wal, mut recovered) = opened.map_err(unusable)?;
     let found = recovered.genesis.as_ref().map(|one| one.incarnation);
     if found != Some(me.incarnation) {
-        if owner.is_some() && !is_former {
+        if may_have_voted {
             return Err(NotOpened::Lost("it is missing".to_owned()));
         }
         if found.is_some() || !recovered.groups.is_empty() {
@@ -360,9 +336,7 @@ fn open(place: &LogLocation) -> Result<OpenedLog, NotOpened> {
         recovered.groups.clear();
     }
     sync_dir(&dirs.groups).map_err(failed)?;
-    if !is_own || !dirs.groups_log_owner.exists() {
-        replace_owner(dirs, owner, me.incarnation).map_err(failed)?;
-    }
+    record_groups_log(dirs, me).map_err(|error| NotOpened::Failed(error.into()))?;
     Ok(OpenedLog {
         wal,
         groups: recovered.groups,
@@ -385,40 +359,6 @@ pub fn open_as(
     Ok(opened.groups)
 }
 
-/// Records, durably, that the member `incarnation` has a log here. That log must be durable.
-pub fn write_owner(dirs: &Dirs, incarnation: Incarnation) -> std::io::Result<()> {
-    replace_owner(dirs, read_owner(dirs)?, incarnation)
-}
-
-fn replace_owner(
-    dirs: &Dirs,
-    before: Option<String>,
-    incarnation: Incarnation,
-) -> std::io::Result<()> {
-    let (path, text) = (&dirs.groups_log_owner, incarnation.to_string());
-    let other = before.filter(|owner| *owner != text);
-    if let Some(other) = other.and_then(|other| u64::from_str_radix(&other, 16).ok()) {
-        // Its control log may return. Then it must not take itself for a member without votes.
-        create_dir_durably(&dirs.former_owner_marker(Incarnation(other)))?;
-        // An earlier attempt may have failed before its sync.
-        sync_dir(&dirs.root)?;
-    }
-    base::files::replace(path, &path.with_extension("new"), text.as_bytes())
-}
-
-/// The incarnation of the member that has a log here.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "runs on an I/O thread, inside the data directory"
-)]
-fn read_owner(dirs: &Dirs) -> std::io::Result<Option<String>> {
-    match std::fs::read(&dirs.groups_log_owner) {
-        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
 #[expect(
     clippy::disallowed_methods,
     reason = "runs on an I/O thread, inside the data directory"
@@ -433,7 +373,7 @@ fn remove_log(dirs: &Dirs) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use base::types::{ClusterId, NodeId};
+    use base::types::{ClusterId, Incarnation, NodeId};
 
     fn place(root: &std::path::Path, incarnation: u64) -> LogLocation {
         LogLocation {
@@ -450,7 +390,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "damages files on purpose")]
-    fn a_damaged_owner_file_costs_no_log_and_a_missing_directory_is_noticed() {
+    fn a_damaged_identity_file_costs_no_log_and_a_missing_directory_is_noticed() {
         let dir = tempfile::tempdir().unwrap();
         let place = place(dir.path(), 5);
         let (group, state) = (GroupId(1), wal::HardState::default());
@@ -462,15 +402,9 @@ mod tests {
         .unwrap();
         let groups = open(&place).unwrap().groups;
         assert_eq!(groups.len(), 1);
-        for damaged in [&b"5\n"[..], b"", b"4", b"\xff"] {
-            std::fs::write(&place.dirs.groups_log_owner, damaged).unwrap();
-            assert!(open(&place).is_ok_and(|opened| opened.groups == groups));
-        }
-        // A read of this file fails with EIO.
-        std::fs::remove_file(&place.dirs.groups_log_owner).unwrap();
-        std::os::unix::fs::symlink("/proc/self/mem", &place.dirs.groups_log_owner).unwrap();
+        std::fs::write(&place.dirs.identity, "{").unwrap();
         let other = self::place(dir.path(), 6);
-        assert!(matches!(open(&other), Err(NotOpened::Failed(_))));
+        assert!(matches!(open(&other), Err(NotOpened::Lost(_))));
         assert!(open(&place).is_ok_and(|opened| opened.groups == groups));
         std::fs::remove_dir_all(&place.dirs.groups).unwrap();
         assert!(is_used(&place.dirs));

@@ -6,8 +6,7 @@
 //! removed. Before there is less, the node becomes read-only. Then deleting keys always helps: the
 //! node frees their space as soon as no more are deleted.
 //!
-//! If parts of the data directory are volumes of their own, each limit applies to the volume that
-//! is written.
+//! If a log has a volume of its own, each limit applies to the volume that is written.
 
 #[cfg(test)]
 mod space_tests;

@@ -121,7 +121,7 @@ impl SendQueue {
 
     /// Records what `group` needs, and when a follower has last read its file. A group keeps its
     /// place by doing so in each round.
-    pub(crate) fn report(
+    pub fn report(
         &mut self,
         group: GroupId,
         demand: SnapshotDemand,

@@ -155,7 +155,7 @@ mod tests {
     #[tokio::test]
     async fn a_caller_cannot_stop_the_writes_of_a_cluster_that_requires_auth() {
         let mut node = ManualNode::start().await;
-        let (control, host) = node.parts();
+        let (control, _) = node.parts();
         control.shared.status.send_modify(|status| {
             status.created.get_or_insert_default().requires_auth = true;
         });

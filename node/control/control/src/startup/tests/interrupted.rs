@@ -56,7 +56,7 @@ fn full_member(has_volumes: bool) -> TestDir {
         fs::write(file, "").unwrap();
     }
     if has_volumes {
-        for part in ["wal", "groups", "snapshots", "store"] {
+        for part in ["wal", "groups"] {
             dir.dirs.faults.mount(dir.dirs.root.join(part));
         }
     }
@@ -121,7 +121,7 @@ fn an_interrupted_quarantine_leaves_all_of_a_member_or_nothing() {
 
 #[test]
 fn an_interrupted_quarantine_of_volumes_leaves_all_of_a_member_or_nothing() {
-    for_each_fault(30, |step, fault| check_quarantine(true, step, fault));
+    for_each_fault(20, |step, fault| check_quarantine(true, step, fault));
 }
 
 #[test]
@@ -200,45 +200,11 @@ fn a_member_that_returns_after_a_join_misses_the_log_of_its_partitions_until_tha
 }
 
 #[test]
-fn a_join_keeps_a_link_to_the_volume_of_the_partitions() {
-    let mut dir = full_member(false);
-    let volume = dir.dirs.root.join("volume");
-    fs::rename(&dir.dirs.groups, &volume).unwrap();
-    std::os::unix::fs::symlink(&volume, &dir.dirs.groups).unwrap();
-    dir.remove("wal");
-    let (incarnation, _) = dir.start_without_data();
-    dir.become_member(incarnation, 4, true);
-    assert!(dir.dirs.groups.is_symlink());
-    let aside = volume.join(format!("damaged-{incarnation}"));
-    assert_eq!(entry_names(&aside).unwrap(), ["5", "log"]);
-}
-
-#[test]
-fn a_quarantine_keeps_the_links_to_all_volumes() {
-    let mut dir = full_member(false);
-    let (root, parts) = (
-        dir.dirs.root.clone(),
-        ["wal", "groups", "snapshots", "store"],
-    );
-    for part in parts {
-        let volume = match part {
-            // Inside the directory of the log.
-            "store" => root.join("volume-wal/store"),
-            _ => root.join(format!("volume-{part}")),
-        };
-        fs::rename(root.join(part), &volume).unwrap();
-        std::os::unix::fs::symlink(volume, root.join(part)).unwrap();
-    }
-    flip_log(&dir.dirs);
-    let (incarnation, _) = dir.start_without_data();
-    assert_eq!(files_in_place(&dir.dirs), 0);
-    assert_eq!(dir.start_without_data().0, incarnation);
-    dir.become_member(incarnation, 4, true);
-    assert_eq!(dir.start_as_member(), incarnation);
-    for link in parts.map(|part| root.join(part)) {
-        let aside = entry_names(&link.join(format!("damaged-{incarnation}"))).unwrap();
-        assert!(link.is_symlink() && !aside.is_empty(), "{}", link.display());
-    }
+fn a_link_is_refused_before_anything_is_changed() {
+    let dir = TestDir::new();
+    std::os::unix::fs::symlink(dir.dir.path(), &dir.dirs.groups).unwrap();
+    assert!(dir.refused().contains("is a symbolic link"));
+    assert_eq!(entry_names(&dir.dirs.root).unwrap(), ["groups"]);
 }
 
 #[test]
@@ -280,7 +246,7 @@ fn failed_quarantines_leave_one_directory() {
 #[test]
 fn a_member_with_an_unusable_log_never_returns_under_its_incarnation() {
     for removes_log in [false, true] {
-        for_each_fault(18, |step, fault| {
+        for_each_fault(16, |step, fault| {
             let case = format!("{fault:?} at step {step}");
             let mut dir = full_member(false);
             dir.dirs.faults.plan(step, fault);
@@ -331,17 +297,12 @@ fn damage_to_the_identity_file_does_not_stop_a_member() {
 }
 
 #[test]
-fn an_unusable_log_stays_so_without_the_identity_file() {
+fn a_member_that_lost_its_identity_file_misses_the_volume_of_its_partitions() {
     let mut dir = full_member(false);
-    // The caller must try again if the marker cannot be created.
-    dir.dirs.faults.plan(0, Fault::Error);
-    assert!(mark_log_unusable(&dir.dirs, &me(Incarnation(1)), "it lost entry 9").is_err());
-    assert!(dir.dirs.faults.end());
-    mark_log_unusable(&dir.dirs, &me(Incarnation(1)), "it lost entry 9").unwrap();
     make_identity_unreadable(&dir);
-    let (incarnation, lost) = dir.start_without_data();
-    assert_ne!(incarnation, Incarnation(1));
-    assert!(lost.contains("lacks entries"), "{lost}");
+    dir.remove("groups/log");
+    let opened = open_as(&dir.dirs.clone(), me(dir.start_as_member()), &[]);
+    assert!(matches!(opened, Err(NotOpened::Lost(_))));
 }
 
 #[test]
