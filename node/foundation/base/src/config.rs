@@ -3,9 +3,9 @@
 //!
 //! Unknown keys are errors. [`Config::validate`] reports all problems together, each with advice.
 //!
-//! This file has the settings as types. [`keys`] is the table of their names, [`load`] merges file,
-//! environment and flags, [`check`] validates the result. `listeners` reads named listeners.
-//! `site` has the settings for sites. `requests` checks the limits for requests.
+//! This file has the table of settings. A new setting is one row: its description for users, name,
+//! type and default. [`keys`] derives types and keys from the table, [`load`] merges file,
+//! environment and flags. [`check`] validates the result, with `listeners`, `site` and `requests`.
 
 pub mod check;
 pub mod keys;
@@ -20,10 +20,10 @@ pub use check::{Finding, Level};
 pub use check::{is_forbidden_ip, is_loopback_address, is_unspecified_address};
 pub use listeners::KafkaListener;
 pub use load::{Loaded, Origin, Sources, load};
-pub use site::Site;
 
 use crate::browsers::CrossSiteGuard;
 use crate::knobs::Profile;
+use keys::{Key, Setting, settings};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
@@ -40,33 +40,131 @@ pub const COMMAND_LINE_VARIABLES: &[&str] = &[
     "SEAWORTHY_RECOVERY_KEY",
 ];
 
-/// All settings of a node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Config {
-    /// This node's name, unique in the cluster.
-    pub name: String,
-    /// Directory for all data of the node; created if missing.
-    pub data_dir: PathBuf,
-    #[serde(default = "edge")]
-    pub profile: Profile,
-    pub listen: Listen,
-    #[serde(default)]
-    pub cluster: Cluster,
-    #[serde(default)]
-    pub limits: Limits,
-    #[serde(default)]
-    pub storage: Storage,
-    #[serde(default)]
-    pub workers: Workers,
-    #[serde(default)]
-    pub site: Site,
-    #[serde(default)]
-    pub log: Log,
-}
-
-fn edge() -> Profile {
-    Profile::Edge
+settings! {
+    Config {
+        /// name of this node, unique in the cluster
+        name: String;
+        /// directory for all data of the node
+        data_dir: PathBuf;
+        /// timing of heartbeats and elections
+        profile: Profile = Profile::Edge;
+    }
+    listen: Listen {
+        /// API, health and metrics, host:port
+        http: String;
+        /// connections from other nodes, host:port
+        peer: String;
+        /// HTTP address that others use, if it differs
+        advertise_http: Option<String> = None;
+        /// peer address that others use, if it differs
+        advertise_peer: Option<String> = None;
+        /// additional host names of this node, separated by commas
+        // Such as the name of a reverse proxy. Requests for other names are rejected, because a web
+        // page can make them (see `crate::browsers`).
+        hosts: Option<String> = None;
+        /// Kafka clients, host:port; if unset, this manager serves none
+        kafka: Option<String> = None;
+        /// address that Kafka clients are told to use, if it differs
+        advertise_kafka: Option<String> = None;
+        /// further listeners for Kafka clients, separated by commas: NAME=ADDRESS or
+        /// NAME=ADDRESS/ADVERTISED
+        kafka_listeners: Option<String> = None;
+        /// clients of etcd, host:port; if unset, this manager serves none
+        etcd: Option<String> = None;
+        /// address that clients of etcd are told to use, if it differs
+        advertise_etcd: Option<String> = None;
+    }
+    /// The founding members, or the members through which this node joins.
+    cluster: Cluster {
+        /// founding members, the same list on each of them
+        // Empty for a cluster of one node. After the first start the list is only used to find
+        // peers, and to notice new addresses of this node or others.
+        members: Vec<MemberConfig> = Vec::new();
+        /// join an existing cluster instead of creating one
+        join: bool = false;
+        /// manager token to join with; never printed
+        // Not needed if a member has added this node by name.
+        token: Option<TokenText> = None;
+        /// file that contains the token
+        token_file: Option<String> = None;
+        /// whether a new cluster requires authentication; off also ends the warning about open
+        /// listeners
+        // By default it does, unless its nodes listen only on this machine. A cluster that exists
+        // is changed with `cluster auth`.
+        auth: Option<NewClusterAuth> = None;
+        /// failure domain of this manager; the replicas of a partition are spread over zones
+        zone: Option<String> = None;
+    }
+    limits: Limits {
+        /// longest key, bytes
+        key_bytes_max: usize = 4 << 10;
+        /// longest value, bytes
+        value_bytes_max: usize = 1 << 20;
+        /// longest request body, bytes
+        body_bytes_max: usize = 3 << 19;
+        /// most records in one range response
+        range_max: usize = 1_000;
+        /// most operations in one transaction
+        txn_ops_max: usize = 128;
+        /// maximum number of client connections on each port
+        connections_max: usize = 4_096;
+        /// memory for the requests, answers and watches of clients, bytes; 0 for a quarter of the
+        /// memory
+        memory_bytes: usize = 0;
+        /// timeout for slow clients, milliseconds
+        // For sending the head of a request, and for receiving a response.
+        slow_client_ms: u64 = 10_000;
+        /// requests to the HTTP API at the same time; 0 for no limit
+        requests_max: u32 = 0;
+        /// requests to the HTTP API per second; 0 for no limit
+        requests_per_s: u32 = 0;
+        /// burst size of that rate; 0 for the rate
+        requests_burst: u32 = 0;
+        /// requests that may wait when one of these limits is reached
+        requests_waiting_max: u32 = 0;
+        /// how long they wait, milliseconds
+        requests_wait_ms: u64 = 500;
+        /// share of these limits from which lists and watches are refused, percent
+        requests_shed_percent: u32 = 80;
+    }
+    storage: Storage {
+        /// log entries between snapshots; 10,000 if unset
+        snapshot_entries: Option<u64> = None;
+        /// free disk space, besides a copy of the data, below which writes are refused, bytes; 256
+        /// MiB if unset
+        disk_low_bytes: Option<u64> = None;
+        /// remote storage of topics, the same on all managers: s3://BUCKET/PREFIX or a shared
+        /// directory
+        remote: Option<String> = None;
+        /// quota for the partitions on this manager, bytes; records are refused from 90 % of it
+        stream_bytes_max: Option<u64> = None;
+    }
+    /// Detection of failed workers. The leader's settings apply, so all managers should have the
+    /// same.
+    workers: Workers {
+        /// time without contact until a worker is marked down, milliseconds; 30,000 if unset
+        // A lower value replaces the tasks of a lost worker sooner, but also tasks that only a
+        // short network interruption hid. Below 5,000 the leader requests more heartbeats from
+        // workers, five within this time. Volumes are not affected: their lease always expires
+        // first.
+        down_after_ms: Option<u64> = None;
+    }
+    /// For a cluster that is one of two sites. The leader's settings apply.
+    site: Site {
+        /// program that the leader runs when the role of this site has changed
+        hook: Option<String> = None;
+        /// time after which that program is killed, milliseconds; 30,000 if unset
+        hook_timeout_ms: Option<u64> = None;
+        /// rate at which a standby reads keys and topics from the primary, bytes per second; no
+        /// limit if unset
+        copy_bytes_per_s: Option<u64> = None;
+    }
+    log: Log {
+        /// format of log lines
+        format: LogFormat = LogFormat::Text;
+        /// log level or filter: info, info,node=debug
+        filter: String = "info".to_owned();
+    }
 }
 
 impl Config {
@@ -139,89 +237,11 @@ impl Config {
             listen: Listen {
                 http: any.clone(),
                 peer: any,
-                advertise_http: None,
-                advertise_peer: None,
-                hosts: None,
-                kafka: None,
-                advertise_kafka: None,
-                kafka_listeners: None,
-                etcd: None,
-                advertise_etcd: None,
+                ..Listen::default()
             },
-            cluster: Cluster::default(),
-            limits: Limits::default(),
-            storage: Storage::default(),
-            workers: Workers::default(),
-            site: Site::default(),
-            log: Log::default(),
+            ..Config::default()
         }
     }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Listen {
-    /// API, health and metrics, `host:port`.
-    pub http: String,
-    /// Connections from other nodes, `host:port`.
-    pub peer: String,
-    /// HTTP address that others use, if it differs.
-    #[serde(default)]
-    pub advertise_http: Option<String>,
-    /// Peer address that others use, if it differs.
-    #[serde(default)]
-    pub advertise_peer: Option<String>,
-    /// Additional host names by which clients reach this node, separated by commas, such as the
-    /// name of a reverse proxy or load balancer. Requests for other names are rejected, because a
-    /// web page can make them (see [`crate::browsers`]).
-    #[serde(default)]
-    pub hosts: Option<String>,
-    /// Kafka clients, `host:port`, usually port 9092. If unset, this manager serves none, and has
-    /// no partitions.
-    #[serde(default)]
-    pub kafka: Option<String>,
-    /// Address that Kafka clients are told to use, if it differs.
-    #[serde(default)]
-    pub advertise_kafka: Option<String>,
-    /// Further listeners for Kafka clients, separated by commas: `name=host:port`, then
-    /// `/host:port` if clients are told to use another address.
-    #[serde(default)]
-    pub kafka_listeners: Option<String>,
-    /// Clients of etcd, `host:port`, usually port 2379. If unset, this manager serves none.
-    #[serde(default)]
-    pub etcd: Option<String>,
-    /// Address that clients of etcd are told to use, if it differs.
-    #[serde(default)]
-    pub advertise_etcd: Option<String>,
-}
-
-/// The founding members, or the members through which this node joins.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Cluster {
-    /// Founding members, the same list on each of them; empty for a cluster of one node. After the
-    /// first start the list is only used to find peers, and to notice new addresses of this node or
-    /// others.
-    #[serde(default)]
-    pub members: Vec<MemberConfig>,
-    /// True if this node joins an existing cluster through `members` instead of bootstrapping a new
-    /// one with them.
-    #[serde(default)]
-    pub join: bool,
-    /// Join token; not needed if a member has added this node by name.
-    #[serde(default)]
-    pub token: Option<TokenText>,
-    /// File that contains the token.
-    #[serde(default)]
-    pub token_file: Option<String>,
-    /// Whether a new cluster requires authentication. By default it does, unless its nodes listen
-    /// only on this machine. It does not change a cluster that exists: use `cluster auth`. `off`
-    /// also says that the network may use this manager without a key, so it does not warn.
-    #[serde(default)]
-    pub auth: Option<NewClusterAuth>,
-    /// Failure domain of this manager. The replicas of a partition are spread over zones.
-    #[serde(default)]
-    pub zone: Option<String>,
 }
 
 /// The auth mode of a new cluster.
@@ -254,108 +274,12 @@ pub struct MemberConfig {
     pub http: String,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Limits {
-    pub key_bytes_max: usize,
-    pub value_bytes_max: usize,
-    pub body_bytes_max: usize,
-    /// Maximum number of records in one range response.
-    pub range_max: usize,
-    /// Maximum number of operations in one transaction.
-    pub txn_ops_max: usize,
-    /// Maximum number of open client connections.
-    pub connections_max: usize,
-    /// Memory for the requests, answers and watches of all clients, bytes. Zero: a quarter of what
-    /// the process may use.
-    pub memory_bytes: usize,
-    /// Clients that take longer than this to send a request's head, or to receive a response, are
-    /// disconnected, milliseconds.
-    pub slow_client_ms: u64,
-    /// Requests to the HTTP API that are served at the same time. Zero: no limit.
-    pub requests_max: u32,
-    /// Requests per second. Zero: no limit.
-    pub requests_per_s: u32,
-    /// Requests at once, after a time with fewer than that. Zero: as many as in one second.
-    pub requests_burst: u32,
-    /// Requests that may wait when one of these limits is reached.
-    pub requests_waiting_max: u32,
-    /// How long they wait, milliseconds.
-    pub requests_wait_ms: u64,
-    /// Share of these limits from which the least important requests are refused, percent.
-    pub requests_shed_percent: u32,
-}
-
 impl Limits {
     /// `memory_bytes`, or `default` if it is not set.
     pub fn memory_bytes_or(&self, default: usize) -> usize {
         match self.memory_bytes {
             0 => default,
             bytes => bytes,
-        }
-    }
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Limits {
-            key_bytes_max: 4 << 10,
-            value_bytes_max: 1 << 20,
-            body_bytes_max: 3 << 19,
-            range_max: 1_000,
-            txn_ops_max: 128,
-            connections_max: 4_096,
-            memory_bytes: 0,
-            slow_client_ms: 10_000,
-            requests_max: 0,
-            requests_per_s: 0,
-            requests_burst: 0,
-            requests_waiting_max: 0,
-            requests_wait_ms: 500,
-            requests_shed_percent: 80,
-        }
-    }
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Storage {
-    /// Log entries between snapshots; 10,000 if unset.
-    pub snapshot_entries: Option<u64>,
-    /// Free disk space below which the node refuses writes, bytes; 256 MiB if unset.
-    pub disk_low_bytes: Option<u64>,
-    /// Remote storage of topics: `s3://BUCKET/PREFIX`, or a directory that all managers share.
-    pub remote: Option<String>,
-    /// Quota for the files of all partitions on this manager, bytes; none if unset.
-    pub stream_bytes_max: Option<u64>,
-}
-
-/// Detection of failed workers. The leader's settings apply, so all managers should have the same.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Workers {
-    /// Time without contact after which a worker is marked down and its tasks run elsewhere,
-    /// milliseconds; 30,000 if unset, at least 1,000. A lower value replaces the tasks of a lost
-    /// worker sooner, but also replaces tasks that only a short network interruption hid. Below
-    /// 5,000 the leader requests more heartbeats from workers, five within this time. Volumes are
-    /// not affected: their lease always expires first.
-    pub down_after_ms: Option<u64>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Log {
-    /// `text` or `json`.
-    pub format: LogFormat,
-    /// A level (`info`) or filter (`info,node=debug`).
-    pub filter: String,
-}
-
-impl Default for Log {
-    fn default() -> Self {
-        Log {
-            format: LogFormat::Text,
-            filter: "info".to_owned(),
         }
     }
 }

@@ -1,8 +1,10 @@
-//! The table of settings: every key with its type and description.
+//! The keys of settings, and the macro that derives them and their types from one table.
 //!
-//! Loading, messages about misspelt keys, `config show` and the documentation use this table; a
-//! test compares it with the fields of [`crate::config::Config`].
+//! Loading, messages about misspelt keys, `config show` and the documentation use the keys.
 
+use super::{KEYS, LogFormat, MemberConfig, NewClusterAuth, TokenText};
+use crate::knobs::Profile;
+use std::path::PathBuf;
 use strsim::osa_distance;
 
 /// Type of a setting's value.
@@ -47,60 +49,84 @@ pub struct Key {
     pub what: &'static str,
 }
 
-macro_rules! keys {
-    ($($path:literal $kind:expr, $required:literal, $what:literal;)*) => {
-        /// Every setting, in the order in which `config keys` prints them.
-        pub const KEYS: &[Key] = &[
-            $(Key { path: $path, kind: $kind, required: $required, what: $what },)*
-        ];
+/// A type that a setting can have.
+pub(super) trait Setting {
+    const KIND: Kind;
+}
+
+impl<T: Setting> Setting for Option<T> {
+    const KIND: Kind = T::KIND;
+}
+
+macro_rules! kinds {
+    ($($($type:ty),+ => $kind:expr;)*) => {
+        $($(impl Setting for $type { const KIND: Kind = $kind; })+)*
     };
 }
 
-keys! {
-    "name" Kind::Text, true, "name of this node, unique in the cluster";
-    "data_dir" Kind::Text, true, "directory for all data of the node";
-    "profile" Kind::Word(&["lan", "edge", "wan"]), false, "timing of heartbeats and elections";
-    "listen.http" Kind::Text, true, "API, health and metrics, host:port";
-    "listen.peer" Kind::Text, true, "connections from other nodes, host:port";
-    "listen.advertise_http" Kind::Text, false, "HTTP address that others use, if it differs";
-    "listen.advertise_peer" Kind::Text, false, "peer address that others use, if it differs";
-    "listen.hosts" Kind::Text, false, "additional host names of this node, separated by commas";
-    "listen.kafka" Kind::Text, false, "Kafka clients, host:port; if unset, this manager serves none";
-    "listen.advertise_kafka" Kind::Text, false, "address that Kafka clients are told to use, if it differs";
-    "listen.kafka_listeners" Kind::Text, false, "further listeners for Kafka clients, separated by commas: NAME=ADDRESS or NAME=ADDRESS/ADVERTISED";
-    "listen.etcd" Kind::Text, false, "clients of etcd, host:port; if unset, this manager serves none";
-    "listen.advertise_etcd" Kind::Text, false, "address that clients of etcd are told to use, if it differs";
-    "cluster.members" Kind::Members, false, "founding members, the same list on each of them";
-    "cluster.join" Kind::Flag, false, "join an existing cluster instead of creating one";
-    "cluster.token" Kind::Secret, false, "manager token to join with; never printed";
-    "cluster.token_file" Kind::Text, false, "file that contains the token";
-    "cluster.auth" Kind::Word(&["off", "required"]), false, "whether a new cluster requires authentication; off also ends the warning about open listeners";
-    "cluster.zone" Kind::Text, false, "failure domain of this manager; the replicas of a partition are spread over zones";
-    "limits.key_bytes_max" Kind::Number, false, "longest key, bytes";
-    "limits.value_bytes_max" Kind::Number, false, "longest value, bytes";
-    "limits.body_bytes_max" Kind::Number, false, "longest request body, bytes";
-    "limits.range_max" Kind::Number, false, "most records in one range response";
-    "limits.txn_ops_max" Kind::Number, false, "most operations in one transaction";
-    "limits.connections_max" Kind::Number, false, "maximum number of client connections on each port";
-    "limits.memory_bytes" Kind::Number, false, "memory for the requests, answers and watches of clients, bytes; 0 for a quarter of the memory";
-    "limits.slow_client_ms" Kind::Number, false, "timeout for slow clients, milliseconds";
-    "limits.requests_max" Kind::Number, false, "requests to the HTTP API at the same time; 0 for no limit";
-    "limits.requests_per_s" Kind::Number, false, "requests to the HTTP API per second; 0 for no limit";
-    "limits.requests_burst" Kind::Number, false, "burst size of that rate; 0 for the rate";
-    "limits.requests_waiting_max" Kind::Number, false, "requests that may wait when one of these limits is reached";
-    "limits.requests_wait_ms" Kind::Number, false, "how long they wait, milliseconds";
-    "limits.requests_shed_percent" Kind::Number, false, "share of these limits from which lists and watches are refused, percent";
-    "storage.snapshot_entries" Kind::Number, false, "log entries between snapshots; 10,000 if unset";
-    "storage.disk_low_bytes" Kind::Number, false, "free disk space, besides a copy of the data, below which writes are refused, bytes; 256 MiB if unset";
-    "storage.remote" Kind::Text, false, "remote storage of topics, the same on all managers: s3://BUCKET/PREFIX or a shared directory";
-    "storage.stream_bytes_max" Kind::Number, false, "quota for the partitions on this manager, bytes; records are refused from 90 % of it";
-    "workers.down_after_ms" Kind::Number, false, "time without contact until a worker is marked down, milliseconds; 30,000 if unset";
-    "site.hook" Kind::Text, false, "program that the leader runs when the role of this site has changed";
-    "site.hook_timeout_ms" Kind::Number, false, "time after which that program is killed, milliseconds; 30,000 if unset";
-    "site.copy_bytes_per_s" Kind::Number, false, "rate at which a standby reads keys and topics from the primary, bytes per second; no limit if unset";
-    "log.format" Kind::Word(&["text", "json"]), false, "format of log lines";
-    "log.filter" Kind::Text, false, "log level or filter: info, info,node=debug";
+kinds! {
+    String, PathBuf => Kind::Text;
+    u32, u64, usize => Kind::Number;
+    bool => Kind::Flag;
+    Profile => Kind::Word(&["lan", "edge", "wan"]);
+    NewClusterAuth => Kind::Word(&["off", "required"]);
+    LogFormat => Kind::Word(&["text", "json"]);
+    TokenText => Kind::Secret;
+    Vec<MemberConfig> => Kind::Members;
 }
+
+/// Defines `Config`, a struct for each of its sections, their defaults, and `KEYS`. A row without
+/// a default is required: `Default` leaves it empty, and the loader reports it.
+macro_rules! settings {
+    (
+        Config { $($(#[doc = $top_what:literal])+ $top:ident: $top_type:ty $(= $top_default:expr)?;)* }
+        $($(#[$about:meta])* $section:ident: $name:ident {
+            $($(#[doc = $what:literal])+ $field:ident: $type:ty $(= $default:expr)?;)*
+        })*
+    ) => {
+        settings!(@struct #[doc = "All settings of a node."] Config {
+            $($(#[doc = $top_what])+ $top: $top_type $(= $top_default)?;)*
+            $($section: $name;)*
+        });
+        $(settings!(@struct $(#[$about])* $name {
+            $($(#[doc = $what])+ $field: $type $(= $default)?;)*
+        });)*
+
+        /// Every setting, in the order in which `config keys` prints them.
+        pub const KEYS: &[Key] = &[
+            $(settings!(@key stringify!($top), $top_type, [$($top_what)+] $($top_default)?),)*
+            $($(settings!(
+                @key concat!(stringify!($section), ".", stringify!($field)),
+                $type, [$($what)+] $($default)?
+            ),)*)*
+        ];
+    };
+    (@struct $(#[$about:meta])* $name:ident {
+        $($(#[$what:meta])* $field:ident: $type:ty $(= $default:expr)?;)*
+    }) => {
+        $(#[$about])*
+        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(deny_unknown_fields, default)]
+        pub struct $name { $($(#[$what])* pub $field: $type,)* }
+
+        impl Default for $name {
+            fn default() -> Self {
+                $name { $($field: settings!(@default $($default)?),)* }
+            }
+        }
+    };
+    (@key $path:expr, $type:ty, [$($what:literal)+] $($default:expr)?) => {
+        Key {
+            path: $path,
+            kind: <$type as Setting>::KIND,
+            required: stringify!($($default)?).is_empty(),
+            what: concat!($($what),+).trim_ascii(),
+        }
+    };
+    (@default) => { Default::default() };
+    (@default $default:expr) => { $default };
+}
+pub(super) use settings;
 
 /// Keys inside one entry of `cluster.members`.
 pub const MEMBER_KEYS: &[&str] = &["name", "peer", "http"];

@@ -7,7 +7,7 @@
 
 use super::check::Finding;
 use super::keys::{self, Key, Kind};
-use super::{COMMAND_LINE_VARIABLES, Config};
+use super::{COMMAND_LINE_VARIABLES, Config, KEYS};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -63,8 +63,7 @@ impl Loaded {
     /// Every key with its value (`-` when unset) and origin.
     pub fn table(&self) -> Vec<(&'static str, String, Origin)> {
         let values = Value::try_from(&self.config).expect("a configuration is plain data");
-        keys::KEYS
-            .iter()
+        KEYS.iter()
             .map(|key| {
                 let value = value_at(&values, key.path);
                 let text = match key.kind {
@@ -180,7 +179,7 @@ impl Loader {
     }
 
     fn finish(mut self, has_file: bool) -> Result<Loaded, Vec<Finding>> {
-        let required = keys::KEYS.iter().filter(|key| key.required);
+        let required = KEYS.iter().filter(|key| key.required);
         // If the file could not be parsed, it is unknown which keys are missing.
         for key in required.filter(|_| !self.unreadable) {
             if !self.origins.contains_key(key.path) {
@@ -561,32 +560,20 @@ http = "127.0.0.1:8001"
     }
 
     #[test]
-    fn the_table_of_keys_matches_the_config_type() {
-        let text = format!(
-            "profile = \"lan\"\n{}\n[limits]\n[site]\nhook = \"/h\"\nhook_timeout_ms = 1\ncopy_bytes_per_s = 1\n[storage]\nsnapshot_entries = 1\ndisk_low_bytes = 1\nstream_bytes_max = 1\nremote = \"r\"\n[workers]\ndown_after_ms = 5000\n",
-            FILE.replace(
-                "[listen]",
-                "[listen]\nkafka = \"h:3\"\nadvertise_kafka = \"h:4\"\nkafka_listeners = \"a=h:7\"\netcd = \"h:5\"\nadvertise_etcd = \"h:6\"\nadvertise_http = \"h:1\"\nadvertise_peer = \"h:2\"\nhosts = \"a.b,c.d\""
-            )
-            .replace(
-                "[[cluster",
-                "[cluster]\nzone = \"z\"\nauth = \"off\"\ntoken = \"swt-1\"\ntoken_file = \"f\"\n[[cluster"
-            )
-        );
-        let loaded = load(&sources(&text)).unwrap();
-        let mut paths = Vec::new();
-        for (name, value) in toml::Table::try_from(&loaded.config).unwrap() {
-            match value {
-                Value::Table(inner) => {
-                    paths.extend(inner.keys().map(|leaf| format!("{name}.{leaf}")));
-                }
-                _ => paths.push(name),
+    fn every_key_takes_the_values_of_its_kind() {
+        for (at, key) in KEYS.iter().enumerate() {
+            let texts = match key.kind {
+                Kind::Text | Kind::Number => &["7"],
+                Kind::Secret => &["(hidden)"],
+                Kind::Flag => &["true", "false"][..],
+                Kind::Word(words) => words,
+                Kind::Members => &["a=h:2/h:1"],
+            };
+            for text in texts {
+                let mut sources = sources(FILE);
+                sources.variables = [(keys::variable(key.path), (*text).to_owned())].into();
+                assert_eq!(load(&sources).unwrap().table()[at].1, *text);
             }
         }
-        let mut known: Vec<&str> = keys::KEYS.iter().map(|key| key.path).collect();
-        known.sort_unstable();
-        paths.sort_unstable();
-        assert_eq!(paths, known);
-        assert!(loaded.table().iter().all(|(_, value, _)| value != "-"));
     }
 }

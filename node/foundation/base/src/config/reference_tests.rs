@@ -4,8 +4,8 @@
     reason = "the test reads and records a document of the repository"
 )]
 
-use super::keys::{KEYS, Kind};
-use super::{Sources, load};
+use super::keys::Kind;
+use super::{KEYS, Sources, load};
 
 const PAGE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),

@@ -1,23 +1,10 @@
-//! The settings of a manager whose cluster is one of two sites.
+//! Checks the settings of a manager whose cluster is one of two sites.
 
-use super::Finding;
-use serde::{Deserialize, Serialize};
+use super::{Finding, Site};
 use std::ops::RangeInclusive;
 
 const HOOK_TIMEOUT_MS: RangeInclusive<u64> = 100..=600_000;
 const COPY_BYTES_PER_S_MIN: u64 = 16 << 10;
-
-/// The leader's settings apply, so all managers should have the same.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Site {
-    /// Absolute path of a program that the leader runs when the role of the site has changed.
-    pub hook: Option<String>,
-    /// Time after which the hook is killed, milliseconds; 30,000 if unset.
-    pub hook_timeout_ms: Option<u64>,
-    /// Rate at which a standby reads keys from the primary, bytes per second; no limit if unset.
-    pub copy_bytes_per_s: Option<u64>,
-}
 
 impl Site {
     pub(super) fn check(&self, found: &mut Vec<Finding>) {
