@@ -1,9 +1,12 @@
 //! The metrics of a node in the Prometheus text format (0.0.4).
 //!
-//! Each node instance has one [`Metrics`] with its own recorder. There is no global recorder, so
+//! Each manager has one [`Metrics`] with its own recorder. There is no global recorder, so
 //! the nodes of one process (`dev`, the simulator) never mix their metrics. `table` has names,
 //! kinds, descriptions and buckets. Histograms have fixed buckets. There are no summaries and no
 //! idle timeouts, because they need a clock.
+//!
+//! Workers and the witness fill a [`Page`] for each scrape; their tables are [`worker`] and
+//! [`witness`].
 //!
 //! Caveats: histogram samples are kept raw until the page is rendered, so [`Metrics::upkeep`] must
 //! be called regularly (the API server does). `quanta`, a dependency of the recorder, calibrates
@@ -12,11 +15,15 @@
 //! in `_total`, like those of counters: docs/internals/decisions/gauges-named-total.md.
 
 mod clients;
+mod page;
 mod streams;
 mod table;
+pub mod witness;
+pub mod worker;
 
 pub use clients::{Outcomes, RequestKind};
 pub use metrics::Histogram;
+pub use page::Page;
 pub use streams::{CopyLag, LedPartition, StreamReport};
 pub use table::Values;
 
@@ -392,7 +399,8 @@ mod tests {
 
     #[test]
     fn names_and_lines_follow_prometheus_rules() {
-        for family in families() {
+        let others = worker::TABLE.iter().chain(witness::TABLE).copied();
+        for family in families().chain(others) {
             if family.kind == Kind::Gauge && family.name.ends_with("_total") {
                 assert!(CALLED_TOTAL.contains(&family.name), "{}", family.name);
             }

@@ -30,14 +30,14 @@ pub(crate) enum Kind {
 }
 
 /// One metric in the table.
-pub(crate) struct Family {
+pub struct Family {
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
     /// Description, shown in the `# HELP` line.
     pub(crate) help: &'static str,
 }
 
-const fn family(name: &'static str, kind: Kind, help: &'static str) -> Family {
+pub(crate) const fn family(name: &'static str, kind: Kind, help: &'static str) -> Family {
     Family { name, kind, help }
 }
 

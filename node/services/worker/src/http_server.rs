@@ -13,7 +13,7 @@ use super::restart_request::RestartRequest;
 use super::running::WorkerHandle;
 use super::security::Security;
 use super::status::Status;
-use super::{exec_routes, traffic_report, usage};
+use super::{exec_routes, metrics, usage};
 use api_types::exec::INCARNATION_HEADER;
 use api_types::upgrade::{RestartAnswer, WORKER_RESTART_PATH};
 use base::browsers::CrossSiteGuard;
@@ -34,7 +34,6 @@ use rt::net::Listener;
 use rt::serve::{Connection, Port};
 use rt::{Clock, Instant, Stream, TaskGroup};
 use serde_json::json;
-use service::State;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -279,12 +278,11 @@ async fn traffic(server: &Server, query: &str) -> Result<HttpResponse, Error> {
 
 /// `GET /metrics`, in the Prometheus text format.
 async fn metrics(server: &Server) -> Result<HttpResponse, Error> {
-    let mut page = page(
-        &worker_status(server).await?,
-        full_disk(server).await.is_some(),
-    );
-    page += &usage::metrics(&usage::measure(server).await.unwrap_or_default());
-    page += &traffic_report::metrics(&server.proxy.traffic().await.unwrap_or_default());
+    let status = worker_status(server).await?;
+    let is_disk_full = full_disk(server).await.is_some();
+    let usage = usage::measure(server).await.unwrap_or_default();
+    let traffic = server.proxy.traffic().await.unwrap_or_default();
+    let page = metrics::page(&status, is_disk_full, &usage.tasks, &traffic.services);
     Ok(response(
         StatusCode::OK,
         "text/plain; version=0.0.4; charset=utf-8",
@@ -369,73 +367,6 @@ pub(super) async fn worker_status(server: &Server) -> Result<Status, Error> {
         )
         .hint("retry in a moment")
     })
-}
-
-/// The metrics page.
-fn page(status: &Status, is_disk_full: bool) -> String {
-    let mut page = String::new();
-    let mut gauge = |name: &str, help: &str, samples: &[(String, f64)]| {
-        let mut text = format!("# HELP {name} {help}\n# TYPE {name} gauge\n");
-        for (labels, value) in samples {
-            text += &format!("{name}{labels} {value}\n");
-        }
-        page += &text;
-    };
-    let one = |value: u64| [(String::new(), value as f64)];
-    let by_state: Vec<(String, f64)> = (State::ALL.iter())
-        .map(|state| {
-            let in_it = (status.tasks.iter()).filter(|task| task.observation.state == *state);
-            (format!("{{state=\"{state}\"}}"), in_it.count() as f64)
-        })
-        .collect();
-    gauge(
-        "seaworthy_worker_tasks",
-        "Tasks of this worker by state.",
-        &by_state,
-    );
-    let attempts = status.tasks.iter();
-    let attempts = attempts.map(|task| u64::from(task.observation.attempts));
-    gauge(
-        "seaworthy_worker_attempts",
-        "Attempts started by the current tasks of this worker.",
-        &one(attempts.sum()),
-    );
-    gauge(
-        "seaworthy_worker_registered",
-        "1 if this worker is registered with managers, else 0.",
-        &one(u64::from(status.connection.registered)),
-    );
-    gauge(
-        "seaworthy_worker_epoch",
-        "Epoch of this worker's registration.",
-        &one(status.epoch.0),
-    );
-    gauge(
-        "seaworthy_worker_lease_seconds",
-        "Remaining time of this worker's lease, for services that ask for one.",
-        &[(String::new(), status.lease_left_ms as f64 / 1_000.0)],
-    );
-    gauge(
-        "seaworthy_worker_reports_waiting",
-        "Reports that no manager has acknowledged.",
-        &one(status.reports_waiting as u64),
-    );
-    gauge(
-        "seaworthy_worker_effects_held",
-        "Starts and reports that wait until this worker's state is written.",
-        &one(status.effects_held as u64),
-    );
-    gauge(
-        "seaworthy_worker_is_unsaved",
-        "1 if this worker's state cannot be written, else 0.",
-        &one(u64::from(status.unsaved.is_some())),
-    );
-    gauge(
-        "seaworthy_worker_problems",
-        "Disks that are full or fail, and ports, routes and networks that do not work.",
-        &one(u64::from(is_disk_full || status.unsaved.is_some()) + status.unpublished.len() as u64),
-    );
-    page
 }
 
 /// Converts an error to a response.

@@ -108,7 +108,6 @@
 
 mod agent;
 mod attempt;
-mod call_metrics;
 mod certificates;
 mod cluster_dns;
 pub mod config;
@@ -126,6 +125,7 @@ mod log_index;
 pub mod logs;
 mod manager_client;
 mod managers;
+mod metrics;
 pub mod network;
 mod outbox;
 mod peer_health;

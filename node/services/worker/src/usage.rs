@@ -35,35 +35,3 @@ pub(super) async fn measure(server: &Server) -> Result<UsageAnswer, Error> {
         errors: Vec::new(),
     })
 }
-
-/// The part of the metrics page.
-pub(super) fn metrics(usage: &UsageAnswer) -> String {
-    let family = |name: &str, kind: &str, help: &str, value: fn(&TaskUsage) -> f64| {
-        let mut text = format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
-        for one in &usage.tasks {
-            let TaskUsage {
-                service,
-                slot,
-                task,
-                ..
-            } = one;
-            text += &format!(
-                "{name}{{service=\"{service}\",slot=\"{slot}\",task=\"{task}\"}} {}\n",
-                value(one)
-            );
-        }
-        text
-    };
-    let cpu = family(
-        "seaworthy_task_cpu_seconds_total",
-        "counter",
-        "Processor time of the task's current attempt.",
-        |one| one.cpu_ms as f64 / 1_000.0,
-    );
-    cpu + &family(
-        "seaworthy_task_memory_bytes",
-        "gauge",
-        "Resident memory of the task's processes.",
-        |one| one.memory_bytes as f64,
-    )
-}

@@ -10,6 +10,7 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use telemetry::{Page, witness};
 
 /// The least that hyper allows.
 const HEAD_BYTES_MAX: usize = 8 << 10;
@@ -29,42 +30,17 @@ pub(super) fn count(counter: &AtomicU64) {
 
 impl Metrics {
     fn page(&self) -> String {
-        let rows = [
-            (
-                "leases_granted_total",
-                &self.grants,
-                "Leases that a primary got.",
-            ),
-            (
-                "requests_refused_total",
-                &self.refusals,
-                "Requests that got no lease, or an error.",
-            ),
-            ("reports_total", &self.reports, "Reports of a standby."),
-            (
-                "connections_failed_total",
-                &self.failures,
-                "Connections without a valid request.",
-            ),
-            (
-                "pairings",
-                &self.pairings,
-                "Pairings that this witness knows.",
-            ),
-        ];
-        let row = |(name, value, help): (&str, &AtomicU64, &str)| {
-            let kind = if name.ends_with("_total") {
-                "counter"
-            } else {
-                "gauge"
-            };
-            let (name, value) = (
-                format!("seaworthy_witness_{name}"),
-                value.load(Ordering::Relaxed),
-            );
-            format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
-        };
-        rows.map(row).concat()
+        let mut page = Page::new(witness::TABLE);
+        for (metric, value) in [
+            (witness::LEASES_GRANTED, &self.grants),
+            (witness::REQUESTS_REFUSED, &self.refusals),
+            (witness::REPORTS, &self.reports),
+            (witness::CONNECTIONS_FAILED, &self.failures),
+            (witness::PAIRINGS, &self.pairings),
+        ] {
+            page.set(metric, &[], value.load(Ordering::Relaxed));
+        }
+        page.render()
     }
 
     fn answer<B>(&self, request: &Request<B>) -> Response<String> {
