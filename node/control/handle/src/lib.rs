@@ -19,6 +19,7 @@ mod keys;
 pub mod last_seen;
 mod members;
 pub mod memory;
+pub mod publisher;
 mod put_secret;
 pub mod repair;
 mod restart;

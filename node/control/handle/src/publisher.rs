@@ -4,7 +4,7 @@
 //! long poll for assignments waits only for changes of workers. Otherwise each new service would
 //! wake all long polls for nothing.
 
-use super::Fleet;
+use fleet::Fleet;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -90,8 +90,8 @@ impl Publisher {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::TaskDetails;
     use base::types::{TaskId, WorkerId};
+    use fleet::TaskDetails;
 
     #[test]
     fn published_fleet_is_visible_at_once_and_notifies_only_affected_subscribers() {

@@ -30,6 +30,7 @@
 //!   ([`base::view::full_hash`]).
 
 mod apply;
+pub mod cluster;
 pub mod command;
 mod compact;
 mod conf;
@@ -50,6 +51,7 @@ mod tests;
 mod txn;
 
 pub use apply::{Batch, Entry};
+pub use cluster::{ClusterCommand, ClusterState, ControlCommand};
 pub use conf::{ConfEntry, Genesis, MemberChange, genesis, member, members};
 pub use fleet_commands::is_readable;
 pub use lease::{lease, lease_keys, leases};

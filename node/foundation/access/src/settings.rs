@@ -1,16 +1,14 @@
-//! Replicated state of access: whether requests need rights, the certificate authority and revoked
-//! certificates. API keys are values of the crate `identity`.
+//! Whether requests need rights, the certificate authority, and revoked certificates.
 
-use super::Fleet;
 use crate::quota::Quota;
-use identity::{AuthorityRecord, Peer};
+use identity::AuthorityRecord;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// The settings of access, and the authority.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Access {
+pub struct AccessSettings {
     #[serde(default)]
     pub mode: AuthMode,
     /// Whether `mode` was ever set. Before, the mode of a new cluster follows from the
@@ -49,7 +47,7 @@ impl ReadOnly {
     }
 }
 
-impl Access {
+impl AccessSettings {
     pub fn is_read_only(&self, now_ms: u64) -> bool {
         self.read_only.is_some_and(|mode| mode.is_on(now_ms))
     }
@@ -81,7 +79,7 @@ impl fmt::Display for AuthMode {
 /// The certificate authority of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredAuthority {
-    /// The data key that encrypts its private key ([`super::secret::Keyring::id`]).
+    /// The data key that encrypts its private key ([`crate::Keyring::id`]).
     pub data_key: u64,
     pub record: AuthorityRecord,
 }
@@ -96,26 +94,4 @@ pub struct Revocation {
     /// since the Unix epoch. None for nodes: their expired certificates still allow renewal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until_ms: Option<u64>,
-}
-
-impl Fleet {
-    /// The authority, if managers that have the data key can use it.
-    pub fn usable_authority(&self) -> Option<&AuthorityRecord> {
-        let authority = self.access.authority.as_ref();
-        let has_key = |authority: &&StoredAuthority| authority.data_key == self.keyring.id;
-        let usable = authority.filter(|authority| has_key(authority) && !self.keyring.is_empty());
-        usable.map(|authority| &authority.record)
-    }
-
-    /// Whether other connections are accepted than in the state `before`.
-    pub fn has_other_access(&self, before: &Fleet) -> bool {
-        self.access != before.access || self.revocations != before.revocations
-    }
-
-    /// Whether connections with this certificate are refused. Removed nodes may connect, because
-    /// they must learn that they were removed; what they ask for is refused. The API key behind a
-    /// person's certificate is checked with each request, too.
-    pub fn is_revoked(&self, peer: &Peer) -> bool {
-        self.revocations.contains_key(peer.serial())
-    }
 }

@@ -10,15 +10,12 @@
 //!   forced         promoting -> primary           any -> fenced; `site rejoin` -> standby
 //! ```
 //!
-//! A third cluster can be a follower of either site (`apply/follower.rs`). The pair does not know
-//! it.
+//! A third cluster can be a follower of either site. The pair does not know it.
 
-use crate::secret::Version;
-use crate::site_topics::{SiteTopics, TopicChange};
+use crate::site_topics::SiteTopics;
 use base::types::ClusterId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service::Spec;
 use std::fmt;
 
 /// The secret with the API key for the peer and, in a second line, the token of the witness. Users
@@ -188,82 +185,6 @@ pub struct Site {
     pub hook_version: u64,
 }
 
-/// Makes a cluster a site, or changes how it reaches its peer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pairing {
-    pub pair: u64,
-    pub name: String,
-    pub is_primary: bool,
-    pub peer: SitePeer,
-    #[serde(default)]
-    pub is_follower: bool,
-    pub lease_ms: Option<u64>,
-    pub witness: Option<SiteWitness>,
-    /// [`SiteTopics::patterns`].
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub topics: Vec<String>,
-    /// Version 1 of [`PEER_KEY_SECRET`].
-    pub peer_key: Option<Version>,
-    /// Whether a new standby may have data, which it then loses.
-    pub discard: bool,
-}
-
-/// A change of the site, or of a service or secret that it follows.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum SiteChange {
-    Pair(Box<Pairing>),
-    /// Ends the pairing.
-    Remove,
-    /// The peer had this state.
-    Observe(SiteState),
-    StartPromotion(Promotion),
-    /// An operator starts a full copy from a backup with this revision.
-    StartSeed(u64),
-    /// Starts a forced failover, if its loss is within the limit of the pair.
-    StartAutomaticPromotion,
-    /// Ends a failover without a takeover, for this reason.
-    CancelPromotion(String),
-    /// `is_complete`: the primary has yielded, and this site has all its changes.
-    EndPromotion {
-        is_complete: bool,
-    },
-    /// Makes the site a standby that was fenced in this epoch.
-    Rejoin {
-        epoch: u64,
-    },
-    Progress {
-        synced_ms: Option<u64>,
-        primary_revision: u64,
-        #[serde(default)]
-        lag_bytes: u64,
-    },
-    Problem(Option<String>),
-    WitnessProblem(Option<String>),
-    /// The hook has run for this state of the site.
-    HookEnded {
-        state: SiteState,
-        manager: String,
-        failure: Option<String>,
-    },
-    PutService(Box<Spec>),
-    RemoveService(String),
-    PutSecret {
-        name: String,
-        version: u64,
-        data: Version,
-    },
-    RemoveSecret(String),
-    Topics(Box<TopicChange>),
-}
-
-/// What changes of a site need to know about the keys.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct KeySummary {
-    pub revision: u64,
-    pub count: u64,
-}
-
 impl SiteRole {
     pub fn follows(self) -> bool {
         matches!(
@@ -294,7 +215,7 @@ impl fmt::Display for SiteRole {
 impl Site {
     /// Whether it keeps services prepared or warm. Before its copy is complete, they may be those
     /// of a lost or discarded history.
-    pub(crate) fn keeps_services_ready(&self) -> bool {
+    pub fn keeps_services_ready(&self) -> bool {
         self.state.role.follows() && self.synced_ms.is_some()
     }
 

@@ -1,21 +1,14 @@
 //! The topics that two sites share, and how much of them a standby has. Their records are not here:
 //! they go from the log of each partition to that of its copy.
 
-use crate::Fleet;
 use crate::site::Site;
-use crate::streams::{OFFSETS, Topic};
-use base::types::{ClusterId, GroupId};
+use base::types::ClusterId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-const PATTERNS_MAX: usize = 64;
-/// A standby keeps its leader epochs this far above the primary's. Clients ignore a leader with an
-/// older epoch than they have seen.
-pub(crate) const EPOCH_MARGIN: i32 = 100_000;
-/// The same for the ids of producers. A new producer with the id of a copied one would have its
-/// records taken for duplicates.
-pub(crate) const PRODUCER_MARGIN: i64 = 1_000_000_000;
+/// Name of the partition that holds the committed offsets of consumer groups. No topic has it.
+pub const OFFSETS: &str = "__consumer_offsets";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -102,26 +95,6 @@ pub enum TopicChange {
     Problem(Option<String>),
 }
 
-/// Checks the patterns of a pair.
-pub fn check_patterns(patterns: &[String]) -> Result<(), String> {
-    if patterns.len() > PATTERNS_MAX {
-        return Err(format!(
-            "a pair has at most {PATTERNS_MAX} patterns of topics: use one such as `orders.*`"
-        ));
-    }
-    let is_valid = |pattern: &&String| {
-        let name = pattern.strip_suffix('*').map(|start| format!("{start}x"));
-        *pattern != OFFSETS && stream::topics::check_name(name.as_ref().unwrap_or(pattern)).is_ok()
-    };
-    match patterns.iter().find(|pattern| !is_valid(pattern)) {
-        None => Ok(()),
-        Some(pattern) => Err(format!(
-            "`{}` is no pattern of topics: use a name, or the beginning of names and a `*`",
-            pattern.escape_debug()
-        )),
-    }
-}
-
 /// Whether one of the patterns selects the topic `name`.
 pub fn matches(patterns: &[String], name: &str) -> bool {
     patterns.iter().any(|one| match one.strip_suffix('*') {
@@ -141,8 +114,7 @@ impl SiteTopics {
     }
 
     /// The origin of a topic of this site, which is the cluster `cluster_id`.
-    pub fn origin(&self, cluster_id: ClusterId, name: &str, topic: &Topic) -> Origin {
-        let topic_id = topic.id;
+    pub fn origin(&self, cluster_id: ClusterId, name: &str, topic_id: u64) -> Origin {
         let own = Origin {
             cluster_id,
             topic_id,
@@ -166,46 +138,5 @@ impl Site {
             true => self.synced_ms,
             false => self.synced_ms.min(self.topics.copies.synced_ms()),
         }
-    }
-}
-
-impl Fleet {
-    /// The topics that this site shares with its peer.
-    pub fn followed_topics(&self) -> impl Iterator<Item = (&String, &Topic)> {
-        let is_followed = |name| self.site.iter().any(|site| site.topics.follows(name));
-        let topics = self.streams.topics.iter();
-        topics.filter(move |(name, _)| is_followed(name))
-    }
-
-    /// The site, if it shares this partition with its peer.
-    pub fn site_of(&self, group: GroupId) -> Option<&Site> {
-        let site = self.site.as_deref()?;
-        let topic = &self.streams.partitions.get(&group)?.topic;
-        site.topics.follows(topic).then_some(site)
-    }
-
-    /// Whether the other site decides what happens to this partition.
-    pub fn is_copy(&self, group: GroupId) -> bool {
-        let site = self.site_of(group);
-        site.is_some_and(|site| !site.state.role.is_active())
-    }
-
-    pub fn topic_counters(&self) -> TopicCounters {
-        let epochs = self.streams.partitions.values().map(|one| one.epoch);
-        TopicCounters {
-            leader_epoch: epochs.fold(self.streams.counters.epochs, i32::max),
-            producer_id: self.streams.counters.producers,
-        }
-    }
-
-    /// Whether this standby needs no [`TopicChange::Raise`] yet. The primary may continue for long
-    /// before it does.
-    pub fn is_above(&self, primary: TopicCounters) -> bool {
-        let groups = self.followed_topics().flat_map(|(_, one)| &one.partitions);
-        let partitions = groups.filter_map(|group| self.streams.partitions.get(group));
-        let counters = self.streams.counters;
-        let epoch = partitions.fold(counters.epochs, |least, one| least.min(one.epoch));
-        epoch >= primary.leader_epoch.saturating_add(EPOCH_MARGIN / 2)
-            && counters.producers >= primary.producer_id.saturating_add(PRODUCER_MARGIN / 2)
     }
 }

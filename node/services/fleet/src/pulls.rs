@@ -4,26 +4,13 @@
 //! managers ask the workers what they have.
 
 use crate::Fleet;
-use crate::assignment::SealedSecret;
 use base::types::WorkerId;
 use scheduler::filter::Requirements;
-use scheduler::model::{Availability, Service, Worker};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use scheduler::model::{Service, Worker};
 use service::spec::Standby;
+use service::status::Availability;
 use std::collections::BTreeMap;
-
-/// An image that a worker must have.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Pull {
-    pub image: String,
-    /// Name and value of the secret for its registry.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credentials: Option<(String, SealedSecret)>,
-}
-
-/// Response of `GET /v1/images` of a worker: the result of the last pull of each image in its list.
-pub type PullResults = BTreeMap<String, Result<(), String>>;
+use worker_protocol::assignment::{Pull, SealedSecret};
 
 impl Fleet {
     /// The list of a worker, without the values of secrets. Empty unless this site is a standby.

@@ -56,7 +56,7 @@ impl PartialEq for RecentChanges {
 
 impl RecentChanges {
     /// For a fleet whose last change was the entry `index`, of which nothing is known.
-    pub(crate) fn starting_at(index: u64) -> Self {
+    pub fn starting_at(index: u64) -> Self {
         RecentChanges {
             known_after: index,
             ..RecentChanges::default()
@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(recent.after(9), None, "it knows nothing of entry 10");
         assert_eq!(recent.after(10), Some(Touched::default()));
         for index in 11..20_000 {
-            let dirty = BTreeSet::from([Key::Meta, Key::Task(TaskId(index))]);
+            let dirty = BTreeSet::from([Key::Switches, Key::Task(TaskId(index))]);
             recent.task_deleted(TaskId(index), ServiceId(3));
             recent.add(index, &dirty, &view);
         }

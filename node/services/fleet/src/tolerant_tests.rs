@@ -1,8 +1,6 @@
 //! Types that are stored or sent ignore fields of newer versions.
 
-use crate::assignment::Assignment;
-use crate::command::{Command, MachineInfo, WorkerRegistration};
-use crate::report::{Identity, Registration};
+use crate::command::{Command, WorkerRegistration};
 use base::tolerant::{from_json, read};
 use base::types::{ClusterId, Epoch, Incarnation, ServiceId, TaskId, Term, WorkerId};
 use scheduler::Change;
@@ -14,6 +12,9 @@ use service::Spec;
 use service::spec::{Health, HealthCheck, Mount, Port, PortMode, SecretMount};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
+use worker_protocol::assignment::Assignment;
+use worker_protocol::report::MachineInfo;
+use worker_protocol::report::{Identity, Registration};
 
 /// Fields that hold maps, not structs.
 const MAPS: [&str; 4] = ["env", "labels", "tasks", "secrets"];

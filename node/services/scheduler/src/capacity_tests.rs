@@ -8,6 +8,7 @@ use super::testing::{SimulatedCluster, spec};
 use base::types::{Epoch, ServiceId, TaskId, WorkerId};
 use service::State;
 use service::spec::{Order, Port, PortMode, Spec};
+use service::status::{Availability, Phase};
 
 const WEB: ServiceId = ServiceId(1);
 

@@ -5,11 +5,12 @@
 //! of memory.
 
 use super::assignment_size::{self, ASSIGNMENT_BYTES_MAX};
-use super::model::{Availability, ClusterView, LeaderContext, Status, Task, Worker};
+use super::model::{ClusterView, LeaderContext, Status, Task, Worker};
 use super::usage::ClusterUsage;
 use base::types::{ServiceId, TaskId, WorkerId};
 use service::constraint::Constraint;
 use service::spec::{Amounts, Mode, Mount, Spec};
+use service::status::Availability;
 use service::{Desired, State};
 use std::collections::BTreeMap;
 use std::fmt;

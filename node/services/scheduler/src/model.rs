@@ -5,12 +5,11 @@
 
 use super::assignment_size::AssignmentSizes;
 use super::lookup::{Services, Tasks};
-use super::ramp::AdmittedShare;
 use base::map::PersistentMap;
 use base::types::{Epoch, Incarnation, ServiceId, TaskId, WorkerId};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service::spec::{Amounts, Mount, Spec, Standby};
+use service::status::{AdmittedShare, Availability, Phase};
 use service::{Desired, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,17 +81,6 @@ impl ClusterView {
         let name = name.or_else(|| self.removed.get(&id).map(|removed| &removed.name));
         name.map_or_else(|| format!("removed worker {id}"), String::clone)
     }
-}
-
-/// Availability of a worker, as set by operators.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Availability {
-    /// Accepts tasks.
-    #[default]
-    Active,
-    /// Its tasks move to other workers.
-    Drain,
 }
 
 /// Status of a worker, as set by the managers.
@@ -222,25 +210,6 @@ pub struct Rollout {
     /// Whether this rollback began during a ramp: the old version gets all calls at once.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_aborted: bool,
-}
-
-/// Phase of a rollout.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Phase {
-    /// No rollout yet.
-    #[default]
-    None,
-    /// Replaces tasks step by step.
-    Running,
-    /// Waits for an operator.
-    Paused,
-    /// Every slot has the new version.
-    Completed,
-    /// Returns to the previous version.
-    RollingBack,
-    /// Every slot has the previous version.
-    RolledBack,
 }
 
 /// A volume. It never moves to another worker.

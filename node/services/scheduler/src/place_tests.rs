@@ -9,6 +9,7 @@ use super::usage::ClusterUsage;
 use base::types::{Epoch, ServiceId, TaskId, WorkerId};
 use proptest::prelude::*;
 use service::spec::{Amounts, Mode, Mount, Port, PortMode, Spec};
+use service::status::Availability;
 use service::{Desired, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,23 +4,11 @@
 //! The scheduler starts the tasks of a step and begins its hold. It sees no calls: the leader
 //! watches the hold (`api/src/ramps.rs`), and ends it with a command.
 
-use super::model::{Phase, Service};
-use schemars::JsonSchema;
+use super::model::Service;
 use serde::{Deserialize, Serialize};
 use service::ramp::Ramp;
 use service::spec::Mode;
-
-/// An operator lets in only a part of the calls to a service. It is no part of the specification,
-/// so updates and rollbacks keep it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct AdmittedShare {
-    pub percent: u32,
-    /// When it was set, milliseconds since the Unix epoch.
-    pub since_ms: u64,
-    /// During a gradual resume: the share at which that began. An abort returns to it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub resumed_from_percent: Option<u32>,
-}
+use service::status::Phase;
 
 /// What a ramp raises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -107,11 +95,11 @@ impl Service {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Availability;
     use crate::testing::{SimulatedCluster, spec};
     use base::types::{ServiceId, WorkerId};
     use service::class::Class;
     use service::slo::Slo;
+    use service::status::Availability;
 
     const WEB: ServiceId = ServiceId(1);
 

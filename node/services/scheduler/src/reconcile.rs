@@ -6,10 +6,11 @@
 //! services that it checks.
 
 use super::change::{Change, Plan};
-use super::model::{ClusterView, LeaderContext, Phase, Rollout, Service, Status, Task};
+use super::model::{ClusterView, LeaderContext, Rollout, Service, Status, Task};
 use super::reconciler::Reconciler;
 use super::slots::{self, ReplacementPolicy, Slot, SlotAvailability};
 use base::types::{ServiceId, TaskId};
+use service::status::Phase;
 use service::{Desired, State};
 use std::collections::BTreeMap;
 

@@ -7,6 +7,7 @@ use super::testing::{SimulatedCluster, spec, with_volume};
 use base::types::{ServiceId, TaskId, WorkerId};
 use service::State;
 use service::spec::{Mode, OnFailure, Order, RestartCondition};
+use service::status::{Availability, Phase};
 
 const WEB: ServiceId = ServiceId(1);
 

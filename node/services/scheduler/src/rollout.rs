@@ -5,13 +5,14 @@
 
 use super::change::Change;
 use super::filter::Requirements;
-use super::model::{Phase, Rollout, Service, Task};
+use super::model::{Rollout, Service, Task};
 use super::place::best_move;
 use super::reconcile::{Budget, Round, backoff};
 use super::slots::{ReplacementPolicy, Slot, has_placed_volume, is_drained, preferred_task};
 use super::usage::ClusterUsage;
 use base::types::WorkerId;
 use service::spec::{Mode, OnFailure};
+use service::status::Phase;
 use service::{Desired, State};
 
 /// Interval for checking again whether a worker has reported everything, milliseconds.

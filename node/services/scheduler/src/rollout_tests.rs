@@ -1,10 +1,11 @@
 //! Tests of what a rollout waits for, and of the version that a new slot gets meanwhile.
 
-use super::model::{Phase, Task};
+use super::model::Task;
 use super::testing::{SimulatedCluster, spec};
 use super::{Change, Reconciler};
 use base::types::{ServiceId, TaskId, WorkerId};
 use service::spec::{OnFailure, Order, Spec};
+use service::status::Phase;
 use service::{Desired, State};
 
 const WEB: ServiceId = ServiceId(1);

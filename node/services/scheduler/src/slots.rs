@@ -1,8 +1,9 @@
 //! The slots of a service and their tasks: which slots are wanted, and the state of each.
 
-use super::model::{Availability, ClusterView, Leases, Phase, Service, Status, Task};
+use super::model::{ClusterView, Leases, Service, Status, Task};
 use base::types::{TaskId, WorkerId};
 use service::spec::{Mode, Order, RestartCondition, Spec};
+use service::status::{Availability, Phase};
 use service::{Desired, State};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -13,6 +13,7 @@ use super::reconciler::Reconciler;
 use super::slots::ReplacementPolicy;
 use base::types::{Epoch, ServiceId, TaskId, WorkerId};
 use service::spec::{Amounts, Mode, Mount, Spec};
+use service::status::Availability;
 use service::{Desired, State};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,7 +7,8 @@
 //! Reading order: [`spec`], what an operator writes, with `spec_serde`; [`check`], validation that
 //! reports all errors; [`constraint`], placement constraints; [`ports`], [`routes`] and
 //! [`upstreams`]; [`traffic`], limits for connections; [`container`];
-//! [`schedule`], times of jobs; [`units`], parsers for amounts; [`task`], the states of a task.
+//! [`schedule`], times of jobs; [`units`], parsers for amounts; [`task`], the states of a task;
+//! [`status`], those of rollouts and workers.
 //!
 //! [`resilience`] has the tables inside `[traffic]`, and [`class`] the priorities of calls.
 //! About calls: [`policy`], which ones are let in; [`slo`] with [`latency`]; [`ramp`].
@@ -33,6 +34,7 @@ pub mod slo;
 pub mod spec;
 mod spec_serde;
 mod standby;
+pub mod status;
 pub mod task;
 pub mod traffic;
 pub mod units;

@@ -129,3 +129,15 @@ pub struct SealedSecret {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
+
+/// An image that a worker must have.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Pull {
+    pub image: String,
+    /// Name and value of the secret for its registry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials: Option<(String, SealedSecret)>,
+}
+
+/// Response of `GET /v1/images` of a worker: the result of the last pull of each image in its list.
+pub type PullResults = BTreeMap<String, Result<(), String>>;

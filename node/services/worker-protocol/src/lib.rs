@@ -3,11 +3,16 @@
 //!
 //! A worker may call any manager. Registrations, heartbeats and reports are forwarded to the
 //! leader. Any manager answers requests for assignments from the state that it has applied.
+//!
+//! Reading order: [`Call`] and [`Reply`], here; [`assignment`], what a worker must run; [`report`],
+//! what it tells managers. Plain data: no scheduler, no state, no network.
 
-use super::access::AuthMode;
-use super::command::{MachineInfo, WorkerReports};
+pub mod assignment;
+pub mod report;
+
 use crate::assignment::{Assignments, SealedSecret};
-use crate::report::{Identity, Registration};
+use crate::report::{Identity, MachineInfo, Registration, WorkerReports};
+use access::AuthMode;
 use base::types::{ClusterId, Epoch, Incarnation, NodeId, ServiceId, TaskId, WorkerId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -179,9 +184,8 @@ pub enum Reply {
     LastSeen {
         /// Worker and time since its last call, milliseconds. Workers without a call are missing.
         ago_ms: Vec<(WorkerId, u64)>,
-        /// The last entry that has changed this manager's fleet. Older versions do not report it.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        fleet_index: Option<u64>,
+        /// The last entry that has changed the state in this manager's memory.
+        fleet_index: u64,
     },
     /// Whether this manager reaches another one.
     Probed { is_reached: bool },
@@ -285,13 +289,13 @@ pub struct AssignmentsAnswer {
     pub assignments: Option<Assignments>,
     /// The images that a worker of a standby site must have.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub pulls: Vec<crate::pulls::Pull>,
+    pub pulls: Vec<assignment::Pull>,
     /// HTTP addresses of all managers.
     pub managers: Vec<String>,
     /// The auth mode of the cluster.
     #[serde(default)]
     pub auth: AuthMode,
-    /// The authorities whose certificates managers accept ([`identity::TrustBundle::version`]).
+    /// The authorities whose certificates managers accept (`identity::TrustBundle::version`).
     /// None if managers issue no certificates yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<String>,

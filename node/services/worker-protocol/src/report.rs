@@ -1,10 +1,13 @@
-//! What a worker tells managers: who it is, and the status of its tasks.
+//! What a worker tells managers: who it is, its machine, and the status of its tasks.
 
 use crate::assignment::ContainerAddress;
+use base::feature_level::Release;
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
 use schemars::JsonSchema;
+use secrets::seal::PublicKey;
 use serde::{Deserialize, Deserializer, Serialize};
 use service::State;
+use service::spec::Amounts;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -144,5 +147,68 @@ impl Observation {
     pub fn is_within_limits(&self) -> bool {
         let exposed = self.container.as_ref().map_or(0, |one| one.exposed.len());
         self.ports.len().max(exposed) <= Self::PORTS_MAX
+    }
+}
+
+/// What a worker publishes about its machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MachineInfo {
+    /// Unique among workers. Fixed when the worker joins.
+    pub name: String,
+    /// HTTP address, `host:port`.
+    pub address: String,
+    /// Operating system and processor, such as `linux/amd64`.
+    pub platform: String,
+    /// Whether it can run container images.
+    #[serde(default)]
+    pub containers: bool,
+    /// Resources for tasks.
+    #[serde(deserialize_with = "base::tolerant::read")]
+    pub capacity: Amounts,
+    /// The key for which the secrets of its tasks are sealed. None: it cannot receive secrets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub public_key: Option<PublicKey>,
+    /// The worker's program.
+    #[serde(default)]
+    pub release: Release,
+    /// Initial labels, used only when the worker joins.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(example = WorkerReports::example())]
+pub struct WorkerReports {
+    pub worker: WorkerId,
+    /// Epoch of its registration.
+    pub epoch: Epoch,
+    /// Incarnation of its data directory. Reports are numbered within it.
+    pub incarnation: Incarnation,
+    /// Oldest first.
+    pub reports: Vec<Report>,
+}
+
+impl WorkerReports {
+    fn example() -> Self {
+        let observation = Observation {
+            state: State::Running,
+            restarting: false,
+            attempts: 1,
+            exit: None,
+            message: String::new(),
+            ports: Vec::new(),
+            container: None,
+        };
+        WorkerReports {
+            worker: WorkerId(1),
+            epoch: Epoch(3),
+            incarnation: Incarnation(7),
+            reports: vec![Report {
+                number: 5,
+                task: TaskId(6),
+                observation,
+            }],
+        }
     }
 }

@@ -9,17 +9,32 @@
 //! Brokers that are cut off do not learn that a topic was removed, and may go on to acknowledge
 //! records for it. Producers would take these for records of a new topic of the same name. So the
 //! name is free only when too few replicas are left for that: see [`Broker::removing`].
+//!
+//! Reading order: [`Streams`], here; `command`; `apply`, their effect: topics are created in
+//! `apply/topics.rs`; [`placement`], which brokers get the replicas; `records`, the stored form;
+//! `site`, topics that two sites share; `view`, what a broker reads of the cluster's state.
+//! [`base::records`] has the rules for commands and records.
+//!
+//! Pure. Not here: what brokers do with this state (crate `broker`).
 
-pub use crate::broker_details::BrokerDetails;
+mod apply;
+mod command;
+pub mod placement;
+mod records;
+pub mod site;
+mod view;
+
+pub use cluster_types::site_topics::OFFSETS;
+pub use command::Command;
+pub use view::StreamsView;
+
 use base::map::PersistentMap;
+use base::records::Changes;
 use base::types::{GroupId, Index, NodeId, Term};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
 use stream::topics::{Refusal, Settings, check_name};
-
-/// Name of the partition that holds the committed offsets of consumer groups. No topic has it.
-pub const OFFSETS: &str = "__consumer_offsets";
 
 /// Maximum number of partitions of all topics.
 pub const PARTITIONS_MAX: usize = 2_000;
@@ -34,6 +49,7 @@ pub struct Streams {
     /// The partitions of all topics, and the one of the committed offsets.
     pub partitions: PersistentMap<GroupId, Partition>,
     pub counters: Counters,
+    pub changes: Changes<records::Key>,
 }
 
 /// A manager that serves Kafka clients.
@@ -59,6 +75,23 @@ pub struct Broker {
     pub removing: Vec<RemovedReplica>,
     #[serde(default, skip_serializing_if = "BrokerDetails::is_default")]
     pub details: BrokerDetails,
+}
+
+/// What only brokers with optional settings report.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BrokerDetails {
+    /// Whether its partitions have nearly used up `storage.stream_bytes_max`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_at_quota: bool,
+    /// The addresses for clients of its named listeners, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub listeners: BTreeMap<String, String>,
+}
+
+impl BrokerDetails {
+    fn is_default(&self) -> bool {
+        *self == BrokerDetails::default()
+    }
 }
 
 /// A replica of a partition whose topic was removed.
@@ -220,6 +253,19 @@ fn refuse<T>(code: ErrorCode, message: impl Into<String>) -> Result<T, Refusal> 
         code,
         message: message.into(),
     })
+}
+
+/// A refusal for Kafka clients as that of a command.
+pub fn refused(refusal: Refusal) -> base::records::Refused {
+    use base::error::Refusal as Why;
+    let why = match refusal.code {
+        ErrorCode::UnknownTopicOrPartition => Why::NotFound,
+        ErrorCode::TopicAlreadyExists => Why::Conflict,
+        ErrorCode::LeaderNotAvailable => Why::Precondition,
+        _ => Why::Invalid,
+    };
+    let message = refusal.message;
+    base::records::Refused { why, message }
 }
 
 impl Streams {

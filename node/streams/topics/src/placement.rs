@@ -5,7 +5,7 @@
 //! replicas, and of partitions that they should lead. Brokers without a zone count as one zone.
 //! Sizes and traffic of partitions are not known here.
 
-use crate::streams::{Broker, Partition, Streams};
+use crate::{Broker, Partition, Streams};
 use base::types::{GroupId, NodeId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};

@@ -2,10 +2,10 @@
 //!
 //! Its entries are events. Those of administrative commands are copied here by the entry that makes
 //! the change, so none is missing. Managers add what has no event with
-//! [`Command::AuditRecord`](crate::Command::AuditRecord).
+//! [`super::ControlCommand::AuditRecord`].
 
-use crate::Event;
 use base::map::PersistentMap;
+use base::records::Event;
 use serde::{Deserialize, Serialize};
 
 /// Number of changes that are kept.
@@ -60,6 +60,17 @@ impl AuditLog {
     /// Both parts, each with its limit.
     pub fn parts(&self) -> [(&Events, usize); 2] {
         [(&self.changes, CHANGES_MAX), (&self.access, ACCESS_MAX)]
+    }
+
+    /// The last entry after `index` that may have removed a topic of this name. If entries were
+    /// dropped, one of them may have been the removal.
+    pub(super) fn topic_removal_after(&self, name: &str, index: u64) -> Option<u64> {
+        let later = self.changes.range((index.saturating_add(1), 0)..);
+        let mut removals = later.filter(|(_, event)| event.topic.as_deref() == Some(name));
+        let oldest = self.changes.keys().next();
+        let oldest = oldest.filter(|key| self.changes.len() >= CHANGES_MAX && key.0 > index);
+        let last = removals.next_back().map(|(key, _)| key);
+        last.or(oldest).map(|key| key.0)
     }
 
     /// The part for entries of this kind, with its limit.

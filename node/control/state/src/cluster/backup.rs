@@ -1,23 +1,20 @@
 //! Commands about backups, and the change that makes a restored state the beginning of a new
 //! cluster.
 
-use super::events::EventSubject;
-use super::{EntryContext, Refused, refuse};
-use crate::Fleet;
-use crate::backup::{PublicRecoveryKey, RestoredFrom};
-use crate::command::CommandResult;
-use crate::records::Key;
-use crate::secret::{Holder, Keyring};
+use super::ClusterState;
+use super::records::Key;
+use access::Holder;
 use base::error::Refusal;
+use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::{ClusterId, NodeId, TaskId};
+use cluster_types::backup::{PublicRecoveryKey, RestoredFrom};
 use secrets::seal::PublicKey;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Former clusters that an operator can name.
 const FORMER_MAX: usize = 100;
 
-impl Fleet {
+impl ClusterState {
     pub(super) fn set_recovery_key(
         &mut self,
         public_key: PublicKey,
@@ -29,7 +26,7 @@ impl Fleet {
         });
         self.mark_dirty(Key::Backup);
         let message = "recovery key changed: older backups still need the previous one".to_owned();
-        self.emit("backup.key", EventSubject::default(), message, at);
+        self.emit("backup.key", message, at);
         CommandResult::Nothing
     }
 
@@ -56,16 +53,17 @@ impl Fleet {
         let former = former.join(", ");
         self.mark_dirty(Key::Backup);
         let message = format!("workers of former clusters may register in this one: {former}");
-        self.emit("backup.adopted", EventSubject::default(), message, at);
+        self.emit("backup.adopted", message, at);
         Ok(CommandResult::Nothing)
     }
 
-    /// Records how a forced recovery chose the state. Follows [`Fleet::restart`].
+    /// Records how a forced recovery chose the state. Follows [`ClusterState::restart`].
     pub fn record_recovery(&mut self, message: String, at: EntryContext) {
-        self.emit("cluster.recovered", EventSubject::default(), message, at);
+        self.emit("cluster.recovered", message, at);
+        self.end_command(at.index);
     }
 
-    /// Makes the fleet that of a new cluster, restored from the state of another one. It skips
+    /// Makes the state that of a new cluster, restored from the state of another one. It skips
     /// `task_gap` task ids, which the other cluster may have used after this state. The manager
     /// `first` gets all partitions, and the data key; without it, the values of secrets are lost.
     pub fn restart(
@@ -75,24 +73,12 @@ impl Fleet {
         (first, data_key): (NodeId, Option<Holder>),
         at: EntryContext,
     ) {
-        self.view.next_task = TaskId(self.view.next_task.0.saturating_add(task_gap));
-        if self.keyring.id != 0 {
-            self.keyring = Arc::new(Keyring {
-                id: self.keyring.id,
-                managers: BTreeMap::from_iter(data_key.map(|holder| (first, holder))),
-                previous: self.keyring.previous.clone(),
-            });
-            self.mark_dirty(Key::Keyring);
-        }
-        self.restart_streams(first, at);
+        let next_task = &mut self.fleet.view.next_task;
+        *next_task = TaskId(next_task.0.saturating_add(task_gap));
+        let (restores, is_site) = (self.backup.former.len(), self.site.is_some());
+        self.streams.restart(first, restores, is_site, at);
+        self.access.restart(first, data_key);
         self.remove_site(at);
-        if self.access.requires_certificates || self.access.read_only.is_some() {
-            let access = Arc::make_mut(&mut self.access);
-            // The new members have none yet.
-            access.requires_certificates = false;
-            access.read_only = None;
-            self.mark_dirty(Key::Access);
-        }
         if *self.repair != Default::default() {
             // Its spares are members of the old cluster.
             self.repair = Arc::default();
@@ -103,8 +89,7 @@ impl Fleet {
         self.backup.former.insert(cluster);
         self.mark_dirty(Key::Backup);
         let message = format!("cluster restored from entry {index} of cluster {cluster}");
-        self.emit("cluster.restored", EventSubject::default(), message, at);
-        self.index = at.index;
-        self.mark_dirty(Key::Meta);
+        self.emit("cluster.restored", message, at);
+        self.end_command(at.index);
     }
 }

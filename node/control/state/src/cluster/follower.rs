@@ -4,11 +4,10 @@
 //! its source's history. If a forced failover loses a part of that prefix, the follower is fenced,
 //! as a former primary is. It may have the last copy of these changes.
 
-use super::events::EventSubject;
-use super::{EntryContext, Refused, refuse};
-use crate::Fleet;
-use crate::site::{Loss, Pairing, REVISION_GAP, Site, SiteChange, SiteRole, SiteState};
+use super::{ClusterState, Pairing, SiteChange};
 use base::error::Refusal;
+use base::records::{EntryContext, Refused, refuse};
+use cluster_types::site::{Loss, REVISION_GAP, Site, SiteRole, SiteState};
 
 /// A follower leaves its pair only if its source has been silent for this time, milliseconds.
 const REMOVAL_SILENCE_MS: u64 = 60_000;
@@ -57,7 +56,7 @@ fn keeps_place(site: &Site, new: &Pairing) -> bool {
         && (site.is_follower || new.peer.cluster_id == site.peer.cluster_id)
 }
 
-impl Fleet {
+impl ClusterState {
     /// Reacts to a failover that the source knows. `revision` is the follower's.
     pub(super) fn observe_source(
         &mut self,
@@ -89,6 +88,6 @@ impl Fleet {
             site.synced_ms = None;
         }
         own.epoch = failover.epoch;
-        self.emit("site.epoch", EventSubject::default(), message, at);
+        self.emit("site.epoch", message, at);
     }
 }

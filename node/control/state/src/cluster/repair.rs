@@ -1,16 +1,14 @@
 //! Commands of automatic repair. They enforce the disruption budget, whatever a leader proposes.
 
-use super::events::EventSubject;
-use super::{EntryContext, Refused, refuse};
-use crate::Fleet;
-use crate::command::CommandResult;
-use crate::records::Key;
-use crate::repair::{DOWN_AFTER_MS_MIN, Repair, RepairChange, RepairSettings, SPARES_MAX};
+use super::ClusterState;
+use super::records::Key;
 use base::error::Refusal;
+use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::Term;
+use cluster_types::repair::{DOWN_AFTER_MS_MIN, Repair, RepairChange, RepairSettings, SPARES_MAX};
 use std::sync::Arc;
 
-impl Fleet {
+impl ClusterState {
     pub(super) fn set_repair(
         &mut self,
         settings: Option<&RepairSettings>,
@@ -38,7 +36,7 @@ impl Fleet {
             let state = Arc::make_mut(&mut self.repair);
             (state.settings, state.blocked) = (settings.cloned(), None);
             self.mark_dirty(Key::Repair);
-            self.emit("repair.updated", EventSubject::default(), message, at);
+            self.emit("repair.updated", message, at);
         }
         Ok(CommandResult::Nothing)
     }
@@ -79,7 +77,7 @@ impl Fleet {
                     settings.spares.retain(|spare| *spare != repair.spare);
                 }
                 if kept.is_some() {
-                    self.set_broker_leaving(repair.failed, false, at);
+                    self.streams.set_broker_leaving(repair.failed, false, at);
                 }
                 Some(("repair.completed", end_message(&repair, kept.as_deref())))
             }
@@ -87,7 +85,7 @@ impl Fleet {
         self.repair = Arc::new(state);
         self.mark_dirty(Key::Repair);
         if let Some((kind, message)) = event {
-            self.emit(kind, EventSubject::default(), message, at);
+            self.emit(kind, message, at);
         }
         Ok(CommandResult::Nothing)
     }
@@ -121,14 +119,14 @@ fn end_message(repair: &Repair, kept: Option<&str>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Command;
+    use crate::ControlCommand;
     use base::types::NodeId;
 
     /// U-13.
     #[test]
     fn the_log_allows_one_repair_at_a_time_with_a_pause() {
-        let (mut fleet, mut index) = (Fleet::default(), 0);
-        let mut apply = |time_ms, command: Command| {
+        let (mut cluster, mut index) = (ClusterState::default(), 0);
+        let mut apply = |time_ms, command: ControlCommand| {
             index += 1;
             let term = Term(2);
             let at = EntryContext {
@@ -136,10 +134,10 @@ mod tests {
                 term,
                 time_ms,
             };
-            let result = fleet.apply(&command, at);
+            let result = cluster.apply(&command.into(), at);
             result.map(drop).map_err(|refused| refused.message)
         };
-        let record = |term, change| Command::RepairRecord {
+        let record = |term, change| ControlCommand::RepairRecord {
             term: Term(term),
             change,
         };
@@ -151,7 +149,7 @@ mod tests {
                 spare_name: format!("n{spare}"),
             })
         };
-        let set = |down_after_ms| Command::RepairSet {
+        let set = |down_after_ms| ControlCommand::RepairSet {
             settings: Some(RepairSettings {
                 down_after_ms,
                 pause_ms: 500,

@@ -1,22 +1,19 @@
 //! Changes of a site: its role, and the services and secrets that a standby follows.
 
-use super::events::EventSubject;
-use super::{EntryContext, Refused, follower, refuse};
-use crate::records::Key;
-use crate::secret::{Secret, Version};
-use crate::site::{
-    FOLLOWER_USER_PREFIX, Failover, KeySummary, Loss, PEER_KEY_SECRET, PEER_USER, Pairing,
-    Promotion, Site, SiteChange, SiteRole, SiteState,
-};
-use crate::site_topics::SiteTopics;
-use crate::{Fleet, PutCondition};
+use super::records::Key;
+use super::{ClusterState, KeySummary, Pairing, SiteChange, follower};
 use base::error::Refusal;
-use base::types::{ServiceId, TaskId};
-use scheduler::model::Rollout;
-use service::{Desired, Spec};
+use base::records::{EntryContext, Refused, refuse};
+use cluster_types::site::{
+    FOLLOWER_USER_PREFIX, Failover, Loss, PEER_KEY_SECRET, PEER_USER, Promotion, Site, SiteRole,
+    SiteState,
+};
+use cluster_types::site_topics::SiteTopics;
+use fleet::PutCondition;
+use fleet::secret::Version;
 use std::sync::Arc;
 
-impl Fleet {
+impl ClusterState {
     pub fn change_site(
         &mut self,
         user: &str,
@@ -24,9 +21,14 @@ impl Fleet {
         keys: KeySummary,
         at: EntryContext,
     ) -> Result<(), Refused> {
-        self.record_changes(at, |fleet| fleet.execute_site(change, keys, at))?;
+        let result = self.execute_site(change, keys, at);
+        let has_changed = self.end_command(at.index);
+        assert!(
+            result.is_ok() || !has_changed,
+            "a refused command changes nothing"
+        );
         self.attribute_events(user, at);
-        Ok(())
+        result
     }
 
     fn execute_site(
@@ -91,7 +93,7 @@ impl Fleet {
                 };
                 let (role, epoch) = (state.role, state.epoch);
                 let message = format!("hook for {role} in epoch {epoch} on {manager} {result}");
-                self.emit(kind, EventSubject::default(), message, at);
+                self.emit(kind, message, at);
             }
             SiteChange::Rejoin { epoch } => rejoin(&mut site, *epoch)?,
             _ if !role.follows() => {
@@ -110,7 +112,7 @@ impl Fleet {
                 }
                 site.state.role = SiteRole::Standby;
                 let message = format!("failover to site {} cancelled: {reason}", site.name);
-                self.emit("site.cancelled", EventSubject::default(), message, at);
+                self.emit("site.cancelled", message, at);
             }
             SiteChange::EndPromotion { is_complete } => {
                 end_promotion(&mut site, *is_complete, keys.revision, at)?;
@@ -124,16 +126,21 @@ impl Fleet {
                 site.synced_ms = synced_ms.or(site.synced_ms);
                 site.primary_revision = *primary_revision;
             }
-            SiteChange::PutService(spec) => self.follow_service(spec, at)?,
+            SiteChange::PutService(spec) => self.fleet.follow_service(spec, at)?,
             SiteChange::RemoveService(name) => {
-                return self.remove_service(name, PutCondition::None, at).map(drop);
+                return self
+                    .fleet
+                    .remove_service(name, PutCondition::None, at)
+                    .map(drop);
             }
             SiteChange::PutSecret {
                 name,
                 version,
                 data,
-            } => self.replace_secret(name, *version, data, at)?,
-            SiteChange::RemoveSecret(name) => self.drop_secret(name),
+            } => self
+                .fleet
+                .replace_secret(name, *version, data, &self.access.keyring, at)?,
+            SiteChange::RemoveSecret(name) => self.fleet.drop_secret(name),
             SiteChange::Topics(change) => return self.follow_topics(change, at),
         }
         if site.state.role != role {
@@ -169,9 +176,13 @@ impl Fleet {
                 format!("site {name} is paired with {peer}: run `site remove` on it first");
             return refuse(Refusal::Conflict, message);
         }
-        let has_secrets = self.secrets.keys().any(|name| name != PEER_KEY_SECRET);
+        let has_secrets = self
+            .fleet
+            .secrets
+            .keys()
+            .any(|name| name != PEER_KEY_SECRET);
         let has_data =
-            keys.count > 0 || has_secrets || self.view.services.values().next().is_some();
+            keys.count > 0 || has_secrets || self.fleet.view.services.values().next().is_some();
         if has_data && !pairing.is_primary && !pairing.discard {
             let message = format!(
                 "site {} has keys, services or secrets, which a standby loses: add --discard to replace them",
@@ -226,14 +237,14 @@ impl Fleet {
             "site {} is no longer paired with {}",
             site.name, site.peer.name
         );
-        self.emit("site.removed", EventSubject::default(), message, at);
-        self.drop_secret(PEER_KEY_SECRET);
+        self.emit("site.removed", message, at);
+        self.fleet.drop_secret(PEER_KEY_SECRET);
         let is_site = |user: &str| user == PEER_USER || user.starts_with(FOLLOWER_USER_PREFIX);
-        let keys = self.api_keys.values();
+        let keys = self.access.api_keys.values();
         let keys = keys.filter(|key| is_site(key.user.as_str()));
         for id in keys.map(|key| key.id.clone()).collect::<Vec<_>>() {
             // Refused only for the last key with all rights.
-            self.revoke_api_key(&id, at).ok();
+            self.access.revoke_api_key(&id, at).ok();
         }
         self.set_site(None);
     }
@@ -249,7 +260,7 @@ impl Fleet {
             let message = format!("a failover to site {name} is in progress: wait for its end");
             return refuse(Refusal::Conflict, message);
         }
-        let mut services = self.view.services.values();
+        let mut services = self.fleet.view.services.values();
         let stateful = services.find(|one| !one.removing && !one.current.spec.volumes.is_empty());
         if let Some(service) = stateful.filter(|_| !promotion.accept_local_volumes) {
             let message = format!(
@@ -282,7 +293,7 @@ impl Fleet {
             return refuse(Refusal::Conflict, message);
         }
         let message = format!("site {name} gets the keys of a backup at revision {revision}");
-        self.emit("site.seed_started", EventSubject::default(), message, at);
+        self.emit("site.seed_started", message, at);
         Ok(())
     }
 
@@ -306,117 +317,42 @@ impl Fleet {
             "site {} starts a failover: neither it nor the witness hears from site {}",
             site.name, site.peer.name
         );
-        self.emit("site.automatic", EventSubject::default(), message, at);
+        self.emit("site.automatic", message, at);
         Ok(())
     }
 
     fn enter_role(&mut self, site: &Site, at: EntryContext) {
         let SiteState { role, epoch, .. } = site.state;
         let message = format!("site {} is {role} in epoch {epoch}", site.name);
-        self.emit(
-            &format!("site.{role}"),
-            EventSubject::default(),
-            message,
-            at,
-        );
+        self.emit(&format!("site.{role}"), message, at);
         if matches!(role, SiteRole::Standby | SiteRole::Follower) {
-            let services: Vec<ServiceId> = self.view.services.keys().copied().collect();
-            services.into_iter().for_each(|id| self.end_rollout(id, at));
+            self.fleet.end_rollouts(at);
             // After a cancelled failover, they are those that the operator has set for the next.
             let before = self.site.as_ref().map(|site| site.state.role);
             if before != Some(SiteRole::Promoting) {
-                self.end_restrictions();
+                self.fleet.end_restrictions();
             }
         }
-        if role.is_active() && self.view.is_suspended {
-            // The other site has run the jobs that were due until now.
-            for id in Vec::from_iter(self.view.services.keys().copied()) {
-                self.with_service(id, |service| service.reset_schedule(at.time_ms));
-            }
+        if role.is_active() && self.fleet.view.is_suspended {
+            self.fleet.reset_schedules(at);
         }
     }
 
     fn set_site(&mut self, site: Option<Site>) {
-        self.view.is_suspended = site
-            .as_ref()
-            .is_some_and(|site| !site.state.role.is_active());
-        self.view.is_standby = site.iter().any(Site::keeps_services_ready);
+        self.fleet.set_site(site.as_ref());
         self.site = site.map(Arc::new);
         self.mark_dirty(Key::Site);
     }
 
-    fn follow_service(&mut self, spec: &Spec, at: EntryContext) -> Result<(), Refused> {
-        self.put_service(spec, PutCondition::None, at)?;
-        if let Some(id) = self.service(&spec.name).map(|service| service.id) {
-            self.end_rollout(id, at);
-        }
-        Ok(())
-    }
-
-    /// A standby has no rollouts: it could pause one, or roll back, and so differ from the primary.
-    /// It replaces all tasks at once, so that they have the current version after a failover.
-    fn end_rollout(&mut self, id: ServiceId, at: EntryContext) {
-        let service = self.view.services.get_mut(&id);
-        if let Some(service) = service.filter(|service| service.previous.is_some()) {
-            (service.previous, service.rollout) = (None, Rollout::default());
-            service.current.rolled_out = true;
-            service.reset_schedule(at.time_ms);
-            let version = service.current.template_version;
-            let tasks = self.view.tasks.of_service(id);
-            let outdated = tasks.filter(|task| task.version != version);
-            for task in outdated.map(|task| task.id).collect::<Vec<TaskId>>() {
-                self.set_desired(task, Desired::Remove, at);
-            }
-            self.mark_dirty(Key::Service(id));
-            self.gc_specs(id);
-        }
-    }
-
     fn set_peer_key(&mut self, key: Option<&Version>, at: EntryContext) -> Result<(), Refused> {
         match key {
-            Some(key) => self.replace_secret(PEER_KEY_SECRET, 1, key, at)?,
-            None => self.drop_secret(PEER_KEY_SECRET),
+            Some(key) => {
+                self.fleet
+                    .replace_secret(PEER_KEY_SECRET, 1, key, &self.access.keyring, at)?
+            }
+            None => self.fleet.drop_secret(PEER_KEY_SECRET),
         }
         Ok(())
-    }
-
-    fn replace_secret(
-        &mut self,
-        name: &str,
-        version: u64,
-        data: &Version,
-        at: EntryContext,
-    ) -> Result<(), Refused> {
-        if data.key != self.keyring.id {
-            return refuse(
-                Refusal::Conflict,
-                "the data key has changed meanwhile: try again",
-            );
-        }
-        let old = self.secrets.get(name);
-        // Warm tasks may still need the earlier ones.
-        let earlier = old.iter().flat_map(|old| old.versions.range(..version));
-        let versions = earlier.chain([(&version, data)]);
-        let secret = Secret {
-            created_ms: old.map_or(at.time_ms, |old| old.created_ms),
-            updated_ms: at.time_ms,
-            versions: versions
-                .map(|(number, one)| (*number, one.clone()))
-                .collect(),
-        };
-        self.secrets.insert(name.to_owned(), secret);
-        self.view.secrets.insert(name.to_owned(), version);
-        self.update_secret_sizes(name);
-        self.mark_dirty(Key::Secret(name.to_owned()));
-        self.drop_secret_versions();
-        Ok(())
-    }
-
-    fn drop_secret(&mut self, name: &str) {
-        self.secrets.remove(name);
-        self.view.secrets.remove(name);
-        self.update_secret_sizes(name);
-        self.mark_dirty(Key::Secret(name.to_owned()));
     }
 }
 

@@ -3,22 +3,37 @@
 //! Invariant: on a standby, a followed topic has no record that the primary's topic of the same
 //! origin lacks. So topics that may have one are removed when the site begins to follow them.
 
+use super::records::Key;
+use super::{ClusterState, Pairing};
+use base::error::Refusal;
+use base::records::{CommandResult, EntryContext, Refused, refuse};
+use cluster_types::site::{Site, SiteRole};
+use cluster_types::site_topics::{FollowedTopic, SiteTopics, TopicChange, TopicCopies, matches};
+use std::sync::Arc;
+use topics::Command;
+
 #[cfg(test)]
 mod tests;
 
-use super::{EntryContext, Refused, refuse};
-use crate::records::Key;
-use crate::site::{Pairing, Site, SiteRole};
-use crate::site_topics::{
-    EPOCH_MARGIN, FollowedTopic, PRODUCER_MARGIN, SiteTopics, TopicChange, TopicCopies,
-    TopicCounters, matches,
-};
-use crate::{Command, Fleet};
-use base::error::Refusal;
-use base::types::GroupId;
-use std::sync::Arc;
+impl ClusterState {
+    pub(super) fn apply_to_topics(
+        &mut self,
+        command: &Command,
+        at: EntryContext,
+    ) -> Result<CommandResult, Refused> {
+        self.check_followed_topic(command)?;
+        match command {
+            Command::TopicRemove { name } => self.remove_topic(name, at),
+            _ => self.streams.apply(command, at),
+        }
+    }
 
-impl Fleet {
+    fn remove_topic(&mut self, name: &str, at: EntryContext) -> Result<CommandResult, Refused> {
+        let result = self.streams.remove_topic(name, at)?;
+        self.forget_copy(name);
+        Ok(result)
+    }
+
     pub(super) fn follow_topics(
         &mut self,
         change: &TopicChange,
@@ -35,7 +50,7 @@ impl Fleet {
             }
             TopicChange::Put(topic) => self.put_followed(topic, at)?,
             TopicChange::Remove(name) => _ = self.remove_topic(name, at)?,
-            TopicChange::Raise(primary) => self.raise_counters(*primary),
+            TopicChange::Raise(primary) => self.streams.raise_counters(site.as_deref(), *primary),
             TopicChange::Progress {
                 patterns,
                 ids,
@@ -64,43 +79,26 @@ impl Fleet {
             let brokers = self.streams.brokers.values().filter(|one| !one.is_drained);
             let brokers = u32::try_from(brokers.count()).unwrap_or(u32::MAX);
             let shape = (topic.partitions, topic.replicas.min(brokers).max(1));
-            self.create_topic(name, shape, settings, at)?;
+            self.streams.create_topic(name, shape, settings, at)?;
             self.with_site_topics(|topics| {
                 topics.origins.insert(name.clone(), topic.origin);
             });
             return Ok(());
         };
-        self.streams.check_set(name, settings)?;
+        self.streams
+            .check_set(name, settings)
+            .map_err(topics::refused)?;
         if own.partitions.len() != topic.partitions as usize {
-            self.grow_topic(name, topic.partitions, at)?;
+            self.streams.grow_topic(name, topic.partitions, at)?;
         }
         if own.settings != *settings {
-            self.set_topic(name, settings, at)?;
+            self.streams.set_topic(name, settings, at)?;
         }
         Ok(())
     }
 
-    /// The leaders of the partitions begin the new epochs.
-    fn raise_counters(&mut self, primary: TopicCounters) {
-        let epoch = primary.leader_epoch.saturating_add(EPOCH_MARGIN);
-        let producer = primary.producer_id.saturating_add(PRODUCER_MARGIN);
-        let counters = &mut self.streams.counters;
-        counters.epochs = counters.epochs.max(epoch);
-        counters.producers = counters.producers.max(producer);
-        self.mark_dirty(Key::StreamCounters);
-        let groups = self.followed_topics().flat_map(|(_, one)| &one.partitions);
-        for group in groups.copied().collect::<Vec<GroupId>>() {
-            if let Some(partition) = self.streams.partitions.get_mut(&group)
-                && partition.epoch < epoch
-            {
-                partition.epoch = epoch;
-                self.mark_dirty(Key::Partition(group));
-            }
-        }
-    }
-
     /// Only the primary changes a followed topic. A standby may remove its copy, to get a new one.
-    pub(super) fn check_followed_topic(&self, command: &Command) -> Result<(), Refused> {
+    fn check_followed_topic(&self, command: &Command) -> Result<(), Refused> {
         let Some(site) = &self.site else {
             return Ok(());
         };
@@ -144,7 +142,7 @@ impl Fleet {
         }
     }
 
-    /// The state after a pairing that [`Fleet::check_topics`] has accepted.
+    /// The state after a pairing that [`ClusterState::check_topics`] has accepted.
     pub(super) fn pair_topics(
         &mut self,
         mut topics: SiteTopics,
@@ -211,7 +209,7 @@ impl Fleet {
     }
 
     /// This site no longer has a topic, whoever has removed it.
-    pub(super) fn forget_copy(&mut self, name: &str) {
+    fn forget_copy(&mut self, name: &str) {
         let knows =
             |site: &Arc<Site>| site.topics.follows(name) || site.topics.origins.contains_key(name);
         if !self.site.as_ref().is_some_and(knows) {

@@ -1,4 +1,5 @@
-//! Commands that replace the data key and the certificate authority while the cluster works.
+//! Commands that share the data key, and that replace it and the certificate authority while the
+//! cluster works.
 //!
 //! ```text
 //! KeysRotate ─▶ both keys and both authorities are accepted
@@ -6,17 +7,113 @@
 //!   nodes get new certificates                       ─▶ AuthorityRetire
 //! ```
 
-use super::events::EventSubject;
-use super::{EntryContext, Refused, refuse};
-use crate::Fleet;
-use crate::access::StoredAuthority;
-use crate::command::CommandResult;
 use crate::records::Key;
-use crate::secret::{KeyRotation, Version};
+use crate::{Access, Holder, KeyRotation, SEALED_LEN_MAX, StoredAuthority};
 use base::error::Refusal;
+use base::records::{CommandResult, EntryContext, Refused, refuse};
+use base::types::NodeId;
+use secrets::seal::{PublicKey, Sealed};
 use std::sync::Arc;
 
-impl Fleet {
+impl Access {
+    /// Stores the first data key, or a new one after all managers have lost the old one.
+    pub(super) fn create_keyring(
+        &mut self,
+        node: NodeId,
+        public_key: PublicKey,
+        share: &Sealed,
+        at: EntryContext,
+    ) -> Result<CommandResult, Refused> {
+        if !self.keyring.is_empty() {
+            return refuse(
+                Refusal::Conflict,
+                "the cluster already has a data key for secrets",
+            );
+        }
+        let is_first = self.keyring.id == 0;
+        let keyring = Arc::make_mut(&mut self.keyring);
+        keyring.id = at.index;
+        let holder = Holder {
+            public_key,
+            share: Some(share.clone()),
+            has_certificate: false,
+        };
+        keyring.managers.insert(node, holder);
+        self.mark_dirty(Key::Keyring);
+        let message = match is_first {
+            true => format!("manager {node} created the data key for secrets"),
+            false => format!(
+                "manager {node} created a new data key for secrets because no manager has the old one: existing secret values are lost"
+            ),
+        };
+        self.emit("keys.created", message, at);
+        Ok(CommandResult::Nothing)
+    }
+
+    /// Stores the public key of a manager. A share for another key is dropped: the manager cannot
+    /// open it. A share for the same key stays: the manager asked before it had applied its log,
+    /// and perhaps nobody else has the data key.
+    pub(super) fn join_keyring(&mut self, node: NodeId, public_key: PublicKey) -> CommandResult {
+        let known = self.keyring.managers.get(&node);
+        let is_known = known.is_some_and(|one| one.public_key == public_key);
+        if self.keyring.id > 0 && !is_known {
+            let holder = Holder {
+                public_key,
+                share: None,
+                has_certificate: false,
+            };
+            let keyring = Arc::make_mut(&mut self.keyring);
+            keyring.managers.insert(node, holder);
+            self.mark_dirty(Key::Keyring);
+        }
+        CommandResult::Nothing
+    }
+
+    /// Notes that a manager has saved its certificate.
+    pub(super) fn note_certificate(&mut self, node: NodeId) -> CommandResult {
+        let known = self.keyring.managers.get(&node);
+        if known.is_some_and(|holder| !holder.has_certificate) {
+            if let Some(holder) = Arc::make_mut(&mut self.keyring).managers.get_mut(&node) {
+                holder.has_certificate = true;
+            }
+            self.mark_dirty(Key::Keyring);
+        }
+        CommandResult::Nothing
+    }
+
+    /// Gives a manager its share. Ignored if the manager has a share or another public key, or if
+    /// the data key is not the current one.
+    pub(super) fn share_key(
+        &mut self,
+        key: u64,
+        node: NodeId,
+        public_key: PublicKey,
+        share: &Sealed,
+        at: EntryContext,
+    ) -> CommandResult {
+        let waits = |one: &Holder| one.public_key == public_key && one.share.is_none();
+        let known = self.keyring.managers.get(&node);
+        if self.keyring.id != key || !known.is_some_and(waits) || share.len() > SEALED_LEN_MAX {
+            return CommandResult::Nothing;
+        }
+        if let Some(holder) = Arc::make_mut(&mut self.keyring).managers.get_mut(&node) {
+            holder.share = Some(share.clone());
+        }
+        self.mark_dirty(Key::Keyring);
+        let message = format!("manager {node} can now decrypt the cluster's secrets");
+        self.emit("keys.shared", message, at);
+        CommandResult::Nothing
+    }
+
+    /// Removes the share of a former member.
+    pub(super) fn leave_keyring(&mut self, node: NodeId) -> CommandResult {
+        if self.keyring.managers.contains_key(&node) {
+            Arc::make_mut(&mut self.keyring).managers.remove(&node);
+            self.mark_dirty(Key::Keyring);
+        }
+        CommandResult::Nothing
+    }
+
     pub(super) fn rotate_keys(
         &mut self,
         rotation: &KeyRotation,
@@ -53,54 +150,29 @@ impl Fleet {
                 record: record.clone(),
             };
             message += &format!("; new certificate authority {}", record.root.fingerprint());
-            Arc::make_mut(&mut self.access).authority = Some(authority);
-            self.mark_dirty(Key::Access);
+            Arc::make_mut(&mut self.settings).authority = Some(authority);
+            self.mark_dirty(Key::Settings);
         }
-        self.emit("keys.rotated", EventSubject::default(), message, at);
+        self.emit("keys.rotated", message, at);
         Ok(CommandResult::Nothing)
     }
 
-    pub(super) fn reseal_secret(
-        &mut self,
-        (name, version): (&str, u64),
-        from: u64,
-        data: &Version,
-    ) -> CommandResult {
-        let is_current = data.key == self.keyring.id;
-        let secret = self.secrets.get_mut(name).filter(|_| is_current);
-        let stored = secret.and_then(|secret| secret.versions.get_mut(&version));
-        if let Some(stored) = stored.filter(|stored| stored.key == from) {
-            stored.clone_from(data);
-            self.update_secret_sizes(name);
-            self.mark_dirty(Key::Secret(name.to_owned()));
-        }
-        CommandResult::Nothing
-    }
-
-    pub(super) fn drop_previous_key(&mut self, id: u64, at: EntryContext) -> CommandResult {
+    /// Forgets the previous data key. The caller has checked that no secret needs it.
+    pub fn drop_previous_key(&mut self, id: u64, at: EntryContext) -> CommandResult {
         let previous = self.keyring.previous.as_ref();
-        if previous.is_some_and(|previous| previous.id == id) && self.sealed_with(id).is_none() {
+        if previous.is_some_and(|previous| previous.id == id) {
             Arc::make_mut(&mut self.keyring).previous = None;
             self.mark_dirty(Key::Keyring);
             let message = "all secrets are encrypted with the new data key".to_owned();
-            self.emit("keys.rotated", EventSubject::default(), message, at);
+            self.emit("keys.rotated", message, at);
         }
         CommandResult::Nothing
-    }
-
-    /// A value that is encrypted with the data key `id`: name and version.
-    pub fn sealed_with(&self, id: u64) -> Option<(&str, u64)> {
-        self.secrets.iter().find_map(|(name, secret)| {
-            let mut versions = secret.versions.iter();
-            let found = versions.find(|(_, data)| data.key == id);
-            found.map(|(version, _)| (name.as_str(), *version))
-        })
     }
 
     /// Refuses the previous authority. The join tokens from before the rotation end with it: they
     /// name this authority, so no new node would show them to a manager.
     pub(super) fn retire_authority(&mut self, at: EntryContext) -> CommandResult {
-        let authority = self.access.authority.as_ref();
+        let authority = self.settings.authority.as_ref();
         let rotated = authority.filter(|authority| authority.record.previous.is_some());
         if let Some(authority) = rotated {
             let record = authority.record.finish_rotation();
@@ -109,14 +181,14 @@ impl Fleet {
                 ..authority.clone()
             };
             let ended = self.remove_tokens_before(authority.data_key);
-            Arc::make_mut(&mut self.access).authority = Some(authority);
-            self.mark_dirty(Key::Access);
+            Arc::make_mut(&mut self.settings).authority = Some(authority);
+            self.mark_dirty(Key::Settings);
             let mut message =
                 "certificates of the previous authority are refused from now on".to_owned();
             if ended > 0 {
                 message += &format!("; join tokens from before the rotation revoked: {ended}");
             }
-            self.emit("authority.retired", EventSubject::default(), message, at);
+            self.emit("authority.retired", message, at);
         }
         CommandResult::Nothing
     }

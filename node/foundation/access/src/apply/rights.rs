@@ -1,13 +1,10 @@
-//! Commands about access: the auth mode, the certificate authority, API keys and revoked
+//! Commands about the auth mode, quotas, the certificate authority, API keys and revoked
 //! certificates.
 
-use super::events::EventSubject;
-use super::{EntryContext, Refused, refuse};
-use crate::Fleet;
-use crate::access::{AuthMode, ReadOnly, Revocation, StoredAuthority};
-use crate::command::CommandResult;
 use crate::records::Key;
+use crate::{Access, AuthMode, QUOTAS_MAX, Quota, ReadOnly, Revocation, StoredAuthority};
 use base::error::Refusal;
+use base::records::{CommandResult, EntryContext, Refused, refuse};
 use identity::api_key::StoredSecret;
 use identity::{ApiKey, Grants, Serial};
 use std::sync::Arc;
@@ -18,21 +15,21 @@ const API_KEYS_MAX: usize = 10_000;
 /// Maximum number of revoked certificates.
 const REVOCATIONS_MAX: usize = 10_000;
 
-impl Fleet {
+impl Access {
     pub(super) fn set_auth_mode(
         &mut self,
         mode: AuthMode,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
-        if self.access.is_set && self.access.mode == mode {
+        if self.settings.is_set && self.settings.mode == mode {
             return Ok(CommandResult::Nothing);
         }
-        let message = format!("auth set to {mode}, was {}", self.access.mode);
-        let access = Arc::make_mut(&mut self.access);
-        (access.mode, access.is_set) = (mode, true);
-        access.requires_certificates = false;
-        self.mark_dirty(Key::Access);
-        self.emit("auth.updated", EventSubject::default(), message, at);
+        let message = format!("auth set to {mode}, was {}", self.settings.mode);
+        let settings = Arc::make_mut(&mut self.settings);
+        (settings.mode, settings.is_set) = (mode, true);
+        settings.requires_certificates = false;
+        self.mark_dirty(Key::Settings);
+        self.emit("auth.updated", message, at);
         Ok(CommandResult::Nothing)
     }
 
@@ -46,29 +43,57 @@ impl Fleet {
             since_ms: at.time_ms,
             until_ms: ttl_ms.map(|ttl| at.time_ms.saturating_add(ttl)),
         });
-        if self.access.read_only == mode {
+        if self.settings.read_only == mode {
             return CommandResult::Nothing;
         }
-        Arc::make_mut(&mut self.access).read_only = mode;
-        self.mark_dirty(Key::Access);
+        Arc::make_mut(&mut self.settings).read_only = mode;
+        self.mark_dirty(Key::Settings);
         let message = match (read_only, ttl_ms) {
             (true, None) => "the cluster is read-only".to_owned(),
             (true, Some(ttl)) => format!("the cluster is read-only for {} s", ttl.div_ceil(1_000)),
             (false, _) => "the cluster accepts writes again".to_owned(),
         };
-        self.emit("cluster.updated", EventSubject::default(), message, at);
+        self.emit("cluster.updated", message, at);
         CommandResult::Nothing
     }
 
     /// Managers accept no others without a certificate from now on.
     pub(super) fn require_certificates(&mut self, at: EntryContext) -> CommandResult {
-        if self.access.mode == AuthMode::Required && !self.access.requires_certificates {
-            Arc::make_mut(&mut self.access).requires_certificates = true;
-            self.mark_dirty(Key::Access);
+        if self.settings.mode == AuthMode::Required && !self.settings.requires_certificates {
+            Arc::make_mut(&mut self.settings).requires_certificates = true;
+            self.mark_dirty(Key::Settings);
             let message = "managers now accept each other only with certificates".to_owned();
-            self.emit("auth.updated", EventSubject::default(), message, at);
+            self.emit("auth.updated", message, at);
         }
         CommandResult::Nothing
+    }
+
+    pub(super) fn set_quota(
+        &mut self,
+        quota: &Quota,
+        at: EntryContext,
+    ) -> Result<CommandResult, Refused> {
+        quota.check().or_else(|why| refuse(Refusal::Invalid, why))?;
+        let (mut quotas, subject) = (self.settings.quotas.clone(), quota.subject());
+        let place = quotas.binary_search_by_key(&quota.key(), Quota::key);
+        match (place, quota.has_rates()) {
+            (Ok(place), true) => quotas[place] = quota.clone(),
+            (Ok(place), false) => drop(quotas.remove(place)),
+            (Err(place), true) if quotas.len() < QUOTAS_MAX => quotas.insert(place, quota.clone()),
+            (Err(_), true) => {
+                let message = format!("there are {QUOTAS_MAX} quotas already: remove one first");
+                return refuse(Refusal::Conflict, message);
+            }
+            (Err(_), false) => {
+                return refuse(Refusal::NotFound, format!("there is no quota of {subject}"));
+            }
+        }
+        Arc::make_mut(&mut self.settings).quotas = quotas;
+        self.mark_dirty(Key::Settings);
+        let done = if quota.has_rates() { "set" } else { "removed" };
+        let message = format!("quota of {subject} {done}");
+        self.emit("cluster.updated", message, at);
+        Ok(CommandResult::Nothing)
     }
 
     /// Whether an API key besides `without` has all rights and does not expire.
@@ -96,15 +121,15 @@ impl Fleet {
             return refuse(Refusal::Conflict, message);
         }
         let fingerprint = authority.record.root.fingerprint();
-        let message = match &self.access.authority {
+        let message = match &self.settings.authority {
             None => format!("certificate authority {fingerprint} created"),
             Some(_) => format!(
                 "certificate authority {fingerprint} created because no manager can use the old one: workers need new join tokens"
             ),
         };
-        Arc::make_mut(&mut self.access).authority = Some(authority.clone());
-        self.mark_dirty(Key::Access);
-        self.emit("authority.created", EventSubject::default(), message, at);
+        Arc::make_mut(&mut self.settings).authority = Some(authority.clone());
+        self.mark_dirty(Key::Settings);
+        self.emit("authority.created", message, at);
         Ok(CommandResult::Nothing)
     }
 
@@ -134,7 +159,7 @@ impl Fleet {
         let message = format!("API key {id} created for {user}: {grants}");
         self.api_keys.insert(id.clone(), key);
         self.mark_dirty(Key::ApiKey(id.clone()));
-        self.emit("api_key.created", EventSubject::default(), message, at);
+        self.emit("api_key.created", message, at);
         Ok(CommandResult::Nothing)
     }
 
@@ -155,20 +180,16 @@ impl Fleet {
         let message = format!("API key {id} of {} has a new secret", rotated.user);
         self.api_keys.insert(id.to_owned(), rotated);
         self.mark_dirty(Key::ApiKey(id.to_owned()));
-        self.emit("api_key.rotated", EventSubject::default(), message, at);
+        self.emit("api_key.rotated", message, at);
         Ok(CommandResult::Nothing)
     }
 
-    pub(super) fn revoke_api_key(
-        &mut self,
-        id: &str,
-        at: EntryContext,
-    ) -> Result<CommandResult, Refused> {
+    pub fn revoke_api_key(&mut self, id: &str, at: EntryContext) -> Result<CommandResult, Refused> {
         let key = self.api_key(id)?;
         if key.revoked_ms.is_some() {
             return Ok(CommandResult::Nothing);
         }
-        let is_required = self.access.mode == AuthMode::Required;
+        let is_required = self.settings.mode == AuthMode::Required;
         let has_all_rights = key.grants.check_includes(&Grants::all()).is_ok();
         if is_required && has_all_rights && !self.has_administrator(Some(id), at.time_ms) {
             let message = format!(
@@ -180,7 +201,7 @@ impl Fleet {
         let message = format!("API key {id} of {} revoked", revoked.user);
         self.api_keys.insert(id.to_owned(), revoked);
         self.mark_dirty(Key::ApiKey(id.to_owned()));
-        self.emit("api_key.revoked", EventSubject::default(), message, at);
+        self.emit("api_key.revoked", message, at);
         Ok(CommandResult::Nothing)
     }
 
@@ -226,7 +247,7 @@ impl Fleet {
         self.revocations.insert(serial.clone(), revocation);
         self.mark_dirty(Key::Revocation(serial.clone()));
         let message = format!("certificate {serial} of {holder} revoked");
-        self.emit("certificate.revoked", EventSubject::default(), message, at);
+        self.emit("certificate.revoked", message, at);
         Ok(CommandResult::Nothing)
     }
 }

@@ -1,12 +1,10 @@
 //! Commands about tokens. Only hashes of tokens are stored. Expired tokens are deleted when the
 //! next one is created.
 
-use super::events::EventSubject;
-use super::{EntryContext, Refused, refuse};
-use crate::command::CommandResult;
 use crate::records::Key;
-use crate::{Admission, Fleet, Token, TokenRole};
+use crate::{Access, Admission, Token, TokenRole};
 use base::error::Refusal;
+use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::Incarnation;
 
 /// Longest lifetime of a token, milliseconds: 366 days.
@@ -22,7 +20,7 @@ const NAME_LEN_MAX: usize = 63;
 /// Length of a SHA-256 hash in hex.
 const HASH_LEN: usize = 64;
 
-impl Fleet {
+impl Access {
     pub(super) fn create_token(
         &mut self,
         hash: &str,
@@ -76,7 +74,7 @@ impl Fleet {
         self.tokens.insert(id, token);
         self.mark_dirty(Key::Token(id));
         let message = format!("token {id} created: {}s can join with it", role.word());
-        self.emit("token.created", EventSubject::default(), message, at);
+        self.emit("token.created", message, at);
         Ok(CommandResult::Token { id, expires_ms })
     }
 
@@ -91,7 +89,7 @@ impl Fleet {
         }
         self.mark_dirty(Key::Token(id));
         let message = format!("token {id} revoked");
-        self.emit("token.revoked", EventSubject::default(), message, at);
+        self.emit("token.revoked", message, at);
         Ok(CommandResult::Nothing)
     }
 
@@ -111,11 +109,7 @@ impl Fleet {
     }
 
     /// Id of the token with which a worker may join, if the token is valid.
-    pub(super) fn check_worker_token(
-        &self,
-        hash: Option<&str>,
-        at: EntryContext,
-    ) -> Result<u64, Refused> {
+    pub fn check_worker_token(&self, hash: Option<&str>, at: EntryContext) -> Result<u64, Refused> {
         let Some(hash) = hash else {
             let make = create_token_hint(TokenRole::Worker);
             let message = format!("a worker that is not a member yet needs a token: {make}");
@@ -180,10 +174,10 @@ impl Fleet {
         Ok(id)
     }
 
-    /// The last member named `name` was removed by the entry `index`. Existing tokens no longer
+    /// The last member named `name` was removed. Existing tokens no longer
     /// admit a manager of this name: its start command may still contain one, and if the machine
     /// loses its data directory it must not come back as a new member.
-    pub fn manager_removed(&mut self, name: &str, index: u64) {
+    pub fn manager_removed(&mut self, name: &str) {
         let tokens = self.tokens.iter();
         let tokens = tokens.filter(|(_, token)| token.role == TokenRole::Manager);
         for id in tokens.map(|(&id, _)| id).collect::<Vec<_>>() {
@@ -197,10 +191,6 @@ impl Fleet {
             }
             token.admitted.retain(|one| one.name != name);
             self.mark_dirty(Key::Token(id));
-        }
-        if !self.dirty.is_empty() {
-            self.index = index;
-            self.mark_dirty(Key::Meta);
         }
     }
 
@@ -226,12 +216,12 @@ impl Fleet {
             }
         }
         let message = format!("manager {name} admitted with token {id}: it joins as a learner");
-        self.emit("manager.joined", EventSubject::default(), message, at);
+        self.emit("manager.joined", message, at);
         Ok(CommandResult::Token { id, expires_ms })
     }
 
     /// Counts a node that joined with the token.
-    pub(super) fn count_token_use(&mut self, id: u64) {
+    pub fn count_token_use(&mut self, id: u64) {
         if let Some(token) = self.tokens.get_mut(&id) {
             token.used += 1;
             self.mark_dirty(Key::Token(id));

@@ -2,9 +2,9 @@
 //! moment still gets it.
 
 use super::events::EventSubject;
-use super::{EntryContext, Refused};
 use crate::Fleet;
-use crate::command::CommandResult;
+use base::records::CommandResult;
+use base::records::{EntryContext, Refused};
 use base::types::ServiceId;
 
 impl Fleet {

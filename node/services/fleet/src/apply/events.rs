@@ -1,14 +1,11 @@
-//! Emits events, with names and reasons for people, and writes the audit log.
+//! Emits events, with names and reasons for people.
 
-use super::EntryContext;
-use crate::audit::{AuditEntry, is_audited};
-use crate::command::CommandResult;
-use crate::records::Key;
-use crate::report::exit_reason;
-use crate::{EVENTS_MAX, Event, Fleet};
+use crate::Fleet;
+use base::records::{EntryContext, Event};
 use base::types::{ServiceId, TaskId, WorkerId};
 use scheduler::model::Task;
 use service::State;
+use worker_protocol::report::exit_reason;
 
 /// The subjects of an event.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,7 +44,6 @@ impl From<&Task> for EventSubject {
 }
 
 impl Fleet {
-    /// Emits an event. Beyond `EVENTS_MAX`, the oldest are dropped.
     pub(super) fn emit(
         &mut self,
         kind: &str,
@@ -61,67 +57,13 @@ impl Fleet {
             worker,
         } = about.into();
         let named = service.and_then(|id| self.view.services.get(&id));
-        let event = Event {
-            time_ms: at.time_ms,
-            kind: kind.to_owned(),
+        self.changes.emit(Event {
             service,
             service_name: named.map(|service| service.current.spec.name.clone()),
             task,
             worker,
-            user: None,
-            message,
-        };
-        let newest = self.events.last_key_value().map(|(key, _)| *key);
-        let number = match newest {
-            Some((index, number)) if index == at.index => number + 1,
-            _ => 0,
-        };
-        if is_audited(kind) {
-            self.add_to_audit((at.index, number), event.clone());
-        }
-        self.events.insert((at.index, number), event);
-        self.mark_dirty(Key::Event(at.index, number));
-        while self.events.len() > EVENTS_MAX {
-            let Some(&(index, number)) = self.events.keys().next() else {
-                break;
-            };
-            self.events.remove(&(index, number));
-            self.mark_dirty(Key::Event(index, number));
-        }
-    }
-
-    /// Adds entries to the audit log only: every reader may see the events.
-    pub(super) fn record_audit(
-        &mut self,
-        entries: &[AuditEntry],
-        at: EntryContext,
-    ) -> CommandResult {
-        for (number, entry) in (0..).zip(entries) {
-            let event = Event {
-                time_ms: entry.time_ms,
-                kind: entry.kind.clone(),
-                service: None,
-                service_name: None,
-                task: None,
-                worker: None,
-                user: entry.user.clone(),
-                message: entry.message.clone(),
-            };
-            self.add_to_audit((at.index, number), event);
-        }
-        CommandResult::Nothing
-    }
-
-    /// Beyond the limit of its part of the audit log, the oldest entry is dropped.
-    fn add_to_audit(&mut self, (index, number): (u64, u32), event: Event) {
-        let (part, len_max) = self.audit.part_mut(&event.kind);
-        part.insert((index, number), event);
-        let oldest = part.first_key_value().map(|(key, _)| *key);
-        if let Some(oldest) = oldest.filter(|_| part.len() > len_max) {
-            part.remove(&oldest);
-            self.mark_dirty(Key::Audit(oldest.0, oldest.1));
-        }
-        self.mark_dirty(Key::Audit(index, number));
+            ..Event::new(kind, message, at)
+        });
     }
 
     /// Emits an event about a task: the message is the task's name followed by `text`.

@@ -5,15 +5,16 @@
 //! module decides whether the change still applies, emits events, and updates the versions of the
 //! workers' assignments. Consecutive assignments share one count of what is used on each worker.
 
-use super::EntryContext;
-use crate::command::CommandResult;
 use crate::records::Key;
 use crate::{Fleet, TaskDetails};
+use base::records::CommandResult;
+use base::records::EntryContext;
 use base::types::{Epoch, ServiceId, TaskId, Term, WorkerId};
 use scheduler::Change;
 use scheduler::filter::Requirements;
-use scheduler::model::{LeaderContext, Leases, Phase, Rollout, Status};
+use scheduler::model::{LeaderContext, Leases, Rollout, Status};
 use scheduler::usage::ClusterUsage;
+use service::status::Phase;
 use service::{Desired, Spec, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

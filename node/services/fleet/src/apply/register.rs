@@ -1,15 +1,18 @@
 //! Registration: a worker joins, comes back, or replaces a worker whose disk was lost.
 
-use super::{EntryContext, Refused, refuse};
-use crate::command::{CommandResult, MachineInfo, WorkerRegistration};
+use crate::command::WorkerRegistration;
 use crate::records::Key;
-use crate::report::Identity;
 use crate::{Fleet, WorkerDetails};
+use access::Access;
 use base::config::is_forbidden_ip;
 use base::error::Refusal;
+use base::records::CommandResult;
+use base::records::{EntryContext, Refused, refuse};
 use base::types::{Epoch, TaskId, WorkerId};
 use scheduler::model::{Status, Worker};
 use service::State;
+use worker_protocol::report::Identity;
+use worker_protocol::report::MachineInfo;
 
 /// Longest address or platform of a worker, bytes.
 const TEXT_LEN_MAX: usize = 255;
@@ -28,19 +31,20 @@ impl Fleet {
     pub(super) fn register_worker(
         &mut self,
         registration: &WorkerRegistration,
+        access: &mut Access,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
         check_machine(&registration.machine)?;
-        let who = self.identify(registration, at)?;
+        let who = self.identify(registration, access, at)?;
         let worker_state = &registration.worker_state;
         let (id, is_replacement) = match who {
             Registrant::Known(id) => (id, false),
             Registrant::Replacement(id, token) => {
-                self.count_token_use(token);
+                access.count_token_use(token);
                 (id, true)
             }
             Registrant::New(token) => {
-                self.count_token_use(token);
+                access.count_token_use(token);
                 (self.join(&registration.machine, at), false)
             }
         };
@@ -94,13 +98,16 @@ impl Fleet {
     fn identify(
         &self,
         registration: &WorkerRegistration,
+        access: &Access,
         at: EntryContext,
     ) -> Result<Registrant, Refused> {
         let identity = registration.worker_state.identity;
         let by_id = self.view.workers.get(&identity.worker);
         let named = by_id.or_else(|| self.worker(&registration.machine.name));
         let token = registration.token_hash.as_deref();
-        if let Some(message) = self.removal_reason(identity, &registration.machine.name, token) {
+        if let Some(message) =
+            self.removal_reason(identity, &registration.machine.name, token, access)
+        {
             return refuse(Refusal::NotFound, message);
         }
         let Some(worker) = named else {
@@ -111,7 +118,7 @@ impl Fleet {
                 );
                 return refuse(Refusal::NotFound, message);
             }
-            return Ok(Registrant::New(self.check_worker_token(token, at)?));
+            return Ok(Registrant::New(access.check_worker_token(token, at)?));
         };
         let name = &worker.name;
         let details = self.worker_details.get(&worker.id);
@@ -140,7 +147,7 @@ impl Fleet {
             );
             return refuse(Refusal::Conflict, message);
         }
-        let token = self.check_worker_token(token, at)?;
+        let token = access.check_worker_token(token, at)?;
         if worker.status == Status::Ready {
             let message = format!(
                 "worker {name} is already running on another machine or with another data directory: choose another name, \
@@ -159,6 +166,7 @@ impl Fleet {
         identity: Identity,
         name: &str,
         token_hash: Option<&str>,
+        access: &Access,
     ) -> Option<String> {
         let named = self
             .worker(name)
@@ -167,7 +175,7 @@ impl Fleet {
             return None;
         }
         let removed = self.view.removed.get(&identity.worker)?;
-        let mut tokens = self.tokens.iter();
+        let mut tokens = access.tokens.iter();
         let shown = tokens.find(|(_, token)| Some(token.hash.as_str()) == token_hash);
         if shown.is_some_and(|(&id, _)| id > removed.index) {
             return None;

@@ -1,127 +1,27 @@
-//! Commands about secrets and the shares of the data key.
+//! Commands about secrets.
 
 use super::events::EventSubject;
-use super::{EntryContext, Refused, refuse};
 use crate::Fleet;
-use crate::command::CommandResult;
 use crate::records::Key;
-use crate::secret::{Holder, Version};
+use crate::secret::Version;
+use access::{Keyring, SEALED_LEN_MAX};
 use base::error::Refusal;
-use base::types::{NodeId, TaskId};
-use secrets::seal::{PublicKey, Sealed};
+use base::records::{CommandResult, EntryContext, Refused, refuse};
+use base::types::TaskId;
+use cluster_types::site::PEER_KEY_SECRET;
 use service::check;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// Maximum number of secrets in a cluster.
 const SECRETS_MAX: usize = 1_000;
-/// Longest ciphertext, bytes: the longest value plus the overhead of sealing and base64.
-const SEALED_LEN_MAX: usize = secrets::VALUE_BYTES_MAX * 4 / 3 + 128;
 
 impl Fleet {
-    /// Stores the first data key, or a new one after all managers have lost the old one.
-    pub(super) fn create_keyring(
-        &mut self,
-        node: NodeId,
-        public_key: PublicKey,
-        share: &Sealed,
-        at: EntryContext,
-    ) -> Result<CommandResult, Refused> {
-        if !self.keyring.is_empty() {
-            return refuse(
-                Refusal::Conflict,
-                "the cluster already has a data key for secrets",
-            );
-        }
-        let is_first = self.keyring.id == 0;
-        let keyring = Arc::make_mut(&mut self.keyring);
-        keyring.id = at.index;
-        let holder = Holder {
-            public_key,
-            share: Some(share.clone()),
-            has_certificate: false,
-        };
-        keyring.managers.insert(node, holder);
-        self.mark_dirty(Key::Keyring);
-        let message = match is_first {
-            true => format!("manager {node} created the data key for secrets"),
-            false => format!(
-                "manager {node} created a new data key for secrets because no manager has the old one: existing secret values are lost"
-            ),
-        };
-        self.emit("keys.created", EventSubject::default(), message, at);
-        Ok(CommandResult::Nothing)
-    }
-
-    /// Stores the public key of a manager. A share for another key is dropped: the manager cannot
-    /// open it. A share for the same key stays: the manager asked before it had applied its log,
-    /// and perhaps nobody else has the data key.
-    pub(super) fn join_keyring(&mut self, node: NodeId, public_key: PublicKey) -> CommandResult {
-        let known = self.keyring.managers.get(&node);
-        let is_known = known.is_some_and(|one| one.public_key == public_key);
-        if self.keyring.id > 0 && !is_known {
-            let holder = Holder {
-                public_key,
-                share: None,
-                has_certificate: false,
-            };
-            let keyring = Arc::make_mut(&mut self.keyring);
-            keyring.managers.insert(node, holder);
-            self.mark_dirty(Key::Keyring);
-        }
-        CommandResult::Nothing
-    }
-
-    /// Notes that a manager has saved its certificate.
-    pub(super) fn note_certificate(&mut self, node: NodeId) -> CommandResult {
-        let known = self.keyring.managers.get(&node);
-        if known.is_some_and(|holder| !holder.has_certificate) {
-            if let Some(holder) = Arc::make_mut(&mut self.keyring).managers.get_mut(&node) {
-                holder.has_certificate = true;
-            }
-            self.mark_dirty(Key::Keyring);
-        }
-        CommandResult::Nothing
-    }
-
-    /// Gives a manager its share. Ignored if the manager has a share or another public key, or if
-    /// the data key is not the current one.
-    pub(super) fn share_key(
-        &mut self,
-        key: u64,
-        node: NodeId,
-        public_key: PublicKey,
-        share: &Sealed,
-        at: EntryContext,
-    ) -> CommandResult {
-        let waits = |one: &Holder| one.public_key == public_key && one.share.is_none();
-        let known = self.keyring.managers.get(&node);
-        if self.keyring.id != key || !known.is_some_and(waits) || share.len() > SEALED_LEN_MAX {
-            return CommandResult::Nothing;
-        }
-        if let Some(holder) = Arc::make_mut(&mut self.keyring).managers.get_mut(&node) {
-            holder.share = Some(share.clone());
-        }
-        self.mark_dirty(Key::Keyring);
-        let message = format!("manager {node} can now decrypt the cluster's secrets");
-        self.emit("keys.shared", EventSubject::default(), message, at);
-        CommandResult::Nothing
-    }
-
-    /// Removes the share of a former member.
-    pub(super) fn leave_keyring(&mut self, node: NodeId) -> CommandResult {
-        if self.keyring.managers.contains_key(&node) {
-            Arc::make_mut(&mut self.keyring).managers.remove(&node);
-            self.mark_dirty(Key::Keyring);
-        }
-        CommandResult::Nothing
-    }
-
     pub(super) fn put_secret(
         &mut self,
         name: &str,
         version: u64,
         data: &Version,
+        keyring: &Keyring,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
         if let Err(message) = check::secret_name(name) {
@@ -139,7 +39,7 @@ impl Fleet {
             };
             return refuse(Refusal::Conflict, message);
         }
-        if data.key != self.keyring.id || data.key == 0 {
+        if data.key != keyring.id || data.key == 0 {
             let message = format!(
                 "secret {name} was encrypted with a key that is not the cluster's data key"
             );
@@ -181,7 +81,7 @@ impl Fleet {
         name: &str,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
-        if !self.secrets.contains_key(name) || name == crate::site::PEER_KEY_SECRET {
+        if !self.secrets.contains_key(name) || name == PEER_KEY_SECRET {
             let name = name.escape_debug();
             let message = format!("there is no secret `{name}`: list them with `secret ls`");
             return refuse(Refusal::NotFound, message);
@@ -201,6 +101,33 @@ impl Fleet {
         let message = format!("secret {name} removed");
         self.emit("secret.removed", EventSubject::default(), message, at);
         Ok(CommandResult::Nothing)
+    }
+
+    pub(super) fn reseal_secret(
+        &mut self,
+        (name, version): (&str, u64),
+        from: u64,
+        data: &Version,
+        keyring: &Keyring,
+    ) -> CommandResult {
+        let is_current = data.key == keyring.id;
+        let secret = self.secrets.get_mut(name).filter(|_| is_current);
+        let stored = secret.and_then(|secret| secret.versions.get_mut(&version));
+        if let Some(stored) = stored.filter(|stored| stored.key == from) {
+            stored.clone_from(data);
+            self.update_secret_sizes(name);
+            self.mark_dirty(Key::Secret(name.to_owned()));
+        }
+        CommandResult::Nothing
+    }
+
+    /// A value that is encrypted with the data key `id`: name and version.
+    pub fn sealed_with(&self, id: u64) -> Option<(&str, u64)> {
+        self.secrets.iter().find_map(|(name, secret)| {
+            let mut versions = secret.versions.iter();
+            let found = versions.find(|(_, data)| data.key == id);
+            found.map(|(version, _)| (name.as_str(), *version))
+        })
     }
 
     /// Fixes the secret versions of a task when it is assigned: the newest ones, for the whole life

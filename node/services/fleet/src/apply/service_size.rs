@@ -3,10 +3,10 @@
 //! A limit for each service would not do: services times replicas times mounts is far more than a
 //! machine has. The sizes are estimates, and the same on all replicas.
 
-use super::{Refused, refuse};
 use crate::Fleet;
 use base::error::Refusal;
 use base::json_text::{ITEM_BYTES, count_items};
+use base::records::{Refused, refuse};
 use base::types::ServiceId;
 use scheduler::model::Service;
 use service::check::REPLICAS_MAX;

@@ -1,15 +1,17 @@
 //! Commands about services.
 
-use super::{EntryContext, Refused, refuse};
-use crate::command::{CommandResult, PutCondition};
+use crate::command::PutCondition;
 use crate::records::Key;
 use crate::{Fleet, NAMES_MAX, SPEC_BYTES_MAX, ServiceDetails};
 use base::error::Refusal;
+use base::records::CommandResult;
+use base::records::{EntryContext, Refused, refuse};
 use base::types::{ServiceId, TaskId};
-use scheduler::model::{Phase, Rollout, Service};
+use scheduler::model::{Rollout, Service};
 use service::Spec;
 use service::check::REPLICAS_MAX;
 use service::spec::{Mode, Rebalance};
+use service::status::Phase;
 
 impl Fleet {
     pub(super) fn create_service(
@@ -276,7 +278,7 @@ impl Fleet {
         }
     }
 
-    pub(super) fn remove_service(
+    pub fn remove_service(
         &mut self,
         name: &str,
         condition: PutCondition,

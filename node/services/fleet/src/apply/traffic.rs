@@ -1,18 +1,20 @@
 //! Commands about calls: admitted shares, verdicts on ramps, degradation levels, feature switches.
 
 use super::events::EventSubject;
-use super::{EntryContext, Refused, refuse};
 use crate::Fleet;
-use crate::command::CommandResult;
 use crate::records::Key;
 use crate::switches::{SWITCHES_MAX, Switches};
 use base::error::Refusal;
+use base::records::CommandResult;
+use base::records::{EntryContext, Refused, refuse};
 use base::types::ServiceId;
-use scheduler::model::{Phase, Service};
-use scheduler::ramp::{AdmittedShare, Hold, RampKind};
+use scheduler::model::Service;
+use scheduler::ramp::{Hold, RampKind};
 use service::class::Class;
 use service::policy::DegradationLevel;
 use service::spec::OnFailure;
+use service::status::AdmittedShare;
+use service::status::Phase;
 use std::sync::Arc;
 
 impl Fleet {
@@ -127,7 +129,7 @@ impl Fleet {
 
     /// For a site that stops serving: a later failback must not begin with the limits of an old
     /// incident.
-    pub(super) fn end_restrictions(&mut self) {
+    pub fn end_restrictions(&mut self) {
         let services = self.view.services.values();
         let limited = services.filter(|service| service.admitted.is_some());
         for id in Vec::from_iter(limited.map(|service| service.id)) {

@@ -1,14 +1,14 @@
 //! Commands about volumes.
 
 use super::events::EventSubject;
-use super::{EntryContext, Refused, refuse};
-use crate::assignment::volume_dir;
-use crate::command::CommandResult;
 use crate::records::Key;
 use crate::{Fleet, NAMES_MAX};
 use base::error::Refusal;
+use base::records::CommandResult;
+use base::records::{EntryContext, Refused, refuse};
 use scheduler::model::Volume;
 use service::check;
+use worker_protocol::assignment::volume_dir;
 
 impl Fleet {
     pub(super) fn create_volume(

@@ -1,15 +1,17 @@
 //! Reports of workers, their status as set by the leader, and changes by operators.
 
-use super::{EntryContext, Refused, refuse};
-use crate::command::{CommandResult, WorkerReports};
 use crate::records::Key;
-use crate::report::{Exit, Observation};
 use crate::{Fleet, REMOVED_MAX, WorkerDetails};
 use base::error::Refusal;
+use base::records::CommandResult;
+use base::records::{EntryContext, Refused, refuse};
 use base::types::{Epoch, TaskId, Term, WorkerId};
-use scheduler::model::{Availability, RemovedWorker, Status, Worker};
+use scheduler::model::{RemovedWorker, Status, Worker};
 use service::State;
+use service::status::Availability;
 use std::collections::{BTreeMap, BTreeSet};
+use worker_protocol::report::WorkerReports;
+use worker_protocol::report::{Exit, Observation};
 
 /// Longest message of a worker that is stored, characters.
 const MESSAGE_CHARS_MAX: usize = 1_000;

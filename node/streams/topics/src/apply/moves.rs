@@ -4,23 +4,20 @@
 //! A move only changes [`Partition::replicas`]; the leader of the partition does the rest. Each
 //! report starts the next moves of a rebalance, so no manager has to drive it.
 
-use super::events::EventSubject;
-use super::{EntryContext, Refused, refuse};
-use crate::Fleet;
-use crate::command::CommandResult;
 use crate::records::Key;
-use crate::streams::{Partition, Rebalance};
+use crate::{Partition, Rebalance, Streams};
 use base::error::Refusal;
+use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::{GroupId, Index, NodeId, Term};
 
-impl Fleet {
+impl Streams {
     pub(super) fn drain_broker(
         &mut self,
         node: NodeId,
         is_drained: bool,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
-        let Some(broker) = self.streams.brokers.get(&node) else {
+        let Some(broker) = self.brokers.get(&node) else {
             let message = format!("manager {node} is no broker: it serves no Kafka clients");
             return refuse(Refusal::NotFound, message);
         };
@@ -31,7 +28,7 @@ impl Fleet {
             self.check_drain(node)?;
             self.cancel_rebalance("a broker is drained", at);
         }
-        if let Some(broker) = self.streams.brokers.get_mut(&node) {
+        if let Some(broker) = self.brokers.get_mut(&node) {
             broker.is_drained = is_drained;
         }
         self.mark_dirty(Key::Broker(node));
@@ -39,7 +36,7 @@ impl Fleet {
             true => format!("broker {node} is drained: its replicas move to others"),
             false => format!("broker {node} is active: it gets replicas again"),
         };
-        self.emit("broker.updated", EventSubject::default(), message, at);
+        self.emit("broker.updated", message, at);
         if !is_drained {
             self.undo_moves(|one| one.voters.contains(&node) && !one.replicas.contains(&node));
         }
@@ -48,11 +45,9 @@ impl Fleet {
     }
 
     fn check_drain(&self, node: NodeId) -> Result<(), Refused> {
-        let streams = &self.streams;
-        let left = streams.active().filter(|other| *other != node).count();
-        let needs =
-            |one: &Partition| (streams.wanted_replicas(one) as usize).max(one.replicas.len());
-        let widest = streams.partitions.values().max_by_key(|one| needs(one));
+        let left = self.active().filter(|other| *other != node).count();
+        let needs = |one: &Partition| (self.wanted_replicas(one) as usize).max(one.replicas.len());
+        let widest = self.partitions.values().max_by_key(|one| needs(one));
         let reason = match widest {
             _ if left == 0 => "no other broker is active".to_owned(),
             Some(one) if needs(one) > left => format!(
@@ -76,10 +71,10 @@ impl Fleet {
         if max_moves == 0 {
             return refuse(Refusal::Invalid, "`max_moves` is 0: it must be at least 1");
         }
-        let partitions = match self.streams.counters.rebalance {
+        let partitions = match self.counters.rebalance {
             Some(running) => running.partitions,
             None => {
-                let plan = self.streams.plan_rebalance();
+                let plan = self.plan_rebalance();
                 if plan.is_empty() {
                     return Ok(CommandResult::Nothing);
                 }
@@ -88,41 +83,41 @@ impl Fleet {
                     self.change_partition(group, |one| one.planned = replicas);
                 }
                 let message = format!("rebalance of {count} partitions, {max_moves} at a time");
-                self.emit("rebalance.started", EventSubject::default(), message, at);
+                self.emit("rebalance.started", message, at);
                 count
             }
         };
-        self.streams.counters.rebalance = Some(Rebalance {
+        self.counters.rebalance = Some(Rebalance {
             max_moves,
             partitions,
         });
-        self.mark_dirty(Key::StreamCounters);
+        self.mark_dirty(Key::Counters);
         self.advance_rebalance(at);
         Ok(CommandResult::Nothing)
     }
 
     /// Drops the plan, and undoes the moves whose new replicas do not vote yet.
     pub(super) fn cancel_rebalance(&mut self, reason: &str, at: EntryContext) -> CommandResult {
-        if self.streams.counters.rebalance.take().is_some() {
-            self.mark_dirty(Key::StreamCounters);
+        if self.counters.rebalance.take().is_some() {
+            self.mark_dirty(Key::Counters);
             self.undo_moves(Partition::is_rebalancing);
             for group in self.groups_where(|one| !one.planned.is_empty()) {
                 self.change_partition(group, |one| one.planned.clear());
             }
             let message = format!("rebalance cancelled: {reason}");
-            self.emit("rebalance.cancelled", EventSubject::default(), message, at);
+            self.emit("rebalance.cancelled", message, at);
         }
         CommandResult::Nothing
     }
 
     /// Starts as many planned moves as the budget allows. Ends the rebalance after the last one.
     pub(super) fn advance_rebalance(&mut self, at: EntryContext) {
-        let Some(rebalance) = self.streams.counters.rebalance else {
+        let Some(rebalance) = self.counters.rebalance else {
             return;
         };
         let mut moving = self.groups_where(Partition::is_rebalancing).len();
         for group in self.groups_where(|one| !one.planned.is_empty() && !one.is_moving()) {
-            let Some(one) = self.streams.partitions.get(&group) else {
+            let Some(one) = self.partitions.get(&group) else {
                 continue;
             };
             let mut targets = one.planned.iter().filter(|node| !one.voters.contains(node));
@@ -137,20 +132,20 @@ impl Fleet {
             }
         }
         if self.groups_where(|one| !one.planned.is_empty()).is_empty() {
-            self.streams.counters.rebalance = None;
-            self.mark_dirty(Key::StreamCounters);
+            self.counters.rebalance = None;
+            self.mark_dirty(Key::Counters);
             let message = format!("rebalance of {} partitions completed", rebalance.partitions);
-            self.emit("rebalance.completed", EventSubject::default(), message, at);
+            self.emit("rebalance.completed", message, at);
         }
     }
 
     /// Gives partitions other replicas for those of removed and drained brokers, and as many as
     /// their topic asks for. The leaders of their groups do the rest.
     pub(super) fn replace_missing_replicas(&mut self, at: EntryContext) {
-        let changes = self.streams.replace_missing();
+        let changes = self.replace_missing();
         if !changes.is_empty() {
             let message = format!("{} partitions get other replicas", changes.len());
-            self.emit("partitions.moved", EventSubject::default(), message, at);
+            self.emit("partitions.moved", message, at);
         }
         for (group, replicas) in changes {
             self.change_partition(group, |one| one.reassign(replicas));
@@ -166,7 +161,7 @@ impl Fleet {
         (voters, absent): (&[NodeId], &[NodeId]),
         at: EntryContext,
     ) -> CommandResult {
-        let partition = self.streams.partitions.get(&group);
+        let partition = self.partitions.get(&group);
         if partition.is_some_and(|one| term >= one.term && index >= one.voters_index) {
             self.change_partition(group, |one| {
                 one.voters_index = index;
@@ -191,7 +186,7 @@ impl Fleet {
         at: EntryContext,
     ) -> CommandResult {
         for (group, index) in groups {
-            let partition = self.streams.partitions.get(group);
+            let partition = self.partitions.get(group);
             if partition.is_some_and(|one| one.awaits_deletion(node) && one.voters_index == *index)
             {
                 self.change_partition(*group, |one| {
@@ -209,7 +204,7 @@ impl Fleet {
     fn undo_moves(&mut self, is_chosen: impl Fn(&Partition) -> bool) {
         let can_stay = |one: &Partition| {
             one.voters.len() == one.replicas.len()
-                && one.voters.iter().all(|node| self.streams.is_active(*node))
+                && one.voters.iter().all(|node| self.is_active(*node))
         };
         for group in self.groups_where(|one| is_chosen(one) && can_stay(one)) {
             self.change_partition(group, |one| one.reassign(one.current_replicas(|_| true)));
@@ -217,13 +212,13 @@ impl Fleet {
     }
 
     fn groups_where(&self, is_chosen: impl Fn(&Partition) -> bool) -> Vec<GroupId> {
-        let partitions = self.streams.partitions.iter();
+        let partitions = self.partitions.iter();
         let chosen = partitions.filter(|(_, one)| is_chosen(one));
         chosen.map(|(group, _)| *group).collect()
     }
 
     fn change_partition(&mut self, group: GroupId, change: impl FnOnce(&mut Partition)) {
-        if let Some(partition) = self.streams.partitions.get_mut(&group) {
+        if let Some(partition) = self.partitions.get_mut(&group) {
             change(partition);
             self.mark_dirty(Key::Partition(group));
         }

@@ -1,38 +1,36 @@
 //! Tests of zones, drains and rebalances. The tests play the leaders of the partitions.
 
-use crate::Fleet;
-use crate::apply::EntryContext;
-use crate::command::Command;
-use crate::streams::{BrokerDetails, Partition};
+use crate::{BrokerDetails, Command, Partition, Streams};
+use base::records::EntryContext;
 use base::types::{GroupId, Index, NodeId, Term};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 const REBALANCE: Command = Command::BrokersRebalance { max_moves: 2 };
 
-fn try_run(fleet: &mut Fleet, command: &Command) -> Result<(), String> {
+fn try_run(streams: &mut Streams, command: &Command) -> Result<(), String> {
     let at = EntryContext {
-        index: fleet.index + 1,
+        index: streams.counters.groups + 1,
         ..EntryContext::default()
     };
-    let result = fleet.apply(command, at);
+    let result = streams.apply(command, at);
     result.map(drop).map_err(|refused| refused.message)
 }
 
-fn run(fleet: &mut Fleet, command: &Command) {
-    try_run(fleet, command).unwrap();
+fn run(streams: &mut Streams, command: &Command) {
+    try_run(streams, command).unwrap();
 }
 
 /// Adds a broker for each letter, in the zone of that name; `-` is no zone.
-fn add_brokers(fleet: &mut Fleet, zones: &str) {
+fn add_brokers(streams: &mut Streams, zones: &str) {
     for zone in zones.chars() {
         let command = Command::BrokerRegister {
-            node: NodeId(fleet.streams.brokers.len() as u64 + 1),
+            node: NodeId(streams.brokers.len() as u64 + 1),
             address: "h:9092".into(),
             is_full: false,
             zone: (zone != '-').then(|| zone.to_string()),
         };
-        run(fleet, &command);
+        run(streams, &command);
     }
 }
 
@@ -46,11 +44,11 @@ fn create(name: &str, partitions: u32, replicas: u32) -> Command {
 }
 
 /// Brokers in `zones`, and a topic with three replicas.
-fn cluster(zones: &str, partitions: u32) -> Fleet {
-    let mut fleet = Fleet::default();
-    add_brokers(&mut fleet, zones);
-    run(&mut fleet, &create("a", partitions, 3));
-    fleet
+fn cluster(zones: &str, partitions: u32) -> Streams {
+    let mut streams = Streams::default();
+    add_brokers(&mut streams, zones);
+    run(&mut streams, &create("a", partitions, 3));
+    streams
 }
 
 fn drain(node: u64, is_drained: bool) -> Command {
@@ -58,19 +56,19 @@ fn drain(node: u64, is_drained: bool) -> Command {
     Command::BrokerDrain { node, is_drained }
 }
 
-fn moving(fleet: &Fleet) -> Vec<GroupId> {
-    let partitions = fleet.streams.partitions.iter();
+fn moving(streams: &Streams) -> Vec<GroupId> {
+    let partitions = streams.partitions.iter();
     let moving = partitions.filter(|(_, one)| one.is_moving());
     moving.map(|(group, _)| *group).collect()
 }
 
-fn partition(fleet: &Fleet, group: GroupId) -> Partition {
-    fleet.streams.partitions.get(&group).unwrap().clone()
+fn partition(streams: &Streams, group: GroupId) -> Partition {
+    streams.partitions.get(&group).unwrap().clone()
 }
 
 /// The report of a leader that has completed the move of a partition.
-fn report(fleet: &Fleet, group: GroupId) -> Command {
-    let one = partition(fleet, group);
+fn report(streams: &Streams, group: GroupId) -> Command {
+    let one = partition(streams, group);
     Command::PartitionVoters {
         group,
         term: Term(2),
@@ -81,8 +79,8 @@ fn report(fleet: &Fleet, group: GroupId) -> Command {
 }
 
 /// The confirmation of a broker that has deleted what has moved away.
-fn deletion(fleet: &Fleet, node: NodeId) -> Command {
-    let partitions = fleet.streams.partitions.iter();
+fn deletion(streams: &Streams, node: NodeId) -> Command {
+    let partitions = streams.partitions.iter();
     let groups = partitions.filter(|(_, one)| one.awaits_deletion(node));
     let groups = groups.map(|(group, one)| (*group, one.voters_index));
     let groups = groups.collect();
@@ -90,42 +88,42 @@ fn deletion(fleet: &Fleet, node: NodeId) -> Command {
 }
 
 /// Completes moves until none is left. Returns the most that there were at a time.
-fn complete_moves(fleet: &mut Fleet) -> usize {
+fn complete_moves(streams: &mut Streams) -> usize {
     let mut most = 0;
-    while let groups @ [group, ..] = &moving(fleet)[..] {
+    while let groups @ [group, ..] = &moving(streams)[..] {
         most = most.max(groups.len());
-        let report = report(fleet, *group);
-        run(fleet, &report);
+        let report = report(streams, *group);
+        run(streams, &report);
     }
     most
 }
 
-fn replicas_on(fleet: &Fleet, node: u64) -> usize {
-    let partitions = fleet.streams.partitions.values();
+fn replicas_on(streams: &Streams, node: u64) -> usize {
+    let partitions = streams.partitions.values();
     let own = partitions.filter(|one| one.has_replica(NodeId(node)));
     own.count()
 }
 
 /// The number of zones of each partition.
-fn zones(fleet: &Fleet) -> Vec<usize> {
-    let zone = |node| &fleet.streams.brokers.get(node).unwrap().zone;
-    let partitions = fleet.streams.partitions.values();
+fn zones(streams: &Streams) -> Vec<usize> {
+    let zone = |node| &streams.brokers.get(node).unwrap().zone;
+    let partitions = streams.partitions.values();
     let zones = partitions.map(|one| one.replicas.iter().map(zone).collect::<BTreeSet<_>>());
     zones.map(|zones| zones.len()).collect()
 }
 
 #[test]
 fn a_drained_broker_loses_its_replicas_and_gets_no_new_ones() {
-    let mut fleet = cluster("----", 7);
-    run(&mut fleet, &drain(2, true));
-    assert_eq!(replicas_on(&fleet, 2), 6, "until the moves are complete");
-    run(&mut fleet, &create("b", 4, 3));
-    complete_moves(&mut fleet);
+    let mut streams = cluster("----", 7);
+    run(&mut streams, &drain(2, true));
+    assert_eq!(replicas_on(&streams, 2), 6, "until the moves are complete");
+    run(&mut streams, &create("b", 4, 3));
+    complete_moves(&mut streams);
     assert_eq!(
-        [1, 2, 3, 4].map(|node| replicas_on(&fleet, node)),
+        [1, 2, 3, 4].map(|node| replicas_on(&streams, node)),
         [12, 0, 12, 12]
     );
-    let refused = try_run(&mut fleet, &create("c", 1, 4)).unwrap_err();
+    let refused = try_run(&mut streams, &create("c", 1, 4)).unwrap_err();
     assert!(
         refused.contains("3 brokers that are not drained"),
         "{refused}"
@@ -133,21 +131,21 @@ fn a_drained_broker_loses_its_replicas_and_gets_no_new_ones() {
 }
 
 /// A cluster in which the last broker gets all replicas of the drained first one.
-fn draining(replicas: u32) -> (Fleet, NodeId) {
-    let mut fleet = Fleet::default();
-    add_brokers(&mut fleet, &"-".repeat(replicas as usize));
-    run(&mut fleet, &create("a", 1, replicas));
-    add_brokers(&mut fleet, "-");
-    run(&mut fleet, &drain(1, true));
-    (fleet, NodeId(u64::from(replicas) + 1))
+fn draining(replicas: u32) -> (Streams, NodeId) {
+    let mut streams = Streams::default();
+    add_brokers(&mut streams, &"-".repeat(replicas as usize));
+    run(&mut streams, &create("a", 1, replicas));
+    add_brokers(&mut streams, "-");
+    run(&mut streams, &drain(1, true));
+    (streams, NodeId(u64::from(replicas) + 1))
 }
 
 #[test]
 fn the_source_of_a_move_stays_if_its_target_leaves() {
     for replicas in [1, 3] {
-        let ((mut fleet, node), is_leaving) = (draining(replicas), true);
-        run(&mut fleet, &Command::BrokerLeave { node, is_leaving });
-        let one = partition(&fleet, fleet.streams.topics.get("a").unwrap().partitions[0]);
+        let ((mut streams, node), is_leaving) = (draining(replicas), true);
+        run(&mut streams, &Command::BrokerLeave { node, is_leaving });
+        let one = partition(&streams, streams.topics.get("a").unwrap().partitions[0]);
         assert!(one.replicas.contains(&NodeId(1)), "{one:?}");
         assert_eq!(one.replicas.len(), replicas as usize);
         assert_eq!(one.cancelled, [node], "its removal waits for the leader");
@@ -156,128 +154,128 @@ fn the_source_of_a_move_stays_if_its_target_leaves() {
 
 #[test]
 fn a_drain_continues_after_its_target_was_lost() {
-    let (mut fleet, node) = draining(1);
-    add_brokers(&mut fleet, "-");
-    run(&mut fleet, &Command::BrokerRemove { node });
-    let one = partition(&fleet, fleet.streams.topics.get("a").unwrap().partitions[0]);
+    let (mut streams, node) = draining(1);
+    add_brokers(&mut streams, "-");
+    run(&mut streams, &Command::BrokerRemove { node });
+    let one = partition(&streams, streams.topics.get("a").unwrap().partitions[0]);
     assert_eq!(one.replicas, [NodeId(3)]);
 }
 
 #[test]
 fn a_broker_at_its_quota_gets_no_replicas_while_others_have_space() {
-    let mut fleet = cluster("----", 1);
+    let mut streams = cluster("----", 1);
     let details = BrokerDetails {
         is_at_quota: true,
         ..BrokerDetails::default()
     };
     let node = NodeId(4);
-    run(&mut fleet, &Command::BrokerUpdate { node, details });
-    let before = replicas_on(&fleet, 4);
-    run(&mut fleet, &create("b", 8, 3));
-    assert_eq!(replicas_on(&fleet, 4), before);
+    run(&mut streams, &Command::BrokerUpdate { node, details });
+    let before = replicas_on(&streams, 4);
+    run(&mut streams, &create("b", 8, 3));
+    assert_eq!(replicas_on(&streams, 4), before);
 }
 
 #[test]
 fn a_drain_is_refused_if_too_few_brokers_remain() {
-    let mut fleet = cluster("----", 1);
-    run(&mut fleet, &drain(1, true));
-    let refused = try_run(&mut fleet, &drain(2, true)).unwrap_err();
+    let mut streams = cluster("----", 1);
+    run(&mut streams, &drain(1, true));
+    let refused = try_run(&mut streams, &drain(2, true)).unwrap_err();
     assert!(
         refused.contains("3 replicas, and only 2 other"),
         "{refused}"
     );
-    assert!(try_run(&mut fleet, &drain(9, true)).is_err());
-    let mut alone = Fleet::default();
+    assert!(try_run(&mut streams, &drain(9, true)).is_err());
+    let mut alone = Streams::default();
     add_brokers(&mut alone, "-");
     assert!(try_run(&mut alone, &drain(1, true)).is_err());
 }
 
 #[test]
 fn an_activated_broker_keeps_the_replicas_that_have_not_moved() {
-    let mut fleet = cluster("----", 7);
-    run(&mut fleet, &drain(2, true));
-    let complete = report(&fleet, moving(&fleet)[0]);
-    run(&mut fleet, &complete);
-    run(&mut fleet, &drain(2, false));
-    complete_moves(&mut fleet);
-    assert_eq!(replicas_on(&fleet, 2), 5);
+    let mut streams = cluster("----", 7);
+    run(&mut streams, &drain(2, true));
+    let complete = report(&streams, moving(&streams)[0]);
+    run(&mut streams, &complete);
+    run(&mut streams, &drain(2, false));
+    complete_moves(&mut streams);
+    assert_eq!(replicas_on(&streams, 2), 5);
 }
 
 #[test]
 fn a_replica_returns_only_after_the_old_one_was_deleted() {
-    let mut fleet = cluster("---", 1);
+    let mut streams = cluster("---", 1);
     let (node, group) = (NodeId(3), GroupId(2));
-    let leave_and_stay = |fleet: &mut Fleet| {
+    let leave_and_stay = |streams: &mut Streams| {
         for is_leaving in [true, false] {
-            run(fleet, &Command::BrokerLeave { node, is_leaving });
-            complete_moves(fleet);
+            run(streams, &Command::BrokerLeave { node, is_leaving });
+            complete_moves(streams);
         }
     };
-    leave_and_stay(&mut fleet);
-    assert_eq!(replicas_on(&fleet, 3), 0);
-    let first = deletion(&fleet, node);
-    run(&mut fleet, &first);
-    assert_eq!(replicas_on(&fleet, 3), 2);
-    assert!(partition(&fleet, group).deleted.contains(&node));
-    let late_report = report(&fleet, group);
-    complete_moves(&mut fleet);
+    leave_and_stay(&mut streams);
+    assert_eq!(replicas_on(&streams, 3), 0);
+    let first = deletion(&streams, node);
+    run(&mut streams, &first);
+    assert_eq!(replicas_on(&streams, 3), 2);
+    assert!(partition(&streams, group).deleted.contains(&node));
+    let late_report = report(&streams, group);
+    complete_moves(&mut streams);
 
-    leave_and_stay(&mut fleet);
-    run(&mut fleet, &first);
-    run(&mut fleet, &late_report);
-    assert_eq!(replicas_on(&fleet, 3), 0, "both are about the first time");
+    leave_and_stay(&mut streams);
+    run(&mut streams, &first);
+    run(&mut streams, &late_report);
+    assert_eq!(replicas_on(&streams, 3), 0, "both are about the first time");
 }
 
 #[test]
 fn a_rebalance_waits_for_the_deletion_of_old_replicas() {
-    let mut fleet = cluster("----", 7);
-    run(&mut fleet, &drain(2, true));
-    complete_moves(&mut fleet);
-    run(&mut fleet, &drain(2, false));
-    run(&mut fleet, &REBALANCE);
-    complete_moves(&mut fleet);
-    assert!(replicas_on(&fleet, 2) <= 2, "it never had two partitions");
-    let deleted = deletion(&fleet, NodeId(2));
-    run(&mut fleet, &deleted);
-    complete_moves(&mut fleet);
-    assert_eq!([1, 2, 3, 4].map(|node| replicas_on(&fleet, node)), [6; 4]);
-    assert_eq!(fleet.streams.counters.rebalance, None);
+    let mut streams = cluster("----", 7);
+    run(&mut streams, &drain(2, true));
+    complete_moves(&mut streams);
+    run(&mut streams, &drain(2, false));
+    run(&mut streams, &REBALANCE);
+    complete_moves(&mut streams);
+    assert!(replicas_on(&streams, 2) <= 2, "it never had two partitions");
+    let deleted = deletion(&streams, NodeId(2));
+    run(&mut streams, &deleted);
+    complete_moves(&mut streams);
+    assert_eq!([1, 2, 3, 4].map(|node| replicas_on(&streams, node)), [6; 4]);
+    assert_eq!(streams.counters.rebalance, None);
 }
 
 #[test]
 fn a_cancelled_rebalance_undoes_the_moves_that_have_only_begun() {
     for cancel in [Command::BrokersRebalanceCancel, drain(4, true)] {
-        let mut fleet = cluster("---", 11);
-        add_brokers(&mut fleet, "-");
-        run(&mut fleet, &REBALANCE);
-        assert_eq!(replicas_on(&fleet, 4), 2);
-        run(&mut fleet, &Command::BrokersRebalance { max_moves: 3 });
-        assert_eq!(replicas_on(&fleet, 4), 3);
-        run(&mut fleet, &cancel);
-        assert_eq!(complete_moves(&mut fleet), 3);
-        assert_eq!(replicas_on(&fleet, 4), 0);
-        assert_eq!(fleet.streams.counters.rebalance, None);
+        let mut streams = cluster("---", 11);
+        add_brokers(&mut streams, "-");
+        run(&mut streams, &REBALANCE);
+        assert_eq!(replicas_on(&streams, 4), 2);
+        run(&mut streams, &Command::BrokersRebalance { max_moves: 3 });
+        assert_eq!(replicas_on(&streams, 4), 3);
+        run(&mut streams, &cancel);
+        assert_eq!(complete_moves(&mut streams), 3);
+        assert_eq!(replicas_on(&streams, 4), 0);
+        assert_eq!(streams.counters.rebalance, None);
     }
 }
 
 #[test]
 fn a_rebalance_ends_when_its_topic_is_removed() {
-    let mut fleet = cluster("---", 11);
-    add_brokers(&mut fleet, "-");
-    run(&mut fleet, &REBALANCE);
-    let offsets = report(&fleet, GroupId(1));
-    run(&mut fleet, &offsets);
-    run(&mut fleet, &Command::TopicRemove { name: "a".into() });
-    assert_eq!(fleet.streams.counters.rebalance, None);
+    let mut streams = cluster("---", 11);
+    add_brokers(&mut streams, "-");
+    run(&mut streams, &REBALANCE);
+    let offsets = report(&streams, GroupId(1));
+    run(&mut streams, &offsets);
+    run(&mut streams, &Command::TopicRemove { name: "a".into() });
+    assert_eq!(streams.counters.rebalance, None);
 }
 
 #[test]
 fn new_partitions_and_drains_use_all_zones() {
-    let mut fleet = cluster("aabbcc", 11);
-    assert_eq!(zones(&fleet), [3; 12]);
-    run(&mut fleet, &drain(1, true));
-    assert_eq!(zones(&fleet), [3; 12]);
-    assert_eq!(replicas_on(&fleet, 2), 12);
+    let mut streams = cluster("aabbcc", 11);
+    assert_eq!(zones(&streams), [3; 12]);
+    run(&mut streams, &drain(1, true));
+    assert_eq!(zones(&streams), [3; 12]);
+    assert_eq!(replicas_on(&streams, 2), 12);
 }
 
 proptest! {
@@ -287,20 +285,20 @@ proptest! {
         topics in prop::collection::vec((1..20u32, prop_oneof![3 => Just(3), 1 => 1..3u32]), 1..4),
         max_moves in 1..5u32,
     ) {
-        let mut fleet = Fleet::default();
-        add_brokers(&mut fleet, &before);
+        let mut streams = Streams::default();
+        add_brokers(&mut streams, &before);
         for (name, (partitions, replicas)) in topics.iter().enumerate() {
-            run(&mut fleet, &create(&name.to_string(), *partitions, *replicas));
+            run(&mut streams, &create(&name.to_string(), *partitions, *replicas));
         }
-        add_brokers(&mut fleet, &added);
-        run(&mut fleet, &Command::BrokersRebalance { max_moves });
-        prop_assert!(complete_moves(&mut fleet) <= max_moves as usize);
+        add_brokers(&mut streams, &added);
+        run(&mut streams, &Command::BrokersRebalance { max_moves });
+        prop_assert!(complete_moves(&mut streams) <= max_moves as usize);
 
-        let streams = &fleet.streams;
+        let streams = &streams;
         prop_assert_eq!(streams.counters.rebalance, None);
         prop_assert_eq!(streams.plan_rebalance(), []);
         let all: BTreeSet<_> = streams.brokers.values().map(|one| &one.zone).collect();
-        for (one, zones) in streams.partitions.values().zip(zones(&fleet)) {
+        for (one, zones) in streams.partitions.values().zip(zones(&streams)) {
             let wanted = streams.wanted_replicas(one) as usize;
             prop_assert_eq!(one.replicas.iter().collect::<BTreeSet<_>>().len(), wanted);
             prop_assert_eq!(one.replicas.len(), wanted);
@@ -313,7 +311,7 @@ proptest! {
         let is_uniform = all.len() == 1 && topics.iter().all(|(_, replicas)| *replicas == 3);
         for (node, broker) in streams.brokers.iter() {
             for (other, _) in streams.brokers.iter().filter(|(_, one)| one.zone == broker.zone) {
-                prop_assert!(replicas_on(&fleet, node.0) <= replicas_on(&fleet, other.0) + 1);
+                prop_assert!(replicas_on(&streams, node.0) <= replicas_on(&streams, other.0) + 1);
                 prop_assert!(!is_uniform || leads(node) <= leads(other) + 1);
             }
         }

@@ -1,32 +1,35 @@
 //! A standby and a primary with topics.
 
 use super::*;
-use crate::site::{KeySummary, Promotion, SiteChange, SiteState};
-use crate::site_topics::{Origin, TopicCopy, check_patterns};
-use crate::streams::Broker;
+use crate::ClusterCommand;
+use crate::cluster::{KeySummary, SiteChange};
 use base::types::{ClusterId, NodeId};
+use cluster_types::site::{Promotion, SiteState};
+use cluster_types::site_topics::{Origin, TopicCopy, TopicCounters};
 use serde_json::json;
 use std::collections::BTreeMap;
+use topics::Broker;
+use topics::site::{PRODUCER_MARGIN, check_patterns};
 
 const ORIGIN: Origin = Origin {
     cluster_id: ClusterId(8),
     topic_id: 3,
 };
 
-fn next(fleet: &Fleet) -> EntryContext {
+fn next(cluster: &ClusterState) -> EntryContext {
     EntryContext {
-        index: fleet.index + 1,
+        index: cluster.index + 1,
         ..EntryContext::default()
     }
 }
 
-fn change(fleet: &mut Fleet, change: SiteChange) -> Result<(), String> {
-    let changed = fleet.change_site("", &change, KeySummary::default(), next(fleet));
+fn change(cluster: &mut ClusterState, change: SiteChange) -> Result<(), String> {
+    let changed = cluster.change_site("", &change, KeySummary::default(), next(cluster));
     changed.map_err(|refused| refused.message)
 }
 
-fn follow(fleet: &mut Fleet, topics: TopicChange) -> Result<(), String> {
-    change(fleet, SiteChange::Topics(Box::new(topics)))
+fn follow(cluster: &mut ClusterState, topics: TopicChange) -> Result<(), String> {
+    change(cluster, SiteChange::Topics(Box::new(topics)))
 }
 
 fn pair(is_primary: bool, topics: &[&str], discard: bool) -> SiteChange {
@@ -38,28 +41,33 @@ fn pair(is_primary: bool, topics: &[&str], discard: bool) -> SiteChange {
     SiteChange::Pair(serde_json::from_value(pairing).unwrap())
 }
 
-fn with_topics(names: &[&str]) -> Fleet {
-    let mut fleet = Fleet::default();
-    fleet.streams.brokers.insert(NodeId(1), Broker::default());
+fn with_topics(names: &[&str]) -> ClusterState {
+    let mut cluster = ClusterState::default();
+    cluster.streams.brokers.insert(NodeId(1), Broker::default());
     for name in names {
-        let created = fleet.create_topic(name, (1, 1), &BTreeMap::new(), next(&fleet));
-        assert!(created.is_ok());
+        let create = Command::TopicCreate {
+            name: (*name).to_owned(),
+            partitions: 1,
+            replicas: 1,
+            settings: BTreeMap::new(),
+        };
+        cluster.apply(&create.into(), next(&cluster)).unwrap();
     }
-    fleet
+    cluster
 }
 
-fn names(fleet: &Fleet) -> Vec<&str> {
-    fleet.streams.topics.keys().map(String::as_str).collect()
+fn names(cluster: &ClusterState) -> Vec<&str> {
+    cluster.streams.topics.keys().map(String::as_str).collect()
 }
 
-fn site(fleet: &Fleet) -> &Site {
-    fleet.site.as_deref().unwrap()
+fn site(cluster: &ClusterState) -> &Site {
+    cluster.site.as_deref().unwrap()
 }
 
 /// A standby that has keys up to the time 100,000 and the topic `a` up to `synced_ms`.
-fn standby(synced_ms: u64) -> Fleet {
-    let mut fleet = with_topics(&[]);
-    change(&mut fleet, pair(false, &["a"], false)).unwrap();
+fn standby(synced_ms: u64) -> ClusterState {
+    let mut cluster = with_topics(&[]);
+    change(&mut cluster, pair(false, &["a"], false)).unwrap();
     let topic = FollowedTopic {
         name: "a".to_owned(),
         origin: ORIGIN,
@@ -67,19 +75,19 @@ fn standby(synced_ms: u64) -> Fleet {
         replicas: 3,
         settings: BTreeMap::new(),
     };
-    follow(&mut fleet, TopicChange::Put(topic)).unwrap();
+    follow(&mut cluster, TopicChange::Put(topic)).unwrap();
     let keys = SiteChange::Progress {
         synced_ms: Some(100_000),
         primary_revision: 0,
         lag_bytes: 0,
     };
-    change(&mut fleet, keys).unwrap();
-    let progress = progress(&fleet, synced_ms);
-    follow(&mut fleet, progress).unwrap();
-    fleet
+    change(&mut cluster, keys).unwrap();
+    let progress = progress(&cluster, synced_ms);
+    follow(&mut cluster, progress).unwrap();
+    cluster
 }
 
-fn progress(fleet: &Fleet, synced_ms: u64) -> TopicChange {
+fn progress(cluster: &ClusterState, synced_ms: u64) -> TopicChange {
     let copy = TopicCopy {
         origin: ORIGIN,
         synced_ms: Some(synced_ms),
@@ -89,7 +97,7 @@ fn progress(fleet: &Fleet, synced_ms: u64) -> TopicChange {
     };
     TopicChange::Progress {
         patterns: vec!["a".to_owned()],
-        ids: vec![("a".to_owned(), fleet.streams.topic("a").unwrap().id)],
+        ids: vec![("a".to_owned(), cluster.streams.topic("a").unwrap().id)],
         copies: TopicCopies {
             listed_ms: Some(100_000),
             topics: [("a".to_owned(), copy)].into(),
@@ -101,7 +109,7 @@ fn progress(fleet: &Fleet, synced_ms: u64) -> TopicChange {
 fn a_pattern_is_a_name_or_its_beginning() {
     let check = |pattern: &str| check_patterns(&[pattern.to_owned()]).is_ok();
     assert!(["*", "a", "a.*"].into_iter().all(check));
-    let invalid = ["", "*a", "a**", "a b", crate::streams::OFFSETS];
+    let invalid = ["", "*a", "a**", "a b", topics::OFFSETS];
     assert!(!invalid.into_iter().any(check));
     let patterns = ["a".to_owned(), "b.*".to_owned()];
     let found = ["a", "ab", "b", "b.", "b.c"].map(|name| matches(&patterns, name));
@@ -110,15 +118,15 @@ fn a_pattern_is_a_name_or_its_beginning() {
 
 #[test]
 fn a_standby_loses_its_own_topics_only_with_discard() {
-    let mut fleet = with_topics(&["a", "b", "c"]);
-    let refused = change(&mut fleet, pair(false, &["a"], false)).unwrap_err();
+    let mut cluster = with_topics(&["a", "b", "c"]);
+    let refused = change(&mut cluster, pair(false, &["a"], false)).unwrap_err();
     assert!(refused.contains("has a topic a"), "{refused}");
-    change(&mut fleet, pair(false, &["a"], true)).unwrap();
-    assert!(change(&mut fleet, pair(false, &["a", "b"], false)).is_err());
-    assert_eq!(names(&fleet), ["b", "c"]);
-    change(&mut fleet, pair(false, &["a", "b"], true)).unwrap();
-    assert!(follow(&mut fleet, TopicChange::Remove("c".to_owned())).is_err());
-    assert_eq!(names(&fleet), ["c"]);
+    change(&mut cluster, pair(false, &["a"], true)).unwrap();
+    assert!(change(&mut cluster, pair(false, &["a", "b"], false)).is_err());
+    assert_eq!(names(&cluster), ["b", "c"]);
+    change(&mut cluster, pair(false, &["a", "b"], true)).unwrap();
+    assert!(follow(&mut cluster, TopicChange::Remove("c".to_owned())).is_err());
+    assert_eq!(names(&cluster), ["c"]);
 }
 
 /// T-31.
@@ -130,26 +138,27 @@ fn topics_count_for_the_loss_of_an_automatic_failover() {
 
 #[test]
 fn a_removed_copy_has_no_progress() {
-    let mut fleet = standby(99_000);
-    let late = progress(&fleet, 100_000);
-    assert!(fleet.remove_topic("a", next(&fleet)).is_ok());
-    assert!(follow(&mut fleet, late).is_err());
-    assert_eq!(site(&fleet).all_synced_ms(), None);
+    let mut cluster = standby(99_000);
+    let late = progress(&cluster, 100_000);
+    let remove = Command::TopicRemove { name: "a".into() };
+    cluster.apply(&remove.into(), next(&cluster)).unwrap();
+    assert!(follow(&mut cluster, late).is_err());
+    assert_eq!(site(&cluster).all_synced_ms(), None);
 }
 
 #[test]
 fn a_standby_stays_above_the_epochs_and_producers_of_the_primary() {
-    let mut fleet = standby(0);
+    let mut cluster = standby(0);
     let mut primary = TopicCounters {
         leader_epoch: 9,
         producer_id: 5_000,
     };
-    assert!(!fleet.is_above(primary));
-    follow(&mut fleet, TopicChange::Raise(primary)).unwrap();
+    assert!(!cluster.streams.is_above(cluster.site.as_deref(), primary));
+    follow(&mut cluster, TopicChange::Raise(primary)).unwrap();
     primary.leader_epoch += 1_000;
-    assert!(fleet.is_above(primary));
+    assert!(cluster.streams.is_above(cluster.site.as_deref(), primary));
     primary.producer_id += PRODUCER_MARGIN;
-    assert!(!fleet.is_above(primary));
+    assert!(!cluster.streams.is_above(cluster.site.as_deref(), primary));
 }
 
 #[test]
@@ -171,35 +180,46 @@ fn a_takeover_keeps_its_offsets_and_a_rejoin_removes_the_followed_topics() {
     assert_eq!(names(&old), ["a", "b"], "the export needs them");
     let name = "a".to_owned();
     let remove = Command::TopicRemove { name };
-    assert!(old.apply(&remove, next(&old)).is_err());
+    assert!(old.apply(&remove.into(), next(&old)).is_err());
     change(&mut old, SiteChange::Rejoin { epoch: 1 }).unwrap();
     assert_eq!(names(&old), ["b"]);
-    assert!(!old.view.is_standby, "its warm services may be lost ones");
-    assert!(standby(0).view.is_standby);
+    assert!(
+        !old.fleet.view.is_standby,
+        "its warm services may be lost ones"
+    );
+    assert!(standby(0).fleet.view.is_standby);
 }
 
 #[test]
 fn a_cancelled_failover_keeps_the_degradation_level() {
-    let mut fleet = standby(99_000);
+    let mut cluster = standby(99_000);
     let level = service::policy::DegradationLevel::Partial;
-    let set = Command::DegradationSet { level };
-    fleet.apply(&set, next(&fleet)).unwrap();
-    let switches = fleet.switches.clone();
-    change(&mut fleet, SiteChange::StartPromotion(Promotion::default())).unwrap();
-    change(&mut fleet, SiteChange::EndPromotion { is_complete: false }).unwrap();
-    assert_eq!(site(&fleet).state.role, crate::site::SiteRole::Standby);
-    assert_eq!(fleet.switches, switches);
+    let set = fleet::Command::DegradationSet { level };
+    cluster.apply(&set.into(), next(&cluster)).unwrap();
+    let switches = cluster.fleet.switches.clone();
+    change(
+        &mut cluster,
+        SiteChange::StartPromotion(Promotion::default()),
+    )
+    .unwrap();
+    change(
+        &mut cluster,
+        SiteChange::EndPromotion { is_complete: false },
+    )
+    .unwrap();
+    assert_eq!(site(&cluster).state.role, SiteRole::Standby);
+    assert_eq!(cluster.fleet.switches, switches);
 }
 
 #[test]
 fn a_standby_may_remove_its_copy_but_not_change_it() {
     let accepted = |is_primary, name: &str| {
-        let mut fleet = if is_primary {
+        let mut cluster = if is_primary {
             with_topics(&[])
         } else {
             standby(0)
         };
-        change(&mut fleet, pair(is_primary, &["a", "a2"], false)).unwrap();
+        change(&mut cluster, pair(is_primary, &["a", "a2"], false)).unwrap();
         let commands = [
             json!({ "type": "topic_create", "name": name, "partitions": 1, "replicas": 1 }),
             json!({ "type": "topic_grow", "name": name, "partitions": 2 }),
@@ -207,8 +227,8 @@ fn a_standby_may_remove_its_copy_but_not_change_it() {
             json!({ "type": "topic_remove", "name": name }),
         ];
         commands.map(|command| {
-            let command = serde_json::from_value(command).unwrap();
-            fleet.apply(&command, next(&fleet)).is_ok()
+            let command = ClusterCommand::from_json(command.to_string().as_bytes()).unwrap();
+            cluster.apply(&command, next(&cluster)).is_ok()
         })
     };
     assert_eq!(accepted(false, "a"), [false, false, false, true]);
@@ -229,12 +249,12 @@ fn a_follower_gets_no_topics() {
 
 #[test]
 fn a_standby_keeps_the_versions_of_secrets_that_its_tasks_use() {
-    let mut fleet = standby(0);
+    let mut cluster = standby(0);
     let task = scheduler::model::Task {
         secrets: [("db".to_owned(), 2)].into(),
         ..Default::default()
     };
-    fleet.view.tasks.insert(task.id, task);
+    cluster.fleet.view.tasks.insert(task.id, task);
     // The last one is a new secret of the same name.
     let kept = [1, 2, 3, 4, 1].map(|version| {
         let data = json!({ "key": 0, "bytes": 1, "sealed": "AAAA" });
@@ -243,8 +263,17 @@ fn a_standby_keeps_the_versions_of_secrets_that_its_tasks_use() {
             version,
             data: serde_json::from_value(data).unwrap(),
         };
-        change(&mut fleet, put).unwrap();
-        Vec::from_iter(fleet.secrets.get("db").unwrap().versions.keys().copied())
+        change(&mut cluster, put).unwrap();
+        Vec::from_iter(
+            cluster
+                .fleet
+                .secrets
+                .get("db")
+                .unwrap()
+                .versions
+                .keys()
+                .copied(),
+        )
     });
     assert_eq!(kept, [vec![1], vec![2], vec![2, 3], vec![2, 4], vec![1]]);
 }

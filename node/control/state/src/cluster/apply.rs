@@ -1,0 +1,84 @@
+//! Gives each command to its subject, and notes what it has changed.
+
+use super::records::Key;
+use super::{ClusterCommand, ClusterState, ControlCommand};
+use base::records::{CommandResult, EntryContext, Refused};
+
+impl ClusterState {
+    pub fn apply(
+        &mut self,
+        command: &ClusterCommand,
+        at: EntryContext,
+    ) -> Result<CommandResult, Refused> {
+        let result = match command {
+            ClusterCommand::Fleet(command) => self.fleet.apply(command, &mut self.access, at),
+            ClusterCommand::Topics(command) => self.apply_to_topics(command, at),
+            ClusterCommand::Access(command) => self.access.apply(command, at),
+            ClusterCommand::Control(command) => self.apply_control(command, at),
+        };
+        let has_changed = self.end_command(at.index);
+        assert!(
+            result.is_ok() || !has_changed,
+            "a refused command changes nothing"
+        );
+        result
+    }
+
+    /// As [`ClusterState::apply`], for a request of `user`, who may be empty: the events say who it
+    /// was.
+    pub fn apply_for(
+        &mut self,
+        user: &str,
+        command: &ClusterCommand,
+        at: EntryContext,
+    ) -> Result<CommandResult, Refused> {
+        let result = self.apply(command, at);
+        self.attribute_events(user, at);
+        result
+    }
+
+    /// The last member named `name` was removed by the entry `index`.
+    pub fn manager_removed(&mut self, name: &str, index: u64) {
+        self.access.manager_removed(name);
+        self.end_command(index);
+    }
+
+    fn apply_control(
+        &mut self,
+        command: &ControlCommand,
+        at: EntryContext,
+    ) -> Result<CommandResult, Refused> {
+        match command {
+            ControlCommand::PreviousKeyDrop { id } => match self.fleet.sealed_with(*id) {
+                Some(_) => Ok(CommandResult::Nothing),
+                None => Ok(self.access.drop_previous_key(*id, at)),
+            },
+            ControlCommand::AuditRecord { entries } => Ok(self.record_audit(entries, at)),
+            ControlCommand::RecoveryKeySet { public_key } => {
+                Ok(self.set_recovery_key(*public_key, at))
+            }
+            ControlCommand::RepairSet { settings } => self.set_repair(settings.as_ref(), at),
+            ControlCommand::RepairRecord { term, change } => self.record_repair(*term, change, at),
+            ControlCommand::WorkersAdopt { from } => self.adopt_workers(*from, at),
+        }
+    }
+
+    /// Must follow each change by the entry `index`. Returns whether a record has changed.
+    pub(super) fn end_command(&mut self, index: u64) -> bool {
+        self.collect_events(index);
+        let has_changed = self.fleet.end_command(index)
+            | self.streams.changes.end_command()
+            | self.access.changes.end_command()
+            | !self.changes.marked().is_empty();
+        if has_changed {
+            self.index = index;
+            self.mark_dirty(Key::Meta);
+            self.changes.end_command();
+        }
+        has_changed
+    }
+
+    pub(super) fn mark_dirty(&mut self, key: Key) {
+        self.changes.mark(key);
+    }
+}

@@ -1,0 +1,66 @@
+//! The effect of each command: `topics`; `brokers`; `moves`, drains and rebalances; `restart`.
+
+mod brokers;
+mod moves;
+mod restart;
+mod topics;
+
+use crate::records::Key;
+use crate::{Command, Streams};
+use base::records::{CommandResult, EntryContext, Event, Refused};
+
+impl Streams {
+    pub fn apply(&mut self, command: &Command, at: EntryContext) -> Result<CommandResult, Refused> {
+        match command {
+            Command::BrokerRegister {
+                node,
+                address,
+                is_full,
+                zone,
+            } => Ok(self.register_broker(*node, (address, *is_full), zone.as_deref(), at)),
+            Command::BrokerDrain { node, is_drained } => self.drain_broker(*node, *is_drained, at),
+            Command::BrokersRebalance { max_moves } => self.rebalance_brokers(*max_moves, at),
+            Command::BrokersRebalanceCancel => Ok(self.cancel_rebalance("on request", at)),
+            Command::ReplicasDeleted { node, groups } => {
+                Ok(self.confirm_deleted(*node, groups, at))
+            }
+            Command::BrokerLeave { node, is_leaving } => {
+                Ok(self.set_broker_leaving(*node, *is_leaving, at))
+            }
+            Command::BrokerUpdate { node, details } => Ok(self.update_broker(*node, details, at)),
+            Command::BrokerRemove { node } => Ok(self.remove_broker(*node, at)),
+            Command::TopicCreate {
+                name,
+                partitions,
+                replicas,
+                settings,
+            } => self.create_topic(name, (*partitions, *replicas), settings, at),
+            Command::TopicGrow { name, partitions } => self.grow_topic(name, *partitions, at),
+            Command::TopicSet { name, settings } => self.set_topic(name, settings, at),
+            Command::TopicRemove { name } => self.remove_topic(name, at),
+            Command::PartitionsLead { node, terms } => Ok(self.lead_partitions(*node, terms)),
+            Command::PartitionVoters {
+                group,
+                term,
+                index,
+                voters,
+                absent,
+            } => Ok(self.set_voters(*group, (*term, *index), (voters, absent), at)),
+            Command::PartitionsBehind { node, partitions } => {
+                Ok(self.set_behind(*node, partitions))
+            }
+            Command::ReplicasRemoved { node, groups } => Ok(self.confirm_removed(*node, groups)),
+            Command::OffsetsCreate => Ok(self.create_offsets()),
+            Command::ProducerIds { count } => Ok(self.give_producer_ids(*count)),
+        }
+    }
+
+    /// Marks a record as changed.
+    fn mark_dirty(&mut self, key: Key) {
+        self.changes.mark(key);
+    }
+
+    fn emit(&mut self, kind: &str, message: String, at: EntryContext) {
+        self.changes.emit(Event::new(kind, message, at));
+    }
+}
